@@ -28,7 +28,6 @@ jobs:
       packages: write
     steps:
       - uses: actions/checkout@v5
-      # Programs that are built on Debian 12 also run on systems with an older C library.
       - name: Build packages
         run: |
           docker run --rm --volume "$PWD:/troop" --workdir /troop rust:1.95-bookworm \
