@@ -12,8 +12,9 @@ use super::current::{LuaOwner, LuaPhase};
 use super::message;
 use super::source::{LuaChunk, LuaScope, LuaSource};
 use super::worker::LuaWorker;
-use crate::kit::logs::fields::{path_of, set};
-use crate::kit::logs::record::record;
+use crate::kit::logs::fields::{memory, path_of, set};
+use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
+use crate::plugin::exchange::RequestId;
 use crate::plugin::{Env, Exchange};
 
 /// The configuration: field names (see [`path_of`]), and the Lua code for their values.
@@ -36,8 +37,13 @@ fn check(code: &Value) -> Result<(), String> {
 
 /// Creates the records of a log plugin.
 pub struct Recorder {
+    encoder: RequestEncoder,
+    custom: Arc<CustomFieldCode>,
+}
+
+struct CustomFieldCode {
     /// The paths of the fields, in the order of the functions in `source`.
-    fields: Vec<Vec<String>>,
+    paths: Vec<Vec<String>>,
     source: Arc<LuaSource>,
     owner: LuaOwner,
     failures: prometheus::IntCounter,
@@ -59,52 +65,88 @@ impl Recorder {
             .log_records_dropped()
             .with_label_values(&[plugin, "custom field"]);
         Self {
-            fields: paths,
-            source: LuaSource::new(LuaScope::Plugin, vec![chunks]),
-            owner: LuaOwner::new(plugin, env),
-            failures,
+            encoder: RequestEncoder::new(plugin, env),
+            custom: Arc::new(CustomFieldCode {
+                paths,
+                source: LuaSource::new(LuaScope::Plugin, vec![chunks]),
+                owner: LuaOwner::new(plugin, env),
+                failures,
+            }),
         }
     }
 
-    /// The record of this request. If a field fails, logs the error and returns `None`.
-    pub fn record(&self, x: &mut Exchange) -> Option<Bytes> {
-        let shared = record(x, &self.owner.services.redactor);
-        if self.fields.is_empty() {
-            return Some(shared);
-        }
-        match self.apply(x, &shared) {
-            Ok(own) => Some(own),
-            Err(error) => {
-                self.failures.inc();
-                tracing::warn!(
-                    plugin = self.owner.plugin,
-                    request_id = x.request_id.as_str(),
-                    error,
-                    "log record dropped: a custom field failed"
-                );
-                None
+    /// Calls `send` with the record of this request, usually a moment later and on another thread.
+    /// If a custom field fails, logs the error instead.
+    pub fn record(
+        &self,
+        x: &mut Exchange,
+        send: impl FnOnce(Bytes, &FinishedRequest) + Send + 'static,
+    ) {
+        let values = match self.custom.evaluate(x) {
+            Ok(values) => values,
+            Err(error) => return self.custom.report(&x.request_id, &error),
+        };
+        let bytes = values.iter().flatten().map(memory).sum();
+        let custom = Arc::clone(&self.custom);
+        self.encoder.encode_with(x, bytes, move |request| {
+            match custom.record(request, values) {
+                Ok(record) => send(record, request),
+                Err(error) => custom.report(&request.id, &error),
             }
-        }
+        });
     }
+}
 
-    fn apply(&self, x: &mut Exchange, shared: &[u8]) -> Result<Bytes, String> {
+impl CustomFieldCode {
+    /// The value of each field; `None` removes it.
+    fn evaluate(&self, x: &mut Exchange) -> Result<Vec<Option<Value>>, String> {
+        if self.paths.is_empty() {
+            return Ok(Vec::new());
+        }
         if self.owner.services.lua.forbidden {
             return Err("untrusted_lua is off".to_owned());
         }
-        let mut record: Map<String, Value> =
-            serde_json::from_slice(shared).map_err(|error| error.to_string())?;
         let worker = LuaWorker::current().map_err(|error| message(&error))?;
-        let values = worker.evaluate(&self.source, &self.owner, LuaPhase::Log, x)?;
-        for (at, path) in self.fields.iter().enumerate() {
-            let value = values
+        let returned = worker.evaluate(&self.source, &self.owner, LuaPhase::Log, x)?;
+        let mut values = Vec::with_capacity(self.paths.len());
+        for (at, path) in self.paths.iter().enumerate() {
+            let value = returned
                 .raw_get::<mlua::Value>(at + 1)
                 .map_err(|error| message(&error))?;
             let value = worker
                 .json(&value)
                 .map_err(|error| format!("{}: {error}", path.join(".")))?;
+            values.push(value);
+        }
+        Ok(values)
+    }
+
+    /// The record of a request, with these values in the fields.
+    fn record(
+        &self,
+        request: &FinishedRequest,
+        values: Vec<Option<Value>>,
+    ) -> Result<Bytes, String> {
+        let shared = request.record(&self.owner.services.redactor);
+        if values.is_empty() {
+            return Ok(shared);
+        }
+        let mut record: Map<String, Value> =
+            serde_json::from_slice(&shared).map_err(|error| error.to_string())?;
+        for (path, value) in self.paths.iter().zip(values) {
             set(&mut record, path, value)?;
         }
         Ok(Value::Object(record).to_string().into())
+    }
+
+    fn report(&self, request_id: &RequestId, error: &str) {
+        self.failures.inc();
+        tracing::warn!(
+            plugin = self.owner.plugin,
+            request_id = request_id.as_str(),
+            error,
+            "log record dropped: a custom field failed"
+        );
     }
 }
 
@@ -116,10 +158,17 @@ mod tests {
     use crate::plugin::testing::{env, exchange};
     use crate::services::redact::Redactor;
 
+    fn sent(recorder: &Recorder, x: &mut Exchange) -> Option<Bytes> {
+        let sent = Arc::new(std::sync::OnceLock::new());
+        let target = Arc::clone(&sent);
+        recorder.record(x, move |record, _| target.set(record).expect("one record"));
+        sent.get().cloned()
+    }
+
     fn written(fields: Value) -> Option<Value> {
         let fields: CustomFieldsByLua = serde_json::from_value(fields).expect("a map of texts");
         let mut x = exchange("GET", "/p?a=1", &[("Accept", "*/*"), ("X-In", "in")]);
-        let record = Recorder::new("test", Some(&fields), &env()).record(&mut x)?;
+        let record = sent(&Recorder::new("test", Some(&fields), &env()), &mut x)?;
         Some(serde_json::from_slice(&record).expect("a record is JSON"))
     }
 
@@ -155,9 +204,9 @@ mod tests {
     fn without_fields_the_record_is_shared() {
         let mut x = exchange("GET", "/", &[]);
         let recorder = Recorder::new("test", None, &env());
-        let shared = record(&mut x, &Redactor::default());
+        let shared = FinishedRequest::of(&mut x).record(&Redactor::default());
         assert_eq!(
-            recorder.record(&mut x).map(|record| record.as_ptr()),
+            sent(&recorder, &mut x).map(|record| record.as_ptr()),
             Some(shared.as_ptr())
         );
     }
@@ -172,11 +221,8 @@ mod tests {
         let env = env();
         let fields: CustomFieldsByLua =
             serde_json::from_value(json!({"bad": "return 1 / 0"})).expect("a map of texts");
-        assert!(
-            Recorder::new("test", Some(&fields), &env)
-                .record(&mut exchange("GET", "/", &[]))
-                .is_none()
-        );
+        let recorder = Recorder::new("test", Some(&fields), &env);
+        assert_eq!(sent(&recorder, &mut exchange("GET", "/", &[])), None);
         assert_eq!(
             env.services
                 .metrics

@@ -43,6 +43,14 @@ pub fn start(left: Duration) {
     UNTIL.set(Some(Instant::now() + left));
 }
 
+/// How much longer the code may run.
+pub fn left() -> Duration {
+    let until = UNTIL.get();
+    until.map_or(MAX_TIME, |until| {
+        until.saturating_duration_since(Instant::now())
+    })
+}
+
 /// Called when the code has ended or waits.
 pub fn stop(lua: &Lua) -> mlua::Result<()> {
     UNTIL.set(None);

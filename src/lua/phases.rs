@@ -133,7 +133,7 @@ impl PhaseCode {
 
     async fn run_early(&self, x: &mut Exchange, phase: LuaPhase) -> Result<PhaseResult, String> {
         let worker = LuaWorker::current().map_err(|error| message(&error))?;
-        let call = worker.call(&self.source, &self.owner, phase, phase as usize);
+        let call = worker.call(&self.source, &self.owner, phase);
         let call = call.map_err(|error| message(&error))?;
         run_to_end(&worker, call, x, &self.owner).await
     }
@@ -141,12 +141,7 @@ impl PhaseCode {
     /// Runs the code of a phase that cannot wait. Returns false if it has failed.
     fn run_now(&self, x: &mut Exchange, phase: LuaPhase) -> bool {
         let result = LuaWorker::current()
-            .and_then(|worker| {
-                Ok((
-                    worker.call(&self.source, &self.owner, phase, phase as usize)?,
-                    worker,
-                ))
-            })
+            .and_then(|worker| Ok((worker.call(&self.source, &self.owner, phase)?, worker)))
             .map_err(|error| message(&error))
             .and_then(|(mut call, worker)| worker.resume(&mut call, x, &self.owner));
         match result {
@@ -187,12 +182,7 @@ impl PhaseCode {
         }
         let phase = LuaPhase::BodyFilter;
         let result = LuaWorker::current()
-            .and_then(|worker| {
-                Ok((
-                    worker.call(&self.source, &self.owner, phase, phase as usize)?,
-                    worker,
-                ))
-            })
+            .and_then(|worker| Ok((worker.call(&self.source, &self.owner, phase)?, worker)))
             .map_err(|error| message(&error))
             .and_then(|(mut call, worker)| worker.filter(&mut call, x, &self.owner, chunk, last));
         *chunk = match result {

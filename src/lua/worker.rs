@@ -1,17 +1,19 @@
 //! The Lua state of a worker, in which the code of all plugins runs.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use ahash::AHashMap;
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
-use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value};
+use mlua::{
+    Function, LightUserData, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value,
+};
 
-use super::current::{LuaOwner, LuaPhase, LuaRequest, LuaWait, enter};
+use super::current::{LuaOwner, LuaPhase, LuaRequest, LuaWait, enter, with};
 use super::limits::{self, MAX_MEMORY, MAX_TIME};
 use super::source::{LuaHandler, LuaScope, LuaSource};
 use super::{json, message, native};
@@ -26,6 +28,10 @@ static STATES: AtomicU64 = AtomicU64::new(0);
 
 /// Minimum number of loaded sources before any is removed.
 const MIN_PURGE: usize = 100;
+/// Maximum number of coroutines that are kept for later phases.
+const MAX_IDLE: usize = 16;
+/// What a coroutine yields when it has run a phase. Lua code cannot create this value.
+const DONE: LightUserData = LightUserData(std::ptr::dangling_mut());
 
 /// The files of Troop's library in Lua, which `init.lua` puts together.
 const LIBRARY: [(&str, &str); 13] = [
@@ -55,10 +61,14 @@ pub struct LuaWorker {
     state: Table,
     /// The functions that `library/init.lua` returns.
     library: Table,
-    /// One of them, which runs the code of a phase.
-    run: Function,
+    /// One of them, which runs the code of phases in a coroutine.
+    serve: Function,
+    /// Coroutines that have finished a phase.
+    idle: RefCell<Vec<Thread>>,
+    /// The names of [`LuaPhase::ALL`].
+    phases: Vec<LuaString>,
     /// The code of plugins that was already loaded, by the number of its source.
-    loaded: RefCell<HashMap<u64, LoadedCode>>,
+    loaded: RefCell<AHashMap<u64, LoadedCode>>,
     /// Number of loaded sources at which those that no longer exist are removed.
     purge_at: Cell<usize>,
 }
@@ -74,11 +84,12 @@ struct LoadedCode {
 /// Running code, which may be waiting.
 pub struct LuaCall {
     thread: Thread,
+    /// The functions of a phase, until they are started.
     code: Option<Table>,
     plugin: LuaString,
     phase: LuaPhase,
     /// Remaining run time.
-    left: Cell<Duration>,
+    left: Duration,
 }
 
 impl LuaWorker {
@@ -103,15 +114,30 @@ impl LuaWorker {
             let file = lua.load(source).set_name(format!("=[{name}]"));
             files.set(name, file.into_function()?)?;
         }
+        let number = STATES.fetch_add(1, Ordering::Relaxed);
+        let native = native::table(&lua)?;
+        native.set("done", DONE)?;
+        let keep_tables = lua.create_function(move |_, tables: Table| {
+            with(|current| {
+                current.x.shared::<LuaRequest>().tables = Some((number, tables));
+                Ok(())
+            })
+        })?;
+        native.set("keep_tables", keep_tables)?;
         let library: Table = lua
             .load(include_str!("library/init.lua"))
             .set_name("=[init]")
-            .call((native::table(&lua)?, files))?;
+            .call((native, files))?;
         limits::watch(&lua)?;
+        let phases = LuaPhase::ALL
+            .iter()
+            .map(|phase| lua.create_string(phase.name()));
         Ok(Self {
-            number: STATES.fetch_add(1, Ordering::Relaxed),
+            number,
             state: library.get("state")?,
-            run: library.get("run")?,
+            serve: library.get("serve")?,
+            idle: RefCell::default(),
+            phases: phases.collect::<mlua::Result<_>>()?,
             library,
             loaded: RefCell::default(),
             purge_at: Cell::new(MIN_PURGE),
@@ -123,21 +149,24 @@ impl LuaWorker {
         self.library.raw_get(name)
     }
 
-    /// Prepares a group of chunks.
+    /// Prepares the code of one of [`LuaPhase::ALL`].
     pub fn call(
         &self,
         source: &Arc<LuaSource>,
         owner: &LuaOwner,
         phase: LuaPhase,
-        group: usize,
     ) -> mlua::Result<LuaCall> {
-        let (code, plugin) = self.code(source, owner, group)?;
+        let (code, plugin) = self.code(source, owner, phase as usize)?;
+        let idle = self.idle.borrow_mut().pop();
         Ok(LuaCall {
-            thread: self.lua.create_thread(self.run.clone())?,
+            thread: match idle {
+                Some(thread) => thread,
+                None => self.lua.create_thread(self.serve.clone())?,
+            },
             code: Some(code),
             plugin,
             phase,
-            left: Cell::new(MAX_TIME),
+            left: MAX_TIME,
         })
     }
 
@@ -148,7 +177,7 @@ impl LuaWorker {
             code: None,
             plugin: self.lua.create_string(owner.id.to_string())?,
             phase: LuaPhase::Timer,
-            left: Cell::new(MAX_TIME),
+            left: MAX_TIME,
         })
     }
 
@@ -311,6 +340,7 @@ impl LuaWorker {
 
     fn call_with_json(&self, name: &str, arguments: &[serde_json::Value]) -> mlua::Result<Value> {
         self.state.raw_set("phase", "init")?;
+        self.state.raw_set("request", Value::Nil)?;
         self.function(name)?.call(self.values(arguments)?)
     }
 
@@ -398,21 +428,38 @@ impl LuaWorker {
         x: &mut Exchange,
         owner: &LuaOwner,
     ) -> Result<Option<LuaWait>, String> {
-        self.prepare(call.phase, &call.plugin, x)
-            .map_err(|error| message(&error))?;
-        let started = Instant::now();
-        limits::start(call.left.get());
-        let code = call.code.take();
-        let (result, wait) = enter(x, owner, call.phase, || {
-            call.thread.resume::<MultiValue>(code)
+        let first = call.code.take().map(|code| {
+            let phase = &self.phases[call.phase as usize];
+            (code, phase, &call.plugin, self.tables(x).cloned())
         });
+        if first.is_none() {
+            self.prepare(call.phase, &call.plugin, x)
+                .map_err(|error| message(&error))?;
+        }
+        limits::start(call.left);
+        let (result, wait) = enter(x, owner, call.phase, || match first {
+            Some(arguments) => call.thread.resume::<Value>(arguments),
+            None => call.thread.resume(()),
+        });
+        if wait.is_some() {
+            call.left = limits::left();
+        }
         let stopped = limits::stop(&self.lua);
-        call.left
-            .set(call.left.get().saturating_sub(started.elapsed()));
         self.limit_memory();
-        result
-            .and(stopped)
+        let yielded = stopped
+            .and(result)
             .map_err(|error| self.located(call.phase, message(&error)))?;
+        if matches!(yielded, Value::LightUserData(DONE)) {
+            let mut idle = self.idle.borrow_mut();
+            if idle.len() < MAX_IDLE {
+                idle.push(call.thread.clone());
+            }
+            // `pcall` can catch the error of a function that was unable to yield
+            return match wait {
+                None | Some(LuaWait::Exit(_) | LuaWait::Stop) => Ok(wait),
+                Some(_) => Err("cannot wait in a function that is called from C".to_owned()),
+            };
+        }
         match wait {
             None if call.thread.status() == mlua::thread::ThreadStatus::Resumable => {
                 Err("attempt to yield outside of a coroutine".to_owned())
@@ -432,21 +479,15 @@ impl LuaWorker {
         format!("{}[{chunk}]: {error}", phase.name())
     }
 
-    fn prepare(&self, phase: LuaPhase, plugin: &LuaString, x: &mut Exchange) -> mlua::Result<()> {
-        let request = x.shared::<LuaRequest>();
-        let tables = match &request.tables {
-            Some((number, tables)) if *number == self.number => tables.clone(),
-            _ => {
-                let tables = self.lua.create_table()?;
-                for name in ["shared", "plugins", "ngx", "held"] {
-                    tables.raw_set(name, self.lua.create_table()?)?;
-                }
-                request.tables = Some((self.number, tables.clone()));
-                tables
-            }
-        };
+    /// The tables of a request, if code in this state has needed them.
+    fn tables<'x>(&self, x: &'x Exchange) -> Option<&'x Table> {
+        let (number, tables) = x.find_shared::<LuaRequest>()?.tables.as_ref()?;
+        (*number == self.number).then_some(tables)
+    }
+
+    fn prepare(&self, phase: LuaPhase, plugin: &LuaString, x: &Exchange) -> mlua::Result<()> {
         self.state.raw_set("phase", phase.name())?;
-        self.state.raw_set("request", tables)?;
+        self.state.raw_set("request", self.tables(x))?;
         self.state.raw_set("plugin", plugin)
     }
 

@@ -60,6 +60,7 @@ use crate::proxy::client::connection_limit::ConnectionLimit;
 use crate::proxy::server::ConnectionCounters;
 use crate::services::NodeInfo;
 use crate::services::delivery::Deliveries;
+use crate::services::disk_cache::DiskCache;
 use crate::services::files::LogFiles;
 use crate::services::http::HttpClient;
 use crate::services::network::{Network, NetworkOptions};
@@ -227,6 +228,7 @@ impl Node {
             node,
             files,
             deliveries: Deliveries::new(tasks.clone()),
+            disk_cache: DiskCache::new(settings.path("cache")),
             http: HttpClient::new(network.clone()),
             network,
             tasks,
@@ -241,6 +243,7 @@ impl Node {
             ..Services::default()
         });
         let _ = RateLimits::start(Arc::clone(&services.counters), &arbiter);
+        services.encoder.start(&services.tasks);
         let recent = &services.recent_requests;
         recent.start(&services.tasks, &services.metrics);
         let save_usage = saved_usage::load(&history, &services);
@@ -598,6 +601,7 @@ impl Node {
         }
         self.admin.audit.flush().await;
         usage::save_now(&self.admin, &self.save_usage).await;
+        self.services.encoder.flush(LOG_FLUSH_TIMEOUT).await;
         let (written, undelivered) = tokio::join!(
             self.services.files.flushed(LOG_FLUSH_TIMEOUT),
             self.services.deliveries.finish(LOG_FLUSH_TIMEOUT)

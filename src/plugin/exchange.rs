@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 use uuid::Uuid;
 
@@ -49,8 +48,6 @@ pub struct Exchange {
     pub size: MessageSizes,
     /// How the response was sent over HTTP/1. Set after its headers were written.
     pub delivery: Option<Delivery>,
-    /// The log record as JSON. Set when a plugin needs it.
-    pub record: Option<Bytes>,
     /// The plugins that apply to this request, by descending priority. Complete after the access
     /// phase, because they can depend on the consumer.
     pub plugins: SmallVec<[Instance; 4]>,
@@ -441,7 +438,6 @@ impl Exchange {
             correlation_id: None,
             size: MessageSizes::default(),
             delivery: None,
-            record: None,
             plugins: SmallVec::new(),
             plugin_state: SmallVec::new(),
         }
@@ -498,7 +494,6 @@ impl Exchange {
             correlation_id,
             size,
             delivery,
-            record,
             plugins,
             plugin_state,
         } = self;
@@ -521,7 +516,6 @@ impl Exchange {
         *correlation_id = None;
         *size = MessageSizes::default();
         *delivery = None;
-        *record = None;
         plugins.clear();
         plugin_state.clear();
     }

@@ -190,7 +190,7 @@ mod tests {
     use schema::json;
 
     use super::*;
-    use crate::kit::logs::record::record;
+    use crate::kit::logs::finished::FinishedRequest;
     use crate::plugin::testing::{exchange_with_body, plugin, rejected_config, run};
     use crate::services::redact::Redactor;
 
@@ -283,7 +283,7 @@ mod tests {
             let headers = [("Content-Type", "application/json")];
             let mut x = exchange_with_body("POST", "/", &headers, body);
             run(plugin::<AiPromptTemplate>(config).access(&mut x)).expect("it is proxied");
-            let record = record(&mut x, &Redactor::default());
+            let record = FinishedRequest::of(&mut x).record(&Redactor::default());
             let record: Value = serde_json::from_slice(&record).expect("JSON");
             assert_eq!(record["ai"]["payload"]["original_request"], expected);
         }

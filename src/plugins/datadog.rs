@@ -55,6 +55,7 @@ use schema::types::Host;
 use schema::{Field, Record, Value, Violations, json};
 use serde::Deserialize;
 
+use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::logs::record::Latencies;
 use crate::kit::logs::statsd::{
@@ -69,7 +70,13 @@ const LINE: usize = 96;
 
 pub struct Datadog {
     /// The metrics of one request are one record.
-    outbox: Outbox<Bytes>,
+    outbox: Outbox,
+    encoder: RequestEncoder,
+    lines: Arc<DatadogLines>,
+}
+
+/// The metrics of a configuration.
+struct DatadogLines {
     metrics: Vec<PreparedLine>,
     /// Separator and name of a tag, such as `,status:`.
     status_tag: String,
@@ -191,16 +198,19 @@ impl Plugin for Datadog {
         );
         Ok(Self {
             outbox,
-            metrics: config.lines(),
-            status_tag: format!(",{}:", config.status_tag),
-            consumer_tag: format!(",{}:", config.consumer_tag),
+            encoder: RequestEncoder::new(Self::NAME, env),
+            lines: Arc::new(DatadogLines {
+                metrics: config.lines(),
+                status_tag: format!(",{}:", config.status_tag),
+                consumer_tag: format!(",{}:", config.consumer_tag),
+            }),
         })
     }
 
     fn log(&self, x: &mut Exchange) {
-        let lines = self.lines(x);
-        let bytes = lines.len();
-        self.outbox.push(Bytes::from(lines), bytes);
+        let (outbox, lines) = (self.outbox.clone(), Arc::clone(&self.lines));
+        self.encoder
+            .encode(x, move |request| outbox.push(lines.of(request)));
     }
 }
 
@@ -245,14 +255,14 @@ impl Config {
     }
 }
 
-impl Datadog {
+impl DatadogLines {
     /// A line for each metric.
-    fn lines(&self, x: &Exchange) -> Vec<u8> {
-        let latencies = Latencies::of(x);
+    fn of(&self, x: &FinishedRequest) -> Vec<u8> {
+        let latencies = Latencies::of(&x.timing);
         let service = x.service.as_deref().map_or("", name_or_host);
         let service = replace(replace(service.into(), &['.']), TAG_SEPARATORS);
         let mut buffer = itoa::Buffer::new();
-        let status = buffer.format(x.response.status);
+        let status = buffer.format(x.status);
         let mut lines = Vec::with_capacity(self.metrics.len() * LINE);
         for line in &self.metrics {
             let mut buffer = itoa::Buffer::new();

@@ -49,7 +49,7 @@ use crate::services::http::HttpRequest;
 const MAX_RESPONSE: usize = 64 << 10;
 
 pub struct HttpLog {
-    outbox: Outbox<Bytes>,
+    outbox: Outbox,
     recorder: Recorder,
 }
 
@@ -141,10 +141,9 @@ impl Plugin for HttpLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        if let Some(record) = self.recorder.record(x) {
-            let bytes = record.len();
-            self.outbox.push(record, bytes);
-        }
+        let outbox = self.outbox.clone();
+        self.recorder
+            .record(x, move |record, _| outbox.push(record));
     }
 }
 

@@ -48,6 +48,7 @@ use uuid::Uuid;
 use crate::http::query;
 use crate::http::syntax::same_variable;
 use crate::kit::auth::header_credentials::after_scheme;
+use crate::kit::auth::signatures::CachingKey;
 use crate::kit::auth::token::{JsonWebToken, JwtAlgorithm, VerifiedToken, decode_base64};
 use crate::kit::auth::unverified;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
@@ -71,7 +72,7 @@ pub struct Jwt {
 /// A parsed public key and its credential.
 struct CachedPublicKey {
     row: Arc<JwtSecret>,
-    key: Arc<ParsedPublicKey>,
+    key: Arc<CachingKey<ParsedPublicKey>>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -350,7 +351,7 @@ impl Jwt {
         &self,
         algorithm: JwtAlgorithm,
         credential: &Arc<JwtSecret>,
-    ) -> Option<Arc<ParsedPublicKey>> {
+    ) -> Option<Arc<CachingKey<ParsedPublicKey>>> {
         if let Some(ready) = self.keys.lock().get(&credential.id)
             && Arc::ptr_eq(&ready.row, credential)
         {
@@ -358,7 +359,7 @@ impl Jwt {
         }
         let key = PublicKey::from_pem(credential.rsa_public_key.as_deref()?)?
             .verifier(algorithm.asymmetric()?)?;
-        let key = Arc::new(key);
+        let key = Arc::new(CachingKey::new(key));
         self.keys.lock().put(
             credential.id,
             CachedPublicKey {

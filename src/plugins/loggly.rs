@@ -22,7 +22,8 @@
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use schema::types::{Host, Set};
 use schema::{Record, Violations};
 use serde::Deserialize;
@@ -39,12 +40,11 @@ use crate::services::delivery::Outbox;
 const FACILITY: u8 = 8;
 
 pub struct Loggly {
-    outbox: Outbox<Bytes>,
+    outbox: Outbox,
     recorder: Recorder,
     severities: Severities,
-    hostname: String,
-    /// The token and tags, as structured data.
-    data: String,
+    /// What follows the time in all messages: host, program, and the token and tags.
+    origin: Arc<str>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -112,8 +112,7 @@ impl Plugin for Loggly {
                 client_errors: config.client_errors_severity.unwrap_or(Severity::Info),
                 server_errors: config.server_errors_severity.unwrap_or(Severity::Info),
             },
-            hostname: env.services.node.hostname.clone(),
-            data,
+            origin: format!("{} kong - - {data}", env.services.node.hostname).into(),
         })
     }
 
@@ -121,25 +120,20 @@ impl Plugin for Loggly {
         let Some(severity) = self.severities.of(x) else {
             return;
         };
-        let Some(record) = self.recorder.record(x) else {
-            return;
-        };
-        let now = OffsetDateTime::from(x.timing.started_at);
-        let mut message = format!(
-            "<{}>1 {:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z {} kong - - {} ",
-            FACILITY + severity as u8,
-            now.year(),
-            u8::from(now.month()),
-            now.day(),
-            now.hour(),
-            now.minute(),
-            now.second(),
-            self.hostname,
-            self.data
-        )
-        .into_bytes();
-        message.extend_from_slice(&record);
-        let bytes = message.len();
-        self.outbox.push(message.into(), bytes);
+        let (outbox, origin) = (self.outbox.clone(), Arc::clone(&self.origin));
+        self.recorder.record(x, move |record, request| {
+            let now = OffsetDateTime::from(request.timing.started_at);
+            let header = format!(
+                "<{}>1 {:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z {origin} ",
+                FACILITY + severity as u8,
+                now.year(),
+                u8::from(now.month()),
+                now.day(),
+                now.hour(),
+                now.minute(),
+                now.second(),
+            );
+            outbox.push([header.as_bytes(), &record].concat());
+        });
     }
 }

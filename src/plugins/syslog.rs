@@ -63,7 +63,7 @@ const FACILITIES: &[(&str, u8)] = &[
 ];
 
 pub struct Syslog {
-    outbox: Outbox<Bytes>,
+    outbox: Outbox,
     recorder: Recorder,
     severities: Severities,
     facility: u8,
@@ -128,26 +128,22 @@ impl Plugin for Syslog {
         let Some(severity) = self.severities.of(x) else {
             return;
         };
-        let Some(record) = self.recorder.record(x) else {
-            return;
-        };
-        // the format of glibc's syslog()
-        let now = OffsetDateTime::from(x.timing.started_at);
-        let month = now.month().to_string();
-        let mut message = format!(
-            "<{}>{} {:2} {:02}:{:02}:{:02} kong[{}]: ",
-            self.facility * 8 + severity as u8,
-            &month[..3],
-            now.day(),
-            now.hour(),
-            now.minute(),
-            now.second(),
-            std::process::id()
-        )
-        .into_bytes();
-        message.extend_from_slice(&record);
-        let bytes = message.len();
-        self.outbox.push(message.into(), bytes);
+        let (outbox, priority) = (self.outbox.clone(), self.facility * 8 + severity as u8);
+        self.recorder.record(x, move |record, request| {
+            // the format of glibc's syslog()
+            let now = OffsetDateTime::from(request.timing.started_at);
+            let month = now.month().to_string();
+            let header = format!(
+                "<{priority}>{} {:2} {:02}:{:02}:{:02} kong[{}]: ",
+                &month[..3],
+                now.day(),
+                now.hour(),
+                now.minute(),
+                now.second(),
+                std::process::id()
+            );
+            outbox.push([header.as_bytes(), &record].concat());
+        });
     }
 }
 

@@ -23,7 +23,6 @@
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 
-use bytes::{BufMut, Bytes, BytesMut};
 use schema::types::Host;
 use schema::{Record, Violations};
 use serde::Deserialize;
@@ -35,7 +34,7 @@ use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 
 pub struct TcpLog {
-    outbox: Outbox<Bytes>,
+    outbox: Outbox,
     recorder: Recorder,
 }
 
@@ -84,12 +83,9 @@ impl Plugin for TcpLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        if let Some(record) = self.recorder.record(x) {
-            let mut line = BytesMut::with_capacity(record.len() + 1);
-            line.put_slice(&record);
-            line.put_u8(b'\n');
-            let bytes = line.len();
-            self.outbox.push(line.freeze(), bytes);
-        }
+        let outbox = self.outbox.clone();
+        self.recorder.record(x, move |record, _| {
+            outbox.push([&record, &b"\n"[..]].concat())
+        });
     }
 }

@@ -22,7 +22,6 @@
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 
-use bytes::Bytes;
 use schema::types::Host;
 use schema::{Record, Violations};
 use serde::Deserialize;
@@ -34,7 +33,7 @@ use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 
 pub struct UdpLog {
-    outbox: Outbox<Bytes>,
+    outbox: Outbox,
     recorder: Recorder,
 }
 
@@ -75,9 +74,8 @@ impl Plugin for UdpLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        if let Some(record) = self.recorder.record(x) {
-            let bytes = record.len();
-            self.outbox.push(record, bytes);
-        }
+        let outbox = self.outbox.clone();
+        self.recorder
+            .record(x, move |record, _| outbox.push(record));
     }
 }

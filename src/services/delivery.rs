@@ -7,6 +7,7 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::{Semaphore, watch};
@@ -54,22 +55,29 @@ impl Default for DeliveryOptions {
     }
 }
 
-/// Sends records in the background. Records that wait when it is dropped are still delivered.
-pub struct Outbox<T>(Arc<Queue<T>>);
+/// Sends records in the background. Records that wait when its last clone is dropped are still
+/// delivered.
+#[derive(Clone)]
+pub struct Outbox(Arc<OpenQueue>);
 
-impl<T> Outbox<T> {
-    /// Adds a record with this size in bytes. Never waits.
-    pub fn push(&self, record: T, bytes: usize) {
-        self.0.push(record, bytes);
+/// Closes the queue when dropped.
+struct OpenQueue(Arc<Queue<Bytes>>);
+
+impl Outbox {
+    /// Adds a record. Never waits.
+    pub fn push(&self, record: impl Into<Bytes>) {
+        let record = record.into();
+        let bytes = record.len();
+        self.queue().push(record, bytes);
     }
 
     /// The records that wait for delivery.
-    pub fn queue(&self) -> &Queue<T> {
-        &self.0
+    pub fn queue(&self) -> &Queue<Bytes> {
+        &self.0.0
     }
 }
 
-impl<T> Drop for Outbox<T> {
+impl Drop for OpenQueue {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -81,28 +89,7 @@ pub struct Deliveries {
     tasks: Tasks,
     /// Whether the node is stopping: each batch gets one more attempt.
     stopping: watch::Sender<bool>,
-    open: Mutex<Vec<Weak<dyn Pending>>>,
-}
-
-trait Pending: Send + Sync {
-    /// Sends the rest without waiting for complete batches.
-    fn finish(&self);
-    fn is_delivered(&self) -> bool;
-    fn server(&self) -> String;
-}
-
-impl<T: Send> Pending for Queue<T> {
-    fn finish(&self) {
-        self.close();
-    }
-
-    fn is_delivered(&self) -> bool {
-        self.is_idle()
-    }
-
-    fn server(&self) -> String {
-        self.name().to_owned()
-    }
+    open: Mutex<Vec<Weak<Queue<Bytes>>>>,
 }
 
 impl Deliveries {
@@ -116,16 +103,15 @@ impl Deliveries {
 
     /// Starts to deliver records with `send`, which returns why a batch could not be delivered.
     /// `server` is used in metrics and logs, and must not contain secrets.
-    pub fn outbox<T, F>(
+    pub fn outbox<F>(
         &self,
         plugin: &'static str,
         server: &str,
         options: DeliveryOptions,
         metrics: &Metrics,
-        send: impl Fn(Arc<[T]>) -> F + Send + Sync + 'static,
-    ) -> Outbox<T>
+        send: impl Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
+    ) -> Outbox
     where
-        T: Send + Sync + 'static,
         F: Future<Output = Result<(), String>> + 'static,
     {
         let queue_options = QueueOptions {
@@ -147,9 +133,8 @@ impl Deliveries {
             .start("log delivery", move || Arc::clone(&delivery).run());
         let mut open = self.open.lock();
         open.retain(|queue| queue.strong_count() > 0);
-        let pending: Weak<Queue<T>> = Arc::downgrade(&queue);
-        open.push(pending);
-        Outbox(queue)
+        open.push(Arc::downgrade(&queue));
+        Outbox(Arc::new(OpenQueue(queue)))
     }
 
     /// Called when the node stops. Accepts no more records, and waits until all were sent once
@@ -158,10 +143,10 @@ impl Deliveries {
         let started = Instant::now();
         self.stopping.send_replace(true);
         let open: Vec<_> = self.open.lock().iter().filter_map(Weak::upgrade).collect();
-        open.iter().for_each(|queue| queue.finish());
+        open.iter().for_each(|queue| queue.close());
         loop {
-            let rest = open.iter().filter(|queue| !queue.is_delivered());
-            let rest: Vec<String> = rest.map(|queue| queue.server()).collect();
+            let rest = open.iter().filter(|queue| !queue.is_idle());
+            let rest: Vec<String> = rest.map(|queue| queue.name().to_owned()).collect();
             if rest.is_empty() || started.elapsed() >= limit {
                 return rest;
             }
@@ -171,8 +156,8 @@ impl Deliveries {
 }
 
 /// The background task of an outbox.
-struct LogDelivery<T, S> {
-    queue: Arc<Queue<T>>,
+struct LogDelivery<S> {
+    queue: Arc<Queue<Bytes>>,
     options: DeliveryOptions,
     send: S,
     stopping: watch::Receiver<bool>,
@@ -182,10 +167,9 @@ struct LogDelivery<T, S> {
     last_logged: Mutex<Option<Instant>>,
 }
 
-impl<T, S, F> LogDelivery<T, S>
+impl<S, F> LogDelivery<S>
 where
-    T: Send + Sync + 'static,
-    S: Fn(Arc<[T]>) -> F + Send + Sync + 'static,
+    S: Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
     F: Future<Output = Result<(), String>> + 'static,
 {
     async fn run(self: Arc<Self>) {
@@ -194,7 +178,7 @@ where
             let full = self.queue.wait_for(self.options.max_batch_size);
             // incomplete batches are sent after the delay
             let _ = tokio::time::timeout(self.options.max_coalescing_delay, full).await;
-            let batch: Arc<[T]> = self.queue.take(self.options.max_batch_size).into();
+            let batch: Arc<[Bytes]> = self.queue.take(self.options.max_batch_size).into();
             if batch.is_empty() {
                 // closed
                 return;
@@ -214,7 +198,7 @@ where
     }
 
     /// Sends a batch until it is delivered, or for `max_retry_time`.
-    async fn deliver(self: Arc<Self>, batch: Arc<[T]>) {
+    async fn deliver(self: Arc<Self>, batch: Arc<[Bytes]>) {
         let (started, records) = (Instant::now(), batch.len() as u64);
         let mut pause = self.options.initial_retry_delay;
         let mut stopping = self.stopping.clone();
@@ -282,11 +266,11 @@ mod tests {
 
     /// Delivers these records. The first `failures` attempts fail. Returns the received batches.
     async fn deliver(
-        records: usize,
+        records: u8,
         failures: usize,
         options: DeliveryOptions,
         metrics: &Metrics,
-    ) -> Vec<Vec<usize>> {
+    ) -> Vec<Vec<u8>> {
         let deliveries = Deliveries::new(Tasks::on(actix_rt::Arbiter::current()));
         let attempts = Arc::new(Mutex::new((0, Vec::new())));
         let received = Arc::clone(&attempts);
@@ -295,7 +279,7 @@ mod tests {
             attempts.0 += 1;
             let fails = attempts.0 <= failures;
             if !fails {
-                attempts.1.push(batch.to_vec());
+                attempts.1.push(batch.concat());
             }
             std::future::ready(if fails {
                 Err("down".to_owned())
@@ -303,8 +287,8 @@ mod tests {
                 Ok(())
             })
         });
-        (0..records).for_each(|record| outbox.push(record, 1));
-        let queue = Arc::clone(&outbox.0);
+        (0..records).for_each(|record| outbox.push(vec![record]));
+        let queue = Arc::clone(&outbox.0.0);
         drop(outbox);
         while !queue.is_idle() {
             actix_rt::time::sleep(Duration::from_millis(1)).await;
@@ -355,11 +339,11 @@ mod tests {
             std::future::pending()
         });
         for record in 0..20 {
-            outbox.push(record, 1);
+            outbox.push(vec![record]);
             actix_rt::time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(sent.load(Ordering::Relaxed), 3);
-        assert_eq!(outbox.queue().take(20), [17, 18, 19]);
+        assert_eq!(outbox.queue().take(20).concat(), [17, 18, 19]);
     }
 
     #[actix_rt::test]
@@ -374,7 +358,7 @@ mod tests {
         let outbox = deliveries.outbox("test", "server", options, &metrics, |_| {
             std::future::ready(Err("down".to_owned()))
         });
-        outbox.push(1, 1);
+        outbox.push("record");
         let rest = deliveries.finish(Duration::from_secs(10)).await;
         assert!(rest.is_empty(), "{rest:?}");
         let dropped = "reason=\"sink failed\"} 1";

@@ -5,6 +5,8 @@
 //! | [`config_view`] | looks up entities in the configuration |
 //! | [`counters`] | counters for fixed windows, shared by all workers |
 //! | [`delivery`] | sends log records to other servers |
+//! | [`disk_cache`] | keeps what was fetched from other servers across restarts |
+//! | [`encoder`] | encodes log records in the background |
 //! | [`entities`] | changes entities |
 //! | [`files`] | log files |
 //! | [`http`] | HTTP client |
@@ -26,6 +28,8 @@
 pub mod config_view;
 pub mod counters;
 pub mod delivery;
+pub mod disk_cache;
+pub mod encoder;
 pub mod entities;
 pub mod files;
 pub mod http;
@@ -70,10 +74,13 @@ pub struct Services {
     pub metrics: Arc<Metrics>,
     /// Counters in memory, for rate limits.
     pub counters: Arc<counters::Counters>,
+    /// Encodes log records, traces and metrics.
+    pub encoder: Arc<encoder::Encoder>,
     /// Log files.
     pub files: files::LogFiles,
     /// Sends log records to other servers.
     pub deliveries: delivery::Deliveries,
+    pub disk_cache: disk_cache::DiskCache,
     pub http: http::HttpClient,
     pub network: network::Network,
     /// Recent messages of the node's log.

@@ -15,6 +15,7 @@ pub mod client_certificate;
 pub mod header_credentials;
 pub mod key_set;
 pub mod oauth2_token;
+pub mod signatures;
 pub mod token;
 pub mod unverified;
 pub mod username;

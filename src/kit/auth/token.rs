@@ -7,6 +7,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
+use crate::kit::auth::signatures::CachingKey;
 use crate::kit::unique_json;
 
 /// Maximum length of a token, in bytes.
@@ -158,9 +159,11 @@ impl<'a> JsonWebToken<'a> {
 
     /// Whether the signature was created with the private key of this public key, which must be of
     /// the type that the token's algorithm uses.
-    pub fn is_signed_by(&self, key: &ParsedPublicKey) -> bool {
-        key.verify_sig(self.signed.as_bytes(), &self.signature)
-            .is_ok()
+    pub fn is_signed_by(&self, key: &CachingKey<ParsedPublicKey>) -> bool {
+        let (signed, signature) = (self.signed.as_bytes(), &self.signature);
+        key.accepts(signed, signature, |key| {
+            key.verify_sig(signed, signature).is_ok()
+        })
     }
 }
 

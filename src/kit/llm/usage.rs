@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::kit::logs::fields::{AddedFields, FieldMode};
+use crate::kit::logs::fields::{self, FieldMode};
 use crate::plugin::Exchange;
 
 /// The use of a language model by a request. Other plugins find it in `x.find_shared`.
@@ -65,8 +65,6 @@ impl LlmUsage {
 
 /// Adds a field to the log record of a request.
 pub fn add_log_field(x: &mut Exchange, path: &[&str], value: Value) {
-    x.record = None;
     let path = path.iter().map(|name| (*name).to_owned()).collect();
-    let fields = x.shared::<AddedFields>();
-    fields.0.push((path, Some(value), FieldMode::Set));
+    fields::change(x, path, Some(value), FieldMode::Set);
 }

@@ -1,6 +1,7 @@
 //! Shared by log plugins.
 
 pub mod fields;
+pub mod finished;
 pub mod http;
 pub mod queue;
 pub mod record;

@@ -1,6 +1,6 @@
 //! The log record of a request, in Kong's format. Used by all log plugins.
 //!
-//! It is created when the first plugin needs it in the log phase, and then reused.
+//! It is created when the first plugin needs it, and then reused.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -14,27 +14,26 @@ use smallvec::SmallVec;
 
 use crate::http::Headers;
 use crate::http::query;
-use crate::kit::logs::fields::AddedFields;
+use crate::kit::logs::finished::FinishedRequest;
 use crate::kit::tracing::LoggedTraceIds;
 use crate::model::{WORKSPACE, WORKSPACE_ID};
-use crate::plugin::Exchange;
 use crate::plugin::exchange::{Attempt, Delivery, ResponseSource, Timing};
 use crate::services::redact::{REDACTED, Redactor, hide_cookies};
 
-/// The record as JSON, without a line break. Credentials are redacted.
-pub fn record(x: &mut Exchange, redactor: &Redactor) -> Bytes {
-    if let Some(record) = &x.record {
-        return record.clone();
+impl FinishedRequest {
+    /// The record as JSON, without a line break. Credentials are redacted.
+    pub fn record(&self, redactor: &Redactor) -> Bytes {
+        let record = self.record.get_or_init(|| {
+            let mut text = Vec::with_capacity(2048);
+            // cannot fail: writing to memory
+            let _ = serde_json::to_writer(&mut text, &LogRecord::of(self, redactor));
+            match &self.added_fields {
+                Some(added) => added.apply(&text).into(),
+                None => text.into(),
+            }
+        });
+        record.clone()
     }
-    let mut text = Vec::with_capacity(2048);
-    // cannot fail: writing to memory
-    let _ = serde_json::to_writer(&mut text, &LogRecord::of(x, redactor));
-    if let Some(added) = x.find_shared::<AddedFields>() {
-        text = added.apply(&text);
-    }
-    let record = Bytes::from(text);
-    x.record = Some(record.clone());
-    record
 }
 
 /// Latencies in milliseconds.
@@ -51,8 +50,7 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    pub fn of(x: &Exchange) -> Self {
-        let timing = &x.timing;
+    pub fn of(timing: &Timing) -> Self {
         let finished = timing.finished.unwrap_or_else(std::time::Instant::now);
         let whole = finished.saturating_duration_since(timing.started);
         let Some(asked) = timing.upstream_started else {
@@ -86,13 +84,8 @@ pub fn milliseconds(at: SystemTime) -> u64 {
 }
 
 /// The requested host, in lower case and without a port; `kong` if there is none.
-pub fn host(x: &Exchange) -> Cow<'_, str> {
-    let Some(host) = x
-        .request
-        .headers
-        .get_str("host")
-        .filter(|host| !host.is_empty())
-    else {
+pub fn host(headers: &Headers) -> Cow<'_, str> {
+    let Some(host) = headers.get_str("host").filter(|host| !host.is_empty()) else {
         return Cow::Borrowed("kong");
     };
     let name = match host.rfind(':') {
@@ -108,9 +101,9 @@ pub fn host(x: &Exchange) -> Cow<'_, str> {
 
 /// The upstream's status, such as `200`, or `502, 200` after two attempts; empty if no upstream was
 /// contacted.
-pub fn upstream_status(x: &Exchange) -> String {
+pub fn upstream_status(attempts: &[Attempt]) -> String {
     let mut text = String::new();
-    for status in x.attempts.iter().filter_map(|t| t.status.or(t.failure)) {
+    for status in attempts.iter().filter_map(|t| t.status.or(t.failure)) {
         if !text.is_empty() {
             text.push_str(", ");
         }
@@ -180,39 +173,43 @@ struct AuthenticatedEntity<'a> {
 }
 
 impl<'a> LogRecord<'a> {
-    fn of(x: &'a Exchange, redactor: &'a Redactor) -> Self {
-        let uri = redactor.hide(&x.request.target);
+    fn of(x: &'a FinishedRequest, redactor: &'a Redactor) -> Self {
+        let uri = redactor.hide(&x.target);
         let tls = x.client.tls.as_ref().map(|tls| TlsPart {
             version: tls.version,
             cipher: &tls.cipher,
-            client_verify: match x.authenticated.certificate {
+            client_verify: match x.certificate {
                 None => "NONE",
                 Some(true) => "SUCCESS",
                 Some(false) => "FAILED",
             },
         });
-        let credential = x.authenticated.credential.as_ref();
         Self {
             request: RequestPart {
-                id: x.request_id.as_str(),
-                method: x.request.method.as_str(),
-                url: format!("{}://{}:{}{uri}", x.client.scheme, host(x), x.client.port),
+                id: x.id.as_str(),
+                method: x.method.as_str(),
+                url: format!(
+                    "{}://{}:{}{uri}",
+                    x.client.scheme,
+                    host(&x.headers),
+                    x.client.port
+                ),
                 uri,
                 querystring: LoggedQuery(redactor.hide(x.query())),
                 headers: LoggedHeaders {
-                    of: &x.request.headers,
+                    of: &x.headers,
                     kind: LoggedMessage::Request,
                     redactor,
                 },
                 size: x.size.request,
                 tls,
             },
-            upstream_uri: redactor.hide(&x.upstream.target),
-            upstream_status: upstream_status(x),
+            upstream_uri: redactor.hide(&x.upstream_target),
+            upstream_status: upstream_status(&x.attempts),
             response: ResponsePart {
-                status: x.response.status,
+                status: x.status,
                 headers: LoggedHeaders {
-                    of: &x.response.headers,
+                    of: &x.response_headers,
                     kind: LoggedMessage::Response {
                         source: x.source,
                         delivery: x.delivery,
@@ -221,12 +218,12 @@ impl<'a> LogRecord<'a> {
                 },
                 size: x.size.response,
             },
-            latencies: Latencies::of(x),
+            latencies: Latencies::of(&x.timing),
             tries: x
                 .route
                 .is_some()
                 .then_some(LoggedTries(&x.attempts, &x.timing)),
-            authenticated_entity: credential.map(|c| AuthenticatedEntity { id: &c.id }),
+            authenticated_entity: x.credential.as_deref().map(|id| AuthenticatedEntity { id }),
             route: x
                 .route
                 .as_ref()
@@ -236,7 +233,6 @@ impl<'a> LogRecord<'a> {
                 .as_ref()
                 .and_then(|service| x.configuration.logged("services", service.id)),
             consumer: x
-                .authenticated
                 .consumer
                 .as_ref()
                 .and_then(|consumer| x.configuration.logged("consumers", consumer.id)),
@@ -250,7 +246,7 @@ impl<'a> LogRecord<'a> {
             workspace: WORKSPACE_ID,
             workspace_name: WORKSPACE,
             correlation_id: x.correlation_id.as_deref(),
-            trace_id: x.find_shared(),
+            trace_id: x.trace_ids.as_ref(),
         }
     }
 }

@@ -57,7 +57,7 @@ impl LogSocket {
     }
 
     /// Sends the records of a plugin in the background.
-    pub fn outbox(self, plugin: &'static str, services: &Services) -> Outbox<Bytes> {
+    pub fn outbox(self, plugin: &'static str, services: &Services) -> Outbox {
         let name = format!("{}:{}", self.host, self.port);
         let socket = Arc::new(self);
         services.deliveries.outbox(

@@ -11,10 +11,10 @@ use schema::check::Condition;
 use schema::{Check, Field, FieldType, Value, json};
 use serde::Deserialize;
 
+use crate::kit::logs::finished::FinishedRequest;
 use crate::kit::logs::record::Latencies;
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::model::Service;
-use crate::plugin::Exchange;
 use crate::services::network::Network;
 
 /// For connecting and for each batch.
@@ -66,7 +66,7 @@ impl RequestMetric {
     }
 
     /// In milliseconds or bytes. The upstream's latency is -1 if no upstream was contacted.
-    pub fn value(self, x: &Exchange, latencies: &Latencies) -> i64 {
+    pub fn value(self, x: &FinishedRequest, latencies: &Latencies) -> i64 {
         let value = match self {
             Self::KongLatency => latencies.kong,
             Self::Latency => latencies.request,
@@ -155,8 +155,8 @@ impl FieldType for ConsumerIdentifier {
 
 impl ConsumerIdentifier {
     /// `None` without a consumer, or if it doesn't have this identifier.
-    pub fn of(self, x: &Exchange) -> Option<Cow<'_, str>> {
-        let consumer = x.authenticated.consumer.as_ref()?;
+    pub fn of(self, x: &FinishedRequest) -> Option<Cow<'_, str>> {
+        let consumer = x.consumer.as_ref()?;
         match self {
             Self::ConsumerId => Some(consumer.id.to_string().into()),
             Self::CustomId => consumer.custom_id.as_deref().map(Cow::from),

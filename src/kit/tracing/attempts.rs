@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use crate::kit::logs::finished::FinishedRequest;
 use crate::model::{Target, Upstream};
-use crate::plugin::Exchange;
 use crate::plugin::exchange::Attempt;
 
 /// When an attempt ended: it failed, or the response's headers arrived.
-pub fn ended(x: &Exchange, index: usize) -> Instant {
+pub fn ended(x: &FinishedRequest, index: usize) -> Instant {
     let next = x.attempts.get(index + 1);
     next.map(|next| next.balancer_started)
         .or(x.timing.upstream_headers)
@@ -18,8 +18,8 @@ pub fn ended(x: &Exchange, index: usize) -> Instant {
 
 /// The host name of the server that was contacted: that of the service, or of the upstream's
 /// target.
-pub fn host_name(x: &Exchange, attempt: &Attempt) -> Option<String> {
-    let host = &x.upstream.host;
+pub fn host_name(x: &FinishedRequest, attempt: &Attempt) -> Option<String> {
+    let host = &x.upstream_host;
     let Some(upstream) = x.configuration.find::<Upstream>("name", host) else {
         return Some(host.clone());
     };

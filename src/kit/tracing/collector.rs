@@ -29,7 +29,7 @@ impl Collector<'_> {
         options: DeliveryOptions,
         services: &Services,
         body: impl Fn(&[Bytes]) -> Bytes + Send + Sync + 'static,
-    ) -> Outbox<Bytes> {
+    ) -> Outbox {
         let url = ServerUrl::parse(self.url);
         let mut headers = self.headers;
         headers.extend(url.authorization);

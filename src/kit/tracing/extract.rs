@@ -65,9 +65,11 @@ fn span_id(text: &str) -> Option<u64> {
 fn baggage(headers: &Headers, prefix: &str) -> Vec<(String, Vec<u8>)> {
     let mut found = Vec::new();
     for (name, value) in headers.iter() {
-        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-        if let Some(key) = name.strip_prefix(prefix) {
-            found.push((key.to_owned(), value.to_vec()));
+        if let Some((start, key)) = name.split_at_checked(prefix.len())
+            && start.eq_ignore_ascii_case(prefix.as_bytes())
+        {
+            let key = String::from_utf8_lossy(key).to_ascii_lowercase();
+            found.push((key, value.to_vec()));
         }
     }
     found

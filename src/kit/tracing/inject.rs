@@ -1,7 +1,7 @@
 //! Adds the tracing headers for an upstream.
 
 use crate::http::Headers;
-use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId};
+use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
 
 /// Sets the headers of a format. Returns the format's name in log records and the trace ID as the
 /// format writes it.
@@ -18,12 +18,12 @@ pub fn inject(
         sampled,
     } = *span;
     let flag = if sampled == Some(true) { "1" } else { "0" };
-    let span = format!("{span_id:016x}");
-    let parent = parent_id.map(|id| format!("{id:016x}"));
+    let span = short_hex(span_id);
+    let parent = parent_id.map(short_hex);
     match format {
         TraceFormat::W3c => {
             let id = trace_id.hex();
-            headers.set("traceparent", format!("00-{id}-{span}-0{flag}"));
+            headers.set("traceparent", ["00-", &id, "-", &span, "-0", flag].concat());
             ("w3c", id)
         }
         TraceFormat::B3 => {
@@ -107,7 +107,7 @@ pub fn inject(
 fn digits(id: TraceId, default: usize) -> String {
     let length = id.length.filter(|length| matches!(length, 8 | 16));
     match length.unwrap_or(default) {
-        8 => format!("{:016x}", id.value as u64),
+        8 => short_hex(id.value as u64),
         _ => id.hex(),
     }
 }

@@ -61,8 +61,21 @@ impl TraceId {
 
     /// All 32 hexadecimal digits.
     pub fn hex(self) -> String {
-        format!("{:032x}", self.value)
+        hex(&self.value.to_be_bytes())
     }
+}
+
+/// The 16 hexadecimal digits of a span's ID, or of a short trace ID.
+pub fn short_hex(id: u64) -> String {
+    hex(&id.to_be_bytes())
+}
+
+/// Several times as fast as `format!`, which matters for the IDs of each request.
+fn hex<const N: usize>(bytes: &[u8; N]) -> String {
+    let pairs = bytes.map(|byte| [byte >> 4, byte & 15]);
+    let nibbles = pairs.as_flattened().iter();
+    let digits = nibbles.map(|n| n + if *n < 10 { b'0' } else { b'a' - 10 });
+    String::from_utf8(digits.collect()).expect("digits are ASCII")
 }
 
 /// What the headers of a request say about its trace.
@@ -99,7 +112,7 @@ pub struct OutgoingSpan {
 }
 
 /// The ID of a request's trace for its log record, in each format that was sent to the upstream.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct LoggedTraceIds(Vec<(&'static str, String)>);
 
 impl LoggedTraceIds {

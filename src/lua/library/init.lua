@@ -4,7 +4,16 @@ local native, files = ...
 local yield = coroutine.yield
 
 -- What the library and Rust share: the current phase, its request, plugin and chunk of the body.
-local state = {}
+-- The tables of a request are created when code first needs them.
+local state = setmetatable({}, {
+  __index = function(state, name)
+    if name == "request" then
+      state.request = { shared = {}, plugins = {}, ngx = {}, held = {} }
+      native.keep_tables(state.request)
+      return state.request
+    end
+  end,
+})
 -- Yielded while Rust does what the code waits for. See `LuaWait` in src/lua/current.rs.
 local WAIT = {}
 

@@ -26,8 +26,24 @@ local function run(code)
       end
     end
   end
-  state.finish_output()
-  state.share_groups()
+  if rawget(state, "request") then
+    state.finish_output()
+    state.share_groups()
+  end
+end
+
+-- The coroutines in which `serve` runs.
+local servers = setmetatable({}, { __mode = "k" })
+
+-- Runs one phase after the other, as creating a coroutine takes longer than most code. Rust resumes
+-- it with the arguments for the next phase.
+local function serve(code, phase, plugin, request)
+  servers[running()] = true
+  while true do
+    state.phase, state.plugin, state.request = phase, plugin, request
+    run(code)
+    code, phase, plugin, request = raw_yield(native.done)
+  end
 end
 
 -- What a template shows for a value.
@@ -123,7 +139,9 @@ end
 local levels, MAX_LEVEL = setmetatable({}, { __mode = "k" }), 100
 
 local function resume(co, ...)
-  if type(co) == "thread" then
+  if servers[co] then
+    return false, "cannot resume the coroutine of a request"
+  elseif type(co) == "thread" then
     local outer = running()
     levels[co] = (outer and levels[outer] or 0) + 1
     if levels[co] > MAX_LEVEL then
@@ -301,9 +319,8 @@ end
 
 math.randomseed(native.random())
 return {
-  run = run, evaluate = evaluate, transform = transform, environment = environment, view = view,
-  expressions = expressions,
-  returned_function = returned_function,
+  serve = serve, evaluate = evaluate, transform = transform, environment = environment,
+  view = view, expressions = expressions, returned_function = returned_function,
   templates = locked(function(_, name)
     if name == "shared" then
       return state.shared()

@@ -10,8 +10,8 @@ use super::{headers, set};
 use crate::http::{Body, Headers, Method};
 use crate::kit::durations;
 use crate::kit::form::{self, MAX_BODY};
-use crate::kit::logs::fields::{AddedFields, FieldMode, path_of};
-use crate::kit::logs::record::record;
+use crate::kit::logs::fields::{self, FieldMode, path_of};
+use crate::kit::logs::finished::FinishedRequest;
 use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, LuaWait, with};
 use crate::lua::json::{self, Nulls, to_lua};
 use crate::lua::limits::MAX_TEXT;
@@ -336,7 +336,7 @@ fn captures(lua: &Lua, (): ()) -> mlua::Result<(Table, Table)> {
 
 fn log_record(lua: &Lua, (): ()) -> mlua::Result<Value> {
     let record = with(|current| match &current.owner {
-        Some(owner) => Ok(record(&mut current.x, &owner.services.redactor)),
+        Some(owner) => Ok(FinishedRequest::of(&mut current.x).record(&owner.services.redactor)),
         None => Ok(Bytes::new()),
     })?;
     let record = serde_json::from_slice(&record).unwrap_or_default();
@@ -361,9 +361,7 @@ fn set_log_field(
         _ => FieldMode::Set,
     };
     with(|current| {
-        current.x.record = None;
-        let added = current.x.shared::<AddedFields>();
-        added.0.push((path_of(&path), value, mode));
+        fields::change(&mut current.x, path_of(&path), value, mode);
         Ok(None)
     })
 }

@@ -79,7 +79,10 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         "content_length" => header(&x.request.headers, "content-length")?,
         "content_type" => header(&x.request.headers, "content-type")?,
         "document_uri" | "uri" => text(&x.path)?,
-        "host" => record::host(x).into_owned().into_bytes().into(),
+        "host" => record::host(&x.request.headers)
+            .into_owned()
+            .into_bytes()
+            .into(),
         "hostname" => shown(&current.owner.as_ref()?.services.node.hostname),
         "http2" => text(if x.request.version == Version::Http2 {
             "h2"
@@ -143,7 +146,7 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         "upstream_prefix" => text(x.upstream.prefix.as_deref()?)?,
         "upstream_response_time" => upstream_time(x, x.timing.upstream_finished)?,
         "upstream_scheme" => text(&x.upstream.scheme)?,
-        "upstream_status" => shown(record::upstream_status(x)),
+        "upstream_status" => shown(record::upstream_status(&x.attempts)),
         "upstream_uri" => text(x.upstream.target.split('?').next()?)?,
         "workspace_id" => text(WORKSPACE_ID)?,
         "workspace_name" => text(WORKSPACE)?,

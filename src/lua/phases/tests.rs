@@ -68,6 +68,34 @@ fn error(source: &str) -> String {
 }
 
 #[test]
+fn a_coroutine_that_is_used_again_keeps_nothing_of_the_earlier_request() {
+    let code = code(
+        LuaPhase::Access,
+        "kong.service.request.set_header('X-Seen', tostring(kong.ctx.shared.mark))
+         kong.ctx.shared.mark = 1
+         if earlier then
+           kong.service.request.set_header('X-Resumed', tostring(coroutine.resume(earlier)))
+           kong.service.request.set_header('X-Same', tostring(earlier == coroutine.running()))
+         end
+         earlier = coroutine.running()",
+    );
+    let mut x = exchange("GET", "/", &[]);
+    for _ in 0..2 {
+        x = exchange("GET", "/", &[]);
+        run(code.run(&mut x, LuaPhase::Access)).expect("no response");
+    }
+    let found = ["x-seen", "x-resumed", "x-same"].map(|name| x.request.headers.get_str(name));
+    assert_eq!(found, [Some("nil"), Some("false"), Some("true")]);
+}
+
+#[test]
+fn code_that_yields_never_continues_in_another_request() {
+    let message = error("coroutine.yield(ngx.null) kong.response.exit(200, 'continued')");
+    assert_eq!(message, "attempt to yield outside of a coroutine");
+    returns("1", "1");
+}
+
+#[test]
 fn endless_loops_end_and_are_reported_with_their_line() {
     for source in [
         "\nwhile true do end",
@@ -492,7 +520,8 @@ fn log_records_can_be_changed() {
         &mut x,
         "kong.log.set_serialize_value('my.field', { 1, 'x' })",
     );
-    let record = crate::kit::logs::record::record(&mut x, &Default::default());
+    let record =
+        crate::kit::logs::finished::FinishedRequest::of(&mut x).record(&Default::default());
     let record: serde_json::Value = serde_json::from_slice(&record).expect("JSON");
     assert_eq!(record["my"], json!({"field": [1, "x"]}));
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::kit::logs::record::record;
+use crate::kit::logs::finished::FinishedRequest;
 use crate::plugin::testing::{exchange_with_body, message, plugin, rejected_config, run};
 use crate::services::redact::Redactor;
 
@@ -206,7 +206,7 @@ fn the_model_and_payloads_are_shown_if_configured() {
             true => json!({"request": sent(&mut x).to_string(), "response": answer}),
             false => Value::Null,
         };
-        let record = record(&mut x, &Redactor::default());
+        let record = FinishedRequest::of(&mut x).record(&Redactor::default());
         let record: Value = serde_json::from_slice(&record).expect("JSON");
         assert_eq!(record["ai"]["proxy"]["payload"], payload);
     }

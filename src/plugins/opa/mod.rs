@@ -225,7 +225,7 @@ impl Opa {
         PolicyInput {
             request: InputRequest {
                 http: InputHttp {
-                    host: record::host(x),
+                    host: record::host(&x.request.headers),
                     port: x.client.port.to_string(),
                     tls: InputTls {
                         version: x.client.tls.as_ref().map(|tls| tls.version),

@@ -66,9 +66,11 @@
 //! # Keys
 //! Each node fetches the provider's discovery document and keys in the background. If a token is
 //! signed with an unknown key, it fetches them again, at most once per `rediscovery_lifetime`. If
-//! the provider doesn't respond, the last ones stay valid. `GET /openid-connect/issuers` of the
-//! Admin API shows them, and `DELETE` fetches them again on all nodes. Supported algorithms are
-//! RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA with Ed25519.
+//! the provider doesn't respond, the last ones stay valid. They are also saved in the data
+//! directory, and a node that starts while the provider is down uses them if they are less than a
+//! day old. `GET /openid-connect/issuers` of the Admin API shows them, and `DELETE` fetches them
+//! again on all nodes. Supported algorithms are RS256, RS384, RS512, PS256, PS384, PS512, ES256,
+//! ES384 and EdDSA with Ed25519.
 //!
 //! # Scope
 //! Global, service or route.

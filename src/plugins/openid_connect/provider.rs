@@ -3,6 +3,9 @@
 //! A background task fetches them for all configurations with the same [`ProviderSource`]: when the
 //! first one is created, then regularly, and when a token was signed with an unknown key. So there
 //! is never more than one request at a time, and requests with known keys never wait.
+//!
+//! The result is saved on disk, so that a node that starts while the provider is unavailable can
+//! still verify tokens.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
@@ -13,12 +16,14 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use schema::url::Url;
 use schema::{Object, Value};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::proxies::{ProviderClient, ProviderProxies};
 use crate::kit::auth::key_set::PublicKeySet;
 use crate::plugin::Services;
+use crate::services::disk_cache::DiskCache;
 use crate::services::http::HttpRequest;
 
 /// Maximum size of a discovery document or key set, in bytes.
@@ -27,6 +32,8 @@ const MAX_DOCUMENT: usize = 512 * 1024;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum pause until something is known about the provider, as all requests fail until then.
 const MAX_FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// Keys on disk that are older aren't used: the provider may have revoked them.
+const MAX_SAVED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 const WELL_KNOWN: &str = "/.well-known/";
 /// Endpoints for clients with a certificate (RFC 8705, section 5).
 const MTLS_ALIASES: &str = "mtls_endpoint_aliases";
@@ -54,6 +61,13 @@ pub struct ProviderSource {
 }
 
 impl ProviderSource {
+    /// The key on disk. Keys from a server that wasn't verified must not be used for one that is.
+    fn cache_key(&self) -> String {
+        let (issuer, key_sets) = (&self.issuer, self.key_sets.join(" "));
+        let (has_document, verify) = (self.has_document, self.verify);
+        format!("openid-connect {has_document} {verify} {issuer} {key_sets}")
+    }
+
     fn document_url(&self) -> String {
         if self.issuer.contains(WELL_KNOWN) {
             return self.issuer.clone();
@@ -64,13 +78,14 @@ impl ProviderSource {
 }
 
 /// What is known about a provider.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct ProviderData {
     /// The discovery document (OpenID Connect Discovery 1.0, section 3), without unusable
     /// endpoints.
     pub document: Object,
     /// The `iss` claim of its tokens.
     pub issuer: String,
+    #[serde(skip)]
     pub keys: PublicKeySet,
     /// Key sets as they were published, by URL.
     key_sets: Vec<(String, Value)>,
@@ -125,6 +140,7 @@ pub struct Provider {
     status: watch::Sender<DiscoveryStatus>,
     /// Wakes the background task.
     wake: Arc<Notify>,
+    disk: DiskCache,
 }
 
 /// The providers of this node's configurations.
@@ -147,6 +163,7 @@ impl Provider {
             data: ArcSwapOption::empty(),
             status: watch::Sender::new(DiscoveryStatus::Fetching),
             wake: Arc::default(),
+            disk: services.disk_cache.clone(),
         });
         known.push(Arc::downgrade(&provider));
         drop(known);
@@ -199,8 +216,21 @@ impl Provider {
         self.wake.notify_one();
     }
 
-    async fn fetch_all(&self, http: &ProviderClient) -> Result<ProviderData, String> {
-        let old = self.data.load_full().unwrap_or_default();
+    /// What an earlier run of this node has saved, unless it is too old.
+    async fn saved(&self) -> Option<Arc<ProviderData>> {
+        let mut saved: ProviderData = self.disk.load(&self.source.cache_key()).await?;
+        for (_, set) in &saved.key_sets {
+            saved.keys.add(set);
+        }
+        (saved.since?.elapsed().ok()? < MAX_SAVED_AGE).then(|| Arc::new(saved))
+    }
+
+    /// Key sets that can't be fetched are taken from `old`.
+    async fn fetch_all(
+        &self,
+        http: &ProviderClient,
+        old: Option<&ProviderData>,
+    ) -> Result<ProviderData, String> {
         let mut new = ProviderData {
             issuer: self.source.issuer.clone(),
             is_complete: true,
@@ -226,7 +256,7 @@ impl Provider {
                     let error = result.err().unwrap_or_else(|| "not a key set".to_owned());
                     tracing::warn!(url, error, "cannot fetch keys of identity provider");
                     new.is_complete = false;
-                    let mut known = old.key_sets.iter();
+                    let mut known = old.iter().flat_map(|old| &old.key_sets);
                     known.find(|(known, _)| known == url).map(|(_, set)| {
                         new.keys.add(set);
                         set.clone()
@@ -261,18 +291,32 @@ impl Provider {
 
     /// Fetches everything. Returns whether all of it was there.
     async fn update(&self, http: &ProviderClient) -> bool {
-        match self.fetch_all(http).await {
-            Ok(data) => {
-                let is_complete = data.is_complete;
-                self.data.store(Some(Arc::new(data)));
-                is_complete
-            }
+        let old = match self.known() {
+            Some(known) => Some(known),
+            None => self.saved().await,
+        };
+        let issuer = &self.source.issuer;
+        let data = match self.fetch_all(http, old.as_deref()).await {
+            Ok(data) => Arc::new(data),
             Err(error) => {
-                let issuer = &self.source.issuer;
-                tracing::error!(issuer, error, "cannot discover identity provider");
-                false
+                let using_earlier_keys = old.is_some();
+                tracing::error!(
+                    issuer,
+                    error,
+                    using_earlier_keys,
+                    "cannot discover identity provider"
+                );
+                self.data.store(old);
+                return false;
             }
+        };
+        if data.is_complete
+            && let Err(error) = self.disk.save(&self.source.cache_key(), &*data).await
+        {
+            tracing::warn!(issuer, %error, "cannot save keys of identity provider");
         }
+        self.data.store(Some(Arc::clone(&data)));
+        data.is_complete
     }
 
     /// Sets what is known.

@@ -1,9 +1,8 @@
 //! Sends messages of the node's log.
 
-use bytes::Bytes;
 use tracing::Level;
 
-use crate::plugin::Exchange;
+use crate::kit::logs::finished::FinishedRequest;
 use crate::plugins::opentelemetry::messages::{
     AttributeValue, ExportedLog, KeyValue, Resource, Span,
 };
@@ -13,7 +12,7 @@ use crate::services::delivery::Outbox;
 use crate::services::log_messages::{LogMessage, LogReader};
 
 pub struct LogExporter {
-    pub outbox: Outbox<Bytes>,
+    pub outbox: Outbox,
     pub reader: LogReader,
 }
 
@@ -22,12 +21,12 @@ impl LogExporter {
     /// of the request, if they are sent.
     pub fn export(
         &self,
-        x: &Exchange,
+        x: &FinishedRequest,
         trace: &RequestTrace,
         spans: &[Span],
         resource: Option<&Resource>,
     ) {
-        let request_id = x.request_id.as_str();
+        let request_id = x.id.as_str();
         let [of_request, others] = self.reader.take(request_id);
         for message in of_request {
             let mut record = record(message);

@@ -57,10 +57,12 @@ use schema::types::{HeaderName, Url};
 use schema::{Check, Field, FieldType, Object, Record, Value, Violations, json};
 use serde::Deserialize;
 
+use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceId};
+use crate::plugin::timed::{PluginRun, PluginRuns};
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, RequestState, Services};
 use crate::plugins::opentelemetry::logs::LogExporter;
 use crate::plugins::opentelemetry::messages::{
@@ -73,15 +75,21 @@ use crate::services::delivery::Outbox;
 use crate::services::redact::Redactor;
 
 pub struct OpenTelemetry {
-    traces: Option<Outbox<Bytes>>,
-    logs: Option<LogExporter>,
+    exporter: Arc<OtlpExporter>,
+    encoder: RequestEncoder,
     propagation: Propagation,
-    tracing: TracingOptions,
     sampling_rate: f64,
     response_header: Option<HeaderName>,
-    redactor: Arc<Redactor>,
     trace: RequestState<RequestTrace>,
     resource: ResourceAttributes,
+}
+
+/// Sends the spans and log messages of requests.
+struct OtlpExporter {
+    traces: Option<Outbox>,
+    logs: Option<LogExporter>,
+    tracing: TracingOptions,
+    redactor: Arc<Redactor>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -182,29 +190,34 @@ impl Plugin for OpenTelemetry {
         }
         let resource = ResourceAttributes::new(config.resource_attributes.clone(), env);
         let fixed = resource.fixed();
-        Ok(Self {
+        let sampling_rate = config.sampling_rate.unwrap_or(tracing.sampling_rate);
+        let exporter = OtlpExporter {
             traces: traces.map(|url| config.outbox(url, fixed.clone(), env)),
             logs: logs.map(|url| LogExporter {
                 outbox: config.outbox(url, fixed.clone(), env),
                 reader: env.services.log_messages.reader(),
             }),
-            propagation: Propagation::new(config.propagation, config.header_type, None),
-            sampling_rate: config.sampling_rate.unwrap_or(tracing.sampling_rate),
             tracing,
-            response_header: config.http_response_header_for_traceid,
             redactor: Arc::clone(&env.services.redactor),
+        };
+        Ok(Self {
+            exporter: Arc::new(exporter),
+            encoder: RequestEncoder::new(Self::NAME, env),
+            propagation: Propagation::new(config.propagation, config.header_type, None),
+            sampling_rate,
+            response_header: config.http_response_header_for_traceid,
             trace: RequestState::new(env.id),
             resource,
         })
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        if self.traces.is_none() {
+        if self.exporter.traces.is_none() {
             return Ok(());
         }
         let incoming = self.propagation.extract(&x.request.headers);
         let trace = self.start(&incoming);
-        let (span_id, parent_id) = if self.tracing.includes("balancer") {
+        let (span_id, parent_id) = if self.exporter.tracing.includes("balancer") {
             (trace.balancer, Some(trace.root))
         } else {
             (trace.root, trace.parent)
@@ -222,7 +235,7 @@ impl Plugin for OpenTelemetry {
 
     fn header_filter(&self, x: &mut Exchange) {
         if let Some(name) = &self.response_header
-            && self.traces.is_some()
+            && self.exporter.traces.is_some()
         {
             let trace = self.take(x);
             x.response.headers.append(&name.0, trace.id.hex());
@@ -232,18 +245,38 @@ impl Plugin for OpenTelemetry {
 
     fn log(&self, x: &mut Exchange) {
         let trace = self.take(x);
+        if !trace.sampled && self.exporter.logs.is_none() {
+            return;
+        }
         let resource = self.resource.of_request(x);
+        let runs = x.find_shared::<PluginRuns>();
+        let runs = runs.map_or_else(Vec::new, |runs| runs.0.clone());
+        let exporter = Arc::clone(&self.exporter);
+        self.encoder.encode(x, move |request| {
+            exporter.export(request, &trace, &runs, resource.as_ref());
+        });
+    }
+}
+
+impl OtlpExporter {
+    fn export(
+        &self,
+        request: &FinishedRequest,
+        trace: &RequestTrace,
+        runs: &[PluginRun],
+        resource: Option<&Resource>,
+    ) {
         let mut spans = Vec::new();
         if let Some(outbox) = &self.traces
             && trace.sampled
         {
-            spans = spans::of(x, &trace, &self.tracing, &self.redactor);
+            spans = spans::of(request, trace, runs, &self.tracing, &self.redactor);
             for span in &spans {
-                push(outbox, resource.as_ref(), span);
+                push(outbox, resource, span);
             }
         }
         if let Some(logs) = &self.logs {
-            logs.export(x, &trace, &spans, resource.as_ref());
+            logs.export(request, trace, &spans, resource);
         }
     }
 }
@@ -260,8 +293,8 @@ impl OpenTelemetry {
 
     fn start(&self, incoming: &IncomingTrace) -> RequestTrace {
         let id = incoming.trace_id.unwrap_or_else(TraceId::random);
-        let sampled = self.traces.is_some()
-            && self.tracing.is_enabled()
+        let sampled = self.exporter.traces.is_some()
+            && self.exporter.tracing.is_enabled()
             && incoming.sampled != Some(false)
             && is_sampled(id, self.sampling_rate);
         RequestTrace {
@@ -282,19 +315,18 @@ fn is_sampled(id: TraceId, rate: f64) -> bool {
 }
 
 /// Sends a record, with a resource of its own if it depends on the request.
-fn push(outbox: &Outbox<Bytes>, resource: Option<&Resource>, record: &impl Message) {
+fn push(outbox: &Outbox, resource: Option<&Resource>, record: &impl Message) {
     let mut record = Bytes::from(record.encode_to_vec());
     if let Some(resource) = resource {
         let records = of_resource(resource, &[record]);
         record = records.encode_to_vec().into();
     }
-    let bytes = record.len();
-    outbox.push(record, bytes);
+    outbox.push(record);
 }
 
 impl Config {
     /// Without a resource, each record has its own.
-    fn outbox(&self, url: &str, resource: Option<Resource>, env: &Env) -> Outbox<Bytes> {
+    fn outbox(&self, url: &str, resource: Option<Resource>, env: &Env) -> Outbox {
         let content_type = (
             "Content-Type".to_owned(),
             "application/x-protobuf".to_owned(),

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use crate::kit::logs::finished::FinishedRequest;
 use crate::kit::logs::record::host;
 use crate::kit::tracing::attempts;
 use crate::model::Upstream;
-use crate::plugin::Exchange;
-use crate::plugin::timed::{PluginRun, PluginRuns};
+use crate::plugin::timed::PluginRun;
 use crate::plugins::opentelemetry::RequestTrace;
 use crate::plugins::opentelemetry::messages::{
     AttributeValue, CLIENT, FAILED, INTERNAL, KeyValue, SERVER, Span,
@@ -17,14 +17,12 @@ use crate::services::redact::Redactor;
 
 /// The spans of a finished request.
 pub fn of(
-    x: &Exchange,
+    x: &FinishedRequest,
     trace: &RequestTrace,
+    runs: &[PluginRun],
     tracing: &TracingOptions,
     redactor: &Redactor,
 ) -> Vec<Span> {
-    let runs = x
-        .find_shared::<PluginRuns>()
-        .map_or(&[][..], |runs| &runs.0);
     let mut spans = vec![root(x, trace, redactor)];
     if tracing.includes("router") {
         spans.push(router(x, trace, runs));
@@ -41,7 +39,7 @@ pub fn of(
             let mut span = child(x, trace, "kong.dns".to_owned(), times);
             span.kind = CLIENT;
             span.attributes = vec![
-                KeyValue::new("dns.record.domain", x.upstream.host.as_str()),
+                KeyValue::new("dns.record.domain", x.upstream_host.as_str()),
                 KeyValue::new(
                     "dns.record.port",
                     AttributeValue::Number(attempt.port.into()),
@@ -65,7 +63,7 @@ pub fn nanoseconds(time: SystemTime) -> u64 {
 
 /// A span within that of the request.
 fn child(
-    x: &Exchange,
+    x: &FinishedRequest,
     trace: &RequestTrace,
     name: String,
     (started, finished): (Instant, Instant),
@@ -83,20 +81,16 @@ fn child(
     }
 }
 
-fn root(x: &Exchange, trace: &RequestTrace, redactor: &Redactor) -> Span {
+fn root(x: &FinishedRequest, trace: &RequestTrace, redactor: &Redactor) -> Span {
     let finished = x.timing.finished.unwrap_or_else(Instant::now);
     let mut span = child(x, trace, "kong".to_owned(), (x.timing.started, finished));
     span.span_id = trace.root.to_be_bytes().to_vec();
     let parent = trace.parent.map(|id| id.to_be_bytes().to_vec());
     span.parent_span_id = parent.unwrap_or_default();
     span.kind = SERVER;
-    let host = host(x);
-    let url = format!(
-        "{}://{host}{}",
-        x.client.scheme,
-        redactor.hide(&x.request.target)
-    );
-    let flavor = match x.request.version.number() {
+    let host = host(&x.headers);
+    let url = format!("{}://{host}{}", x.client.scheme, redactor.hide(&x.target));
+    let flavor = match x.version.number() {
         "2" => "2.0",
         version => version,
     };
@@ -104,16 +98,16 @@ fn root(x: &Exchange, trace: &RequestTrace, redactor: &Redactor) -> Span {
         .route
         .as_ref()
         .and_then(|route| route.paths.as_ref()?.first());
-    let status = AttributeValue::Integer(x.response.status.into());
+    let status = AttributeValue::Integer(x.status.into());
     span.attributes = vec![
-        KeyValue::new("http.method", x.request.method.as_str()),
+        KeyValue::new("http.method", x.method.as_str()),
         KeyValue::new("http.url", url),
         KeyValue::new("http.host", host.as_ref()),
         KeyValue::new("http.scheme", x.client.scheme),
         KeyValue::new("http.flavor", flavor),
         KeyValue::new("http.client_ip", x.client.ip.to_string()),
         KeyValue::new("net.peer.ip", x.client.peer.ip().to_string()),
-        KeyValue::new("kong.request.id", x.request_id.as_str()),
+        KeyValue::new("kong.request.id", x.id.as_str()),
         KeyValue::new("http.status_code", status),
         KeyValue::new("http.route", route.map_or("", String::as_str)),
     ];
@@ -121,7 +115,7 @@ fn root(x: &Exchange, trace: &RequestTrace, redactor: &Redactor) -> Span {
 }
 
 /// The time for finding the route is that between the surrounding plugins.
-fn router(x: &Exchange, trace: &RequestTrace, runs: &[PluginRun]) -> Span {
+fn router(x: &FinishedRequest, trace: &RequestTrace, runs: &[PluginRun]) -> Span {
     let rewrites = runs.iter().take_while(|run| run.phase == "rewrite").count();
     let (before, after) = runs.split_at(rewrites);
     let started = before.last().map_or(x.timing.started, |run| run.finished);
@@ -132,12 +126,12 @@ fn router(x: &Exchange, trace: &RequestTrace, runs: &[PluginRun]) -> Span {
 }
 
 /// Whether the service's host is a name in DNS, and not an address or an upstream.
-fn resolves_name(x: &Exchange) -> bool {
-    let host = &x.upstream.host;
+fn resolves_name(x: &FinishedRequest) -> bool {
+    let host = &x.upstream_host;
     host.parse::<IpAddr>().is_err() && x.configuration.find::<Upstream>("name", host).is_none()
 }
 
-fn balancer(x: &Exchange, trace: &RequestTrace, index: usize) -> Span {
+fn balancer(x: &FinishedRequest, trace: &RequestTrace, index: usize) -> Span {
     let attempt = &x.attempts[index];
     let finished = match x.timing.upstream_finished {
         Some(finished) if index + 1 == x.attempts.len() => finished,

@@ -40,7 +40,7 @@ fn traced(plugin: &OpenTelemetry, x: &mut Exchange) -> Vec<Span> {
 fn finish(plugin: &OpenTelemetry, x: &mut Exchange) -> Vec<Span> {
     x.timing.finished = Some(Instant::now());
     plugin.log(x);
-    let outbox = plugin.traces.as_ref().expect("an endpoint");
+    let outbox = plugin.exporter.traces.as_ref().expect("an endpoint");
     let spans = outbox.queue().take(100).into_iter();
     spans
         .map(|span| Span::decode(span).expect("a span"))
@@ -178,7 +178,7 @@ fn log_messages_belong_to_the_trace() {
             .add(request_id.to_owned(), message);
     }
     let spans = traced(&plugin, &mut x);
-    let outbox = &plugin.logs.as_ref().expect("an endpoint").outbox;
+    let outbox = &plugin.exporter.logs.as_ref().expect("an endpoint").outbox;
     let records = outbox.queue().take(100).into_iter();
     let records: Vec<ExportedLog> = records
         .map(|record| ExportedLog::decode(record).expect("a record"))
@@ -225,7 +225,7 @@ fn resource_attributes_can_depend_on_the_request() {
         x.timing.finished = Some(Instant::now());
         plugin.log(&mut x);
     }
-    let outbox = plugin.traces.as_ref().expect("an endpoint");
+    let outbox = plugin.exporter.traces.as_ref().expect("an endpoint");
     let sent = joined(&outbox.queue().take(100));
     let resources = ExportRequest::decode(sent).expect("a request").resources;
     for (resource, tenant) in [(&resources[0], "t-one"), (&resources[3], "t-two")] {
@@ -242,7 +242,7 @@ fn resource_attributes_can_depend_on_the_request() {
 fn the_old_name_of_the_endpoint_works() {
     let config = json!({"endpoint": "http://collector.test/v1/traces"});
     let plugin: OpenTelemetry = plugin_with(config, &env());
-    assert!(plugin.traces.is_some());
+    assert!(plugin.exporter.traces.is_some());
 }
 
 #[test]

@@ -164,7 +164,7 @@ impl Plugin for Prometheus {
                 cell.add(1, x.size.response);
             },
         );
-        let latencies = Latencies::of(x);
+        let latencies = Latencies::of(&x.timing);
         series.count(
             key_if_enabled(
                 self.config.latency_metrics,

@@ -8,12 +8,12 @@ use smallvec::SmallVec;
 
 use super::Config;
 use super::tags::{Tag, TagStyle};
+use crate::kit::logs::finished::FinishedRequest;
 use crate::kit::logs::record::Latencies;
 use crate::kit::logs::statsd::{
     ConsumerIdentifier, RequestMetric, SEPARATORS, StatType, name_or_host, push, replace,
 };
 use crate::model::{Service, WORKSPACE, WORKSPACE_ID};
-use crate::plugin::Exchange;
 
 /// Approximate length of a line, for allocating memory.
 const LINE: usize = 64;
@@ -169,8 +169,8 @@ impl StatsdLines {
     }
 
     /// A line for each metric.
-    pub fn of(&self, x: &Exchange) -> Vec<u8> {
-        let latencies = Latencies::of(x);
+    pub fn of(&self, x: &FinishedRequest) -> Vec<u8> {
+        let latencies = Latencies::of(&x.timing);
         let mut lines = Vec::with_capacity(self.metrics.len() * LINE);
         for metric in &self.metrics {
             match metric.name {
@@ -197,7 +197,7 @@ impl StatsdLines {
         metric: &PreparedMetric,
         name: &str,
         value: i64,
-        x: &Exchange,
+        x: &FinishedRequest,
     ) {
         let (prefix, suffix) = (&self.prefix, &metric.suffix);
         let mut buffer = itoa::Buffer::new();
@@ -216,10 +216,10 @@ impl StatsdLines {
         lines: &mut Vec<u8>,
         metric: &PreparedMetric,
         name: DetailedMetric,
-        x: &Exchange,
+        x: &FinishedRequest,
     ) {
         let mut buffer = itoa::Buffer::new();
-        let status = buffer.format(x.response.status);
+        let status = buffer.format(x.status);
         let consumer = metric.consumer.of(x);
         let consumer = consumer.map(|name| replace(name, SEPARATORS));
         let details: &[&str] = match (name, consumer.as_deref()) {
@@ -252,7 +252,7 @@ impl StatsdLines {
     }
 
     /// None for requests without a service, as in Kong.
-    fn tags<'x>(&'x self, metric: &PreparedMetric, x: &'x Exchange) -> TagList<'x> {
+    fn tags<'x>(&'x self, metric: &PreparedMetric, x: &'x FinishedRequest) -> TagList<'x> {
         let mut tags = TagList::new();
         let service = x.service.as_deref();
         let Some(service) = service.and_then(|service| metric.service.of(service)) else {
@@ -269,14 +269,14 @@ impl StatsdLines {
             tags.push(("consumer", consumer));
         }
         tags.push(("node", self.node.as_str().into()));
-        tags.push(("status", x.response.status.to_string().into()));
+        tags.push(("status", x.status.to_string().into()));
         tags
     }
 }
 
 impl PreparedMetric {
     /// The part of a name that stands for the service.
-    fn scope<'x>(&self, x: &'x Exchange) -> (&'static str, Cow<'x, str>) {
+    fn scope<'x>(&self, x: &'x FinishedRequest) -> (&'static str, Cow<'x, str>) {
         let Some(service) = x.service.as_deref() else {
             return ("global.", "unmatched".into());
         };

@@ -70,6 +70,7 @@ use schema::types::Host;
 use schema::{Field, Record, Value, Violations, json};
 use serde::Deserialize;
 
+use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::logs::statsd::{
     ConsumerIdentifier, StatType, StatsdServer, check_sample_rate, default_metric,
@@ -82,8 +83,9 @@ use tags::TagStyle;
 
 pub struct Statsd {
     /// The metrics of one request are one record.
-    outbox: Outbox<Bytes>,
-    lines: StatsdLines,
+    outbox: Outbox,
+    encoder: RequestEncoder,
+    lines: Arc<StatsdLines>,
     /// Statuses of the requests that are sent. `None` for all.
     statuses: Option<Vec<RangeInclusive<u16>>>,
 }
@@ -208,7 +210,8 @@ impl Plugin for Statsd {
         let ranges = config.allow_status_codes.as_ref();
         Ok(Self {
             outbox,
-            lines: StatsdLines::new(&config, &env.services.node.hostname),
+            encoder: RequestEncoder::new(Self::NAME, env),
+            lines: Arc::new(StatsdLines::new(&config, &env.services.node.hostname)),
             statuses: ranges.map(|ranges| ranges.iter().map(|range| statuses(range)).collect()),
         })
     }
@@ -220,9 +223,9 @@ impl Plugin for Statsd {
         {
             return;
         }
-        let lines = self.lines.of(x);
-        let bytes = lines.len();
-        self.outbox.push(Bytes::from(lines), bytes);
+        let (outbox, lines) = (self.outbox.clone(), Arc::clone(&self.lines));
+        self.encoder
+            .encode(x, move |request| outbox.push(lines.of(request)));
     }
 }
 

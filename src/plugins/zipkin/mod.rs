@@ -57,7 +57,7 @@
 
 mod spans;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -65,20 +65,22 @@ use schema::types::{HeaderName, Url};
 use schema::{Record, Value, Violations};
 use serde::Deserialize;
 
+use crate::http::Method;
+use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::QueueConfig;
 use crate::kit::logs::record::host;
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
-use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId};
+use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
-use crate::services::delivery::Outbox;
+use crate::plugins::zipkin::spans::ZipkinReporter;
 
 pub struct Zipkin {
     /// `None` if only headers are forwarded.
-    outbox: Option<Outbox<Bytes>>,
+    reporter: Option<Arc<ZipkinReporter>>,
+    encoder: RequestEncoder,
     propagation: Propagation,
     config: Config,
-    node_id: String,
     trace: RequestState<ZipkinTrace>,
 }
 
@@ -178,12 +180,21 @@ struct ZipkinTrace {
     /// The span to which the upstream's spans belong.
     proxy_span_id: u64,
     sampled: bool,
-    /// The request's method and path, before plugins change them. Empty if it isn't sampled.
-    name: String,
-    tags: BTreeMap<String, String>,
+    /// Empty if the request isn't sampled.
+    request: SampledRequest,
     access: Instant,
     header_filter: Option<Instant>,
     body_filter: Option<Instant>,
+}
+
+/// A request before plugins change it.
+#[derive(Debug, Default)]
+struct SampledRequest {
+    method: Method,
+    host: String,
+    path: String,
+    /// The client's tags.
+    tags: Vec<(String, String)>,
 }
 
 impl Plugin for Zipkin {
@@ -197,7 +208,7 @@ impl Plugin for Zipkin {
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
-        let outbox = config.http_endpoint.as_deref().map(|url| {
+        let reporter = config.http_endpoint.as_deref().map(|url| {
             let collector = Collector {
                 url,
                 headers: vec![("Content-Type".to_owned(), "application/json".to_owned())],
@@ -207,22 +218,22 @@ impl Plugin for Zipkin {
                     config.read_timeout,
                 ],
             };
-            collector.outbox(
-                Self::NAME,
-                config.queue.options(),
-                &env.services,
-                spans::list,
-            )
+            let options = config.queue.options();
+            Arc::new(ZipkinReporter {
+                outbox: collector.outbox(Self::NAME, options, &env.services, spans::list),
+                config: config.clone(),
+                node_id: env.services.node.id.to_string(),
+            })
         });
         Ok(Self {
-            outbox,
+            reporter,
+            encoder: RequestEncoder::new(Self::NAME, env),
             propagation: Propagation::new(
                 config.propagation.clone(),
                 Some(config.header_type),
                 Some(config.default_header_type),
             ),
             config,
-            node_id: env.services.node.id.to_string(),
             trace: RequestState::new(env.id),
         })
     }
@@ -259,13 +270,12 @@ impl Plugin for Zipkin {
 
     fn log(&self, x: &mut Exchange) {
         let trace = self.take(x);
-        if let Some(outbox) = &self.outbox
+        if let Some(reporter) = &self.reporter
             && trace.sampled
         {
-            for span in self.spans(x, &trace) {
-                let bytes = span.len();
-                outbox.push(span, bytes);
-            }
+            let reporter = Arc::clone(reporter);
+            self.encoder
+                .encode(x, move |request| reporter.report(request, &trace));
         }
     }
 }
@@ -297,49 +307,36 @@ impl Zipkin {
         let sampled = incoming
             .sampled
             .unwrap_or_else(|| rand::random::<f64>() < self.config.sample_ratio.unwrap_or(0.001));
-        let mut trace = ZipkinTrace {
-            id: trace_id.hex().split_off(if is_short { 16 } else { 0 }),
+        let trace = ZipkinTrace {
+            id: match is_short {
+                true => short_hex(trace_id.value as u64),
+                false => trace_id.hex(),
+            },
             span_id: span_id.unwrap_or_else(rand::random),
             parent_id,
             proxy_span_id: rand::random(),
             sampled,
-            name: String::new(),
-            tags: BTreeMap::new(),
+            request: match sampled {
+                true => self.sample(x),
+                false => SampledRequest::default(),
+            },
             access: Instant::now(),
             header_filter: None,
             body_filter: None,
         };
-        if sampled {
-            self.describe(x, &mut trace);
-        }
         (trace_id, trace)
     }
 
-    /// Sets the name and the tags of the request's span.
-    fn describe(&self, x: &Exchange, trace: &mut ZipkinTrace) {
-        let method = x.request.method.as_str();
-        trace.name = match self.config.http_span_name.as_str() {
-            "method_path" => format!("{method} {}", x.path),
-            _ => method.to_owned(),
-        };
-        for (name, value) in [
-            ("lc", "kong"),
-            ("http.method", method),
-            ("http.host", &host(x)),
-            ("http.path", &x.path),
-            (
-                "http.protocol",
-                &format!("HTTP/{}", x.request.version.number()),
-            ),
-        ] {
-            trace.tags.insert(name.to_owned(), value.to_owned());
-        }
-        for tag in self.config.static_tags.iter().flatten() {
-            trace.tags.insert(tag.name.clone(), tag.value.clone());
-        }
+    fn sample(&self, x: &Exchange) -> SampledRequest {
+        let mut tags = Vec::new();
         for value in x.request.headers.get_all(&self.config.tags_header) {
-            let value = String::from_utf8_lossy(value);
-            trace.tags.extend(value.split(';').filter_map(tag));
+            tags.extend(String::from_utf8_lossy(value).split(';').filter_map(tag));
+        }
+        SampledRequest {
+            method: x.request.method.clone(),
+            host: host(&x.request.headers).into_owned(),
+            path: x.path.clone(),
+            tags,
         }
     }
 }

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::kit::tracing::attempts;
-use crate::plugin::Exchange;
-use crate::plugins::zipkin::{Zipkin, ZipkinTrace};
+use crate::kit::logs::finished::FinishedRequest;
+use crate::kit::tracing::{attempts, short_hex};
+use crate::plugins::zipkin::{Config, SampledRequest, ZipkinTrace};
+use crate::services::delivery::Outbox;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -65,16 +66,11 @@ pub fn list(spans: &[Bytes]) -> Bytes {
     [&b"["[..], &spans.join(&b","[..]), b"]"].concat().into()
 }
 
-/// A span's ID.
-fn hex(id: u64) -> String {
-    format!("{id:016x}")
-}
-
 fn microseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn timestamp(x: &Exchange, at: Instant) -> u64 {
+fn timestamp(x: &FinishedRequest, at: Instant) -> u64 {
     let since = x.timing.time_of_day(at).duration_since(UNIX_EPOCH);
     microseconds(since.unwrap_or_default())
 }
@@ -87,34 +83,49 @@ struct PhaseTimes {
     times: (Instant, Instant),
 }
 
-impl Zipkin {
-    /// The encoded spans of a finished request.
-    pub(super) fn spans(&self, x: &Exchange, trace: &ZipkinTrace) -> Vec<Bytes> {
+/// Sends the spans of requests.
+pub struct ZipkinReporter {
+    pub outbox: Outbox,
+    pub config: Config,
+    pub node_id: String,
+}
+
+impl ZipkinReporter {
+    pub(super) fn report(&self, x: &FinishedRequest, trace: &ZipkinTrace) {
         let finished = x.timing.finished.unwrap_or_else(Instant::now);
         let mut spans: Vec<ZipkinSpan> = (0..x.attempts.len())
             .map(|attempt| self.attempt_span(x, trace, attempt))
             .collect();
         spans.push(self.proxy_span(x, trace, finished));
         spans.push(self.request_span(x, trace, finished));
-        spans
-            .iter()
+        for span in &spans {
             // writing to memory can't fail
-            .map(|span| serde_json::to_vec(span).unwrap_or_default().into())
-            .collect()
+            self.outbox
+                .push(serde_json::to_vec(span).unwrap_or_default());
+        }
+    }
+
+    /// The name of the request's span.
+    fn name(&self, request: &SampledRequest) -> String {
+        let method = request.method.as_str();
+        match self.config.http_span_name.as_str() {
+            "method_path" => format!("{method} {}", request.path),
+            _ => method.to_owned(),
+        }
     }
 
     /// The span of an attempt to contact an upstream.
     fn attempt_span<'a>(
         &'a self,
-        x: &'a Exchange,
+        x: &'a FinishedRequest,
         trace: &'a ZipkinTrace,
         index: usize,
     ) -> ZipkinSpan<'a> {
         let attempt = &x.attempts[index];
-        let name = format!("{} (balancer try {})", trace.name, index + 1);
+        let name = format!("{} (balancer try {})", self.name(&trace.request), index + 1);
         let times = (attempt.balancer_started, attempts::ended(x, index));
         let mut span = self.span(x, trace, name, times);
-        span.parent_id = Some(hex(trace.span_id));
+        span.parent_id = Some(short_hex(trace.span_id));
         span.remote_endpoint = self.upstream(x, Some(attempt.ip), Some(attempt.port));
         span.tag("kong.balancer.try", index + 1);
         if let Some(status) = attempt.failure {
@@ -129,21 +140,21 @@ impl Zipkin {
     /// The span to which the upstream's spans belong.
     fn proxy_span<'a>(
         &'a self,
-        x: &'a Exchange,
+        x: &'a FinishedRequest,
         trace: &'a ZipkinTrace,
         finished: Instant,
     ) -> ZipkinSpan<'a> {
-        let name = format!("{} (proxy)", trace.name);
+        let name = format!("{} (proxy)", self.name(&trace.request));
         let mut span = self.span(x, trace, name, (trace.access, finished));
-        span.id = hex(trace.proxy_span_id);
-        span.parent_id = Some(hex(trace.span_id));
+        span.id = short_hex(trace.proxy_span_id);
+        span.parent_id = Some(short_hex(trace.span_id));
         if let Some(attempt) = x.attempts.last() {
             span.remote_endpoint = self.upstream(x, Some(attempt.ip), Some(attempt.port));
             if let Some(host) = attempts::host_name(x, attempt) {
                 span.tag("peer.hostname", host);
             }
         } else {
-            let port = x.service.as_ref().map(|_| x.upstream.port);
+            let port = x.service.as_ref().map(|_| x.upstream_port);
             span.remote_endpoint = self.upstream(x, None, port);
         }
         span.tag_entities(x);
@@ -175,26 +186,34 @@ impl Zipkin {
     /// The span of the whole request.
     fn request_span<'a>(
         &'a self,
-        x: &'a Exchange,
+        x: &'a FinishedRequest,
         trace: &'a ZipkinTrace,
         finished: Instant,
     ) -> ZipkinSpan<'a> {
         let times = (x.timing.started, finished);
-        let mut span = self.span(x, trace, trace.name.clone(), times);
-        span.id = hex(trace.span_id);
-        span.parent_id = trace.parent_id.map(hex);
+        let mut span = self.span(x, trace, self.name(&trace.request), times);
+        span.id = short_hex(trace.span_id);
+        span.parent_id = trace.parent_id.map(short_hex);
         span.kind = "SERVER";
         span.remote_endpoint = self.endpoint(None, Some(x.client.ip), Some(x.client.peer.port()));
-        span.tags = trace.tags.clone();
-        span.tag("http.status_code", x.response.status);
+        span.tag("lc", "kong");
+        span.tag("http.method", trace.request.method.as_str());
+        span.tag("http.host", &trace.request.host);
+        span.tag("http.path", &trace.request.path);
+        span.tag("http.protocol", format_args!("HTTP/{}", x.version.number()));
+        for tag in self.config.static_tags.iter().flatten() {
+            span.tag(&tag.name, &tag.value);
+        }
+        span.tags.extend(trace.request.tags.iter().cloned());
+        span.tag("http.status_code", x.status);
         span.tag("kong.node.id", &self.node_id);
-        if let Some(consumer) = &x.authenticated.consumer {
+        if let Some(consumer) = &x.consumer {
             span.tag("kong.consumer", consumer.id);
         }
-        if let Some(credential) = &x.authenticated.credential
+        if let Some(credential) = &x.credential
             && self.config.include_credential
         {
-            span.tag("kong.credential", &credential.id);
+            span.tag("kong.credential", credential);
         }
         let rewrite = PhaseTimes {
             annotations: ["krs", "krf"],
@@ -208,7 +227,7 @@ impl Zipkin {
     /// A span with a new ID.
     fn span<'a>(
         &'a self,
-        x: &Exchange,
+        x: &FinishedRequest,
         trace: &'a ZipkinTrace,
         name: String,
         (started, finished): (Instant, Instant),
@@ -218,7 +237,7 @@ impl Zipkin {
             trace_id: &trace.id,
             name,
             parent_id: None,
-            id: hex(rand::random()),
+            id: short_hex(rand::random()),
             kind: "CLIENT",
             timestamp: timestamp(x, started),
             duration: microseconds(duration).max(1),
@@ -233,7 +252,7 @@ impl Zipkin {
 
     fn upstream<'a>(
         &'a self,
-        x: &'a Exchange,
+        x: &'a FinishedRequest,
         ip: Option<IpAddr>,
         port: Option<u16>,
     ) -> Option<RemoteEndpoint<'a>> {
@@ -257,7 +276,7 @@ impl Zipkin {
         })
     }
 
-    fn add_phase(&self, x: &Exchange, span: &mut ZipkinSpan, phase: &PhaseTimes) {
+    fn add_phase(&self, x: &FinishedRequest, span: &mut ZipkinSpan, phase: &PhaseTimes) {
         let (started, finished) = phase.times;
         if self.config.phase_duration_flavor == "tags" {
             let duration = finished.saturating_duration_since(started);
@@ -277,7 +296,7 @@ impl ZipkinSpan<'_> {
     }
 
     /// Adds IDs and names of service and route.
-    fn tag_entities(&mut self, x: &Exchange) {
+    fn tag_entities(&mut self, x: &FinishedRequest) {
         if let Some(service) = &x.service {
             self.tag("kong.service", service.id);
             if let Some(name) = &service.name {

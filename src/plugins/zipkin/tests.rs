@@ -20,7 +20,7 @@ fn traced(plugin: &Zipkin, x: &mut Exchange) -> Vec<Value> {
     plugin.body_filter(x, &mut Bytes::new(), true);
     x.timing.finished = Some(Instant::now());
     plugin.log(x);
-    let outbox = plugin.outbox.as_ref().expect("an endpoint");
+    let outbox = &plugin.reporter.as_ref().expect("an endpoint").outbox;
     let spans = outbox.queue().take(100);
     serde_json::from_slice(&spans::list(&spans)).expect("a list")
 }
@@ -91,7 +91,7 @@ fn requests_without_a_route_are_traced() {
     x.response.status = 404;
     plugin.header_filter(&mut x);
     plugin.log(&mut x);
-    let outbox = plugin.outbox.as_ref().expect("an endpoint");
+    let outbox = &plugin.reporter.as_ref().expect("an endpoint").outbox;
     assert_eq!(outbox.queue().take(100).len(), 2);
 }
 

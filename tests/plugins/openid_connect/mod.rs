@@ -152,6 +152,20 @@ fn a_provider_that_is_down_only_matters_if_it_is_needed() {
 }
 
 #[test]
+fn tokens_are_accepted_after_a_restart_while_the_provider_is_down() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let node = gateway(&provider, &upstream, json!({"auth_methods": ["bearer"]}));
+    let token = provider.token(json!({}));
+    assert_eq!(status(&node, &token), 200);
+    provider.state().is_down = true;
+    let node = node.restart();
+    assert_eq!(status(&node, &token), 200);
+    provider.rotate_key("second");
+    provider.state().is_down = false;
+    wait_for("the saved key is replaced", || status(&node, &token) == 401);
+}
+
+#[test]
 fn users_log_in_with_their_browser() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let config = json!({"auth_methods": ["authorization_code", "session"],

@@ -156,9 +156,10 @@ impl LimitCounters {
     }
 
     fn key(&self, client: &str, window: RateWindow) -> CounterKey {
-        let key = self
-            .scope
-            .key(&Identifier::Text(client), &window.length.to_string());
+        let key = self.scope.key(
+            &Identifier::Text(client),
+            itoa::Buffer::new().format(window.length),
+        );
         key.within(window.period(), window.start)
     }
 

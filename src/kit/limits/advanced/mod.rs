@@ -112,17 +112,17 @@ impl AdvancedLimits {
             return;
         }
         for (names, usage) in self.headers.iter().zip(usages) {
-            headers.set(&names.limit, usage.limit.to_string());
-            headers.set(&names.remaining, usage.remaining.to_string());
+            set_number(headers, &names.limit, usage.limit);
+            set_number(headers, &names.remaining, usage.remaining);
         }
         let tightest = usages.iter().min_by(|a, b| {
             let remaining = a.remaining.total_cmp(&b.remaining);
             remaining.then(b.reset.total_cmp(&a.reset))
         });
         if let Some(usage) = tightest {
-            headers.set("RateLimit-Limit", usage.limit.to_string());
-            headers.set("RateLimit-Remaining", usage.remaining.to_string());
-            headers.set("RateLimit-Reset", usage.reset.ceil().max(1.0).to_string());
+            set_number(headers, "RateLimit-Limit", usage.limit);
+            set_number(headers, "RateLimit-Remaining", usage.remaining);
+            set_number(headers, "RateLimit-Reset", usage.reset.ceil().max(1.0));
         }
     }
 
@@ -138,6 +138,19 @@ impl AdvancedLimits {
             reply.headers.set("Retry-After", retry_after.to_string());
         }
         reply
+    }
+}
+
+/// Sets a header to a number. Formatting integers is much faster than formatting floats.
+fn set_number(headers: &mut Headers, name: &str, number: f64) {
+    let whole = number as u64;
+    if whole as f64 == number {
+        headers.set_checked(
+            name.as_bytes(),
+            itoa::Buffer::new().format(whole).as_bytes(),
+        );
+    } else {
+        headers.set(name, number.to_string());
     }
 }
 

@@ -6,8 +6,13 @@ use serde_json::{Value, json};
 use super::*;
 use crate::http::Body;
 use crate::model::{Consumer, Route, Service};
+use crate::plugin::Exchange;
 use crate::plugin::exchange::{Authenticated, ClientTls, Credential as Verified, MessageSizes};
 use crate::plugin::testing::{TestConfig, exchange, row, via};
+
+fn record(x: &mut Exchange, redactor: &Redactor) -> Bytes {
+    FinishedRequest::of(x).record(redactor)
+}
 
 fn logged(x: &mut Exchange) -> Value {
     serde_json::from_slice(&record(x, &Redactor::default())).expect("a record is JSON")
@@ -252,7 +257,7 @@ fn it_is_made_once() {
         first.as_ptr()
     );
     x.clear(&crate::plugin::testing::nothing());
-    assert_eq!(x.record, None);
+    assert_ne!(record(&mut x, &Redactor::default()), first);
 }
 
 #[test]

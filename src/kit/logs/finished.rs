@@ -1,0 +1,151 @@
+//! Hands a finished request to the [encoder](crate::services::encoder), which turns it into log
+//! records, traces and metrics on another thread.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::http::{Headers, Method, Version};
+use crate::kit::logs::fields::AddedFields;
+use crate::kit::tracing::LoggedTraceIds;
+use crate::model::{Consumer, Route, Service};
+use crate::plugin::exchange::{
+    Attempt, ClientInfo, Delivery, EntityRef, MessageSizes, RequestId, ResponseSource, Timing,
+};
+use crate::plugin::panics::guard_sync;
+use crate::plugin::{ConfigView, Env, Exchange};
+use crate::services::encoder::Encoder;
+
+/// A copy of the parts of an [`Exchange`] that are logged. Credentials are not redacted yet.
+pub struct FinishedRequest {
+    pub id: RequestId,
+    pub method: Method,
+    pub version: Version,
+    pub target: String,
+    pub headers: Headers,
+    pub client: ClientInfo,
+    pub configuration: Arc<dyn ConfigView>,
+    pub route: Option<EntityRef<Route>>,
+    pub service: Option<EntityRef<Service>>,
+    pub upstream_host: String,
+    pub upstream_port: u16,
+    pub upstream_target: String,
+    pub consumer: Option<Arc<Consumer>>,
+    /// ID of the consumer's credential.
+    pub credential: Option<String>,
+    /// Whether the client's certificate is valid. `None` if no plugin has verified it.
+    pub certificate: Option<bool>,
+    pub status: u16,
+    pub response_headers: Headers,
+    pub source: ResponseSource,
+    pub timing: Timing,
+    pub attempts: SmallVec<[Attempt; 1]>,
+    pub correlation_id: Option<String>,
+    pub size: MessageSizes,
+    pub delivery: Option<Delivery>,
+    pub trace_ids: Option<LoggedTraceIds>,
+    pub added_fields: Option<AddedFields>,
+    /// The log record as JSON, once a plugin has needed it.
+    pub(super) record: OnceLock<Bytes>,
+}
+
+/// The copy that all plugins of a request use.
+#[derive(Default)]
+pub(super) struct SharedCopy(pub Option<Arc<FinishedRequest>>);
+
+impl FinishedRequest {
+    /// Only for the log phase. The request is copied when the first plugin needs it.
+    pub fn of(x: &mut Exchange) -> Arc<Self> {
+        if let Some(SharedCopy(Some(copy))) = x.find_shared() {
+            return Arc::clone(copy);
+        }
+        let copy = Arc::new(Self::copy(x));
+        x.shared::<SharedCopy>().0 = Some(Arc::clone(&copy));
+        copy
+    }
+
+    fn copy(x: &Exchange) -> Self {
+        let credential = x.authenticated.credential.as_ref();
+        Self {
+            id: x.request_id,
+            method: x.request.method.clone(),
+            version: x.request.version,
+            target: x.request.target.clone(),
+            headers: x.request.headers.clone(),
+            client: x.client.clone(),
+            configuration: Arc::clone(&x.configuration),
+            route: x.route.clone(),
+            service: x.service.clone(),
+            upstream_host: x.upstream.host.clone(),
+            upstream_port: x.upstream.port,
+            upstream_target: String::from(&*x.upstream.target),
+            consumer: x.authenticated.consumer.clone(),
+            credential: credential.map(|credential| credential.id.clone()),
+            certificate: x.authenticated.certificate,
+            status: x.response.status,
+            response_headers: x.response.headers.clone(),
+            source: x.source,
+            timing: x.timing.clone(),
+            attempts: x.attempts.clone(),
+            correlation_id: x.correlation_id.clone(),
+            size: x.size,
+            delivery: x.delivery,
+            trace_ids: x.find_shared().cloned(),
+            added_fields: x.find_shared().cloned(),
+            record: OnceLock::new(),
+        }
+    }
+
+    /// The query for the upstream, as in [`Exchange::query`].
+    pub fn query(&self) -> &str {
+        let target = match self.upstream_target.as_str() {
+            "" => &self.target,
+            target => target,
+        };
+        target.split_once('?').map_or("", |(_, query)| query)
+    }
+
+    /// Approximate memory, in bytes.
+    fn memory(&self) -> usize {
+        size_of::<Self>()
+            + self.headers.memory()
+            + self.response_headers.memory()
+            + self.target.len()
+            + self.upstream_target.len()
+            + self.added_fields.as_ref().map_or(0, AddedFields::memory)
+    }
+}
+
+/// A plugin's access to the encoder.
+pub struct RequestEncoder {
+    plugin: &'static str,
+    encoder: Arc<Encoder>,
+}
+
+impl RequestEncoder {
+    pub fn new(plugin: &'static str, env: &Env) -> Self {
+        Self {
+            plugin,
+            encoder: Arc::clone(&env.services.encoder),
+        }
+    }
+
+    /// Calls `encode` with the finished request, usually a moment later and on another thread.
+    pub fn encode(&self, x: &mut Exchange, encode: impl FnOnce(&FinishedRequest) + Send + 'static) {
+        self.encode_with(x, 0, encode);
+    }
+
+    /// The same for a function that holds this many bytes itself.
+    pub fn encode_with(
+        &self,
+        x: &mut Exchange,
+        bytes: usize,
+        encode: impl FnOnce(&FinishedRequest) + Send + 'static,
+    ) {
+        let (plugin, request) = (self.plugin, FinishedRequest::of(x));
+        self.encoder.run(request.memory() + bytes, move || {
+            guard_sync(plugin, || encode(&request));
+        });
+    }
+}
