@@ -224,22 +224,29 @@ pub async fn run_to_end(
         match worker.resume(&mut call, x, owner)? {
             None | Some(LuaWait::Stop) => return Ok(Ok(())),
             Some(LuaWait::Exit(reply)) => return Ok(Err(reply)),
-            Some(LuaWait::Body) => {
-                if let Err(reply) = form::bytes(x, MAX_BODY, Need::Required).await {
+            // boxed to keep the future small, as most code never waits
+            Some(wait) => {
+                if let Err(reply) = Box::pin(wait_for(wait, x, owner)).await {
                     return Ok(Err(reply));
                 }
             }
-            Some(LuaWait::Sleep(seconds)) => {
-                let time = durations::seconds(seconds);
-                tokio::time::sleep(time.min(MAX_SLEEP)).await;
-            }
-            Some(LuaWait::Http(request)) => {
-                let response = owner.services.http.send(*request).await;
-                x.shared::<LuaRequest>().received =
-                    Some(response.map_err(|error| error.to_string()));
-            }
         }
     }
+}
+
+async fn wait_for(wait: LuaWait, x: &mut Exchange, owner: &LuaOwner) -> PhaseResult {
+    match wait {
+        LuaWait::Body => drop(form::bytes(x, MAX_BODY, Need::Required).await?),
+        LuaWait::Sleep(seconds) => {
+            tokio::time::sleep(durations::seconds(seconds).min(MAX_SLEEP)).await;
+        }
+        LuaWait::Http(request) => {
+            let response = owner.services.http.send(*request).await;
+            x.shared::<LuaRequest>().received = Some(response.map_err(|error| error.to_string()));
+        }
+        LuaWait::Exit(_) | LuaWait::Stop => {}
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{self, ParsedPublicKey, VerificationAlgorithm};
 use base64::Engine;
-use base64::alphabet::STANDARD;
+use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
@@ -13,17 +13,17 @@ use crate::kit::unique_json;
 /// Maximum length of a token, in bytes.
 const MAX_TOKEN: usize = 64 * 1024;
 
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
+const ANY_PADDING: GeneralPurposeConfig =
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+static BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, ANY_PADDING);
+static BASE64_URL: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, ANY_PADDING);
 
 /// Decodes base64 with the standard or URL-safe alphabet, with or without padding.
 pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    if text.bytes().any(|b| b == b'-' || b == b'_') {
-        return BASE64.decode(text.replace('-', "+").replace('_', "/")).ok();
+    if let Ok(decoded) = BASE64_URL.decode(text) {
+        return Some(decoded);
     }
-    BASE64.decode(text).ok()
+    BASE64.decode(text.replace('-', "+").replace('_', "/")).ok()
 }
 
 /// The token that `jwt` has verified, for Lua code.

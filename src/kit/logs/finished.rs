@@ -65,7 +65,8 @@ impl FinishedRequest {
         copy
     }
 
-    fn copy(x: &Exchange) -> Self {
+    /// A copy of the request as it is now.
+    pub fn copy(x: &Exchange) -> Self {
         let credential = x.authenticated.credential.as_ref();
         Self {
             id: x.request_id,

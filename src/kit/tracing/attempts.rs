@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn the_host_name_is_that_of_the_target() {
-        let mut x = exchange("GET", "/", &[]);
+        let mut x = FinishedRequest::copy(&exchange("GET", "/", &[]));
         let now = Instant::now();
         let mut attempt = Attempt {
             ip: [10, 0, 0, 1].into(),

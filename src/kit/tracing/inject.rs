@@ -23,20 +23,24 @@ pub fn inject(
     match format {
         TraceFormat::W3c => {
             let id = trace_id.hex();
-            headers.set("traceparent", ["00-", &id, "-", &span, "-0", flag].concat());
+            set(
+                headers,
+                "traceparent",
+                &["00-", &id, "-", &span, "-0", flag].concat(),
+            );
             ("w3c", id)
         }
         TraceFormat::B3 => {
             let id = digits(trace_id, 16);
-            headers.set("x-b3-traceid", &id);
-            headers.set("x-b3-spanid", &span);
+            set(headers, "x-b3-traceid", &id);
+            set(headers, "x-b3-spanid", &span);
             if let Some(parent) = parent {
-                headers.set("x-b3-parentspanid", parent);
+                set(headers, "x-b3-parentspanid", &parent);
             }
             if incoming.debug {
-                headers.set("x-b3-flags", "1");
+                set(headers, "x-b3-flags", "1");
             } else {
-                headers.set("x-b3-sampled", flag);
+                set(headers, "x-b3-sampled", flag);
             }
             ("b3", id)
         }
@@ -51,32 +55,36 @@ pub fn inject(
             if let Some(parent) = parent {
                 value = format!("{value}-{parent}");
             }
-            headers.set("b3", value);
+            set(headers, "b3", &value);
             ("b3", id)
         }
         TraceFormat::Jaeger => {
             let id = digits(trace_id, 16);
             let parent = parent.as_deref().unwrap_or("0");
-            headers.set("uber-trace-id", format!("{id}:{span}:{parent}:0{flag}"));
+            set(
+                headers,
+                "uber-trace-id",
+                &format!("{id}:{span}:{parent}:0{flag}"),
+            );
             add_baggage(headers, "uberctx-", incoming);
             ("jaeger", id)
         }
         TraceFormat::Ot => {
             let id = digits(trace_id, 8);
-            headers.set("ot-tracer-traceid", &id);
-            headers.set("ot-tracer-spanid", span);
+            set(headers, "ot-tracer-traceid", &id);
+            set(headers, "ot-tracer-spanid", &span);
             if sampled.is_some() {
-                headers.set("ot-tracer-sampled", flag);
+                set(headers, "ot-tracer-sampled", flag);
             }
             add_baggage(headers, "ot-baggage-", incoming);
             ("ot", id)
         }
         TraceFormat::Datadog => {
             let id = (trace_id.value as u64).to_string();
-            headers.set("x-datadog-trace-id", &id);
-            headers.set("x-datadog-parent-id", span_id.to_string());
+            set(headers, "x-datadog-trace-id", &id);
+            set(headers, "x-datadog-parent-id", &span_id.to_string());
             if sampled.is_some() {
-                headers.set("x-datadog-sampling-priority", flag);
+                set(headers, "x-datadog-sampling-priority", flag);
             }
             ("datadog", id)
         }
@@ -84,22 +92,31 @@ pub fn inject(
             let id = trace_id.hex();
             let (time, unique) = id.split_at(8);
             let value = format!("Root=1-{time}-{unique};Parent={span};Sampled={flag}");
-            headers.set("x-amzn-trace-id", value);
+            set(headers, "x-amzn-trace-id", &value);
             ("aws", id)
         }
         TraceFormat::Gcp => {
             let id = trace_id.hex();
-            headers.set("x-cloud-trace-context", format!("{id}/{span_id};o={flag}"));
+            set(
+                headers,
+                "x-cloud-trace-context",
+                &format!("{id}/{span_id};o={flag}"),
+            );
             ("gcp", id)
         }
         TraceFormat::Instana => {
             let id = digits(trace_id, 16);
-            headers.set("x-instana-t", &id);
-            headers.set("x-instana-s", span);
-            headers.set("x-instana-l", flag);
+            set(headers, "x-instana-t", &id);
+            set(headers, "x-instana-s", &span);
+            set(headers, "x-instana-l", flag);
             ("instana", id)
         }
     }
+}
+
+/// Sets a header whose value only has digits, letters and separators.
+fn set(headers: &mut Headers, name: &str, value: &str) {
+    headers.set_checked(name.as_bytes(), value.as_bytes());
 }
 
 /// The ID in hexadecimal, for formats that allow 8 and 16 bytes: with the length that was received,

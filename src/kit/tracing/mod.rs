@@ -17,6 +17,7 @@ pub mod propagation;
 use schema::{Field, FieldType};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
+use uuid::Uuid;
 
 /// A format of tracing headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -61,21 +62,19 @@ impl TraceId {
 
     /// All 32 hexadecimal digits.
     pub fn hex(self) -> String {
-        hex(&self.value.to_be_bytes())
+        hex(self.value, 32)
     }
 }
 
 /// The 16 hexadecimal digits of a span's ID, or of a short trace ID.
 pub fn short_hex(id: u64) -> String {
-    hex(&id.to_be_bytes())
+    hex(id.into(), 16)
 }
 
-/// Several times as fast as `format!`, which matters for the IDs of each request.
-fn hex<const N: usize>(bytes: &[u8; N]) -> String {
-    let pairs = bytes.map(|byte| [byte >> 4, byte & 15]);
-    let nibbles = pairs.as_flattened().iter();
-    let digits = nibbles.map(|n| n + if *n < 10 { b'0' } else { b'a' - 10 });
-    String::from_utf8(digits.collect()).expect("digits are ASCII")
+/// The last digits of a number. Much faster than `format!`.
+fn hex(number: u128, digits: usize) -> String {
+    let (id, mut buffer) = (Uuid::from_u128(number), [0; 32]);
+    id.as_simple().encode_lower(&mut buffer)[32 - digits..].to_owned()
 }
 
 /// What the headers of a request say about its trace.

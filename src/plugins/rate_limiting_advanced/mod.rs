@@ -220,17 +220,17 @@ impl RateLimitingAdvanced {
     /// Identifies the client. Each part has its kind, so that a header can't contain the address of
     /// another client.
     fn client(&self, x: &Exchange) -> String {
-        let mut text = String::new();
+        let mut text = String::with_capacity(64);
         let kinds = match &self.config.compound_identifier {
             Some(kinds) if !kinds.is_empty() => kinds,
             _ => std::slice::from_ref(&self.config.identifier),
         };
         for kind in kinds {
             // header values have no line breaks
-            text.push_str(&match self.part(kind, x) {
-                Some(value) => format!("{kind}={value}\n"),
-                None => format!("client={}\n", limits::consumer(x)),
-            });
+            match self.part(kind, x) {
+                Some(value) => text.extend([kind, "=", &value, "\n"]),
+                None => text.extend(["client=", &limits::consumer(x).to_string(), "\n"]),
+            }
         }
         text
     }

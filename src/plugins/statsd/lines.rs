@@ -297,6 +297,7 @@ mod tests {
 
     use super::*;
     use crate::model::{Consumer, Route};
+    use crate::plugin::Exchange;
     use crate::plugin::exchange::MessageSizes;
     use crate::plugin::testing::{exchange, row, validated, via};
     use crate::plugins::statsd::Statsd;
@@ -324,7 +325,7 @@ mod tests {
     fn lines(config: Value, x: &Exchange) -> String {
         let config = validated::<Statsd>(config).expect("a valid configuration");
         let config = schema::read(Config::record(), config).expect("a configuration");
-        let lines = StatsdLines::new(&config, "node-1.test").of(x);
+        let lines = StatsdLines::new(&config, "node-1.test").of(&FinishedRequest::copy(x));
         String::from_utf8(lines).expect("text")
     }
 
