@@ -150,11 +150,6 @@ impl LaunchCommand {
             ("ssl_cert_key", place.key.display().to_string()),
             ("log_level", "warn".to_owned()),
         ];
-        if setup.plugins.contains(&"opentelemetry") {
-            // without these, it sends no traces
-            settings.push(("tracing_instrumentations", "all".to_owned()));
-            settings.push(("tracing_sampling_rate", "1".to_owned()));
-        }
         let sinks = place.sinks(&folder);
         let file = folder.join("kong.json");
         if store != ConfigStore::Declared {

@@ -24,8 +24,8 @@ use tokio::sync::oneshot;
 use super::authority::{
     Authority, ChangeOrigin, ChangeSource, WriteConcern, WriteReceipt, validate_limited,
 };
-use super::secrets::SecretCache;
 use super::supervise::{Supervised, supervise};
+use super::vaults::SecretCache;
 use crate::catalog::{
     Catalog, Change, Edit, Plan, Schemas, StoredChange, WriteError, Written, row,
 };

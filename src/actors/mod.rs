@@ -12,10 +12,10 @@
 //! | [`redis`] | connections to Redis servers |
 //! | [`replication`] | the configuration of a cluster node |
 //! | [`resolver`] | DNS lookups and their cache |
-//! | [`secrets`] | secrets of vaults on other servers |
 //! | [`supervise`] | restarts actors after panics |
 //! | [`upstream`] | the targets of an upstream and their addresses |
 //! | [`upstreams`] | all upstreams, updated from the catalog |
+//! | [`vaults`] | fetches secrets from vaults on other servers |
 
 pub mod authority;
 pub mod catalog;
@@ -27,7 +27,7 @@ pub mod rate_limits;
 pub mod redis;
 pub mod replication;
 pub mod resolver;
-pub mod secrets;
 pub mod supervise;
 pub mod upstream;
 pub mod upstreams;
+pub mod vaults;

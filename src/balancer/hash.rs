@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use uuid::Uuid;
 use xxhash_rust::xxh32::xxh32;
 
-use crate::http::{Headers, query};
+use crate::http::{Headers, cookie, query};
 use crate::model::Upstream;
 
 /// A source of the value.
@@ -146,26 +146,12 @@ impl HashOn {
                 }
                 Some(joined.into())
             }
-            Self::Cookie { name, .. } => cookie(input.headers, name).map(Into::into),
+            Self::Cookie { name, .. } => cookie::texts(input.headers, name).next().map(Into::into),
             Self::Path => Some(input.path.into()),
             Self::QueryArg(name) => query_arg(input.query, name).map(Into::into),
             Self::UriCapture(name) => (input.capture)(name).map(Into::into),
         }
     }
-}
-
-fn cookie<'a>(headers: &'a Headers, name: &str) -> Option<&'a str> {
-    let texts = headers
-        .iter()
-        .filter(|(n, _)| n.eq_ignore_ascii_case(b"cookie"))
-        .filter_map(|(_, value)| std::str::from_utf8(value).ok());
-    let pairs = texts
-        .flat_map(|text| text.split(';'))
-        .filter_map(|pair| pair.trim().split_once('='));
-    pairs
-        .into_iter()
-        .find(|(n, _)| *n == name)
-        .map(|(_, value)| value)
 }
 
 /// Repeated values are sorted and joined. As in Kong, a parameter without a value is `true`.

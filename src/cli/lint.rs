@@ -59,7 +59,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         let (errors, all) = (errors.count(), findings.len());
         print_line(&match all {
             0 => "No mistakes found.".to_owned(),
-            all => format!("{errors} errors, {} warnings", all - errors),
+            all => format!("Errors: {errors}, warnings: {}", all - errors),
         });
     }
     let fails = findings.iter().any(|finding| match options.fail_on {

@@ -12,6 +12,7 @@ use flate2::write::DeflateEncoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::http::cookie;
 use crate::plugin::Exchange;
 
 /// Browsers ignore larger cookies.
@@ -127,7 +128,7 @@ pub struct CookieSettings {
 impl CookieSettings {
     /// The values of this cookie in a request (RFC 6265, section 5.4).
     pub fn values<'x>(&'x self, x: &'x Exchange) -> impl Iterator<Item = &'x str> {
-        values(x, &self.name)
+        cookie::texts(&x.request.headers, &self.name)
     }
 
     /// Sets the cookie. Returns false if it is too large.
@@ -192,7 +193,7 @@ impl CookieSettings {
         let count = count.parse().ok().filter(|count| *count <= MAX_PARTS)?;
         let mut value = start.to_owned();
         for number in 2..=count {
-            value.push_str(values(x, &self.part(number)).next()?);
+            value.push_str(cookie::texts(&x.request.headers, &self.part(number)).next()?);
         }
         Some(value)
     }
@@ -200,7 +201,7 @@ impl CookieSettings {
     /// `Set-Cookie` headers that delete all cookies of the value in a request.
     pub fn clear_parts(&self, x: &Exchange) -> Vec<String> {
         self.part_names()
-            .filter(|name| values(x, name).next().is_some())
+            .filter(|name| cookie::texts(&x.request.headers, name).next().is_some())
             .map(|name| self.expired(&name))
             .collect()
     }
@@ -213,18 +214,6 @@ impl CookieSettings {
     fn part(&self, number: usize) -> String {
         format!("{}{number}", self.name)
     }
-}
-
-/// The values of the cookies with this name.
-pub fn values<'x>(x: &'x Exchange, name: &str) -> impl Iterator<Item = &'x str> {
-    let lines = x.request.headers.get_all("cookie");
-    let pairs = lines
-        .filter_map(|line| std::str::from_utf8(line).ok())
-        .flat_map(|line| line.split(';'))
-        .filter_map(|pair| pair.trim().split_once('='));
-    pairs
-        .filter(move |(found, _)| found.trim_end() == name)
-        .map(|(_, value)| value.trim())
 }
 
 /// Marks a request that ends a login which the same browser has started.

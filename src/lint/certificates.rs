@@ -1,8 +1,7 @@
 //! Certificates that have expired or soon will.
 
-use x509_parser::pem::parse_x509_pem;
-
 use super::{FindingLevel, Linter};
+use crate::model::pem;
 
 const DAY: i64 = 86_400;
 /// Days before the end from which certificates are reported.
@@ -15,18 +14,17 @@ impl Linter<'_> {
             .iter()
             .flat_map(|e| catalog.rows(e))
         {
-            let body = row.object();
-            let Some(end) = ["cert", "cert_alt"]
-                .iter()
-                .filter_map(|field| end_of(body.get(*field)?.as_str()?))
-                .min()
-            else {
+            let Some(end) = pem::first_expiry(&row.object()) else {
                 continue;
             };
             let days = (end - now).div_euclid(DAY);
             let (level, problem) = match days {
                 ..0 => (FindingLevel::Error, "has expired".to_owned()),
-                0..SOON => (FindingLevel::Warning, format!("expires in {days} days")),
+                0..2 => (
+                    FindingLevel::Warning,
+                    format!("expires in {} hours", (end - now) / 3600),
+                ),
+                2..SOON => (FindingLevel::Warning, format!("expires in {days} days")),
                 _ => continue,
             };
             self.add(
@@ -40,11 +38,4 @@ impl Linter<'_> {
             );
         }
     }
-}
-
-/// When the first certificate in a text expires, as a Unix timestamp.
-fn end_of(pem: &str) -> Option<i64> {
-    let (_, pem) = parse_x509_pem(pem.as_bytes()).ok()?;
-    let certificate = pem.parse_x509().ok()?;
-    Some(certificate.validity().not_after.timestamp())
 }

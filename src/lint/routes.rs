@@ -19,8 +19,8 @@ use crate::snapshot::effective::ClientScope;
 
 /// Stands for any text that no other route names.
 const ANY: &str = "lint-q7x";
-/// Maximum number of requests to try for each route.
-const MAX_PROBES: usize = 64;
+/// Maximum number of requests to try for each route. Routes that need more aren't checked.
+const MAX_PROBES: usize = 256;
 
 impl Linter<'_> {
     pub(super) fn unreachable_routes(&mut self) {
@@ -125,7 +125,7 @@ impl Linter<'_> {
 }
 
 /// Requests that represent everything that a route matches. `None` if this isn't known, because it
-/// has regular expressions or an expression.
+/// has regular expressions, an expression, or too many combinations.
 fn probes(route: &Route) -> Option<Vec<Exchange>> {
     if route.expression.is_some() {
         return None;
@@ -169,39 +169,52 @@ fn probes(route: &Route) -> Option<Vec<Exchange>> {
     if methods.is_empty() {
         methods.push("LINT");
     }
-    let server_name = route.snis.as_ref().and_then(|names| names.first());
+    let snis = route.snis.iter().flat_map(|names| names.iter());
+    let mut names: Vec<_> = snis.map(Some).collect();
+    if names.is_empty() {
+        names.push(None);
+    }
+    let choices = [targets.len(), hosts.len(), methods.len(), names.len()];
+    let choices = choices.into_iter();
+    let choices = choices.chain(headers.iter().map(|(_, values)| values.len().max(1)));
+    let combinations = choices.fold(1, usize::saturating_mul);
+    if combinations > MAX_PROBES {
+        return None;
+    }
     let mut probes = Vec::new();
-    for target in &targets {
-        for host in &hosts {
-            for method in &methods {
-                if probes.len() == MAX_PROBES {
-                    return Some(probes);
-                }
-                let mut request = Request {
-                    method: Method::parse(method),
-                    target: target.clone(),
-                    ..Request::default()
-                };
-                request.headers.append("Host", host);
-                for (name, values) in &headers {
-                    request
-                        .headers
-                        .append(name, values.first().map_or("", |value| value));
-                }
-                let mut client = ClientInfo::default();
-                if let Some(name) = server_name {
-                    client.scheme = "https";
-                    client.tls = Some(Arc::new(ClientTls {
-                        sni: Some(name.replace('*', ANY)),
-                        ..ClientTls::default()
-                    }));
-                }
-                let id = RequestId([b'0'; 32]);
-                let mut x = Exchange::new(request, client, Arc::new(EmptyConfig), id);
-                x.path = normalize(x.request.raw_path()).into_owned();
-                probes.push(x);
-            }
+    for mut combination in 0..combinations {
+        let mut request = Request {
+            method: Method::parse(choose(&methods, &mut combination)?),
+            target: choose(&targets, &mut combination)?.clone(),
+            ..Request::default()
+        };
+        let host = choose(&hosts, &mut combination)?;
+        request.headers.append("Host", host);
+        for (name, values) in &headers {
+            let value = choose(values, &mut combination);
+            request
+                .headers
+                .append(name, value.map_or("", |value| value));
         }
+        let mut client = ClientInfo::default();
+        if let Some(name) = choose(&names, &mut combination)? {
+            client.scheme = "https";
+            client.tls = Some(Arc::new(ClientTls {
+                sni: Some(name.replace('*', ANY)),
+                ..ClientTls::default()
+            }));
+        }
+        let id = RequestId([b'0'; 32]);
+        let mut x = Exchange::new(request, client, Arc::new(EmptyConfig), id);
+        x.path = normalize(x.request.raw_path()).into_owned();
+        probes.push(x);
     }
     Some(probes)
+}
+
+/// Takes the next choice from the number of a combination, like a digit.
+fn choose<'a, T>(options: &'a [T], combination: &mut usize) -> Option<&'a T> {
+    let chosen = options.get(combination.checked_rem(options.len())?);
+    *combination /= options.len();
+    chosen
 }

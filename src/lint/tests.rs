@@ -51,6 +51,16 @@ fn routes_behind_others_are_found() {
 }
 
 #[test]
+fn routes_that_only_share_some_values_with_others_are_reached() {
+    let routes = json!([
+        {"name": "a", "paths": ["/"], "methods": ["GET"], "headers": {"x": ["a"]}},
+        {"name": "both", "methods": ["GET"], "headers": {"x": ["a", "b"]}},
+    ]);
+    let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
+    assert_eq!(findings(limited(document)), [""; 0]);
+}
+
+#[test]
 fn open_routes_are_found() {
     let service = json!({"name": "s", "host": "s.test", "routes": [
         {"name": "open", "paths": ["/a"]},

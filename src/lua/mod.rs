@@ -83,7 +83,7 @@ pub fn check_function(code: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Maximum number of words in which [`check_function`] looks for the last `return`.
+/// Maximum number of `return` keywords that [`check_function`] examines.
 const MAX_RETURNS: usize = 100;
 
 /// Whether an expression is a value other than a function.

@@ -85,9 +85,9 @@ pub struct HashicorpVault {
     /// Whether the secret ID is a wrapping token, which can be used once.
     #[field(default = false)]
     pub approle_response_wrapping: bool,
-    /// Seconds until the vault is asked again. Unset or 0: never.
+    /// Seconds until a secret is fetched again. Unset or 0: never.
     pub ttl: Option<u64>,
-    /// Seconds until the vault is asked again for a secret that it doesn't have.
+    /// Seconds before a failed fetch is retried; at least 5.
     pub neg_ttl: Option<u64>,
     /// How many seconds longer a value is used if the vault doesn't return a new one.
     pub resurrect_ttl: Option<u64>,
@@ -107,9 +107,9 @@ pub struct AwsVault {
     pub role_session_name: String,
     /// URL of the Security Token Service. Unset: that of the region.
     pub sts_endpoint_url: Option<Url>,
-    /// Seconds until the vault is asked again. Unset or 0: never.
+    /// Seconds until a secret is fetched again. Unset or 0: never.
     pub ttl: Option<u64>,
-    /// Seconds until the vault is asked again for a secret that it doesn't have.
+    /// Seconds before a failed fetch is retried; at least 5.
     pub neg_ttl: Option<u64>,
     /// How many seconds longer a value is used if the vault doesn't return a new one.
     pub resurrect_ttl: Option<u64>,
@@ -120,9 +120,9 @@ pub struct AwsVault {
 pub struct GcpVault {
     /// The project. References can name another one: `?project_id=name`.
     pub project_id: Option<String>,
-    /// Seconds until the vault is asked again. Unset or 0: never.
+    /// Seconds until a secret is fetched again. Unset or 0: never.
     pub ttl: Option<u64>,
-    /// Seconds until the vault is asked again for a secret that it doesn't have.
+    /// Seconds before a failed fetch is retried; at least 5.
     pub neg_ttl: Option<u64>,
     /// How many seconds longer a value is used if the vault doesn't return a new one.
     pub resurrect_ttl: Option<u64>,
@@ -144,9 +144,9 @@ pub struct AzureVault {
     /// What the names of the environment variables begin with.
     #[field(default = "AZURE")]
     pub credentials_prefix: String,
-    /// Seconds until the vault is asked again. Unset or 0: never.
+    /// Seconds until a secret is fetched again. Unset or 0: never.
     pub ttl: Option<u64>,
-    /// Seconds until the vault is asked again for a secret that it doesn't have.
+    /// Seconds before a failed fetch is retried; at least 5.
     pub neg_ttl: Option<u64>,
     /// How many seconds longer a value is used if the vault doesn't return a new one.
     pub resurrect_ttl: Option<u64>,

@@ -15,7 +15,7 @@ use actix_web::{App, HttpResponse, HttpServer, web};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::actors::secrets::SecretCache;
+use crate::actors::vaults::SecretCache;
 use crate::admin::AdminContext;
 use crate::admin::server::admin_table;
 use crate::admin::transport::{self, AdminService};

@@ -51,7 +51,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::http::{Headers, Method, host};
+use crate::http::{Headers, Method, cookie, host};
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 use crate::services::counters::Moment;
 
@@ -215,16 +215,7 @@ impl CsrfTokens {
 
     /// The cookies with the token's name.
     fn cookies<'x>(&self, x: &'x Exchange) -> impl Iterator<Item = &'x [u8]> {
-        x.request
-            .headers
-            .get_all("cookie")
-            .flat_map(|line| line.split(|byte| *byte == b';'))
-            .filter_map(|cookie| {
-                let cookie = cookie
-                    .trim_ascii_start()
-                    .strip_prefix(self.name.as_bytes())?;
-                Some(cookie.strip_prefix(b"=")?.trim_ascii())
-            })
+        cookie::values(&x.request.headers, &self.name)
     }
 
     /// The cookie for the response, if the client has none that is valid for at least half of the

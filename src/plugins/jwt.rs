@@ -45,8 +45,8 @@ use schema::{Check, Entity, EntitySchema, EntityType, Map, Record, Rule, Value, 
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::http::query;
 use crate::http::syntax::same_variable;
+use crate::http::{cookie, query};
 use crate::kit::auth::header_credentials::after_scheme;
 use crate::kit::auth::signatures::CachingKey;
 use crate::kit::auth::token::{JsonWebToken, JwtAlgorithm, VerifiedToken, decode_base64};
@@ -293,7 +293,7 @@ impl Jwt {
             }
         }
         for name in self.config.cookie_names.iter() {
-            for token in cookies(x, name) {
+            for token in cookie::texts(&x.request.headers, name) {
                 add_token(&mut tokens, token);
             }
         }
@@ -327,7 +327,10 @@ impl Jwt {
                     .iter()
                     .any(|name| query::may_name(found, name))
         });
-        in_headers || in_query
+        let mut cookies = self.config.cookie_names.iter();
+        let in_cookies =
+            cookies.any(|name| cookie::has_other_value(&x.request.headers, name, token));
+        in_headers || in_query || in_cookies
     }
 
     fn is_signed(&self, token: &JsonWebToken, credential: &Arc<JwtSecret>) -> Result<bool, Reply> {
@@ -419,21 +422,6 @@ fn add_token(tokens: &mut Vec<String>, token: &str) {
 
 fn unauthorized(message: &str) -> Reply {
     Reply::json(401, &json!({"message": message}))
-}
-
-/// The values of cookies with this name (RFC 6265, section 5.4).
-fn cookies<'x>(x: &'x Exchange, name: &'x str) -> impl Iterator<Item = &'x str> {
-    let lines = x
-        .request
-        .headers
-        .get_all("cookie")
-        .filter_map(|line| std::str::from_utf8(line).ok());
-    let pairs = lines
-        .flat_map(|line| line.split(';'))
-        .filter_map(|pair| pair.trim().split_once('='));
-    pairs
-        .filter(move |(found, _)| found.trim_end() == name)
-        .map(|(_, value)| value)
 }
 
 #[cfg(test)]

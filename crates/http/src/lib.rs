@@ -11,6 +11,7 @@
 //! | [`hop_by_hop`] | headers that are not forwarded |
 //! | [`request_head`], [`response_head`] | parse the headers of HTTP/1 messages |
 //! | [`chunked`] | the chunked transfer coding |
+//! | [`cookie`] | the cookies of a request |
 //! | [`date`] | the current time for Date headers |
 //! | [`syntax`] | which bytes are allowed where |
 //! | [`host`] | normalized host names |
@@ -22,6 +23,7 @@
 pub mod body;
 pub mod buffers;
 pub mod chunked;
+pub mod cookie;
 pub mod date;
 pub mod framing;
 pub mod headers;

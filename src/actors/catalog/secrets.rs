@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 
 use super::{CatalogWriter, Configuration};
 use crate::actors::authority::{ChangeOrigin, validate_limited};
-use crate::actors::secrets::SecretCache;
+use crate::actors::vaults::SecretCache;
 use crate::catalog::secret::concern_vaults;
 use crate::catalog::vault::process_variable;
 use crate::catalog::{Catalog, Change, Edit};
@@ -33,7 +33,7 @@ impl Configuration {
             Ok(plan.next.remote_secrets(&process_variable))
         });
         if let Ok(wanted) = planned.await {
-            secrets.learn(wanted).await;
+            secrets.fetch_missing(wanted).await;
             self.refresh_secrets().await;
         }
     }
@@ -67,7 +67,7 @@ impl CatalogWriter {
         let secrets = self.secrets.get().filter(|_| concern_vaults(edits));
         if let (Some(secrets), Ok(runtime)) = (secrets, Handle::try_current()) {
             let wanted = before.edited(edits).remote_secrets(&process_variable);
-            runtime.block_on(secrets.learn(wanted));
+            runtime.block_on(secrets.fetch_missing(wanted));
         }
     }
 

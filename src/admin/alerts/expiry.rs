@@ -99,18 +99,14 @@ fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
     let mut found = Vec::new();
     for row in catalog.rows(entity.name) {
         let users: Vec<&Arc<Row>> = catalog.referring_to(entity, row.id).collect();
-        let fields = row.object();
-        let text = fields.get("cert").and_then(Value::as_str);
-        let leaf = pem::Leaf::of(text.unwrap_or_default());
-        // references to vaults aren't resolved here
-        let (Some(first), Ok(leaf)) = (users.first(), leaf) else {
+        let (Some(first), Some(end)) = (users.first(), pem::first_expiry(&row.object())) else {
             continue;
         };
         let mut entity = AlertEntity::of(row);
         entity.name = AlertEntity::of(first).name;
         found.push(ExpiringRow {
             entity,
-            expires: u64::try_from(leaf.not_after).unwrap_or(0) * 1_000,
+            expires: u64::try_from(end).unwrap_or(0) * 1_000,
         });
     }
     found

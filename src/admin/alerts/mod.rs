@@ -45,8 +45,8 @@ const MAX_AGE: Duration = Duration::from_secs(10);
 const MAX_ALERTS: usize = 1_000;
 /// The kind of an alert about a node.
 const NODES: &str = "nodes";
-/// What metrics name. They need no permission, so that others, such as consumers, only have an ID.
-const NAMED: [&str; 5] = ["certificates", NODES, "routes", "services", "upstreams"];
+/// Metrics need no token, so only these kinds are labeled by name. Others only have an ID.
+const PUBLIC_KINDS: [&str; 5] = ["certificates", NODES, "routes", "services", "upstreams"];
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/alerts", "GET", handler(list));
@@ -258,7 +258,7 @@ impl Alerts {
 fn labels(alert: &Alert) -> [&str; 4] {
     let entity = &alert.entity;
     let severity = alert.severity.as_str();
-    let name = match NAMED.contains(&&*entity.kind) {
+    let name = match PUBLIC_KINDS.contains(&&*entity.kind) {
         true => entity.label(),
         false => &entity.id,
     };

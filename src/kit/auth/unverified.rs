@@ -4,8 +4,8 @@
 //! without checking the signature, or read the username from `Authorization`. Therefore, after a
 //! client is authenticated, other credentials are removed from the request.
 
-use crate::http::query;
 use crate::http::syntax::same_variable;
+use crate::http::{cookie, query};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::CredentialLocation;
 
@@ -45,25 +45,15 @@ impl CredentialLocation {
                     x.set_query(&rest.join("&"));
                 }
             }
-            // services only accept exactly this name
+            // the plugin has checked that there is no other value
             Self::Cookie(_) if keep_verified => {}
             Self::Cookie(name) => {
-                let lines = x.request.headers.get_all("cookie");
-                let cookies: Vec<&[u8]> = lines
-                    .flat_map(|line| line.split(|b| *b == b';'))
-                    .map(<[u8]>::trim_ascii)
-                    .collect();
-                if cookies
-                    .iter()
-                    .all(|cookie| cookie_name(cookie) != name.as_bytes())
-                {
+                let (named, rest): (Vec<_>, Vec<_>) = cookie::all(&x.request.headers)
+                    .partition(|found| cookie::may_name(found, name));
+                if named.is_empty() {
                     return;
                 }
-                let rest = cookies
-                    .into_iter()
-                    .filter(|cookie| cookie_name(cookie) != name.as_bytes())
-                    .collect::<Vec<_>>()
-                    .join(&b"; "[..]);
+                let rest = rest.join(&b"; "[..]);
                 x.request.headers.remove("cookie");
                 if !rest.is_empty() {
                     x.request.headers.append("Cookie", rest);
@@ -90,14 +80,6 @@ pub fn credential<'a>(value: &'a [u8], scheme: &str) -> Option<&'a [u8]> {
             .then(|| value[end..].trim_ascii_start()),
         None => (scheme == "bearer" && value.contains(&b'.')).then_some(value),
     }
-}
-
-fn cookie_name(cookie: &[u8]) -> &[u8] {
-    cookie
-        .split(|b| *b == b'=')
-        .next()
-        .unwrap_or_default()
-        .trim_ascii()
 }
 
 #[cfg(test)]

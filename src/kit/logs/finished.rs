@@ -34,8 +34,8 @@ pub struct FinishedRequest {
     pub consumer: Option<Arc<Consumer>>,
     /// ID of the consumer's credential.
     pub credential: Option<String>,
-    /// Whether the client's certificate is valid. `None` if no plugin has verified it.
-    pub certificate: Option<bool>,
+    /// `None` if no plugin has verified the client's certificate.
+    pub is_certificate_valid: Option<bool>,
     pub status: u16,
     pub response_headers: Headers,
     pub source: ResponseSource,
@@ -83,7 +83,7 @@ impl FinishedRequest {
             upstream_target: String::from(&*x.upstream.target),
             consumer: x.authenticated.consumer.clone(),
             credential: credential.map(|credential| credential.id.clone()),
-            certificate: x.authenticated.certificate,
+            is_certificate_valid: x.authenticated.certificate,
             status: x.response.status,
             response_headers: x.response.headers.clone(),
             source: x.source,

@@ -3,10 +3,12 @@
 //! It is created when the first plugin needs it, and then reused.
 
 use std::borrow::Cow;
+use std::hash::Hash;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use indexmap::IndexMap;
 use serde::ser::{SerializeMap, SerializeSeq};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -178,7 +180,7 @@ impl<'a> LogRecord<'a> {
         let tls = x.client.tls.as_ref().map(|tls| TlsPart {
             version: tls.version,
             cipher: &tls.cipher,
-            client_verify: match x.certificate {
+            client_verify: match x.is_certificate_valid {
                 None => "NONE",
                 Some(true) => "SUCCESS",
                 Some(false) => "FAILED",
@@ -301,33 +303,13 @@ impl LoggedMessage {
 
 impl Serialize for LoggedHeaders<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let fields: SmallVec<[(&[u8], &[u8]); 32]> = self.of.iter().collect();
+        let fields = self.of.iter().filter_map(|(name, value)| {
+            let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+            let value = (!self.kind.hides(&name)).then(|| self.shown(&name, value))?;
+            Some((name, value))
+        });
         let mut map = serializer.serialize_map(None)?;
-        let mut lower = String::new();
-        for (at, (name, value)) in fields.iter().enumerate() {
-            if fields[..at]
-                .iter()
-                .any(|(earlier, _)| earlier.eq_ignore_ascii_case(name))
-            {
-                continue;
-            }
-            lower.clear();
-            lower.extend(name.iter().map(|b| char::from(b.to_ascii_lowercase())));
-            if self.kind.hides(&lower) {
-                continue;
-            }
-            let mut values: SmallVec<[_; 4]> = SmallVec::new();
-            values.push(self.shown(&lower, value));
-            for (other, value) in &fields[at + 1..] {
-                if other.eq_ignore_ascii_case(name) {
-                    values.push(self.shown(&lower, value));
-                }
-            }
-            match &values[..] {
-                [value] => map.serialize_entry(&lower, value)?,
-                values => map.serialize_entry(&lower, values)?,
-            }
-        }
+        serialize_grouped(&mut map, fields)?;
         if let LoggedMessage::Response {
             delivery: Some(delivery),
             ..
@@ -358,36 +340,41 @@ pub struct LoggedQuery<'a>(pub Cow<'a, str>);
 
 impl Serialize for LoggedQuery<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let arguments: SmallVec<[query::Argument; 8]> = query::arguments(&self.0).collect();
+        let arguments = query::arguments(&self.0);
+        let arguments = arguments.map(|argument| (argument.name, LoggedArgument(argument.value)));
         let mut map = serializer.serialize_map(None)?;
-        for (at, argument) in arguments.iter().enumerate() {
-            if arguments[..at]
-                .iter()
-                .any(|earlier| earlier.name == argument.name)
-            {
-                continue;
-            }
-            let mut values: SmallVec<[_; 4]> = SmallVec::new();
-            for other in &arguments[at..] {
-                if other.name == argument.name {
-                    values.push(LoggedArgument(other.value.as_deref()));
-                }
-            }
-            match &values[..] {
-                [value] => map.serialize_entry(&argument.name, value)?,
-                values => map.serialize_entry(&argument.name, values)?,
-            }
-        }
+        serialize_grouped(&mut map, arguments)?;
         map.end()
     }
 }
 
+/// Adds each name once, with its value or the list of its values. Takes linear time, as clients can
+/// send thousands of names.
+fn serialize_grouped<M: SerializeMap, N: Serialize + Hash + Eq, V: Serialize>(
+    map: &mut M,
+    pairs: impl Iterator<Item = (N, V)>,
+) -> Result<(), M::Error> {
+    let capacity = pairs.size_hint().1.unwrap_or_default();
+    let mut groups: IndexMap<N, SmallVec<[V; 1]>, _> =
+        IndexMap::with_capacity_and_hasher(capacity, ahash::RandomState::new());
+    for (name, value) in pairs {
+        groups.entry(name).or_default().push(value);
+    }
+    for (name, values) in &groups {
+        match &values[..] {
+            [value] => map.serialize_entry(name, value)?,
+            values => map.serialize_entry(name, values)?,
+        }
+    }
+    Ok(())
+}
+
 /// The value of a parameter; `true` if there is none.
-struct LoggedArgument<'a>(Option<&'a str>);
+struct LoggedArgument<'a>(Option<Cow<'a, str>>);
 
 impl Serialize for LoggedArgument<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
+        match &self.0 {
             Some(text) => serializer.serialize_str(text),
             None => serializer.serialize_bool(true),
         }

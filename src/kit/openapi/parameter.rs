@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::shape::{ScalarTypes, ValueShape};
-use crate::http::percent;
 use crate::http::query::{self, Argument};
 use crate::http::syntax::{same, same_variable};
+use crate::http::{cookie, percent};
 use crate::kit::json_schema::{self, JsonSchema};
 use crate::kit::unique_json;
 use crate::plugin::Exchange;
@@ -339,18 +339,10 @@ fn index(name: &str) -> Option<&str> {
 
 /// The decoded values of the cookies with this name.
 fn cookies(x: &Exchange, name: &str) -> Vec<Cow<'static, str>> {
-    let lines = x.request.headers.get_all("cookie");
-    let mut found = Vec::new();
-    for cookie in lines.flat_map(|line| line.split(|byte| *byte == b';')) {
-        let mut parts = cookie.trim_ascii().splitn(2, |byte| *byte == b'=');
-        if let (Some(other), Some(value)) = (parts.next(), parts.next())
-            && other == name.as_bytes()
-        {
-            let value = percent::decode(value);
-            found.push(String::from_utf8_lossy(&value).into_owned().into());
-        }
-    }
-    found
+    let values = cookie::values(&x.request.headers, name).map(percent::decode);
+    values
+        .map(|value| String::from_utf8_lossy(&value).into_owned().into())
+        .collect()
 }
 
 impl ParameterValue {

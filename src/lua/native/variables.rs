@@ -10,7 +10,7 @@ use mlua::{Lua, LuaString, Table, Value};
 use super::headers::one_or_list;
 use super::set;
 use crate::http::query::{decode_bytes, raw_arguments};
-use crate::http::{Headers, Version};
+use crate::http::{Headers, Version, cookie};
 use crate::kit::auth::client_certificate::text::{CertificateText, pem};
 use crate::kit::auth::header_credentials::user_and_password;
 use crate::kit::logs::record;
@@ -174,16 +174,8 @@ fn prefixed<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>
         let found = raw_arguments(x.query()).find(|(found, _)| found.eq_ignore_ascii_case(name));
         text(found?.1?)
     } else if let Some(name) = name.strip_prefix("cookie_") {
-        x.request
-            .headers
-            .get_all("cookie")
-            .flat_map(|value| value.split(|b| *b == b';'))
-            .find_map(|cookie| {
-                cookie
-                    .trim_ascii_start()
-                    .strip_prefix(name.as_bytes())?
-                    .strip_prefix(b"=")
-            })
+        cookie::values(&x.request.headers, name)
+            .next()
             .map(Cow::Borrowed)
     } else {
         None

@@ -76,6 +76,17 @@ fn the_headers_with_tokens_can_be_chosen() {
 }
 
 #[test]
+fn a_forged_token_cannot_hide_among_cookies_that_are_not_text() {
+    let bearer = format!("Bearer {}", token(json!({"iss": "a"})));
+    for cookies in [&b"c=forged; x=\xff"[..], b"c=forged\xff", b"\xa0c=forged"] {
+        let mut x = exchange("GET", "/", &[("Authorization", &bearer)]);
+        x.request.headers.append("Cookie", cookies);
+        let found = outcome(json!({"cookie_names": ["c"]}), rows(), &mut x);
+        assert_eq!(found, refused("Multiple tokens provided"));
+    }
+}
+
+#[test]
 fn where_tokens_are_found() {
     let config = json!({"uri_param_names": ["jwt", "t"], "cookie_names": ["c1", "c2"]});
     let (good, bad) = (

@@ -13,12 +13,12 @@ use super::identity::{OidcFailure, OidcIdentity, text, values};
 use super::login::{redirect, requested_url};
 use super::sessions::{OidcSessions, OpenSession};
 use super::{OpenIdConnect, unix_time};
+use crate::http::cookie;
 use crate::http::query::{self, QueryValue};
 use crate::kit::auth::header_credentials::after_scheme;
 use crate::kit::auth::key_set::SignedToken;
 use crate::kit::auth::username::comparable;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
-use crate::kit::session;
 use crate::model::{Consumer, ConsumerGroup};
 use crate::plugin::exchange::{Credential, CredentialLocation};
 use crate::plugin::{Exchange, PhaseResult, Reply};
@@ -325,7 +325,9 @@ impl OpenIdConnect {
                 CredentialLocation::Argument(name) => {
                     query::find(x.query(), name) == QueryValue::One(token.into())
                 }
-                CredentialLocation::Cookie(name) => session::values(x, name).next() == Some(token),
+                CredentialLocation::Cookie(name) => {
+                    !cookie::has_other_value(&x.request.headers, name, token)
+                }
                 CredentialLocation::Header(name) if TOKEN_HEADERS.contains(&name.as_str()) => {
                     let value = x.request.headers.get_str(name);
                     value.is_some_and(|value| without_bearer(value) == token)

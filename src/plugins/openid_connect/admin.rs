@@ -74,7 +74,7 @@ async fn refresh(request: EndpointRequest) -> EndpointResult {
 pub fn receive(services: &Services, issuer: Option<&str>) {
     for provider in Provider::all(services) {
         if issuer.is_none_or(|issuer| issuer == provider.source.issuer) {
-            provider.forget();
+            provider.force_refresh();
         }
     }
 }

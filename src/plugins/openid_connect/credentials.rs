@@ -166,7 +166,7 @@ impl OpenIdConnect {
                 .bearer_token_param_type
                 .contains(&CredentialPlace::Cookie)
             && self.accepts_tokens
-            && let Some(token) = crate::kit::session::values(x, name).next()
+            && let Some(token) = crate::http::cookie::texts(&x.request.headers, name).next()
         {
             let found = FoundCredential::AccessToken(token.to_owned());
             return Ok(Some((found, CredentialPlace::Cookie)));

@@ -130,7 +130,7 @@ enum DiscoveryStatus {
     Waiting,
     Fetching,
     /// Has just fetched everything and may not do so again yet.
-    Resting,
+    Cooldown,
 }
 
 /// An identity provider.
@@ -202,17 +202,17 @@ impl Provider {
         let mut status = self.status.subscribe();
         let current = *status.borrow_and_update();
         match current {
-            DiscoveryStatus::Resting => return,
+            DiscoveryStatus::Cooldown => return,
             DiscoveryStatus::Waiting => self.wake.notify_one(),
             DiscoveryStatus::Fetching => {}
         }
-        let rests = status.wait_for(|status| *status == DiscoveryStatus::Resting);
+        let rests = status.wait_for(|status| *status == DiscoveryStatus::Cooldown);
         // the document and its keys
         let _ = timeout(self.source.timeout * 2, rests).await;
     }
 
     /// Fetches everything again soon, even if that has just happened.
-    pub fn forget(&self) {
+    pub fn force_refresh(&self) {
         self.wake.notify_one();
     }
 
@@ -328,7 +328,7 @@ impl Provider {
             keys,
             ..ProviderData::default()
         })));
-        self.status.send_replace(DiscoveryStatus::Resting);
+        self.status.send_replace(DiscoveryStatus::Cooldown);
     }
 }
 
@@ -347,7 +347,7 @@ async fn discover(provider: Weak<Provider>, wake: Arc<Notify>, http: ProviderCli
             return;
         };
         current.status.send_replace(DiscoveryStatus::Fetching);
-        // requests before this one are answered by it
+        // this fetch satisfies pending requests for a refresh
         let _ = wake.notified().now_or_never();
         let (pause, lifetime) = (current.source.pause, current.source.lifetime);
         let (rest, next) = if current.update(&http).await {
@@ -355,12 +355,12 @@ async fn discover(provider: Weak<Provider>, wake: Arc<Notify>, http: ProviderCli
             (pause, lifetime)
         } else {
             let is_known = current.data.load().is_some();
-            let most = if is_known { pause } else { MAX_FIRST_PAUSE };
-            let rest = retry.min(pause).min(most);
+            let max_pause = if is_known { pause } else { MAX_FIRST_PAUSE };
+            let rest = retry.min(pause).min(max_pause);
             retry = rest * 2;
             (rest, rest)
         };
-        current.status.send_replace(DiscoveryStatus::Resting);
+        current.status.send_replace(DiscoveryStatus::Cooldown);
         drop(current);
         if timeout(rest, wake.notified()).await.is_ok() {
             continue;

@@ -11,9 +11,9 @@ use super::config::AuthMethod;
 use super::identity::{OidcFailure, OidcIdentity, OidcTokens, has_required, text, values};
 use super::provider::ProviderData;
 use super::{OpenIdConnect, unix_time};
+use crate::kit::auth;
 use crate::kit::auth::key_set::{SignatureError, SignedToken};
 use crate::kit::auth::oauth2_token::OAuth2Token;
-use crate::kit::{auth, session};
 use crate::plugin::Exchange;
 
 impl OpenIdConnect {
@@ -79,7 +79,10 @@ impl OpenIdConnect {
         if let Some(cookie) = &self.config.credentials.jwt_session_cookie {
             let claim = claims.get(&self.config.credentials.jwt_session_claim);
             let expected = claim.and_then(text);
-            if expected.is_none() || session::values(x, cookie).next() != expected.as_deref() {
+            if expected.is_none()
+                || crate::http::cookie::texts(&x.request.headers, cookie).next()
+                    != expected.as_deref()
+            {
                 return Err(OidcFailure::unauthorized(
                     "the token is for another session",
                 ));

@@ -1,4 +1,4 @@
-//! Fetches secrets from vaults on other servers, and asks for them again when their time has come.
+//! Fetches secrets from vaults on other servers, and refreshes them when they are due.
 //!
 //! Requests to the proxy never wait for a vault. Its secrets are part of the catalog: before a
 //! change takes effect, the node fetches those that it refers to. If a vault doesn't respond, the
@@ -39,7 +39,7 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failure, unless `neg_ttl` is longer.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How often to look for secrets whose time has come.
+/// How often to look for secrets that are due for a refresh.
 const TICK: Duration = Duration::from_secs(1);
 /// Secrets are forgotten when nothing has referred to them for this long.
 const UNUSED_FOR: Duration = Duration::from_secs(300);
@@ -75,10 +75,10 @@ pub struct SecretCache {
 struct SecretEntry {
     /// When the vault returned the present value.
     fetched: Option<Instant>,
-    /// When to ask the vault again; `None` for never.
+    /// When to fetch it again; `None` for never.
     next: Option<Instant>,
-    /// Whether the vault is being asked.
-    is_asked: bool,
+    /// Whether a fetch is running.
+    is_fetching: bool,
     used: Option<Instant>,
 }
 
@@ -104,7 +104,8 @@ impl SecretCache {
 
     /// The catalog with the values of its secrets, for the first snapshot.
     pub async fn resolve(self: &Arc<Self>, catalog: Catalog) -> Catalog {
-        self.learn(catalog.remote_secrets(&process_variable)).await;
+        self.fetch_missing(catalog.remote_secrets(&process_variable))
+            .await;
         catalog.with_secrets(self.known())
     }
 
@@ -115,27 +116,27 @@ impl SecretCache {
         reference: &str,
     ) -> Result<String, VaultError> {
         let secret = Vaults::of(catalog, &process_variable).remote(reference)?;
-        self.learn(secret.into_iter().collect()).await;
+        self.fetch_missing(secret.into_iter().collect()).await;
         let catalog = catalog.clone().with_secrets(self.known());
         Vaults::of(&catalog, &process_variable).resolve(reference)
     }
 
     /// Fetches the secrets that this node doesn't know yet. Waits for them, but not for long.
-    pub async fn learn(self: &Arc<Self>, mut wanted: HashSet<RemoteSecret>) {
+    pub async fn fetch_missing(self: &Arc<Self>, mut wanted: HashSet<RemoteSecret>) {
         let mut changes = self.changes.subscribe();
         wanted.retain(|secret| !self.knows(secret));
         if wanted.is_empty() {
             return;
         }
-        wanted.iter().for_each(|secret| self.ask(secret));
-        let learned = async {
+        wanted.iter().for_each(|secret| self.start_fetch(secret));
+        let fetched = async {
             while !wanted.iter().all(|secret| self.knows(secret)) {
                 if changes.changed().await.is_err() {
                     return;
                 }
             }
         };
-        if timeout(FIRST_TIMEOUT, learned).await.is_err() {
+        if timeout(FIRST_TIMEOUT, fetched).await.is_err() {
             tracing::warn!(
                 "a vault does not respond in time; plugins cannot be used without their \
                 secrets"
@@ -143,15 +144,15 @@ impl SecretCache {
         }
     }
 
-    /// Asks a vault in the background, unless it is already being asked.
-    fn ask(self: &Arc<Self>, secret: &RemoteSecret) {
-        let is_asked = {
+    /// Fetches a secret in the background, unless a fetch is running.
+    fn start_fetch(self: &Arc<Self>, secret: &RemoteSecret) {
+        let is_fetching = {
             let mut entries = self.entries.lock();
             let entry = entries.entry(secret.clone()).or_default();
             entry.used = Some(Instant::now());
-            std::mem::replace(&mut entry.is_asked, true)
+            std::mem::replace(&mut entry.is_fetching, true)
         };
-        if is_asked {
+        if is_fetching {
             return;
         }
         let (cache, secret) = (Arc::clone(self), secret.clone());
@@ -203,7 +204,7 @@ impl SecretCache {
         let (now, lifetimes) = (Instant::now(), secret.lifetimes);
         let mut entries = self.entries.lock();
         let entry = entries.entry(secret.clone()).or_default();
-        entry.is_asked = false;
+        entry.is_fetching = false;
         let value: Result<Arc<str>, Arc<str>> = match result {
             Ok(value) => {
                 entry.fetched = Some(now);
@@ -238,7 +239,7 @@ impl SecretCache {
         }
     }
 
-    /// Asks for the secrets whose time has come, and forgets those that are no longer needed.
+    /// Fetches the secrets that are due for a refresh, and forgets those that are no longer needed.
     fn refresh(self: &Arc<Self>, needed: &HashSet<RemoteSecret>) {
         let now = Instant::now();
         let mut due = Vec::new();
@@ -250,13 +251,13 @@ impl SecretCache {
                 Some(next) => next <= now,
                 None => entry.fetched.is_none(),
             };
-            if is_due && !entry.is_asked {
+            if is_due && !entry.is_fetching {
                 due.push(secret);
             }
         }
         let before = entries.len();
         entries.retain(|_, entry| {
-            entry.is_asked || entry.used.is_some_and(|used| now - used < UNUSED_FOR)
+            entry.is_fetching || entry.used.is_some_and(|used| now - used < UNUSED_FOR)
         });
         if entries.len() < before {
             let mut next = RemoteSecrets::clone(&self.known.load());
@@ -268,7 +269,7 @@ impl SecretCache {
             });
         }
         drop(entries);
-        due.into_iter().for_each(|secret| self.ask(secret));
+        due.into_iter().for_each(|secret| self.start_fetch(secret));
     }
 
     /// Keeps the secrets of the current configuration up to date until the node stops.
