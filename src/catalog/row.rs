@@ -148,11 +148,13 @@ impl Row {
         serde_json::from_str(self.text()).expect("a row's body was written by this program")
     }
 
-    /// The body, with the remaining time for entities with `ttl`.
+    /// The body, with the remaining time for entities with `ttl`. As in Kong, the current second
+    /// doesn't count. But it is never 0, which would mean "forever" if a client sent it back.
     pub fn shown(&self) -> Object {
         let mut body = self.object();
         if self.schema.ttl {
-            body.insert("ttl".to_owned(), self.ttl().into());
+            let ttl = self.ttl().map(|ttl| ttl.saturating_sub(1).max(1));
+            body.insert("ttl".to_owned(), ttl.into());
         }
         body
     }

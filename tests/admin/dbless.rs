@@ -64,7 +64,7 @@ fn keys_show_their_remaining_ttl() {
     let loaded = loaded["keyauth_credentials"].as_object().expect("rows");
     let listed = node.admin.get("/key-auths").expect(200);
     let listed = listed["data"].as_array().expect("rows");
-    let expected = [("endless", None), ("k", Some(1000))];
+    let expected = [("endless", None), ("k", Some(999))];
     assert_eq!(ttls(loaded.values()), expected);
     assert_eq!(ttls(listed), expected);
 }

@@ -1,9 +1,8 @@
-//! Repeats the requests of decK's `reset`, `sync` (twice), `diff`, `validate` and `dump`, and
-//! compares the responses with those of Kong 3.10.
+//! What decK and its library go-kong rely on.
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::InMemoryNode;
 
@@ -15,6 +14,8 @@ const MORE_HERE: &[&str] = &[
     "/mtls-auths",
 ];
 
+/// Repeats the requests of decK's `reset`, `sync` (twice), `diff`, `validate` and `dump`, and
+/// compares the responses with those of Kong 3.10.
 #[test]
 fn deck_gets_the_responses_of_kong() {
     let calls: Vec<Value> = serde_json::from_str(include_str!("../golden/deck-calls.json"))
@@ -70,6 +71,18 @@ fn deck_gets_the_responses_of_kong() {
         calls.len(),
         wrong.join("\n")
     );
+}
+
+#[test]
+fn the_remaining_ttl_is_rounded_down_but_never_to_zero() {
+    let node = InMemoryNode::start();
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    for (ttl, shown) in [(10, 9), (1, 1)] {
+        let key = node
+            .admin
+            .add("/consumers/anna/key-auth", json!({"ttl": ttl}));
+        assert_eq!(key["ttl"], shown);
+    }
 }
 
 fn is_built(plugin: &str) -> bool {

@@ -478,11 +478,11 @@ fn credentials_can_have_a_ttl() {
         .admin
         .form("POST", "/consumers/bob/key-auth", "key=abc&ttl=100")
         .expect(201);
-    assert_eq!(made["ttl"], 100);
+    assert_eq!(made["ttl"], 99);
     assert!(
         node.admin.get("/key-auths/abc").expect(200)["ttl"]
             .as_u64()
-            .is_some_and(|ttl| (90..=100).contains(&ttl))
+            .is_some_and(|ttl| (90..100).contains(&ttl))
     );
     assert!(
         node.admin.get("/key-auths").expect(200)["data"][0]["ttl"]

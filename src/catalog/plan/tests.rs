@@ -497,7 +497,7 @@ fn rows_end() {
     let shown = test_catalog
         .post(entity.name, key_with_ttl("k", json!(100)))
         .unwrap();
-    assert_eq!(shown["ttl"], 100);
+    assert_eq!(shown["ttl"], 99);
     assert_eq!(
         test_catalog
             .post(entity.name, key_with_ttl("l", json!(0)))
