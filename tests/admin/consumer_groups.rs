@@ -158,3 +158,24 @@ fn a_group_can_have_plugins() {
     assert_eq!(node.admin.delete("/consumer_groups/gold").status, 204);
     assert_eq!(node.admin.get("/plugins").expect(200)["data"], json!([]));
 }
+
+#[test]
+fn a_group_can_be_read_without_its_consumers() {
+    let node = InMemoryNode::start();
+    node.admin.add("/consumer_groups", json!({"name": "gold"}));
+    node.admin.add("/consumers", json!({"username": "amy"}));
+    node.admin
+        .add("/consumers/amy/consumer_groups", json!({"group": "gold"}));
+    for (query, is_listed) in [
+        ("", true),
+        ("?list_consumers=true", true),
+        ("?list_consumers=false", false),
+    ] {
+        let group = node
+            .admin
+            .get(&format!("/consumer_groups/gold{query}"))
+            .expect(200);
+        assert_eq!(group["consumer_group"]["name"], "gold");
+        assert_eq!(group.get("consumers").is_some(), is_listed, "{query}");
+    }
+}

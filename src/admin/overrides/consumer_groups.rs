@@ -125,22 +125,22 @@ fn membership(call: &AdminRequest, group: Uuid, consumer: Uuid) -> Option<Uuid> 
         .map(|row| row.id)
 }
 
+/// A group with its plugins, and with its consumers unless `list_consumers` is off.
 async fn group(call: AdminRequest) -> AdminResult {
     let row = MembershipSide::Group.row(&call)?;
-    let consumers = others(
-        &call,
-        MembershipSide::Group,
-        call.catalog
-            .children(memberships().name, "consumer_group", row.id),
-    );
     let plugins: Vec<Object> = call
         .catalog
         .children("plugins", "consumer_group", row.id)
         .map(|p| p.object())
         .collect();
-    Ok(AdminResponse::ok(
-        &json!({"consumer_group": row.object(), "consumers": consumers, "plugins": plugins}),
-    ))
+    let mut body = json!({"consumer_group": row.object(), "plugins": plugins});
+    if call.query.get("list_consumers").is_none() || call.query.is_on("list_consumers") {
+        let rows = call
+            .catalog
+            .children(memberships().name, "consumer_group", row.id);
+        body["consumers"] = others(&call, MembershipSide::Group, rows).into();
+    }
+    Ok(AdminResponse::ok(&body))
 }
 
 /// Returns the list both as a page and under the entity's name, for older and newer clients.
