@@ -168,7 +168,13 @@ impl CatalogDraft<'_> {
         self.resolve_parents(entity, &mut input)?;
         let names = self.asked_snis(entity, id, &input)?;
         let extras = Extras::take(entity, &mut input);
-        let body = extras.check(validate::upsert(entity, input, self.context))?;
+        let before = existing.as_ref().map(|row| row.object());
+        let body = extras.check(validate::upsert(
+            entity,
+            input,
+            before.as_ref(),
+            self.context,
+        ))?;
         let id = id_of(&body)?;
         let row = self.finish(entity, id, body, extras.end(None), names)?;
         Ok(if existing.is_some() {

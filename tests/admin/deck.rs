@@ -85,6 +85,41 @@ fn the_remaining_ttl_is_rounded_down_but_never_to_zero() {
     }
 }
 
+/// decK sends null for generated fields that aren't in its file.
+#[test]
+fn a_required_secret_is_not_generated_for_null() {
+    let node = InMemoryNode::start();
+    let config = json!({"enable_password_grant": true, "provision_key": null});
+    let response = node.admin.put(
+        "/plugins/login",
+        json!({"name": "oauth2", "config": config}),
+    );
+    assert_eq!(
+        response.expect(400)["fields"]["config"],
+        json!({"provision_key": "required field missing"})
+    );
+}
+
+#[test]
+fn null_keeps_a_generated_value_when_a_plugin_is_replaced() {
+    let node = InMemoryNode::start();
+    let limit = json!({"limit": [1], "window_size": [60], "namespace": null});
+    for (name, field, config) in [
+        ("session", "secret", json!({"secret": null})),
+        ("rate-limiting-advanced", "namespace", limit),
+    ] {
+        let path = format!("/plugins/my-{name}");
+        let mut plugin = json!({"name": name, "config": config});
+        let first = node.admin.put(&path, plugin.clone()).expect(200);
+        assert!(first["config"][field].is_string(), "{first}");
+        let second = node.admin.put(&path, plugin.clone()).expect(200);
+        assert_eq!(second["config"][field], first["config"][field]);
+        plugin["config"][field] = "chosen".into();
+        let third = node.admin.put(&path, plugin).expect(200);
+        assert_eq!(third["config"][field], "chosen");
+    }
+}
+
 fn is_built(plugin: &str) -> bool {
     troop::plugins::plugin(plugin).is_some()
 }

@@ -194,6 +194,31 @@ pub fn merge(shape: EffectiveSchema, row: &mut Object, patch: Object) {
     }
 }
 
+/// Copies optional generated values of a plugin's configuration to the input where it has null.
+/// decK sends null for those that aren't in its file, so each sync would replace them.
+pub fn keep_generated(shape: EffectiveSchema, input: &mut Object, existing: &Object) {
+    for outer in shape.fields() {
+        let (Some(inside), Some(Value::Object(new)), Some(Value::Object(old))) = (
+            shape.inside(outer),
+            input.get_mut(outer.name),
+            existing.get(outer.name),
+        ) else {
+            continue;
+        };
+        for field in inside
+            .fields()
+            .filter(|field| field.auto && !field.required)
+        {
+            if let (Some(given), Some(kept)) = (new.get_mut(field.name), old.get(field.name))
+                && given.is_null()
+            {
+                *given = kept.clone();
+            }
+        }
+        keep_generated(inside, new, old);
+    }
+}
+
 /// Sets defaults and automatic fields, and normalizes values. Keeps unknown fields, which are
 /// reported later, except for those of inner records that are null.
 pub fn fill(shape: EffectiveSchema, data: &mut Object, write: WriteKind) {
@@ -218,8 +243,11 @@ fn automatic(
     }
     match field.kind {
         FieldKind::String if write == WriteKind::Insert && is_absent(value) => {
-            let uuid = field.rules.iter().any(|r| matches!(r, Rule::Uuid));
-            Some(if uuid { new_id() } else { random_text() })
+            if field.rules.iter().any(|r| matches!(r, Rule::Uuid)) {
+                return Some(new_id());
+            }
+            // decK sends null so that a required secret is reported instead of being generated
+            (value.is_none() || !field.required).then(random_text)
         }
         FieldKind::Integer | FieldKind::Number if field.timestamp => {
             let due = match field.name {

@@ -76,9 +76,19 @@ pub fn insert(
 /// defaults. The caller must include the key in the input.
 pub fn upsert(
     schema: &EntitySchema,
-    input: Object,
+    mut input: Object,
+    existing: Option<&Object>,
     context: &ValidationContext,
 ) -> Result<Object, Violations> {
+    if let Some(existing) = existing {
+        let subschema = find_subschema(schema, &input, context)?;
+        let shape = EffectiveSchema {
+            record: schema.record,
+            subschema: subschema.as_ref(),
+            context,
+        };
+        complete::keep_generated(shape, &mut input, existing);
+    }
     insert(schema, input, context)
 }
 

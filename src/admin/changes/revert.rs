@@ -73,7 +73,7 @@ fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, W
         transform: false,
         ..*context
     };
-    let mut body = validate::upsert(row.entity, former.object(), &context)
+    let mut body = validate::upsert(row.entity, former.object(), None, &context)
         .map_err(WriteError::schema_violation)?;
     for field in row.entity.record.fields.iter().filter(|f| f.transient) {
         body.remove(field.name);
