@@ -10,11 +10,18 @@ use schema::types::{
 use schema::{Check, Entity, Field, FieldType, Object, Record, Value, json};
 use serde::Deserialize;
 
+const ALGORITHMS: &[&str] = &[
+    "consistent-hashing",
+    "least-connections",
+    "round-robin",
+    "latency",
+];
+
 /// A virtual host name whose requests are balanced over targets.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "upstreams", endpoint_key = "name")]
 #[record(
-    expand(text("algorithm"), expand_algorithm),
+    expand(text("algorithm").one_of(ALGORITHMS), expand_algorithm),
     expand(text("hash_on"), expand_hash_on),
     check(needs("hash_on", "^header$", "hash_on_header")),
     check(needs("hash_fallback", "^header$", "hash_fallback_header")),
@@ -47,8 +54,7 @@ pub struct Upstream {
     #[field(unique, check("name", check_name))]
     pub name: String,
     /// Which load balancing algorithm to use.
-    #[field(default = "round-robin", one_of(&["consistent-hashing", "least-connections",
-        "round-robin", "latency"]))]
+    #[field(default = "round-robin", one_of(ALGORITHMS))]
     pub algorithm: Option<String>,
     /// What to use as hashing input.
     #[field(default = "none", one_of(HASH_INPUTS))]
