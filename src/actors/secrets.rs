@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use schema::RecordType;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -298,8 +299,10 @@ async fn keep_fresh(cache: Arc<SecretCache>, configuration: Configuration) {
     }
 }
 
-fn read<T: DeserializeOwned>(config: &str) -> Result<T, VaultFailure> {
-    serde_json::from_str(config).map_err(|_| "the vault's configuration is invalid".into())
+fn read<T: DeserializeOwned + RecordType>(config: &str) -> Result<T, VaultFailure> {
+    serde_json::from_str(config)
+        .and_then(|config| schema::read(T::record(), config))
+        .map_err(|_| "the vault's configuration is invalid".into())
 }
 
 /// Fetches the secrets that a change refers to before another authority decides it.

@@ -68,13 +68,13 @@ pub struct HashicorpVault {
     /// Vault's role for the Kubernetes service account.
     pub kube_role: Option<String>,
     /// Where the login with Kubernetes is mounted.
-    #[field(default = "kubernetes")]
+    #[field(optional, default = "kubernetes")]
     pub kube_auth_path: String,
     /// File with the token of the Kubernetes service account.
-    #[field(default = "/run/secrets/kubernetes.io/serviceaccount/token")]
+    #[field(optional, default = "/run/secrets/kubernetes.io/serviceaccount/token")]
     pub kube_api_token_file: String,
     /// Where the login with AppRoles is mounted.
-    #[field(default = "approle")]
+    #[field(optional, default = "approle")]
     pub approle_auth_path: String,
     #[field(referenceable, encrypted)]
     pub approle_role_id: Option<String>,
@@ -83,7 +83,7 @@ pub struct HashicorpVault {
     /// File with the secret ID, instead of `approle_secret_id`.
     pub approle_secret_id_file: Option<String>,
     /// Whether the secret ID is a wrapping token, which can be used once.
-    #[field(default = false)]
+    #[field(optional, default = false)]
     pub approle_response_wrapping: bool,
     /// Seconds until the vault is asked again. Unset or 0: never.
     pub ttl: Option<u64>,

@@ -129,6 +129,17 @@ fn an_unknown_algorithm_is_rejected_together_with_hash_on() {
     assert!(error["fields"]["algorithm"].is_string(), "{error}");
 }
 
+/// Dumps from Kong have null for the options of other login methods.
+#[test]
+fn unused_login_options_of_a_vault_can_be_null() {
+    let node = InMemoryNode::start();
+    let config = json!({"token": "t", "kube_api_token_file": null, "kube_auth_path": null,
+        "approle_auth_path": null, "approle_response_wrapping": null});
+    node.admin
+        .put("/vaults/team", json!({"name": "hcv", "config": config}))
+        .expect(200);
+}
+
 fn is_built(plugin: &str) -> bool {
     troop::plugins::plugin(plugin).is_some()
 }

@@ -58,7 +58,7 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
     let node = Node::with_route_to(&upstream, &[]);
     let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
         "mount": "kv", "auth_method": "approle", "approle_role_id": "r1",
-        "approle_secret_id": "s1", "ttl": 1});
+        "approle_secret_id": "s1", "approle_auth_path": null, "ttl": 1});
     let entity = json!({"name": "hcv", "prefix": "my-vault", "config": config});
     node.admin.add("/vaults", entity);
 
