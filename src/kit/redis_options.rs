@@ -4,8 +4,9 @@ use std::fmt;
 
 use schema::check::{Condition, at};
 use schema::host::HostPort;
+use schema::record::Replacement;
 use schema::types::{Host, Sni};
-use schema::{Check, Field, FieldType, Object, Record, Value, Violations, json};
+use schema::{Check, Field, FieldType, Record, Value, Violations, json};
 use serde::Deserialize;
 use serde_json::Map;
 
@@ -19,9 +20,9 @@ const DEFAULT_PORT: u16 = 6379;
 /// Where Redis is, and how to log in: one server, Redis Sentinel or Redis Cluster.
 #[derive(Clone, Deserialize, Record)]
 #[record(
-    expand(i64::field().named("timeout").nullable(), expand_timeout),
-    expand(addresses("sentinel_addresses"), expand_sentinel_addresses),
-    expand(addresses("cluster_addresses"), expand_cluster_addresses),
+    replaced(i64::field().named("timeout").nullable(), TIMEOUTS),
+    replaced(addresses("sentinel_addresses"), SENTINEL_NODES),
+    replaced(addresses("cluster_addresses"), CLUSTER_NODES),
     check(Check::mutually_required(&["host", "port"])),
     check(Check::mutually_required(&["sentinel_master", "sentinel_role", "sentinel_nodes"])),
     check(Check::mutually_required(&["connect_timeout", "send_timeout", "read_timeout"])),
@@ -129,14 +130,23 @@ struct ClusterNode {
     port: Option<u16>,
 }
 
-/// The old name of all three timeouts.
-fn expand_timeout(timeout: &Value) -> Object {
-    let names = ["connect_timeout", "send_timeout", "read_timeout"];
-    let names = names.into_iter().filter(|_| !timeout.is_null());
-    names
-        .map(|name| (name.to_owned(), timeout.clone()))
-        .collect()
-}
+const TIMEOUTS: Replacement = Replacement {
+    fields: &["connect_timeout", "send_timeout", "read_timeout"],
+    to_new: Value::clone,
+    to_old: Value::clone,
+};
+
+const SENTINEL_NODES: Replacement = Replacement {
+    fields: &["sentinel_nodes"],
+    to_new: |addresses| to_nodes(addresses, "host"),
+    to_old: |nodes| to_addresses(nodes, "host"),
+};
+
+const CLUSTER_NODES: Replacement = Replacement {
+    fields: &["cluster_nodes"],
+    to_new: |addresses| to_nodes(addresses, "ip"),
+    to_old: |nodes| to_addresses(nodes, "ip"),
+};
 
 /// A list of `host:port`, as in older versions of Kong.
 fn addresses(name: &'static str) -> Field {
@@ -152,24 +162,25 @@ fn check_address(address: &Value) -> Result<(), String> {
     }
 }
 
-fn expand_sentinel_addresses(addresses: &Value) -> Object {
-    expand_addresses(addresses, "sentinel_nodes", "host")
-}
-
-fn expand_cluster_addresses(addresses: &Value) -> Object {
-    expand_addresses(addresses, "cluster_nodes", "ip")
-}
-
-fn expand_addresses(addresses: &Value, list: &str, host: &str) -> Object {
-    let Some(addresses) = addresses.as_array() else {
-        return Object::new();
-    };
-    let addresses = addresses.iter().filter_map(Value::as_str);
-    let nodes: Vec<Value> = addresses
-        .filter_map(|address| HostPort::parse(address).ok())
+/// `host` is the name of a node's field for the host.
+fn to_nodes(addresses: &Value, host: &str) -> Value {
+    let addresses = addresses.as_array().into_iter().flatten();
+    addresses
+        .filter_map(|address| HostPort::parse(address.as_str()?).ok())
         .map(|address| json!({host: address.host, "port": address.port}))
-        .collect();
-    Object::from_iter([(list.to_owned(), nodes.into())])
+        .collect()
+}
+
+fn to_addresses(nodes: &Value, host: &str) -> Value {
+    let Some(nodes) = nodes.as_array() else {
+        return Value::Null;
+    };
+    let addresses = nodes.iter().filter_map(|node| {
+        let address = HostPort::parse(node[host].as_str().unwrap_or(DEFAULT_HOST)).ok()?;
+        let port = node["port"].as_u64().and_then(|port| port.try_into().ok());
+        Some(address.with_port(port.unwrap_or(DEFAULT_PORT)))
+    });
+    addresses.collect()
 }
 
 /// Rejects combinations of which some options would be ignored.

@@ -140,6 +140,70 @@ fn unused_login_options_of_a_vault_can_be_null() {
         .expect(200);
 }
 
+fn with_redis(redis: Value) -> Value {
+    json!({"name": "rate-limiting-advanced",
+        "config": {"limit": [1], "window_size": [60], "redis": redis}})
+}
+
+/// Otherwise decK would always find differences in files that have them, such as dumps from Kong.
+#[test]
+fn deprecated_redis_options_are_returned_and_described() {
+    let node = InMemoryNode::start();
+    let old = json!({"timeout": 300, "cluster_addresses": ["10.0.0.1:7000"]});
+    let plugin = node.admin.add("/plugins", with_redis(old));
+    let redis = &plugin["config"]["redis"];
+    assert_eq!([&redis["timeout"], &redis["read_timeout"]], [300, 300]);
+    assert_eq!(redis["cluster_addresses"], json!(["10.0.0.1:7000"]));
+    assert_eq!(
+        redis["cluster_nodes"],
+        json!([{"ip": "10.0.0.1", "port": 7000}])
+    );
+    assert_eq!(redis.get("sentinel_addresses"), Some(&Value::Null));
+
+    let schema = node
+        .admin
+        .get("/schemas/plugins/rate-limiting-advanced")
+        .expect(200);
+    let config = field(&schema["fields"], "config");
+    let redis = field(&config["fields"], "redis");
+    assert_eq!(
+        field(&redis["shorthand_fields"], "timeout")["deprecation"]["replaced_with"],
+        json!([{"path": ["connect_timeout"]}, {"path": ["send_timeout"]},
+            {"path": ["read_timeout"]}])
+    );
+}
+
+#[test]
+fn redis_options_can_be_sent_back_unchanged() {
+    let node = InMemoryNode::start();
+    let redis = json!({"connect_timeout": 100, "send_timeout": 200, "read_timeout": 300,
+        "cluster_nodes": [{"ip": "::1"}, {"ip": "redis.test", "port": 7000}]});
+    let first = node
+        .admin
+        .put("/plugins/limit", with_redis(redis))
+        .expect(200);
+    let second = node.admin.put("/plugins/limit", first.clone()).expect(200);
+    assert_eq!(second["config"], first["config"]);
+    assert_eq!(second["config"]["redis"]["read_timeout"], 300);
+}
+
+#[test]
+fn deprecated_redis_options_must_match_the_new_ones() {
+    let node = InMemoryNode::start();
+    let redis = json!({"timeout": 100, "connect_timeout": 200});
+    let error = node.admin.post("/plugins", with_redis(redis)).expect(400);
+    assert!(
+        error["fields"]["config"]["redis"]["timeout"].is_string(),
+        "{error}"
+    );
+}
+
+/// A field in a list of a schema.
+fn field<'a>(fields: &'a Value, name: &str) -> &'a Value {
+    let mut fields = fields.as_array().into_iter().flatten();
+    fields.find_map(|field| field.get(name)).expect("the field")
+}
+
 fn is_built(plugin: &str) -> bool {
     troop::plugins::plugin(plugin).is_some()
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Number, Value};
 
 use crate::Object;
 use crate::field::{Field, FieldKind, Rule};
-use crate::record::{RecordSchema, ShorthandMeaning, Subschema};
+use crate::record::{RecordSchema, Replacement, ShorthandMeaning, Subschema};
 use crate::rules;
 use crate::validate::{ValidationContext, check_value};
 use crate::violations::Violations;
@@ -92,6 +92,11 @@ pub fn expand(shape: EffectiveSchema, data: &mut Object) -> Result<(), Violation
                     errors.set(name, Value::String(text));
                 }
             }
+            ShorthandMeaning::Replaced(replacement) => {
+                if let Err(text) = replace(data, name, replacement, &value) {
+                    errors.set(name, Value::String(text));
+                }
+            }
             ShorthandMeaning::Expand(meaning) => data.extend(meaning(&value)),
         }
     }
@@ -136,18 +141,47 @@ fn alias(data: &mut Object, name: &str, path: &[&str], value: Value) -> Result<(
             }
             Ok(())
         }
-        Some(given) => Err(format!(
-            "both deprecated and new field are used but their values mismatch: {name} = {} vs {} = \
-                {}",
-            rules::shown(&value),
-            path.join("."),
-            rules::shown(given)
-        )),
+        Some(given) => Err(mismatch(name, &value, &path.join("."), given)),
         None => {
             table.insert((*last).to_owned(), value);
             Ok(())
         }
     }
+}
+
+/// Sets the fields that replace a deprecated one, unless they have a value. If the first has one,
+/// it must match. The others can differ, as they can in responses.
+fn replace(
+    data: &mut Object,
+    name: &str,
+    replacement: Replacement,
+    value: &Value,
+) -> Result<(), String> {
+    if value.is_null() {
+        return Ok(());
+    }
+    if let Some(first) = replacement.fields.first()
+        && let Some(given) = data.get(*first).filter(|given| !given.is_null())
+        && (replacement.to_old)(given) != *value
+    {
+        return Err(mismatch(name, value, first, given));
+    }
+    for field in replacement.fields {
+        let new = data.entry(*field).or_insert(Value::Null);
+        if new.is_null() {
+            *new = (replacement.to_new)(value);
+        }
+    }
+    Ok(())
+}
+
+fn mismatch(old_name: &str, old: &Value, new_name: &str, new: &Value) -> String {
+    format!(
+        "both deprecated and new field are used but their values mismatch: {old_name} = {} vs \
+            {new_name} = {}",
+        rules::shown(old),
+        rules::shown(new)
+    )
 }
 
 /// Adds deprecated names to a response.
@@ -160,10 +194,15 @@ pub fn echo(shape: EffectiveSchema, data: &mut Object) {
         }
     }
     for shorthand in &shape.record.shorthands {
-        if let ShorthandMeaning::Alias(path) = shorthand.meaning {
-            let value = crate::check::at(data, &path.join(".")).clone();
-            data.insert(shorthand.field.name.to_owned(), value);
-        }
+        let value = match shorthand.meaning {
+            ShorthandMeaning::Alias(path) => crate::check::at(data, &path.join(".")).clone(),
+            ShorthandMeaning::Replaced(replacement) => {
+                let first = replacement.fields.first().and_then(|name| data.get(*name));
+                first.map(replacement.to_old).unwrap_or_default()
+            }
+            ShorthandMeaning::Expand(_) => continue,
+        };
+        data.insert(shorthand.field.name.to_owned(), value);
     }
 }
 

@@ -163,16 +163,21 @@ fn record(record: &RecordSchema, of: SchemaName) -> Map<String, Value> {
 fn shorthand(shorthand: &Shorthand, of: SchemaName) -> Value {
     let name = shorthand.field.name;
     let mut out = describe(&shorthand.field, of);
-    if let ShorthandMeaning::Alias(path) = shorthand.meaning {
-        let message = format!(
-            "{}: config.{name} is deprecated, please use config.{} instead",
-            of.name,
-            path.join(".")
-        );
-        let deprecation = json!({ "message": message, "removal_in_version": "4.0",
-            "replaced_with": [{ "path": path }] });
-        out.insert("deprecation".to_owned(), deprecation);
-    }
+    let paths: Vec<&[&str]> = match shorthand.meaning {
+        ShorthandMeaning::Alias(path) => vec![path],
+        ShorthandMeaning::Replaced(replacement) => replacement.fields.chunks(1).collect(),
+        ShorthandMeaning::Expand(_) => return json!({ name: out }),
+    };
+    let names: Vec<String> = paths.iter().map(|path| path.join(".")).collect();
+    let message = format!(
+        "{}: config.{name} is deprecated, please use config.{} instead",
+        of.name,
+        names.join(", config.")
+    );
+    let paths: Vec<Value> = paths.iter().map(|path| json!({ "path": path })).collect();
+    let deprecation = json!({ "message": message, "removal_in_version": "4.0",
+        "replaced_with": paths });
+    out.insert("deprecation".to_owned(), deprecation);
     json!({ name: out })
 }
 

@@ -28,8 +28,21 @@ pub struct Shorthand {
 pub enum ShorthandMeaning {
     /// A deprecated name of the field at this path. Responses contain both.
     Alias(&'static [&'static str]),
+    /// A deprecated field whose value is now in other fields, or in another format. Responses
+    /// contain both.
+    Replaced(Replacement),
     /// Converts the value to other fields, such as `url` of a service. Never stored.
     Expand(fn(&Value) -> Map<String, Value>),
+}
+
+/// The fields that replace a deprecated one in the same record.
+#[derive(Clone, Copy, Debug)]
+pub struct Replacement {
+    pub fields: &'static [&'static str],
+    /// Converts the deprecated field's value to that of each new field.
+    pub to_new: fn(&Value) -> Value,
+    /// Converts the first new field's value back.
+    pub to_old: fn(&Value) -> Value,
 }
 
 impl RecordSchema {
@@ -72,6 +85,15 @@ impl RecordSchema {
         aliases
             .into_iter()
             .fold(self, |record, (field, path)| record.alias(field, path))
+    }
+
+    /// A deprecated field that others replace. Responses contain both.
+    pub fn replaced(mut self, field: Field, replacement: Replacement) -> Self {
+        self.shorthands.push(Shorthand {
+            field,
+            meaning: ShorthandMeaning::Replaced(replacement),
+        });
+        self
     }
 
     /// A name that stands for several fields.
