@@ -1,9 +1,8 @@
-//! Repeats the requests of decK's `reset`, `sync` (twice), `diff`, `validate` and `dump`, and
-//! compares the responses with those of Kong 3.10.
+//! What decK and its library go-kong rely on.
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::InMemoryNode;
 
@@ -15,6 +14,8 @@ const MORE_HERE: &[&str] = &[
     "/mtls-auths",
 ];
 
+/// Repeats the requests of decK's `reset`, `sync` (twice), `diff`, `validate` and `dump`, and
+/// compares the responses with those of Kong 3.10.
 #[test]
 fn deck_gets_the_responses_of_kong() {
     let calls: Vec<Value> = serde_json::from_str(include_str!("../golden/deck-calls.json"))
@@ -70,6 +71,137 @@ fn deck_gets_the_responses_of_kong() {
         calls.len(),
         wrong.join("\n")
     );
+}
+
+#[test]
+fn the_remaining_ttl_is_rounded_down_but_never_to_zero() {
+    let node = InMemoryNode::start();
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    for (ttl, shown) in [(10, 9), (1, 1)] {
+        let key = node
+            .admin
+            .add("/consumers/anna/key-auth", json!({"ttl": ttl}));
+        assert_eq!(key["ttl"], shown);
+    }
+}
+
+/// decK sends null for generated fields that aren't in its file.
+#[test]
+fn a_required_secret_is_not_generated_for_null() {
+    let node = InMemoryNode::start();
+    let config = json!({"enable_password_grant": true, "provision_key": null});
+    let response = node.admin.put(
+        "/plugins/login",
+        json!({"name": "oauth2", "config": config}),
+    );
+    assert_eq!(
+        response.expect(400)["fields"]["config"],
+        json!({"provision_key": "required field missing"})
+    );
+}
+
+#[test]
+fn null_keeps_a_generated_value_when_a_plugin_is_replaced() {
+    let node = InMemoryNode::start();
+    let limit = json!({"limit": [1], "window_size": [60], "namespace": null});
+    for (name, field, config) in [
+        ("session", "secret", json!({"secret": null})),
+        ("rate-limiting-advanced", "namespace", limit),
+    ] {
+        let path = format!("/plugins/my-{name}");
+        let mut plugin = json!({"name": name, "config": config});
+        let first = node.admin.put(&path, plugin.clone()).expect(200);
+        assert!(first["config"][field].is_string(), "{first}");
+        let second = node.admin.put(&path, plugin.clone()).expect(200);
+        assert_eq!(second["config"][field], first["config"][field]);
+        plugin["config"][field] = "chosen".into();
+        let third = node.admin.put(&path, plugin).expect(200);
+        assert_eq!(third["config"][field], "chosen");
+    }
+}
+
+/// decK always sends `hash_on`, which overrides the algorithm.
+#[test]
+fn an_unknown_algorithm_is_rejected_together_with_hash_on() {
+    let node = InMemoryNode::start();
+    let upstream = json!({"algorithm": "sticky-sessions", "hash_on": "none"});
+    let error = node.admin.put("/upstreams/shop", upstream).expect(400);
+    assert!(error["fields"]["algorithm"].is_string(), "{error}");
+}
+
+/// Dumps from Kong have null for the options of other login methods.
+#[test]
+fn unused_login_options_of_a_vault_can_be_null() {
+    let node = InMemoryNode::start();
+    let config = json!({"token": "t", "kube_api_token_file": null, "kube_auth_path": null,
+        "approle_auth_path": null, "approle_response_wrapping": null});
+    node.admin
+        .put("/vaults/team", json!({"name": "hcv", "config": config}))
+        .expect(200);
+}
+
+fn with_redis(redis: Value) -> Value {
+    json!({"name": "rate-limiting-advanced",
+        "config": {"limit": [1], "window_size": [60], "redis": redis}})
+}
+
+/// Otherwise decK would always find differences in files that have them, such as dumps from Kong.
+#[test]
+fn deprecated_redis_options_are_returned_and_described() {
+    let node = InMemoryNode::start();
+    let old = json!({"timeout": 300, "cluster_addresses": ["10.0.0.1:7000"]});
+    let plugin = node.admin.add("/plugins", with_redis(old));
+    let redis = &plugin["config"]["redis"];
+    assert_eq!([&redis["timeout"], &redis["read_timeout"]], [300, 300]);
+    assert_eq!(redis["cluster_addresses"], json!(["10.0.0.1:7000"]));
+    assert_eq!(
+        redis["cluster_nodes"],
+        json!([{"ip": "10.0.0.1", "port": 7000}])
+    );
+    assert_eq!(redis.get("sentinel_addresses"), Some(&Value::Null));
+
+    let schema = node
+        .admin
+        .get("/schemas/plugins/rate-limiting-advanced")
+        .expect(200);
+    let config = field(&schema["fields"], "config");
+    let redis = field(&config["fields"], "redis");
+    assert_eq!(
+        field(&redis["shorthand_fields"], "timeout")["deprecation"]["replaced_with"],
+        json!([{"path": ["connect_timeout"]}, {"path": ["send_timeout"]},
+            {"path": ["read_timeout"]}])
+    );
+}
+
+#[test]
+fn redis_options_can_be_sent_back_unchanged() {
+    let node = InMemoryNode::start();
+    let redis = json!({"connect_timeout": 100, "send_timeout": 200, "read_timeout": 300,
+        "cluster_nodes": [{"ip": "::1"}, {"ip": "redis.test", "port": 7000}]});
+    let first = node
+        .admin
+        .put("/plugins/limit", with_redis(redis))
+        .expect(200);
+    let second = node.admin.put("/plugins/limit", first.clone()).expect(200);
+    assert_eq!(second["config"], first["config"]);
+    assert_eq!(second["config"]["redis"]["read_timeout"], 300);
+}
+
+#[test]
+fn deprecated_redis_options_must_match_the_new_ones() {
+    let node = InMemoryNode::start();
+    let redis = json!({"timeout": 100, "connect_timeout": 200});
+    let error = node.admin.post("/plugins", with_redis(redis)).expect(400);
+    assert!(
+        error["fields"]["config"]["redis"]["timeout"].is_string(),
+        "{error}"
+    );
+}
+
+/// A field in a list of a schema.
+fn field<'a>(fields: &'a Value, name: &str) -> &'a Value {
+    let mut fields = fields.as_array().into_iter().flatten();
+    fields.find_map(|field| field.get(name)).expect("the field")
 }
 
 fn is_built(plugin: &str) -> bool {
