@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use prometheus::core::Collector;
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
@@ -157,10 +158,15 @@ impl Metrics {
         self.health.load(Ordering::Relaxed) > 0
     }
 
-    /// All metrics in Prometheus' text format. Takes milliseconds with thousands of label sets.
+    /// The current values of all metrics. Takes milliseconds with thousands of label sets.
+    pub fn gather(&self) -> Vec<MetricFamily> {
+        self.registry.gather()
+    }
+
+    /// The same in Prometheus' text format.
     pub fn text(&self) -> String {
         let mut text = TextEncoder::new()
-            .encode_to_string(&self.registry.gather())
+            .encode_to_string(&self.gather())
             .unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot write metrics");
                 String::new()

@@ -41,6 +41,37 @@ fn zipkin_connects_client_and_upstream() {
 }
 
 #[test]
+fn opentelemetry_sends_metrics_regularly() {
+    let (upstream, collector) = (Upstream::start("ok"), Upstream::start(""));
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/upstreams", json!({"name": "pool"}));
+    node.admin
+        .add("/upstreams/pool/targets", json!({"target": "127.0.0.1:1"}));
+    let metrics = json!({
+        "endpoint": format!("{}/v1/metrics", collector.url()),
+        "push_interval": 0.1,
+        "enable_request_metrics": true,
+        "enable_upstream_health_metrics": true,
+    });
+    node.add_plugin("opentelemetry", json!({"metrics": metrics}));
+    assert_eq!(node.proxy.get("/").status, 200);
+    for text in [
+        "http.server.request.count",
+        "kong.connection.state",
+        "kong.db.connection.status",
+        "kong.shared_dict.name",
+        "kong.target.address",
+    ] {
+        wait_for(text, || {
+            let requests = collector.requests();
+            requests
+                .iter()
+                .any(|sent| sent.path == "/v1/metrics" && contains(&sent.body, text.as_bytes()))
+        });
+    }
+}
+
+#[test]
 fn opentelemetry_sends_traces_and_log_messages() {
     let (upstream, collector) = (Upstream::start("ok"), Upstream::start(""));
     let settings = [

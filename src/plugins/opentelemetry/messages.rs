@@ -1,14 +1,14 @@
 //! The messages of OTLP that Troop sends, without fields that it doesn't use. See
 //! <https://github.com/open-telemetry/opentelemetry-proto>.
 //!
-//! Requests for traces and for logs have the same structure and field numbers, so there is one type
-//! for both. Spans and log records are encoded when their request ends: within another message, an
-//! encoded message looks like a field of bytes.
+//! Requests for traces, logs and metrics have the same structure and field numbers, so there is one
+//! type for all. Their records are encoded one by one: within another message, an encoded message
+//! looks like a field of bytes.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-/// `ExportTraceServiceRequest` or `ExportLogsServiceRequest`.
+/// `ExportTraceServiceRequest`, `ExportLogsServiceRequest` or `ExportMetricsServiceRequest`.
 #[derive(Clone, PartialEq, Message)]
 pub struct ExportRequest {
     #[prost(message, repeated, tag = "1")]
@@ -22,7 +22,7 @@ pub struct EncodedExportRequest {
     pub resources: Vec<Bytes>,
 }
 
-/// `ResourceSpans` or `ResourceLogs`.
+/// `ResourceSpans`, `ResourceLogs` or `ResourceMetrics`.
 #[derive(Clone, PartialEq, Message)]
 pub struct ResourceRecords {
     #[prost(message, optional, tag = "1")]
@@ -38,12 +38,12 @@ pub struct Resource {
     pub attributes: Vec<KeyValue>,
 }
 
-/// `ScopeSpans` or `ScopeLogs`.
+/// `ScopeSpans`, `ScopeLogs` or `ScopeMetrics`.
 #[derive(Clone, PartialEq, Message)]
 pub struct ScopeRecords {
     #[prost(message, optional, tag = "1")]
     pub scope: Option<InstrumentationScope>,
-    /// Encoded [`Span`]s or [`ExportedLog`]s.
+    /// Encoded [`Span`]s, [`ExportedLog`]s or metrics.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub records: Vec<Bytes>,
 }
@@ -129,7 +129,7 @@ pub struct KeyValue {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct AnyValue {
-    #[prost(oneof = "AttributeValue", tags = "1, 3, 4")]
+    #[prost(oneof = "AttributeValue", tags = "1, 2, 3, 4")]
     pub value: Option<AttributeValue>,
 }
 
@@ -137,6 +137,8 @@ pub struct AnyValue {
 pub enum AttributeValue {
     #[prost(string, tag = "1")]
     Text(String),
+    #[prost(bool, tag = "2")]
+    Boolean(bool),
     #[prost(int64, tag = "3")]
     Integer(i64),
     #[prost(double, tag = "4")]

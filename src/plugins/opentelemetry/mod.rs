@@ -1,5 +1,5 @@
-//! Sends traces and log messages to an [OpenTelemetry](https://opentelemetry.io) collector or
-//! another server that supports OTLP over HTTP, such as Jaeger.
+//! Sends traces, log messages and metrics to an [OpenTelemetry](https://opentelemetry.io) collector
+//! or another server that supports OTLP over HTTP, such as Jaeger.
 //!
 //! ```sh
 //! curl http://localhost:8001/plugins -d name=opentelemetry \
@@ -40,11 +40,27 @@
 //! with their trace, and messages that are about no request. To send a record of each request,
 //! use [http-log](http-log.md).
 //!
+//! # Metrics
+//! ```sh
+//! curl http://localhost:8001/services/demo/plugins -d name=opentelemetry \
+//!   -d config.metrics.endpoint=http://collector.example.com:4318/v1/metrics \
+//!   -d config.metrics.enable_request_metrics=true -d config.metrics.enable_latency_metrics=true
+//! ```
+//!
+//! Each node sends its totals every `metrics.push_interval` seconds, with the names of Kong Gateway
+//! 3.13. They include all requests, whether traced or not, and start at 0 after a restart or a
+//! change of the plugin. `kong.nginx.connection.count`, `kong.db.connection.status` and
+//! `kong.shared_dict.*` are always sent.
+//!
+//! Each metric has at most 2,000 combinations of attributes. Further requests are counted with the
+//! attribute `otel.metric.overflow`. Metrics leave out `resource_attributes` that are templates.
+//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 
 mod logs;
 mod messages;
+mod metrics;
 mod resource;
 mod spans;
 
@@ -57,6 +73,7 @@ use schema::types::{HeaderName, Url};
 use schema::{Check, Field, FieldType, Object, Record, Value, Violations, json};
 use serde::Deserialize;
 
+use crate::kit::llm::usage::LlmUsage;
 use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::tracing::collector::Collector;
@@ -69,6 +86,7 @@ use crate::plugins::opentelemetry::messages::{
     EncodedExportRequest, ExportRequest, InstrumentationScope, Resource, ResourceRecords,
     ScopeRecords,
 };
+use crate::plugins::opentelemetry::metrics::{MetricsConfig, MetricsExporter};
 use crate::plugins::opentelemetry::resource::ResourceAttributes;
 use crate::services::TracingOptions;
 use crate::services::delivery::Outbox;
@@ -79,15 +97,18 @@ pub struct OpenTelemetry {
     encoder: RequestEncoder,
     propagation: Propagation,
     sampling_rate: f64,
+    /// Whether all traces that clients record are continued.
+    follows_parent: bool,
     response_header: Option<HeaderName>,
     trace: RequestState<RequestTrace>,
     resource: ResourceAttributes,
 }
 
-/// Sends the spans and log messages of requests.
+/// Sends the spans, log messages and metrics of requests.
 struct OtlpExporter {
     traces: Option<Outbox>,
     logs: Option<LogExporter>,
+    metrics: Option<Arc<MetricsExporter>>,
     tracing: TracingOptions,
     redactor: Arc<Redactor>,
 }
@@ -95,7 +116,7 @@ struct OtlpExporter {
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(
     expand(endpoint(), expand_endpoint),
-    check(Check::at_least_one_of(&["traces_endpoint", "logs_endpoint"])),
+    check(Check::custom(&["traces_endpoint", "logs_endpoint", "metrics"], has_endpoint)),
 )]
 pub struct Config {
     /// URL to which traces are sent.
@@ -140,6 +161,30 @@ pub struct Config {
     /// Formats of tracing headers.
     #[field(default(json!({"default_format": "w3c"})))]
     propagation: PropagationConfig,
+    /// With `parent_probability_fallback`, traces that a client records are always continued.
+    /// Otherwise, `sampling_rate` also applies to them.
+    #[field(extension, one_of(&["parent_drop_probability_fallback",
+        "parent_probability_fallback"]))]
+    sampling_strategy: Option<String>,
+    /// Which [metrics](#metrics) are sent, and where.
+    #[field(extension)]
+    metrics: Option<MetricsConfig>,
+}
+
+fn has_endpoint(config: &Object) -> Result<(), Violations> {
+    let metrics = config.get("metrics").map(|metrics| &metrics["endpoint"]);
+    let endpoints = [
+        config.get("traces_endpoint"),
+        config.get("logs_endpoint"),
+        metrics,
+    ];
+    if endpoints.into_iter().flatten().any(Value::is_string) {
+        return Ok(());
+    }
+    // the message of Kong 3.10, which has no metrics
+    Err(Violations::entity(
+        "at least one of these fields must be non-empty: 'traces_endpoint', 'logs_endpoint'",
+    ))
 }
 
 /// The old name of `traces_endpoint`.
@@ -191,7 +236,13 @@ impl Plugin for OpenTelemetry {
         let resource = ResourceAttributes::new(config.resource_attributes.clone(), env);
         let fixed = resource.fixed();
         let sampling_rate = config.sampling_rate.unwrap_or(tracing.sampling_rate);
+        let metrics = config.metrics.as_ref().and_then(|metrics| {
+            let resource = Some(resource.without_templates());
+            let outbox = config.outbox(metrics.endpoint.as_deref()?, resource, env);
+            Some(MetricsExporter::start(metrics.clone(), outbox, env))
+        });
         let exporter = OtlpExporter {
+            metrics,
             traces: traces.map(|url| config.outbox(url, fixed.clone(), env)),
             logs: logs.map(|url| LogExporter {
                 outbox: config.outbox(url, fixed.clone(), env),
@@ -205,6 +256,8 @@ impl Plugin for OpenTelemetry {
             encoder: RequestEncoder::new(Self::NAME, env),
             propagation: Propagation::new(config.propagation, config.header_type, None),
             sampling_rate,
+            follows_parent: config.sampling_strategy.as_deref()
+                == Some("parent_probability_fallback"),
             response_header: config.http_response_header_for_traceid,
             trace: RequestState::new(env.id),
             resource,
@@ -244,6 +297,13 @@ impl Plugin for OpenTelemetry {
     }
 
     fn log(&self, x: &mut Exchange) {
+        if let Some(metrics) = &self.exporter.metrics {
+            let model = x.find_shared::<LlmUsage>();
+            let model = model.filter(|_| metrics.config.enable_ai_metrics).cloned();
+            let metrics = Arc::clone(metrics);
+            self.encoder
+                .encode(x, move |request| metrics.count(request, model.as_ref()));
+        }
         let trace = self.take(x);
         if !trace.sampled && self.exporter.logs.is_none() {
             return;
@@ -295,8 +355,11 @@ impl OpenTelemetry {
         let id = incoming.trace_id.unwrap_or_else(TraceId::random);
         let sampled = self.exporter.traces.is_some()
             && self.exporter.tracing.is_enabled()
-            && incoming.sampled != Some(false)
-            && is_sampled(id, self.sampling_rate);
+            && match incoming.sampled {
+                Some(false) => false,
+                Some(true) if self.follows_parent => true,
+                _ => is_sampled(id, self.sampling_rate),
+            };
         RequestTrace {
             id,
             root: rand::random(),

@@ -55,6 +55,15 @@ impl ResourceAttributes {
         self.templates.is_empty().then(|| resource(&self.values))
     }
 
+    /// The attributes that don't depend on requests.
+    pub fn without_templates(&self) -> Resource {
+        let mut values = self.values.clone();
+        for (name, _) in &self.templates {
+            values.remove(name);
+        }
+        resource(&values)
+    }
+
     /// The resource of this request; `None` if it is that of all requests. Templates that fail are
     /// sent as they are, as in Kong.
     pub fn of_request(&self, x: &mut Exchange) -> Option<Resource> {

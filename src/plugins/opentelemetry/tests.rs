@@ -253,3 +253,17 @@ fn an_endpoint_is_required() {
         "{errors}"
     );
 }
+
+#[test]
+fn the_decision_of_the_client_can_replace_the_sampling_rate() {
+    let traceparent = format!("00-{TRACE}-b7ad6b7169203331-01");
+    for (strategy, is_traced) in [
+        ("parent_drop_probability_fallback", false),
+        ("parent_probability_fallback", true),
+    ] {
+        let config = json!({"sampling_rate": 0, "sampling_strategy": strategy});
+        let mut x = exchange("GET", "/", &[("traceparent", &traceparent)]);
+        let spans = traced(&opentelemetry(config, &tracing_env()), &mut x);
+        assert_eq!(!spans.is_empty(), is_traced, "{strategy}");
+    }
+}
