@@ -180,7 +180,10 @@ fn revert_in(
     );
     let done = call(node, "POST", &path)?;
     if options.dry_run {
-        print_line("this would change:");
+        print_line(match done["rows"].as_array().is_none_or(Vec::is_empty) {
+            true => "this would change nothing: these changes cancel each other out",
+            false => "this would change:",
+        });
     }
     for row in done["rows"].as_array().into_iter().flatten() {
         print_line(&described(row));

@@ -34,6 +34,8 @@ pub mod records;
 mod usage;
 mod windows;
 
+pub use history::recorded_at;
+
 /// (entity, ID) to the encoded row.
 const ROWS: TableDefinition<(&str, u128), &[u8]> = TableDefinition::new("rows");
 /// Metadata of the file: `format`, `rows`.
@@ -104,6 +106,11 @@ impl Embedded {
     /// Limits the history of changes: their age in milliseconds, and their size in bytes.
     pub fn limit_history(&self, age: u64, bytes: u64) {
         self.history.set(age, bytes);
+    }
+
+    /// What [`Self::limit_history`] has set.
+    pub fn history_limits(&self) -> (u64, u64) {
+        self.history.get()
     }
 
     /// The state of the store.

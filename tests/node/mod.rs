@@ -15,6 +15,7 @@ mod missing_plugins;
 mod ownership;
 mod paths;
 mod postgres;
+mod postgres_history;
 mod postgres_operation;
 mod prefix;
 mod reload;

@@ -178,7 +178,8 @@ fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
     server.query(
         "DELETE FROM troop_state; INSERT INTO troop_state TABLE backup; \
          DELETE FROM troop_entities WHERE fields->>'username' = 'ben'; \
-         DELETE FROM troop_changes WHERE version > (SELECT version FROM backup)",
+         DELETE FROM troop_changes WHERE version > (SELECT version FROM backup); \
+         DELETE FROM troop_history WHERE version > (SELECT version FROM backup)",
     );
     let rejected = node.admin.post("/consumers", json!({"username": "cleo"}));
     assert_eq!(rejected.status, 503);
@@ -244,7 +245,7 @@ fn migrations_have_kongs_messages_and_exit_codes() {
         (&["finish"], "No pending migrations to finish\n"),
         (
             &["list"],
-            "Executed migrations:\ncore: 000_base, 001_counters\n",
+            "Executed migrations:\ncore: 000_base, 001_counters, 002_history\n",
         ),
         (&["up", "-q"], ""),
     ] {

@@ -34,13 +34,14 @@ fn the_database_is_encrypted_with_a_key_that_can_be_replaced() {
     node.admin.add("/consumers", anna);
     let plain = "SELECT \
         (SELECT count(*) FROM troop_entities WHERE concat(fields, exact) LIKE '%anna%'), \
-        (SELECT count(*) FROM troop_changes WHERE edits::text LIKE '%anna%')";
-    assert_eq!(server.query(plain), "1|1");
+        (SELECT count(*) FROM troop_changes WHERE edits::text LIKE '%anna%'), \
+        (SELECT count(*) FROM troop_history WHERE edits::text LIKE '%anna%')";
+    assert_eq!(server.query(plain), "1|1|1");
     let node = node.restart_with(&[("encryption_keys", old.clone())]);
     wait_for("the database is encrypted", || {
         node.log().contains("encrypted again")
     });
-    assert_eq!(server.query(plain), "0|0");
+    assert_eq!(server.query(plain), "0|0|0");
 
     let outdated = server.node(&[("encryption_keys", &old)]);
     let node = node.restart_with(&[("encryption_keys", format!("{new}, {old}"))]);

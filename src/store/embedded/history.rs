@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use super::position::SharedHistory;
 use super::{DatabaseFailure, METADATA, wrap};
 use crate::catalog::history::{AppliedChange, ChangedRow};
 use crate::catalog::{Row, row};
@@ -62,6 +63,11 @@ impl HistoryLimits {
     pub fn set(&self, age: u64, bytes: u64) {
         self.age.store(age, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn get(&self) -> (u64, u64) {
+        let age = self.age.load(Ordering::Relaxed);
+        (age, self.bytes.load(Ordering::Relaxed))
     }
 }
 
@@ -240,6 +246,34 @@ impl ChangeInProgress {
     }
 }
 
+/// When a change with this origin was made, in milliseconds since the Unix epoch; `None` if it is
+/// not part of the history.
+pub fn recorded_at(origin: &Arc<str>) -> Option<u64> {
+    ChangeInProgress::new(origin).map(|change| change.fields.at)
+}
+
+/// Adds changes from a shared database to the history, or replaces it.
+pub(super) fn save_shared(
+    write: &WriteTransaction,
+    shared: &SharedHistory,
+    limits: &HistoryLimits,
+    encryption: &Encryption,
+) -> Result<(), DatabaseFailure> {
+    if shared.replaces {
+        write.delete_table(CHANGES)?;
+        write.delete_table(CHANGED_ROWS)?;
+        write.delete_table(CHANGE_IDS)?;
+        write.delete_table(CHANGES_OF_ROWS)?;
+    }
+    let mut history = HistoryTables::open(write)?;
+    if shared.replaces {
+        (history.since, history.bytes) = (0, 0);
+    }
+    history.since = history.since.max(shared.since);
+    history.close()?;
+    save_applied(write, &shared.changes, false, limits, encryption)
+}
+
 /// Adds changes of the cluster to the history. `gap` is true if rows have disappeared without a
 /// change that this node knows of.
 pub(super) fn save_applied(
@@ -359,11 +393,8 @@ impl<'t> HistoryTables<'t> {
 
     /// Deletes changes that are too old or too many, until about `rows` rows were deleted.
     fn prune(&mut self, limits: &HistoryLimits, mut rows: u64) -> Result<(), DatabaseFailure> {
-        let age = limits.age.load(Ordering::Relaxed);
-        let (start, max) = (
-            row::now().saturating_sub(age),
-            limits.bytes.load(Ordering::Relaxed),
-        );
+        let (age, max) = limits.get();
+        let start = row::now().saturating_sub(age);
         while rows > 0 {
             let Some((at, number, header)) = self.first()? else {
                 break;

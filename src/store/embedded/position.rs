@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::{DatabaseFailure, Embedded, METADATA, ROWS, history};
 use crate::catalog::StoredChange;
+use crate::catalog::history::AppliedChange;
 use crate::store::StoreError;
 
 /// Under `position`: the position as JSON.
@@ -27,6 +28,17 @@ impl Position {
     pub const INCOMPLETE: i64 = -1;
 }
 
+/// Past changes of a shared database.
+#[derive(Clone, Default)]
+pub struct SharedHistory {
+    /// From the oldest to the newest.
+    pub changes: Vec<AppliedChange>,
+    /// Since when the database's history is complete, in milliseconds since the Unix epoch.
+    pub since: u64,
+    /// Whether they replace the history of the copy. Otherwise, they continue it.
+    pub replaces: bool,
+}
+
 impl Embedded {
     /// The version that the file contains; `None` if it is not a copy.
     pub fn position(&self) -> Result<Option<Position>, StoreError> {
@@ -40,18 +52,19 @@ impl Embedded {
         })
     }
 
-    /// Saves changes, which lead to this version. If `complete`, they contain all rows, and others
-    /// are deleted.
+    /// Saves changes, which lead to this version. With `history`, they contain all rows, and
+    /// others are deleted.
     pub fn commit_copy(
         &self,
         changes: &[StoredChange],
-        complete: bool,
+        history: Option<&SharedHistory>,
         position: Position,
     ) -> Result<(), StoreError> {
         self.write(|database| {
             self.save(database, changes, |write| {
-                if complete {
+                if let Some(shared) = history {
                     clear(write)?;
+                    history::save_shared(write, shared, &self.history, &self.encryption)?;
                 }
                 let position = serde_json::to_vec(&position).expect("a position has a text");
                 write
@@ -63,11 +76,11 @@ impl Embedded {
     }
 }
 
-/// Deletes all rows and the history, which doesn't lead to the new rows.
+/// Deletes all rows.
 fn clear(write: &WriteTransaction) -> Result<(), DatabaseFailure> {
     write.open_table(ROWS)?.retain(|_, _| false)?;
     write.open_table(METADATA)?.insert("rows", 0)?;
-    history::restart(write)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -104,10 +117,10 @@ mod tests {
             version: 1,
             commit: Uuid::from_u128(8),
         };
-        let saved = store.commit_copy(&[change(0..3)], false, position);
+        let saved = store.commit_copy(&[change(0..3)], None, position);
         saved.expect("a commit");
         position.version = 2;
-        let saved = store.commit_copy(&[change(3..5)], true, position);
+        let saved = store.commit_copy(&[change(3..5)], Some(&SharedHistory::default()), position);
         saved.expect("a commit");
         drop(store);
         let store = Embedded::open(directory.path()).expect("the store");

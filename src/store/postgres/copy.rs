@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::catalog::StoredChange;
-use crate::store::embedded::position::Position;
+use super::NewChanges;
+use crate::catalog::{StoredChange, row};
+use crate::store::embedded::position::{Position, SharedHistory};
 use crate::store::{Embedded, Store, StoreError, StoredRows};
 
 /// Maximum number of changes that are kept while the copy can't be written.
@@ -13,8 +14,8 @@ pub struct LocalCopy {
     store: Arc<Embedded>,
     /// Changes that could not be saved yet.
     unsaved: Vec<StoredChange>,
-    /// Whether `unsaved` starts with all entities.
-    complete: bool,
+    /// If `unsaved` starts with all entities: the changes that have led to them.
+    history: Option<SharedHistory>,
     /// Whether changes were given up, so that the copy stays at an older version.
     outdated: bool,
     /// Whether entities are missing that this version can't read.
@@ -26,7 +27,7 @@ impl LocalCopy {
         Self {
             store,
             unsaved: Vec::new(),
-            complete: false,
+            history: None,
             outdated: false,
             partial: false,
         }
@@ -40,36 +41,34 @@ impl LocalCopy {
         self.store.load()
     }
 
-    /// Saves changes that are in effect. `complete` says whether they contain all entities, and
-    /// `partial` whether some are missing. Errors are logged, as PostgreSQL has the changes.
-    pub fn save(
-        &mut self,
-        changes: &[StoredChange],
-        complete: bool,
-        partial: bool,
-        mut position: Position,
-    ) {
-        if complete {
+    /// Saves changes that are in effect. Errors are logged, as PostgreSQL has the changes.
+    pub fn save(&mut self, new: &NewChanges) {
+        let mut position = new.position;
+        if let Some(mut history) = new.history.clone() {
+            if !history.replaces && (self.outdated || !self.unsaved.is_empty()) {
+                // the changes before these were never saved
+                (history.since, history.replaces) = (row::now(), true);
+            }
             self.unsaved.clear();
-            (self.complete, self.outdated, self.partial) = (true, false, false);
+            (self.history, self.outdated, self.partial) = (Some(history), false, false);
         }
         if self.outdated {
             return;
         }
-        self.partial |= partial;
+        self.partial |= !new.unusable.is_empty();
         if self.partial {
             // a later version can read the others, so it must read everything again
             position.version = Position::INCOMPLETE;
         }
         let had_error = !self.unsaved.is_empty();
-        self.unsaved.extend_from_slice(changes);
+        self.unsaved.extend_from_slice(&new.changes);
         let saved = self
             .store
-            .commit_copy(&self.unsaved, self.complete, position);
+            .commit_copy(&self.unsaved, self.history.as_ref(), position);
         match saved {
             Ok(()) => {
                 self.unsaved.clear();
-                self.complete = false;
+                self.history = None;
             }
             Err(error) => {
                 if !had_error {

@@ -1,7 +1,7 @@
 //! Encrypts the database again after the keys have changed. Changes only wait for a part at a time.
 
 use serde_json::value::RawValue;
-use sqlx::PgConnection;
+use sqlx::{AssertSqlSafe, PgConnection};
 use uuid::Uuid;
 
 use super::log::{self, LoggedEdit};
@@ -11,7 +11,7 @@ use crate::store::{Encryption, StoreError};
 
 /// Number of entities to read and save at a time.
 const ENTITIES: i64 = 100;
-/// The same for the log, whose changes can be large.
+/// The same for the log and the history, whose changes can be large.
 const CHANGES: i64 = 20;
 
 impl PostgresStore {
@@ -23,8 +23,9 @@ impl PostgresStore {
             // the session's connection may be in the middle of a change
             let mut connection = server.connect().await?;
             let entities = renew_entities(server, &mut connection).await?;
-            let changes = renew_log(server, &mut connection).await?;
-            Ok::<_, PostgresError>(entities + changes)
+            let log = renew_edits(server, &mut connection, "troop_changes", "version").await?;
+            let history = renew_edits(server, &mut connection, "troop_history", "start").await?;
+            Ok::<_, PostgresError>(entities + log + history)
         });
         Ok(renewed?)
     }
@@ -78,38 +79,45 @@ async fn renew_entities(
     }
 }
 
-async fn renew_log(
+/// Renews the column `edits` of a table whose primary key is the number `key`.
+async fn renew_edits(
     server: &PostgresServer,
     connection: &mut PgConnection,
+    table: &'static str,
+    key: &'static str,
 ) -> Result<usize, PostgresError> {
-    let (mut renewed, mut last) = (0, 0);
+    let (mut renewed, mut last) = (0, -1);
     loop {
-        let page = sqlx::query_as::<_, (i64, String)>(
-            "SELECT version, edits::text FROM troop_changes \
-             WHERE version > $1 AND edits IS NOT NULL ORDER BY version LIMIT $2",
-        );
+        let page = sqlx::query_as::<_, (i64, String)>(AssertSqlSafe(format!(
+            "SELECT {key}, edits::text FROM {table} \
+             WHERE {key} > $1 AND edits IS NOT NULL ORDER BY {key} LIMIT $2"
+        )));
         let page = page.bind(last).bind(CHANGES).fetch_all(&mut *connection);
         let page = server.within(page).await?;
-        let Some((version, _)) = page.last() else {
+        let Some((number, _)) = page.last() else {
             return Ok(renewed);
         };
-        last = *version;
-        let outdated = page.iter().filter_map(|(version, edits)| {
-            let edits = sealed_again(edits, &server.encryption)?;
-            Some((*version, edits))
-        });
-        let (versions, edits): (Vec<i64>, Vec<String>) = outdated.unzip();
-        if versions.is_empty() {
+        last = *number;
+        let (mut numbers, mut saved, mut edits) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, text) in page {
+            if let Some(sealed) = sealed_again(&text, &server.encryption) {
+                numbers.push(number);
+                saved.push(text);
+                edits.push(sealed);
+            }
+        }
+        if numbers.is_empty() {
             continue;
         }
-        renewed += versions.len();
+        renewed += numbers.len();
         lock(server, connection).await?;
-        let query = sqlx::query(
-            "UPDATE troop_changes SET edits = new.edits::json \
-             FROM unnest($1::bigint[], $2::text[]) AS new (version, edits) \
-             WHERE troop_changes.version = new.version",
-        );
-        let query = query.bind(versions).bind(edits);
+        // another change may have got the number of a deleted one
+        let query = sqlx::query(AssertSqlSafe(format!(
+            "UPDATE {table} SET edits = new.edits::json \
+             FROM unnest($1::bigint[], $2::text[], $3::text[]) AS new (number, saved, edits) \
+             WHERE {table}.{key} = new.number AND {table}.edits::text = new.saved"
+        )));
+        let query = query.bind(numbers).bind(saved).bind(edits);
         server.within(query.execute(&mut *connection)).await?;
         let end = sqlx::raw_sql("COMMIT").execute(&mut *connection);
         server.within(end).await?;

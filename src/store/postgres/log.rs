@@ -13,11 +13,10 @@ use uuid::Uuid;
 use super::PostgresError;
 use super::rows::{self, STATEMENT_ROWS};
 use super::server::PostgresServer;
-use crate::catalog::text::some_fields;
 use crate::catalog::{Edit, Row, StoredChange};
 use crate::entities;
 use crate::store::Encryption;
-use crate::store::embedded::position::Position;
+use crate::store::embedded::position::{Position, SharedHistory};
 
 /// Nodes are notified of changes through this channel.
 pub const CHANNEL: &str = "troop_changes";
@@ -40,6 +39,8 @@ pub struct NewChanges {
     pub position: Position,
     /// Entities that this version can't read, with reasons.
     pub unusable: Vec<String>,
+    /// With all entities: the changes that have led to them, for the node's history.
+    pub history: Option<SharedHistory>,
 }
 
 impl NewChanges {
@@ -121,17 +122,7 @@ pub async fn changes_since(
     if known.database != latest.database || known.version > latest.version {
         return Ok(None);
     }
-    let commit = match known.version {
-        version if version == latest.version => Some(latest.commit),
-        0 => Some(known.commit),
-        version => {
-            let query = "SELECT commit::text FROM troop_changes WHERE version = $1";
-            let query = sqlx::query_scalar::<_, String>(query).bind(version);
-            let commit = server.within(query.fetch_optional(&mut *connection));
-            commit.await?.map(|commit| uuid(&commit))
-        }
-    };
-    match commit {
+    match commit_at(server, connection, known, latest).await? {
         None => return everything(server, connection, latest).await.map(Some),
         Some(commit) if commit != known.commit => return Ok(None),
         Some(_) => {}
@@ -141,6 +132,7 @@ pub async fn changes_since(
         complete: false,
         position: latest,
         unusable: Vec::new(),
+        history: None,
     };
     let (mut version, mut size) = (known.version, 0);
     while version < latest.version {
@@ -172,6 +164,25 @@ pub async fn changes_since(
     Ok(Some(new))
 }
 
+/// The database's commit of the version that a node knows; `None` if the log doesn't contain it.
+pub async fn commit_at(
+    server: &PostgresServer,
+    connection: &mut PgConnection,
+    known: Position,
+    latest: Position,
+) -> Result<Option<Uuid>, PostgresError> {
+    Ok(match known.version {
+        version if version == latest.version => Some(latest.commit),
+        0 => Some(known.commit),
+        version => {
+            let query = "SELECT commit::text FROM troop_changes WHERE version = $1";
+            let query = sqlx::query_scalar::<_, String>(query).bind(version);
+            let commit = server.within(query.fetch_optional(connection));
+            commit.await?.map(|commit| uuid(&commit))
+        }
+    })
+}
+
 /// All entities.
 async fn everything(
     server: &PostgresServer,
@@ -186,17 +197,10 @@ async fn everything(
             break;
         };
         last = (entity.clone(), uuid(id));
-        for (entity, id, fields, expires) in page {
-            let schema = entities::entity(&entity);
-            let id = uuid(&id);
-            let fields = rows::open(&server.encryption, &entity, id, &fields)?;
-            // jsonb has its own order of fields
-            let found = schema.and_then(|schema| Some((schema, some_fields(&fields, |_| true)?)));
-            match found {
-                Some((schema, fields)) => edits.push(Edit::Put(Arc::new(
-                    Row::new(schema, id, &fields).expiring(expires.map(i64::cast_unsigned)),
-                ))),
-                None => unusable.push(format!("{entity} {id}: unknown entity")),
+        for stored in page {
+            match rows::decoded(&server.encryption, &stored)? {
+                Some(row) => edits.push(Edit::Put(row)),
+                None => unusable.push(format!("{} {}: unknown entity", stored.0, stored.1)),
             }
         }
     }
@@ -209,6 +213,7 @@ async fn everything(
         complete: true,
         position,
         unusable,
+        history: None,
     })
 }
 
@@ -228,7 +233,7 @@ pub struct LoggedEdit<'a> {
 
 /// The edits of a change; `None` if the text can't be read. Edits of unknown entities are added to
 /// `unusable`.
-fn parse(text: &str, keys: &Encryption, unusable: &mut Vec<String>) -> Option<Vec<Edit>> {
+pub fn parse(text: &str, keys: &Encryption, unusable: &mut Vec<String>) -> Option<Vec<Edit>> {
     let logged: Vec<LoggedEdit> = serde_json::from_str(text).ok()?;
     let mut edits = Vec::with_capacity(logged.len());
     for edit in logged {
@@ -250,27 +255,31 @@ fn parse(text: &str, keys: &Encryption, unusable: &mut Vec<String>) -> Option<Ve
 
 /// The text of a change for the log; `None` if it is too large.
 fn logged(edits: &[Edit], keys: &Encryption) -> Option<String> {
-    let mut out = String::from("[");
+    let mut out = String::new();
     for edit in edits {
-        if out.len() > 1 {
-            out.push(',');
-        }
-        let (entity, id) = (edit.entity().name, edit.id());
-        out.push_str(&format!(r#"{{"entity":"{entity}","id":"{id}""#));
-        if let Edit::Put(row) = edit {
-            if let Some(expires) = row.expires() {
-                out.push_str(&format!(r#","expires":{expires}"#));
-            }
-            out.push_str(r#","fields":"#);
-            out.push_str(&keys.seal(row));
-        }
-        out.push('}');
+        append(&mut out, edit, keys);
         if out.len() > MAX_LOGGED {
             return None;
         }
     }
-    out.push(']');
-    Some(out)
+    Some(format!("[{out}]"))
+}
+
+/// Adds an edit to the items of a JSON list.
+pub fn append(out: &mut String, edit: &Edit, keys: &Encryption) {
+    if !out.is_empty() {
+        out.push(',');
+    }
+    let (entity, id) = (edit.entity().name, edit.id());
+    out.push_str(&format!(r#"{{"entity":"{entity}","id":"{id}""#));
+    if let Edit::Put(row) = edit {
+        if let Some(expires) = row.expires() {
+            out.push_str(&format!(r#","expires":{expires}"#));
+        }
+        out.push_str(r#","fields":"#);
+        out.push_str(&keys.seal(row));
+    }
+    out.push('}');
 }
 
 /// Writes changes after those up to `last`, and returns the new position. Call it in a transaction

@@ -11,6 +11,7 @@
 //! | [`encrypt_again`] | encrypts the database with new keys |
 //! | [`error`] | errors, and what to do about them |
 //! | [`health`] | whether PostgreSQL is available |
+//! | [`history`] | the history of changes, which is the same for all nodes |
 //! | [`kong`] | reads Kong's own tables |
 //! | [`log`] | reads and writes the configuration and its changes |
 //! | [`rows`] | reads and writes the table of entities |
@@ -23,6 +24,7 @@ mod counters;
 mod encrypt_again;
 mod error;
 mod health;
+mod history;
 mod kong;
 mod log;
 mod rows;
@@ -70,6 +72,8 @@ pub struct PostgresStore {
     replica: Option<PostgresServer>,
     session: Mutex<DatabaseSession>,
     health: Arc<PostgresHealth>,
+    /// The maximum age and size of the history. `None` for commands, which only add to it.
+    history_limits: Option<(u64, u64)>,
 }
 
 struct DatabaseSession {
@@ -136,6 +140,7 @@ impl PostgresStore {
             runtime: Some(runtime),
             server,
             replica,
+            history_limits: copy.as_ref().map(|copy| copy.history_limits()),
             session: Mutex::new(DatabaseSession {
                 connection: None,
                 locked: false,
@@ -235,11 +240,23 @@ impl PostgresStore {
         server.within(begin).await?;
         let state = log::state(server, connection, lock).await?;
         schema::check_last(&state.migration)?;
-        let new = log::changes_since(server, connection, known, state.position).await?;
+        let mut new = log::changes_since(server, connection, known, state.position).await?;
         if new.is_none() && state.is_replica {
             // it may still receive them
             let server = server.name.clone();
             return Err(PostgresError::ReadOnly { server });
+        }
+        if let Some(new) = &mut new
+            && new.complete
+            && self.history_limits.is_some()
+        {
+            // the node's history stays if it certainly is the beginning of the database's
+            let mut after = None;
+            if let Some(known) = known {
+                let commit = log::commit_at(server, connection, known, new.position).await?;
+                after = (commit == Some(known.commit)).then_some(known.version);
+            }
+            new.history = Some(history::read(server, connection, after).await?);
         }
         if !lock {
             let end = sqlx::raw_sql("COMMIT").execute(connection);
@@ -354,6 +371,10 @@ impl PostgresStore {
                 return Err(PostgresError::Conflict);
             }
         }
+        history::write(server, connection, changes, last.version).await?;
+        if let Some(limits) = self.history_limits {
+            history::prune(server, connection, limits).await?;
+        }
         let position = log::write(server, connection, changes, last, commit).await?;
         *is_sent = true;
         let end = sqlx::raw_sql("COMMIT").execute(connection);
@@ -385,8 +406,7 @@ impl PostgresStore {
         session.position = Some(new.position);
         self.health.set_position(session.position);
         if let Some(copy) = &mut session.copy {
-            let partial = !new.unusable.is_empty();
-            copy.save(&new.changes, new.complete, partial, new.position);
+            copy.save(new);
         }
     }
 }
@@ -467,6 +487,7 @@ impl Store for PostgresStore {
             complete: false,
             position,
             unusable: Vec::new(),
+            history: None,
         };
         self.advance(&mut session, &new);
         Ok(())

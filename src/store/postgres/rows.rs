@@ -2,13 +2,16 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use sqlx::PgConnection;
 use uuid::Uuid;
 
-use super::PostgresError;
 use super::server::PostgresServer;
+use super::{PostgresError, log};
+use crate::catalog::text::some_fields;
 use crate::catalog::{Edit, Row, StoredChange};
+use crate::entities;
 use crate::store::Encryption;
 
 /// Maximum size of a statement's values, in bytes, and their maximum number.
@@ -34,6 +37,37 @@ pub async fn entities_after(
     );
     let page = page.bind(&last.0).bind(last.1.to_string()).bind(limit);
     server.within(page.fetch_all(connection)).await
+}
+
+/// The entities with these names and IDs, if they exist.
+pub async fn with_keys(
+    server: &PostgresServer,
+    connection: &mut PgConnection,
+    keys: &[(&str, Uuid)],
+) -> Result<Vec<StoredEntity>, PostgresError> {
+    let keys = keys.iter().map(|(entity, id)| (*entity, id.to_string()));
+    let (entities, ids): (Vec<&str>, Vec<String>) = keys.unzip();
+    let query = sqlx::query_as::<_, StoredEntity>(
+        "SELECT entity, id::text, coalesce(exact, fields::text), \
+         (extract(epoch FROM expires_at) * 1000)::bigint FROM troop_entities \
+         JOIN unnest($1::text[], $2::text[]::uuid[]) AS wanted (entity, id) USING (entity, id)",
+    );
+    let query = query.bind(entities).bind(ids);
+    server.within(query.fetch_all(connection)).await
+}
+
+/// The row of an entity; `None` if this version can't read it.
+pub fn decoded(
+    keys: &Encryption,
+    (entity, id, fields, expires): &StoredEntity,
+) -> Result<Option<Arc<Row>>, PostgresError> {
+    let id = log::uuid(id);
+    let fields = open(keys, entity, id, fields)?;
+    // jsonb has its own order of fields
+    let found = entities::entity(entity).zip(some_fields(&fields, |_| true));
+    Ok(found.map(|(schema, fields)| {
+        Arc::new(Row::new(schema, id, &fields).expiring(expires.map(i64::cast_unsigned)))
+    }))
 }
 
 /// Decrypts the fields of an entity.
@@ -151,7 +185,6 @@ mod tests {
     use schema::json;
 
     use super::*;
-    use crate::entities;
 
     #[test]
     fn jsonb_gets_no_nul_characters() {

@@ -26,6 +26,10 @@ const MIGRATIONS: &[Migration] = &[
         name: "001_counters",
         sql: include_str!("001_counters.sql"),
     },
+    Migration {
+        name: "002_history",
+        sql: include_str!("002_history.sql"),
+    },
 ];
 
 /// The lock that is held while tables are changed.
@@ -165,7 +169,7 @@ pub async fn migrate(
 pub async fn reset(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     sqlx::raw_sql(
         "DROP TABLE IF EXISTS troop_state, troop_entities, troop_changes, troop_counters, \
-         troop_migrations",
+         troop_history, troop_migrations",
     )
     .execute(connection)
     .await?;
@@ -201,6 +205,6 @@ mod tests {
         let later = state(&["000_base", "900_later"], &[]);
         assert_eq!(later.check(), Err(newer.clone()));
         assert_eq!(check_last("900_later"), Err(newer));
-        assert_eq!(check_last("001_counters"), Ok(()));
+        assert_eq!(check_last("002_history"), Ok(()));
     }
 }

@@ -1,0 +1,108 @@
+//! All nodes of a PostgreSQL database have the same history of changes.
+
+use serde_json::{Value, json};
+
+use crate::support::{Node, PostgresServer, wait_for};
+
+fn history(node: &Node) -> Value {
+    node.admin.get("/changes").expect(200)
+}
+
+fn count(node: &Node) -> usize {
+    history(node)["data"].as_array().map_or(0, Vec::len)
+}
+
+fn revert_last(node: &Node) {
+    let history = history(node);
+    let id = history["data"][0]["id"].as_str().expect("a change");
+    let reverted = node.admin.post(&format!("/changes/{id}/revert"), json!({}));
+    reverted.expect(200);
+}
+
+#[test]
+fn a_new_node_has_the_history_of_the_database() {
+    let server = PostgresServer::start();
+    let first = server.node(&[]);
+    first.admin.add("/consumers", json!({"username": "anna"}));
+    let key = json!({"key": "k", "ttl": 600});
+    first.admin.add("/consumers/anna/key-auth", key);
+    let renamed = first
+        .admin
+        .patch("/consumers/anna", json!({"custom_id": "1"}));
+    renamed.expect(200);
+    first.admin.delete("/consumers/anna").expect(204);
+    let new = server.node(&[]);
+    assert_eq!(count(&new), 4);
+    assert_eq!(history(&new), history(&first));
+    let history = history(&new);
+    let at = history["data"][1]["at"].as_str().expect("a time");
+    let earlier = new.admin.get(&format!("/config?at={at}"));
+    assert!(earlier.text().contains("anna"), "{}", earlier.text());
+    revert_last(&new);
+    let key = new.admin.get("/consumers/anna/key-auth/k").expect(200);
+    assert!(key["ttl"].is_u64(), "{key}");
+}
+
+#[test]
+fn all_nodes_can_revert_a_change_that_is_too_large_for_the_log() {
+    let server = PostgresServer::start();
+    let (one, other) = (server.node(&[]), server.node(&[]));
+    other.admin.add("/consumers", json!({"username": "anna"}));
+    let requests = (0..12).map(|number| {
+        let config = json!({"body": "x".repeat(100_000)});
+        let service = json!({"name": format!("s{number}"), "host": "s.test"});
+        let path = format!("/services/s{number}/plugins");
+        let plugin = json!({"name": "request-termination", "config": config});
+        [
+            json!({"method": "POST", "path": "/services", "body": service}),
+            json!({"method": "POST", "path": path, "body": plugin}),
+        ]
+    });
+    let batch = json!({"requests": requests.flatten().collect::<Vec<_>>(), "results": false});
+    one.admin.post("/batch", batch).expect(200);
+    let unlogged = "SELECT count(*) FROM troop_changes WHERE edits IS NULL";
+    assert_eq!(server.query(unlogged), "1");
+    wait_for("the other node has the change", || count(&other) == 2);
+    assert_eq!(history(&other), history(&one));
+    revert_last(&other);
+    assert_eq!(other.admin.get("/services").expect(200)["data"], json!([]));
+}
+
+#[test]
+fn the_history_is_restored_with_the_database() {
+    let server = PostgresServer::start();
+    let (one, other) = (server.node(&[]), server.node(&[]));
+    let tables = ["state", "entities", "changes", "history"];
+    one.admin.add("/consumers", json!({"username": "anna"}));
+    for table in tables {
+        server.query(&format!("CREATE TABLE old_{table} AS TABLE troop_{table}"));
+    }
+    one.admin.add("/consumers", json!({"username": "ben"}));
+    wait_for("the other node has the change", || count(&other) == 2);
+    let restore = tables.map(|table| {
+        format!("DELETE FROM troop_{table}; INSERT INTO troop_{table} TABLE old_{table};")
+    });
+    server.query(&restore.concat());
+    let one = one.restart();
+    one.admin.delete("/consumers/anna").expect(204);
+    let other = other.restart();
+    assert_eq!(count(&other), 2);
+    assert!(!history(&other).to_string().contains(r#""ben""#));
+    assert_eq!(history(&other), history(&one));
+    revert_last(&other);
+    other.admin.get("/consumers/anna").expect(200);
+}
+
+#[test]
+fn the_history_in_the_database_is_limited() {
+    let server = PostgresServer::start();
+    let node = server.node(&[("change_history_size", "2k")]);
+    let since = history(&node)["since"].clone();
+    for number in 0..20 {
+        let consumer = json!({"username": format!("user-{number}")});
+        node.admin.add("/consumers", consumer);
+    }
+    let size = "SELECT sum(size) BETWEEN 1024 AND 2048 FROM troop_history";
+    assert_eq!(server.query(size), "t");
+    assert!(history(&server.node(&[]))["since"].as_str() > since.as_str());
+}
