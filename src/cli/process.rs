@@ -402,10 +402,20 @@ fn is_deleted(settings: &Settings) -> bool {
 }
 
 fn deleted(settings: &Settings, pid: i32) -> String {
+    let recovery = match has_socket(settings) {
+        true => {
+            "Save it with `troop config db_export FILE`, then run `troop stop`, `troop config \
+             db_import FILE` and `troop start`"
+        }
+        false => {
+            "Save it with `troop config dump --address URL`, use stop and start, and load it again \
+             with `troop config sync`. This loses the users of the Admin API: if there are any, \
+             start with TROOP_PASSWORD, or it is open to everybody"
+        }
+    };
     format!(
         "the store in {} was deleted while process {pid} is using it: changes are rejected, and \
-         the configuration only exists in memory. Save it with `troop config dump`, use stop and \
-         start, and load it again with `troop config sync`",
+         the configuration only exists in memory. {recovery}",
         settings.prefix.display(),
     )
 }

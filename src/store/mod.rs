@@ -104,8 +104,8 @@ pub enum StoreError {
     OfACluster { path: PathBuf },
     #[error(
         "{path} was deleted or replaced while the node is running, so changes cannot be stored; \
-         save the configuration with `troop config dump`, stop the node, start it, and load the \
-         configuration again with `troop config sync`"
+         save the configuration with `troop config db_export FILE`, then run `troop stop`, \
+         `troop config db_import FILE` and `troop start`"
     )]
     Deleted { path: PathBuf },
     #[error(

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::{Node, free_ports, wait_for};
+use crate::support::{Folder, Node, free_ports, wait_for};
 
 #[test]
 fn changes_are_rejected_when_the_store_was_deleted() {
@@ -125,4 +125,25 @@ fn commands_name_a_deleted_control_socket() {
             && !said.contains("rejected"),
         "{said}"
     );
+}
+
+#[test]
+fn the_recovery_of_a_deleted_store_keeps_the_users() {
+    let (mut node, folder) = (Node::start(&[]), Folder::create());
+    let created = node.run(&["admin", "create", "anna", "--role", "super-admin"]);
+    std::fs::remove_dir_all(node.prefix().join("data")).expect("deleted");
+    let advice = node.run(&["health"]).stderr;
+    assert!(advice.contains("config db_export"), "{advice}");
+    let file = folder.path("backup.yml");
+    for command in [&["config", "db_export", &file][..], &["stop"]] {
+        let done = node.run(command);
+        assert!(done.success, "{command:?}: {}", done.stderr);
+    }
+    assert_eq!(node.exit_code(), Some(0));
+    let imported = node.run(&["config", "db_import", &file]);
+    assert!(imported.success, "{}", imported.stderr);
+    let node = node.restart();
+    assert_eq!(node.admin.get("/services").status, 401);
+    let token = [("Kong-Admin-Token", created.stdout.trim())];
+    assert_eq!(node.admin.send("GET", "/services", &token, "").status, 200);
 }
