@@ -133,6 +133,12 @@ impl Row {
             .map(|at| at.saturating_sub(now()).div_ceil(1000))
     }
 
+    /// The `ttl` with which the row can be created again. Never 0, which means that it doesn't
+    /// expire.
+    pub fn input_ttl(&self) -> Option<u64> {
+        self.ttl().map(|ttl| ttl.max(1))
+    }
+
     /// The body as JSON text, with all fields.
     pub fn text(&self) -> &str {
         &self.text[..self.length as usize]

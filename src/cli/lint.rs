@@ -9,23 +9,31 @@ use super::config::all_schemas;
 use super::sync::{ConfiguredNode, StateDocument};
 use super::{CommandResult, Program, print_line, running_settings};
 use crate::catalog::{Catalog, row};
-use crate::lint::{FindingLevel, lint};
+use crate::lint::{FindingLevel, LintCoverage, lint};
 use crate::model::EXPRESSIONS;
 use crate::router::RouterFlavor;
 use crate::snapshot::offline;
 
 pub fn run(options: &LintOptions, name: Program) -> CommandResult {
-    let (catalog, features) = if options.files.is_empty() {
+    let (catalog, features, coverage) = if options.files.is_empty() {
         let state = ConfiguredNode::read(&options.node, name)?;
-        (state.catalog, state.schemas.features)
+        let coverage = LintCoverage {
+            has_all_routes: !state.forbidden.contains(&"routes"),
+            has_all_vaults: !state.forbidden.contains(&"vaults"),
+        };
+        (state.catalog, state.schemas.features, coverage)
     } else {
         let settings = running_settings(&options.node.location)?;
         let schemas = all_schemas(&settings);
         // unknown fields and other errors end here, all of them with their lines
         let document = StateDocument::read(&options.files, &[])?;
-        let file = document.load(&Catalog::default(), &schemas)?;
+        let file = document.load_alone(&schemas)?;
         file.print_warnings();
-        (Catalog::of(file.rows), schemas.features)
+        let coverage = LintCoverage {
+            has_all_routes: file.tags.is_empty(),
+            has_all_vaults: file.tags.is_empty(),
+        };
+        (Catalog::of(file.rows), schemas.features, coverage)
     };
     let flavor = match features.contains(&EXPRESSIONS) {
         true => RouterFlavor::Expressions,
@@ -33,7 +41,11 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     };
     let snapshot = offline::snapshot(catalog, flavor);
     let seconds = row::now() / 1000;
-    let findings = lint(&snapshot, i64::try_from(seconds).unwrap_or(i64::MAX));
+    let findings = lint(
+        &snapshot,
+        coverage,
+        i64::try_from(seconds).unwrap_or(i64::MAX),
+    );
     if options.json {
         let list = findings.iter().map(|finding| {
             json!({

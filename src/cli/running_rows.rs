@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::connection::NodeConnection;
 use super::fail;
-use crate::catalog::{Row, is_access_control};
+use crate::catalog::{Row, is_access_control, row};
 use crate::entities::ENTITIES;
 use crate::model::{
     BUILT_IN_ROLES, ConsumerGroupConsumer, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
@@ -49,36 +49,60 @@ pub fn all(connection: &NodeConnection) -> anyhow::Result<Vec<Arc<Row>>> {
     Ok(rows)
 }
 
-/// The rows that files contain, and if `issued` is true, also tokens and the like. `read` is called
-/// with the number of rows so far. Other versions and Kong itself may not have all entities.
+/// The rows that files contain, and if `issued` is true, also tokens and the like; and the entities
+/// that the user may not read. `read` is called with the number of rows so far. Other versions and
+/// Kong itself may not have all entities.
 pub fn exported(
     connection: &NodeConnection,
     issued: bool,
     read: &dyn Fn(usize),
-) -> anyhow::Result<Vec<Arc<Row>>> {
-    let mut rows = Vec::new();
+) -> anyhow::Result<(Vec<Arc<Row>>, Vec<&'static str>)> {
+    let (mut rows, mut forbidden) = (Vec::new(), Vec::new());
     let entities = ENTITIES
         .iter()
         .filter(|entity| entity.admin_api && entity.exported && !is_access_control(entity));
     for entity in entities.filter(|entity| issued || !entity.issued) {
-        let path = format!("/{}?size=1", entity.path());
-        if entity.name == Target::entity().name || is_available(connection, &path)? {
+        let path = match entity.name == Target::entity().name {
+            true => first_nested(&rows, "upstreams", "targets/all"),
+            false => Some(format!("/{}", entity.path())),
+        };
+        if is_available(connection, entity, path, &mut forbidden)? {
             rows.extend(of_entity(connection, entity)?);
             read(rows.len());
         }
     }
-    if is_available(connection, "/consumer_groups?size=1")? {
+    let entity = ConsumerGroupConsumer::entity();
+    let path = first_nested(&rows, "consumer_groups", "consumers");
+    if is_available(connection, entity, path, &mut forbidden)? {
         rows.extend(memberships(connection)?);
     }
-    Ok(rows)
+    Ok((rows, forbidden))
 }
 
-fn is_available(connection: &NodeConnection, path: &str) -> anyhow::Result<bool> {
-    let response = connection.call("GET", path, "")?;
+/// The path of a list below the first row of `parent`, if there is one.
+fn first_nested(rows: &[Arc<Row>], parent: &str, list: &str) -> Option<String> {
+    let first = rows.iter().find(|row| row.schema.name == parent)?;
+    Some(format!("/{parent}/{}/{list}", first.id))
+}
+
+/// Whether the rows of an entity can be read at a path. Adds it to `forbidden` if that is why not.
+fn is_available(
+    connection: &NodeConnection,
+    entity: &EntitySchema,
+    path: Option<String>,
+    forbidden: &mut Vec<&'static str>,
+) -> anyhow::Result<bool> {
+    let Some(path) = path else { return Ok(false) };
+    let response = connection.call("GET", &format!("{path}?size=1"), "")?;
     match response.status {
-        // Kong Gateway without a license responds with 403
-        404 | 403 => Ok(false),
-        _ => response.json(path).map(|_| true),
+        // elsewhere, it means that the parent was just deleted
+        404 if path.strip_prefix('/') == Some(entity.path()) => Ok(false),
+        // also from Kong Gateway without a license
+        403 => {
+            forbidden.push(entity.name);
+            Ok(false)
+        }
+        _ => response.json(&path).map(|_| true),
     }
 }
 
@@ -142,12 +166,17 @@ fn rows_at(
         if entity.name == RbacRole::entity().name && body.get("name").is_some_and(is_built_in) {
             continue;
         }
+        let ttl = body.get("ttl").and_then(Value::as_f64);
+        let ttl = ttl.filter(|_| entity.ttl);
+        let end = ttl.map(|ttl| row::now().saturating_add((ttl * 1000.0) as u64));
         // remove fields that only exist in responses of the Admin API
         body.retain(|name, _| {
-            let field = entity.record.get(name);
-            field.is_some_and(|field| !field.transient) || entity.ttl && name == "ttl"
+            entity
+                .record
+                .get(name)
+                .is_some_and(|field| !field.transient)
         });
-        rows.push(Arc::new(Row::new(entity, id, &body)));
+        rows.push(Arc::new(Row::new(entity, id, &body).expiring(end)));
     }
     Ok(rows)
 }

@@ -5,8 +5,12 @@ use std::sync::Arc;
 
 use schema::{Field, FieldKind, Object, RecordSchema, ValidationContext, Value, validate};
 
-use crate::catalog::{Catalog, Row, is_access_control};
+use crate::catalog::{Catalog, Row, is_access_control, row};
 use crate::entities::ENTITIES;
+
+/// By how many seconds a `ttl` must be longer than a row's lifetime to differ. The node's clock,
+/// which has set `created_at`, may differ from that of this machine.
+const TTL_TOLERANCE: u64 = 30;
 
 /// A row that differs.
 pub enum RowDifference {
@@ -133,12 +137,52 @@ pub fn taken_over<'a>(
         .collect()
 }
 
+/// The rows of somebody else that refer to a deleted row, and would be deleted with it.
+pub fn taken_along<'a>(
+    present: &'a Catalog,
+    found: &[RowDifference],
+    owned: Ownership<'_>,
+) -> Vec<&'a Arc<Row>> {
+    let (anybody, mut seen) = (Ownership { tags: &[] }, HashSet::new());
+    let mut others = Vec::new();
+    for difference in found {
+        if let RowDifference::Deleted(deleted) = difference {
+            let referring = present.referring_to(deleted.schema, deleted.id);
+            others.extend(referring.filter(|row| {
+                anybody.includes(row, present)
+                    && !owned.includes(row, present)
+                    && !row.expired()
+                    && seen.insert((row.schema.name, row.id))
+            }));
+        }
+    }
+    others
+}
+
+/// Whether `after` has another `ttl` than `before` was given. That a part of it has passed is no
+/// difference, or else each sync would renew it.
+fn has_other_ttl(before: &Row, after: &Row) -> bool {
+    let (Some(end), Some(wanted)) = (before.expires(), after.expires()) else {
+        return before.expires() != after.expires();
+    };
+    let created = before.object().get("created_at").and_then(Value::as_u64);
+    let age = created.map_or(0, |created| (row::now() / 1000).saturating_sub(created));
+    wanted < end || (wanted - end) / 1000 > age + TTL_TOLERANCE
+}
+
 fn changed_fields(before: &Row, after: &Row, context: &ValidationContext) -> Vec<FieldDifference> {
     let (old, new) = (before.object(), after.object());
     let subschema = validate::find_subschema(after.schema, &new, context);
     let config = subschema.ok().flatten().and_then(|found| found.config);
     let mut found = Vec::new();
     compare(after.schema.record, config, "", &old, &new, &mut found);
+    if has_other_ttl(before, after) {
+        found.push(FieldDifference {
+            path: "ttl".to_owned(),
+            before: before.ttl().into(),
+            after: after.ttl().into(),
+        });
+    }
     found
 }
 

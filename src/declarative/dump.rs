@@ -125,7 +125,7 @@ impl DumpWriter<'_> {
                 body.remove("tags");
             }
         }
-        if let Some(ttl) = row.ttl() {
+        if let Some(ttl) = row.input_ttl() {
             body.insert("ttl".to_owned(), ttl.into());
         }
         for (child, key) in children(schema) {

@@ -64,7 +64,7 @@ fn flat(row: &Row) -> Object {
             body.insert(field.name.to_owned(), id);
         }
     }
-    if let Some(ttl) = row.ttl() {
+    if let Some(ttl) = row.input_ttl() {
         body.insert("ttl".to_owned(), ttl.into());
     }
     body

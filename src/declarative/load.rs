@@ -269,6 +269,10 @@ fn check(
                 }
                 parent
             }
+            (None, Some(Value::String(text))) if tree.is_part => {
+                found.unwrap_or_else(|| Uuid::new_v5(&Uuid::NAMESPACE_OID, text.as_bytes()))
+            }
+            (None, Some(Value::Object(_))) if tree.is_part => continue,
             (None, Some(Value::String(text))) => found.unwrap_or_else(|| {
                 unresolved.push((field.name, text.clone(), to));
                 // stands in for the missing entity, so that the rest can be validated

@@ -42,7 +42,7 @@ use crate::yaml;
 pub use error::DeclarativeError;
 pub use export::{export, input, yaml};
 pub use load::load;
-pub use present::load_onto;
+pub use present::{load_onto, load_part};
 use problem::DocumentError;
 use tree::Tree;
 

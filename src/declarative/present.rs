@@ -24,7 +24,27 @@ pub fn load_onto(
     present: &Catalog,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
+    load_tree_onto(Tree::read(document_of(document)?), text, present, context)
+}
+
+/// Like [`load_onto`], for a part of a configuration whose rest is unknown. References to entities
+/// outside of the document are accepted, and lead nowhere.
+pub fn load_part(
+    document: Value,
+    text: Option<&str>,
+    context: &ValidationContext,
+) -> Result<Document, DeclarativeError> {
     let mut tree = Tree::read(document_of(document)?);
+    tree.is_part = true;
+    load_tree_onto(tree, text, &Catalog::default(), context)
+}
+
+fn load_tree_onto(
+    mut tree: Tree,
+    text: Option<&str>,
+    present: &Catalog,
+    context: &ValidationContext,
+) -> Result<Document, DeclarativeError> {
     let secrets: Vec<Object> = match tree.transform {
         true => tree.items.iter().map(hashed_secrets).collect(),
         false => Vec::new(),
@@ -274,7 +294,7 @@ fn compound(item: &DocumentEntity, parents: &Object) -> Option<Object> {
 fn contains(row: &Object, input: &Object, parents: &Object) -> bool {
     let own = input
         .iter()
-        .filter(|(name, _)| !parents.contains_key(*name));
+        .filter(|(name, _)| !parents.contains_key(*name) && *name != "ttl");
     parents.iter().chain(own).all(|(name, value)| {
         let present = row.get(name).unwrap_or(&Value::Null);
         match (present, value) {

@@ -46,6 +46,8 @@ pub struct Tree {
     old_paths: bool,
     /// Whether values must be transformed, such as passwords to hashes.
     pub transform: bool,
+    /// Whether entities may refer to others that aren't in the document.
+    pub is_part: bool,
 }
 
 /// Lists and indexes, starting at 0, from the outermost to the innermost.
@@ -72,6 +74,7 @@ impl Tree {
             ignored: Vec::new(),
             old_paths: false,
             transform: true,
+            is_part: false,
         };
         tree.read_meta(&mut document);
         for entity in ENTITIES.iter() {

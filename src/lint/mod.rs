@@ -7,11 +7,13 @@
 //! | [`plugins`] | plugins that never run |
 //! | [`routes`] | routes without requests or limits, services and upstreams that can't work |
 //! | [`secrets`] | secrets that are easy to guess |
+//! | [`vaults`] | references to vaults that don't work |
 
 mod certificates;
 mod plugins;
 mod routes;
 mod secrets;
+mod vaults;
 
 use std::fmt;
 
@@ -57,10 +59,18 @@ impl fmt::Display for Finding {
     }
 }
 
+/// What is known of a configuration. Other files may have the rest, or the user may not read it.
+#[derive(Clone, Copy)]
+pub struct LintCoverage {
+    pub has_all_routes: bool,
+    pub has_all_vaults: bool,
+}
+
 /// All findings, the worst first. `now` is a Unix timestamp in seconds.
-pub fn lint(snapshot: &Snapshot, now: i64) -> Vec<Finding> {
+pub fn lint(snapshot: &Snapshot, coverage: LintCoverage, now: i64) -> Vec<Finding> {
     let mut linter = Linter {
         snapshot,
+        coverage,
         findings: Vec::new(),
     };
     linter.unreachable_routes();
@@ -68,7 +78,10 @@ pub fn lint(snapshot: &Snapshot, now: i64) -> Vec<Finding> {
     linter.upstreams_without_targets();
     linter.unsupported_protocols();
     linter.unusable_plugins();
-    linter.plugins_that_never_run();
+    if coverage.has_all_routes {
+        linter.plugins_that_never_run();
+    }
+    linter.vault_references();
     linter.weak_secrets();
     linter.expiring_certificates(now);
     linter
@@ -79,6 +92,7 @@ pub fn lint(snapshot: &Snapshot, now: i64) -> Vec<Finding> {
 
 struct Linter<'a> {
     snapshot: &'a Snapshot,
+    coverage: LintCoverage,
     findings: Vec<Finding>,
 }
 

@@ -1,6 +1,6 @@
 use schema::{ValidationContext, Value, json};
 
-use super::lint;
+use super::{LintCoverage, lint};
 use crate::catalog::Catalog;
 use crate::declarative::parse;
 use crate::plugins::plugin;
@@ -19,7 +19,11 @@ fn findings(mut document: Value) -> Vec<String> {
     let document = parse(&document.to_string(), &context);
     let document = document.unwrap_or_else(|error| panic!("{}", error.listing()));
     let snapshot = offline::snapshot(Catalog::of(document.rows), Default::default());
-    let found = lint(&snapshot, YEAR_2026);
+    let coverage = LintCoverage {
+        has_all_routes: true,
+        has_all_vaults: true,
+    };
+    let found = lint(&snapshot, coverage, YEAR_2026);
     let found = found
         .iter()
         .map(|found| format!("{} {}", found.rule, found.entity));

@@ -20,6 +20,7 @@ mod postgres_operation;
 mod prefix;
 mod reload;
 mod restart;
+mod shared_files;
 mod signals;
 mod start;
 mod sync;

@@ -91,6 +91,8 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/consumers/*", READ, false),
                 ("/consumer_groups", READ, false),
                 ("/consumer_groups/*", READ, false),
+                ("/consumer_groups/*/consumers", READ, false),
+                ("/consumers/*/consumer_groups", READ, false),
                 ("/series", READ, false),
                 ("/schemas/*", READ, false),
                 ("/schemas/*/*", &["read", "create"], false),

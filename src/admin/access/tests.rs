@@ -142,6 +142,7 @@ fn operators_can_not_use_credentials_below_other_entities() {
         "targets",
         "consumers",
         "consumer_groups",
+        "consumer_group_consumers",
         "degraphql_routes",
         "graphql_ratelimiting_cost_decorations",
     ];

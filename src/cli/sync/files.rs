@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::cli::{fail, print_error};
 use crate::declarative::deck::{DeckDocument, with_variables};
-use crate::declarative::{load_onto, read_value};
+use crate::declarative::{DeclarativeError, Document, load_onto, load_part, read_value};
 
 /// Files with the desired configuration.
 pub struct StateDocument {
@@ -85,6 +85,23 @@ impl StateDocument {
             present,
             &schemas.context(),
         );
+        self.state_file(loaded)
+    }
+
+    /// The rows of the files, without a node. With tags, they may refer to entities of other files.
+    pub fn load_alone(&self, schemas: &Schemas) -> anyhow::Result<StateFile> {
+        if self.deck.select_tags.is_empty() {
+            return self.load(&Catalog::default(), schemas);
+        }
+        let document = self.deck.document.clone().into();
+        self.state_file(load_part(
+            document,
+            self.text.as_deref(),
+            &schemas.context(),
+        ))
+    }
+
+    fn state_file(&self, loaded: Result<Document, DeclarativeError>) -> anyhow::Result<StateFile> {
         let document = loaded.map_err(|error| anyhow!("{}:\n{}", self.names, error.listing()))?;
         Ok(StateFile {
             rows: document.rows,

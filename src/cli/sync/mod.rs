@@ -18,7 +18,7 @@ use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
 use crate::catalog::{Catalog, Row, Schemas, is_access_control};
-use crate::declarative::diff::{Ownership, RowDifference, differences, taken_over};
+use crate::declarative::diff::{Ownership, RowDifference, differences, taken_along, taken_over};
 use crate::declarative::dump::{DumpOptions, dump};
 use crate::declarative::present::label;
 use crate::declarative::{self, yaml};
@@ -29,6 +29,8 @@ use progress::Progress;
 
 /// The exit code if there are differences, as of `deck gateway diff --non-zero-exit-code`.
 const DIFFERENT: u8 = 2;
+/// Maximum number of entities that an error names.
+const MAX_NAMED: usize = 10;
 
 /// A node and its configuration.
 pub struct ConfiguredNode {
@@ -41,6 +43,8 @@ pub struct ConfiguredNode {
     /// The file that the node loads when it reloads.
     declared: Option<String>,
     pub catalog: Catalog,
+    /// The entities that the user may not read.
+    pub forbidden: Vec<&'static str>,
 }
 
 impl ConfiguredNode {
@@ -66,7 +70,8 @@ impl ConfiguredNode {
         let progress = Progress::start(&format!("reading {}", connection.target()), None);
         let dbless = configuration["database"] == "off";
         // a new configuration replaces everything there, so it must contain what it should keep
-        let rows = running_rows::exported(&connection, dbless, &|count| progress.set(count))?;
+        let (rows, forbidden) =
+            running_rows::exported(&connection, dbless, &|count| progress.set(count))?;
         progress.finish();
         let declared = ["declarative_config", "declarative_config_string"]
             .into_iter()
@@ -80,6 +85,7 @@ impl ConfiguredNode {
             }),
             has_batch: root["troop_version"].is_string(),
             catalog: Catalog::of(rows),
+            forbidden,
             schemas,
             connection,
         })
@@ -153,19 +159,34 @@ fn compare(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<Vec<RowDi
     let found = differences(&state.catalog, &file.rows, owned, &context);
     let taken = taken_over(&state.catalog, &found, owned);
     if !taken.is_empty() {
-        let names: Vec<_> = taken
-            .iter()
-            .take(10)
-            .map(|row| label(row, &state.catalog))
-            .collect();
         return fail(format!(
             "these entities exist, but don't have the tags {}: {}. They may belong to another \
              file. Add the tags to them, or use other names",
             file.tags.join(", "),
-            names.join(", ")
+            labels(&taken, &state.catalog)
+        ));
+    }
+    let taken = taken_along(&state.catalog, &found, owned);
+    if !taken.is_empty() {
+        return fail(format!(
+            "these entities don't have the tags {}, but refer to entities that a sync would \
+             delete: {}. Move or delete them first. To rename an entity instead of replacing it, \
+             write its id in the file",
+            file.tags.join(", "),
+            labels(&taken, &state.catalog)
         ));
     }
     Ok(found)
+}
+
+/// The first of some rows, for a message.
+fn labels(rows: &[&Arc<Row>], catalog: &Catalog) -> String {
+    let names = rows.iter().take(MAX_NAMED).map(|row| label(row, catalog));
+    let names = names.collect::<Vec<_>>().join(", ");
+    match rows.len().saturating_sub(MAX_NAMED) {
+        0 => names,
+        more => format!("{names} and {more} more"),
+    }
 }
 
 pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
@@ -204,7 +225,27 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
             print_error(&format!("{} entities in {}", rows.len(), file.display()));
         }
     }
+    // Kong also responds with 403 if it has no license
+    if state.has_batch && !state.forbidden.is_empty() {
+        let forbidden = state.forbidden.join(", ");
+        print_error(&format!(
+            "not in the dump, as you may not read them: {forbidden}"
+        ));
+    }
+    if state.has_batch && options.select_tags.is_empty() && has_users(&state.connection)? {
+        print_error(
+            "not in the dump: the users and roles of the Admin API. A gateway that only gets this \
+             file has an Admin API that is open to everybody. For a backup, use 'troop config \
+             db_export'",
+        );
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn has_users(connection: &NodeConnection) -> anyhow::Result<bool> {
+    let response = connection.call("GET", "/rbac/users?size=1", "")?;
+    let body: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
+    Ok(response.status == 403 || body["data"][0].is_object())
 }
 
 /// The body of a row for the Admin API. Without fields that only some versions have.
@@ -214,7 +255,7 @@ fn body(row: &Row) -> Object {
         let field = row.schema.record.get(name);
         field.is_some_and(|field| !(field.timestamp || value.is_null() && field.default.is_none()))
     });
-    if let Some(ttl) = row.ttl() {
+    if let Some(ttl) = row.input_ttl() {
         body.insert("ttl".to_owned(), ttl.into());
     }
     body

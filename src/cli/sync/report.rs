@@ -70,7 +70,7 @@ fn described(
             after,
             fields,
         } => {
-            let (mut old, mut new) = (before.object(), after.object());
+            let (mut old, mut new) = (before.shown(), after.shown());
             hide(before, &mut old, state);
             hide(after, &mut new, state);
             let lines = fields.iter().map(|field| {
