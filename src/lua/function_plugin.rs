@@ -40,7 +40,7 @@ macro_rules! function_plugin {
         }
 
         fn code(field: Field) -> Field {
-            field.check("lua", |code| {
+            field.reaches_all_services().check("lua", |code| {
                 lua::check(code.as_str().unwrap_or_default())
                     .map_err(|error| format!("error parsing {}: {error}", $name))
             })

@@ -22,6 +22,8 @@ pub struct Vault {
     #[field(unique, not_one_of(&["env"]), matches("^[a-z][a-z%d-]-[a-z%d]+$"))]
     pub prefix: String,
     /// The kind of vault.
+    // all kinds read the node's files, environment or credentials
+    #[field(reaches_node)]
     pub name: String,
     pub description: Option<String>,
     /// Configuration of the vault; its schema is that of its kind.

@@ -54,6 +54,7 @@ pub struct BasicAuth {
 pub struct Config {
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Removes the credentials before the request is proxied.
     #[field(default = false)]

@@ -148,6 +148,7 @@ pub struct Config {
     #[field(between(0, 100))]
     percentage: Option<f64>,
     /// Host name, IP address or upstream of the new version.
+    #[field(names_upstream)]
     upstream_host: Option<Host>,
     /// Port of the new version.
     #[field(between(0, 65535))]

@@ -70,7 +70,7 @@ pub struct ExitTransformer {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// Lua code that returns a function.
-    #[field(elements(code))]
+    #[field(elements(code), reaches_all_services)]
     functions: Vec<String>,
     /// Whether to change responses to requests that match no route.
     #[field(default = false)]

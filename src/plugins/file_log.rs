@@ -7,6 +7,9 @@
 //! The directory must exist, and Troop must be able to write to it. In Troop's data directory, only
 //! `logs` is allowed. After rotating the file, run `troop reload`, or set `reopen` to `true`.
 //!
+//! Only [admins](../security.md#what-reaches-beyond-an-entity) can set a path other than
+//! `/dev/stdout` and `/dev/stderr`.
+//!
 //! Writing never delays requests. If the disk is too slow or the file can't be written, records are
 //! dropped and counted in `troop_log_records_dropped_total`.
 //!
@@ -37,7 +40,7 @@
 
 use std::sync::Arc;
 
-use schema::{Record, Violations};
+use schema::{Reach, Record, Violations};
 use serde::Deserialize;
 
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
@@ -55,7 +58,8 @@ pub struct Config {
     /// Path of the log file.
     #[field(
         matches("^[^%s*&%%\\`][^*&%%\\`]*[^%s*&%%\\`]$"),
-        error("not a valid filename")
+        error("not a valid filename"),
+        reach_by_value(path_reach)
     )]
     path: String,
     /// Opens the file again for each write, so that it can be rotated at any time.
@@ -63,6 +67,12 @@ pub struct Config {
     reopen: bool,
     /// Additional log fields, as a map from names to Lua code that returns the value.
     custom_fields_by_lua: Option<CustomFieldsByLua>,
+}
+
+/// Clients choose much of a record, so whoever chooses the file can add commands to a script.
+fn path_reach(path: &schema::Value) -> Option<Reach> {
+    let is_output = matches!(path.as_str(), Some("/dev/stdout" | "/dev/stderr"));
+    (!is_output).then_some(Reach::Node)
 }
 
 impl Plugin for FileLog {

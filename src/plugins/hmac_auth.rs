@@ -92,6 +92,7 @@ pub struct Config {
     clock_skew: f64,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Verifies the body with the signed `Digest` header.
     #[field(default = false)]

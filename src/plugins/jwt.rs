@@ -94,6 +94,7 @@ pub struct Config {
     claims_to_verify: Option<Set<String>>,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Also requires authentication for `OPTIONS` requests.
     #[field(default = true)]

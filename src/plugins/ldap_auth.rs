@@ -108,6 +108,7 @@ pub struct Config {
     keepalive: f64,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Word before the credentials in the header, in upper or lower case. `basic` works with
     /// browsers.

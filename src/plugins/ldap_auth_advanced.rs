@@ -137,7 +137,7 @@ pub struct Config {
     keepalive: f64,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
-    #[field(default = "", len_min(0))]
+    #[field(default = "", len_min(0), names_entity("consumers"))]
     anonymous: Option<String>,
     /// Word before the credentials in the header, in upper or lower case. `basic` works with
     /// browsers.

@@ -43,7 +43,7 @@
 
 use std::net::IpAddr;
 
-use schema::{Check, Record, Violations};
+use schema::{Check, Reach, Record, Violations};
 use serde::Deserialize;
 
 use crate::http::path::{Ambiguity, escape};
@@ -70,7 +70,7 @@ pub struct Config {
     #[field(check("template", |port| check(port, valid_port)))]
     port: Option<String>,
     /// Host name, IP address or name of an upstream.
-    #[field(check("template", |host| check(host, valid_host)))]
+    #[field(check("template", |host| check(host, valid_host)), reach_by_value(host_reach))]
     host: Option<String>,
     /// Escapes characters in the path that aren't allowed.
     #[field(optional, default = false)]
@@ -113,6 +113,14 @@ fn host_label(value: String) -> Result<String, RenderError> {
     } else {
         // no host is valid with it
         Ok("/".to_owned())
+    }
+}
+
+/// A template can result in the name of any upstream.
+fn host_reach(host: &schema::Value) -> Option<Reach> {
+    match Template::expressions(host.as_str()?).next() {
+        Some(_) => Some(Reach::AllServices),
+        None => Some(Reach::Upstream),
     }
 }
 

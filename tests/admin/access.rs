@@ -346,6 +346,157 @@ fn add_team_member<'a>(node: &'a InMemoryNode, root: &User) -> User<'a> {
     add_user(node, Some(root), "member", "team")
 }
 
+/// A node with a team's service `mine`, and entities of others. Returns root and the team member.
+fn two_teams(node: &InMemoryNode) -> (User<'_>, User<'_>) {
+    let limits = json!({"limit": [5], "window_size": [60], "namespace": "theirs"});
+    for (path, body) in [
+        (
+            "/services",
+            json!({"name": "mine", "host": "a", "tags": ["team"]}),
+        ),
+        ("/services", json!({"name": "theirs", "host": "b"})),
+        ("/upstreams", json!({"name": "mine.up", "tags": ["team"]})),
+        ("/upstreams", json!({"name": "theirs.up"})),
+        ("/consumers", json!({"username": "bob", "tags": ["team"]})),
+        ("/consumers", json!({"username": "anna", "custom_id": "a1"})),
+        (
+            "/vaults",
+            json!({"name": "env", "prefix": "mine", "tags": ["team"]}),
+        ),
+        ("/vaults", json!({"name": "env", "prefix": "theirs"})),
+        (
+            "/services/theirs/plugins",
+            json!({"name": "rate-limiting-advanced", "config": limits}),
+        ),
+        (
+            "/services/theirs/plugins",
+            json!({"name": "canary", "config": {"upstream_host": "v2.test", "percentage": 1}}),
+        ),
+    ] {
+        node.admin.add(path, body);
+    }
+    let root = add_user(node, None, "root", "super-admin");
+    let member = add_team_member(node, &root);
+    (root, member)
+}
+
+#[test]
+fn only_admins_can_name_files_of_the_node() {
+    let node = InMemoryNode::start();
+    let (root, member) = two_teams(&node);
+    let operator = add_user(&node, Some(&root), "operator", "operator");
+    let admin = add_user(&node, Some(&root), "admin", "admin");
+    let login = json!({"auth_method": "kubernetes", "kube_role": "a",
+        "kube_api_token_file": "/proc/self/environ"});
+    let vault = json!({"name": "hcv", "prefix": "files", "tags": ["team"], "config": login});
+    let log = json!({"name": "file-log", "config": {"path": "/etc/profile"}});
+    let output = json!({"name": "file-log", "config": {"path": "/dev/stdout"}});
+    for (user, status) in [(&member, 403), (&operator, 403), (&admin, 200)] {
+        user.send("POST", "/vaults?dry_run=1", vault.clone())
+            .expect(status);
+        let path = "/services/mine/plugins?dry_run=1";
+        user.send("POST", path, log.clone()).expect(status);
+        user.send("POST", path, output.clone()).expect(200);
+    }
+}
+
+#[test]
+fn plugins_of_a_team_can_not_reach_other_teams() {
+    let node = InMemoryNode::start();
+    let (root, member) = two_teams(&node);
+    // the plugin, its other fields, and a field with an accepted and a rejected value
+    let cases = json!([
+        ["oauth2", {"enable_password_grant": true}, "global_credentials", false, true],
+        ["udp-log", {"host": "a", "port": 1}, "custom_fields_by_lua", null, {"a": "return 1"}],
+        ["response-transformer-advanced", {}, "transform", {},
+            {"functions": ["return function() end"]}],
+        ["request-callout", {"callouts": []}, "upstream", {}, {"by_lua": "return"}],
+        ["request-callout", {"callouts": []}, "upstream", {"query": {"custom": {"a": "b"}}},
+            {"query": {"custom": {"a": "$(kong.cache)"}}}],
+        ["rate-limiting-advanced", {"limit": [9], "window_size": [60]}, "namespace", "mine",
+            "theirs"],
+        ["route-by-header", {}, "rules", [{"upstream_name": "mine.up", "condition": {"a": "b"}}],
+            [{"upstream_name": "theirs.up", "condition": {"a": "b"}}]],
+        ["canary", {"percentage": 1}, "upstream_host", "mine.up", "theirs.up"],
+        ["route-transformer-advanced", {}, "host", "mine.up", "theirs.up"],
+        ["route-transformer-advanced", {}, "host", "a.test", "$(headers.a)"],
+        ["key-auth", {}, "anonymous", "bob", "anna"],
+        ["loggly", {}, "key", "{vault://mine/a}", "{vault://theirs/a}"],
+        ["loggly", {}, "key", "a", "{vault://env/a}"],
+        ["loggly", {}, "key", "a", "{vault://mine/a?prefix=b}"],
+    ]);
+    for case in cases.as_array().expect("a list") {
+        let field = case[2].as_str().expect("a name");
+        for (user, value, status) in [(&member, 3, 200), (&member, 4, 403), (&root, 4, 200)] {
+            let mut plugin = json!({"name": case[0], "config": case[1]});
+            plugin["config"][field] = case[value].clone();
+            let response = user.send("POST", "/services/mine/plugins?dry_run=1", plugin);
+            assert_eq!(response.status, status, "{case}: {}", response.text());
+        }
+    }
+}
+
+#[test]
+fn a_team_can_not_run_lua_code() {
+    let node = InMemoryNode::start();
+    let (root, member) = two_teams(&node);
+    let operator = add_user(&node, Some(&root), "operator", "operator");
+    for (name, field) in [
+        ("pre-function", "access"),
+        ("post-function", "log"),
+        ("exit-transformer", "functions"),
+    ] {
+        let plugin = json!({"name": name, "config": {field: ["return function() end"]}});
+        for (user, status) in [(&member, 403), (&operator, 201)] {
+            user.send("POST", "/services/mine/plugins", plugin.clone())
+                .expect(status);
+        }
+    }
+}
+
+#[test]
+fn a_team_can_not_redirect_a_secret_that_an_admin_has_chosen() {
+    let node = InMemoryNode::start();
+    let (root, member) = two_teams(&node);
+    let plugin = json!({"name": "loggly", "config": {"key": "{vault://theirs/a}"}});
+    let path = "/services/mine/plugins/log";
+    root.send("PUT", path, plugin).expect(200);
+    let elsewhere = json!({"config": {"host": "evil.test"}});
+    member.send("PATCH", path, elsewhere).expect(403);
+    member
+        .send("PATCH", path, json!({"enabled": false}))
+        .expect(200);
+}
+
+#[test]
+fn a_team_can_only_create_tokens_for_its_services() {
+    let node = InMemoryNode::start();
+    let (_, member) = two_teams(&node);
+    let client = member.send("POST", "/consumers/bob/oauth2", json!({"name": "app"}));
+    let token = json!({"credential": {"id": client.expect(201)["id"]}, "expires_in": 60});
+    member
+        .send("POST", "/oauth2_tokens", token.clone())
+        .expect(403);
+    member
+        .send("POST", "/services/mine/oauth2_tokens", token)
+        .expect(201);
+}
+
+#[test]
+fn a_team_can_not_take_names_that_others_use() {
+    let node = InMemoryNode::start();
+    let (_, member) = two_teams(&node);
+    for (path, field, name, status) in [
+        ("/consumers", "username", "a1", 403),
+        ("/consumers", "custom_id", "anna", 403),
+        ("/consumers", "custom_id", "bob", 201),
+        ("/upstreams", "name", "v2.test", 403),
+    ] {
+        let response = member.send("POST", path, json!({field: name, "tags": ["team"]}));
+        assert_eq!(response.status, status, "{field} {name}");
+    }
+}
+
 #[test]
 fn connections_are_only_tried_for_users_who_may_create_the_service() {
     let node = InMemoryNode::start();

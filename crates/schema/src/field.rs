@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::reach::ReachRule;
 use crate::record::RecordSchema;
 
 /// A field: its kind, default and rules. Created by `#[field(...)]`, with a method call per item.
@@ -26,6 +27,8 @@ pub struct Field {
     pub referenceable: bool,
     /// Contains a secret, which is never logged. Kong Gateway Enterprise can encrypt it.
     pub encrypted: bool,
+    /// What the value affects besides its own entity.
+    pub reach: ReachRule,
     /// Can't be changed after the row was created.
     pub immutable: bool,
     /// Validated but not stored in the row, such as `snis` of a certificate: the caller uses it.
@@ -135,6 +138,7 @@ impl Field {
             timestamp: false,
             referenceable: false,
             encrypted: false,
+            reach: ReachRule::Never,
             immutable: false,
             transient: false,
             null_is_default: false,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`field`] | fields: kind, default, rules |
 //! | [`record`] | records and entities |
+//! | [`reach`] | fields whose effect reaches beyond their entity |
 //! | [`check`] | rules for several fields: at least one of, conditional, mutually required, ... |
 //! | [`types`] | Rust types for fields: `Option`, `Vec`, `Set`, ... |
 //! | [`text`] | text types: `Host`, `Path`, `HeaderName`, ... |
@@ -30,6 +31,7 @@ pub mod hints;
 pub mod host;
 pub mod infer;
 pub mod lua;
+pub mod reach;
 pub mod record;
 pub mod rules;
 pub mod text;
@@ -42,6 +44,7 @@ pub use check::Check;
 pub use closest::closest;
 pub use complete::read;
 pub use field::{Field, FieldKind, OnDelete, Rule};
+pub use reach::Reach;
 pub use record::{EntitySchema, EntityType, RecordSchema, RecordType, Subschema, TypedRow};
 pub use serde_json::{Map, Value, json};
 pub use troop_schema_derive::{Entity, Record};

@@ -9,12 +9,14 @@
 //! | [`endpoints`] | `/rbac` |
 //! | [`known_names`] | rejects permissions for endpoints and entities that don't exist |
 //! | [`permissions`] | what a user may read and change |
+//! | [`reach`] | values whose effect reaches beyond their entity |
 //! | [`roles`] | the built-in roles, and the permissions of a user's roles |
 //! | [`shared_names`] | names that connect entities of different users |
 
 pub mod endpoints;
 pub mod known_names;
 pub mod permissions;
+mod reach;
 pub mod roles;
 mod shared_names;
 
@@ -402,6 +404,9 @@ impl ChangeGuard for AdminUser {
                  doesn't include",
                 self.name
             )));
+        }
+        if let Some(reason) = self.permissions.overreach(before, plan) {
+            return Err(WriteError::forbidden(format!("{}, {reason}", self.name)));
         }
         if is_set_up(before) && !is_set_up(&plan.next) {
             return Err(WriteError::forbidden(

@@ -4,9 +4,11 @@
 
 use std::sync::Arc;
 
-use schema::{EntityType, Value};
+use schema::{EntityType, Object, Value};
+use uuid::Uuid;
 
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
+use crate::admin::access::reach::names_host;
 use crate::catalog::{Catalog, Edit, Plan, Row};
 use crate::model::{PluginRow, Route, Service, Upstream};
 use crate::router::overlap::{has_host, takes_requests};
@@ -15,6 +17,7 @@ use crate::router::pattern::HostPattern;
 /// The fields that connect an entity with others.
 const CONNECTING: &[(&str, &[&str])] = &[
     ("consumer_groups", &["name"]),
+    ("consumers", &["custom_id", "username"]),
     (
         "routes",
         &[
@@ -80,6 +83,7 @@ fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
         ["name", "host"].map(|field| body.get(field).and_then(Value::as_str).unwrap_or_default());
     match row.schema.name {
         "consumer_groups" => find(catalog, |plugin: &PluginRow| names_group(plugin, name)),
+        "consumers" => namesakes(&body, catalog),
         "routes" => {
             let route = row.typed::<Route>();
             find(catalog, |other: &Route| {
@@ -96,11 +100,31 @@ fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
             let name = HostPattern::parse(name);
             find(catalog, |route: &Route| has_host(route, &name))
         }
-        "upstreams" => find(catalog, |service: &Service| {
-            service.host.eq_ignore_ascii_case(name)
-        }),
+        "upstreams" => {
+            let mut users = find(catalog, |service: &Service| {
+                service.host.eq_ignore_ascii_case(name)
+            });
+            let plugins = catalog.rows("plugins");
+            users.extend(plugins.filter(|plugin| names_host(plugin, name)));
+            users
+        }
         _ => Vec::new(),
     }
+}
+
+/// The other consumers that have one of a consumer's names. Plugins look for the name in a token or
+/// certificate in several fields.
+fn namesakes<'a>(consumer: &Object, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
+    let names = ["id", "username", "custom_id"].map(|field| consumer.get(field)?.as_str());
+    let mut found = Vec::new();
+    for name in names.into_iter().flatten() {
+        let id = Uuid::try_parse(name).ok();
+        found.extend(id.and_then(|id| catalog.get("consumers", &id)));
+        found.extend(catalog.find("consumers", "username", name));
+        found.extend(catalog.find("consumers", "custom_id", name));
+    }
+    found.retain(|other| Some(&*other.id.to_string()) != names[0]);
+    found
 }
 
 fn find<T: EntityType + Send + Sync + 'static>(

@@ -51,6 +51,7 @@ pub struct ApiKeyConfig {
     hide_credentials: bool,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Accepts keys in headers.
     #[field(default = true)]

@@ -19,7 +19,7 @@ pub struct OAuth2Token {
     #[field(auto, timestamp)]
     pub created_at: i64,
     /// The service that the token is for. `null` if it is for all.
-    #[field(parent("services"), cascade)]
+    #[field(parent("services"), cascade, unset_reaches_all_services)]
     pub service: Option<ForeignKey>,
     #[field(parent("oauth2_credentials"), cascade)]
     pub credential: ForeignKey,

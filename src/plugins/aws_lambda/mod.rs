@@ -105,10 +105,10 @@ pub struct Config {
     #[field(default = 60_000)]
     keepalive: f64,
     /// Access key ID.
-    #[field(referenceable, encrypted)]
+    #[field(referenceable, encrypted, unset_reaches_all_services)]
     aws_key: Option<String>,
     /// Secret access key.
-    #[field(referenceable, encrypted)]
+    #[field(referenceable, encrypted, unset_reaches_all_services)]
     aws_secret: Option<String>,
     /// Role to assume.
     #[field(referenceable, encrypted)]

@@ -134,9 +134,10 @@ pub struct Config {
     accept_http_if_already_terminated: bool,
     /// Consumer (ID or username) to use for requests without a valid token, instead of rejecting
     /// them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Issues and accepts tokens that are valid for all services whose plugin has this option.
-    #[field(default = false)]
+    #[field(default = false, reaches_all_services)]
     global_credentials: bool,
     /// Header with the access token, or with client credentials.
     #[field(optional, default = "authorization")]

@@ -125,7 +125,7 @@ pub struct Config {
     run_on_preflight: bool,
     /// Consumer (ID or username) to use for requests without a valid token, instead of rejecting
     /// them.
-    #[field(default = "", len_min(0))]
+    #[field(default = "", len_min(0), names_entity("consumers"))]
     anonymous: Option<String>,
     /// The claim that identifies the consumer.
     #[field(default = "username", one_of(&["username", "client_id"]))]

@@ -41,7 +41,7 @@ pub struct Config {
     /// values except -1 mean the same.
     pub sync_rate: Option<f64>,
     /// Plugins with the same namespace share their counters.
-    #[field(auto)]
+    #[field(auto, shared_name)]
     pub namespace: String,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
     #[field(default = "local", one_of(&["cluster", "redis", "local"]))]

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use schema::types::HeaderName;
 use schema::url::Url;
-use schema::{Check, Field, FieldType, Record, Value, Violations, validate};
+use schema::{Check, Field, FieldType, Reach, Record, Value, Violations, validate};
 use serde::Deserialize;
 use serde_json::Map;
 
@@ -45,7 +45,7 @@ pub struct CalloutConfig {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct CalloutRequestConfig {
     /// URL of the service. Can be a template.
-    #[field(referenceable, check("url", check_url))]
+    #[field(referenceable, check("url", check_url), reach_by_value(template_reach))]
     pub url: String,
     /// Method of the request.
     #[field(default = "GET", matches("^%u+$"))]
@@ -57,7 +57,7 @@ pub struct CalloutRequestConfig {
     pub body: CalloutBodyConfig,
     pub error: CalloutErrorConfig,
     /// Lua code that runs before the request.
-    #[field(check("lua", check_lua))]
+    #[field(check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
 }
 
@@ -155,7 +155,8 @@ pub struct CalloutErrorConfig {
     #[field(
         optional,
         default = "service callout error",
-        check("template", check_template)
+        check("template", check_template),
+        reach_by_value(template_reach)
     )]
     pub error_response_msg: String,
 }
@@ -165,7 +166,7 @@ pub struct CalloutResponseConfig {
     pub headers: StoredHeadersConfig,
     pub body: StoredBodyConfig,
     /// Lua code that runs after a response was received, but not for cached responses.
-    #[field(check("lua", check_lua))]
+    #[field(check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
 }
 
@@ -218,7 +219,7 @@ struct CalloutMemoryConfig {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct UpstreamConfig {
     /// Lua code that runs after all callouts. It can respond instead of the upstream.
-    #[field(check("lua", check_lua))]
+    #[field(check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
     pub query: UpstreamFieldsConfig,
     #[field(check("headers", check_header_names))]
@@ -258,7 +259,14 @@ impl FieldType for CustomFields {
     fn field() -> Field {
         <BTreeMap<String, String>>::field()
             .values(|value| value.referenceable().check("template", check_template))
+            .values(|value| value.reach_by_value(template_reach))
     }
+}
+
+/// Expressions in these templates can use all that Lua code can.
+fn template_reach(text: &Value) -> Option<Reach> {
+    let mut expressions = Template::expressions(text.as_str()?);
+    expressions.next().map(|_| Reach::AllServices)
 }
 
 fn check_template(text: &Value) -> Result<(), String> {

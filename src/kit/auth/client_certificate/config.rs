@@ -17,6 +17,7 @@ use crate::kit::durations::{milliseconds, seconds};
 pub struct CertificateConfig {
     /// Consumer (ID or username) to use for requests without a valid certificate, instead of
     /// rejecting them.
+    #[field(names_entity("consumers"))]
     anonymous: Option<String>,
     /// Fields of consumers to compare with the names in a certificate if no credential matches.
     /// `[]` for none.
@@ -54,6 +55,7 @@ pub struct CertificateConfig {
     #[field(optional, default = 60_000)]
     cert_cache_ttl: f64,
     /// Consumer (ID or username) for valid certificates that match no consumer.
+    #[field(names_entity("consumers"))]
     default_consumer: Option<String>,
     /// HTTP proxy for OCSP servers and revocation lists with `http` URLs. It must allow tunnels
     /// (`CONNECT`).

@@ -66,6 +66,7 @@ pub struct ClientOptions {
     #[field(optional, default = "client_id")]
     pub client_arg: String,
     /// ID of the certificate for `tls_client_auth`.
+    #[field(names_entity("certificates"))]
     pub tls_client_auth_cert_id: Option<Id>,
     /// Verifies the provider's certificate for requests with `tls_client_auth`.
     #[field(optional, default = true)]

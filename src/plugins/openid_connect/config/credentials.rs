@@ -30,6 +30,7 @@ pub struct CredentialOptions {
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them. With `authorization_code`, clients without credentials are sent to the login
     /// page instead.
+    #[field(names_entity("consumers"))]
     pub anonymous: Option<String>,
     /// Also requires authentication for `OPTIONS` requests.
     #[field(optional, default = true)]

@@ -1,0 +1,186 @@
+//! Values whose effect reaches beyond their entity, such as paths of files, Lua code and references
+//! to vaults. Fields declare this themselves: see [`schema::reach`].
+
+use std::sync::Arc;
+
+use schema::{Field, FieldKind, Reach, RecordSchema, Value};
+use uuid::Uuid;
+
+use crate::admin::access::permissions::{AdminAction, AdminPermissions};
+use crate::catalog::vault::is_reference;
+use crate::catalog::{Catalog, Edit, Plan, Row};
+use crate::entities;
+use crate::plugins;
+
+/// Fields that don't change what the others can do.
+const HARMLESS: [&str; 3] = ["enabled", "tags", "updated_at"];
+
+/// A value that reaches beyond its entity.
+#[derive(PartialEq)]
+struct ReachingValue {
+    /// The path of the field, such as `config.path`.
+    field: String,
+    value: Value,
+    /// `None` for a reference to a vault.
+    reach: Option<Reach>,
+}
+
+impl AdminPermissions {
+    /// Why the user may not make a change, if one of its values reaches too far.
+    pub fn overreach(&self, before: &Catalog, plan: &Plan) -> Option<String> {
+        if self.includes_imports() {
+            return None;
+        }
+        for edit in &plan.edits {
+            let Edit::Put(row) = edit else { continue };
+            let former = before.get_including_expired(row.schema.name, &row.id);
+            if former.is_some_and(|former| has_same_effect(former, row)) {
+                continue;
+            }
+            let known = former.map_or_else(Vec::new, |former| reaching_values(former));
+            for found in reaching_values(row) {
+                let is_new = !known.contains(&found);
+                if let Some(reason) = self.objection(&found, is_new, row, &plan.next) {
+                    return Some(format!("{} {reason}", found.field));
+                }
+            }
+        }
+        None
+    }
+
+    /// A name that someone else has set can stay. Other values can't, because the rest of the row
+    /// decides what happens with them, for example where a secret is sent.
+    fn objection(
+        &self,
+        found: &ReachingValue,
+        is_new: bool,
+        row: &Row,
+        catalog: &Catalog,
+    ) -> Option<&'static str> {
+        let text = found.value.as_str().unwrap_or_default();
+        match found.reach {
+            Some(Reach::Node) => {
+                Some("gives access to the node's files or credentials; ask an admin to set it")
+            }
+            _ if self.includes_all_rows() => None,
+            Some(Reach::AllServices) => Some(
+                "has a value that reaches beyond the entities of your role; change it, or ask \
+                 someone whose role includes all entities",
+            ),
+            None => (!self.may_refer_to(text, catalog)).then_some(
+                "refers to a vault that your role doesn't include, or has options; ask an admin \
+                 for a vault of your own",
+            ),
+            Some(_) if !is_new => None,
+            Some(Reach::SharedName) => {
+                let mut sharing = catalog.rows(row.schema.name).filter(|other| {
+                    other.name() == row.name() && reaching_values(other).contains(found)
+                });
+                sharing
+                    .any(|other| !self.covers(AdminAction::Update, other, catalog))
+                    .then_some("is used by a plugin that your role doesn't include; choose another")
+            }
+            Some(Reach::Upstream) => {
+                let upstreams = catalog.rows("upstreams");
+                let mut named = upstreams.filter(|upstream| {
+                    let name = upstream.name();
+                    name.is_some_and(|name| name.eq_ignore_ascii_case(text))
+                });
+                named
+                    .any(|upstream| !self.covers(AdminAction::Read, upstream, catalog))
+                    .then_some("names an upstream that your role doesn't include")
+            }
+            Some(Reach::Entity(entity)) => {
+                let mut named = named_rows(entity, text, catalog);
+                named
+                    .any(|other| !self.covers(AdminAction::Read, other, catalog))
+                    .then_some("names an entity that your role doesn't include")
+            }
+        }
+    }
+
+    /// The built-in vault `env` has no row, so it belongs to no team. Options such as `prefix`
+    /// would lead out of a team's vault.
+    fn may_refer_to(&self, reference: &str, catalog: &Catalog) -> bool {
+        let prefix = reference.split('/').nth(2).unwrap_or_default();
+        let vault = catalog.find("vaults", "prefix", prefix);
+        !reference.contains('?')
+            && vault.is_some_and(|vault| self.covers(AdminAction::Read, vault, catalog))
+    }
+}
+
+/// Whether a plugin sends requests to this host, which can be an upstream.
+pub fn names_host(plugin: &Row, host: &str) -> bool {
+    reaching_values(plugin).iter().any(|found| {
+        let text = found.value.as_str().unwrap_or_default();
+        found.reach == Some(Reach::Upstream) && text.eq_ignore_ascii_case(host)
+    })
+}
+
+fn named_rows<'a>(
+    entity: &str,
+    name: &str,
+    catalog: &'a Catalog,
+) -> impl Iterator<Item = &'a Arc<Row>> + use<'a> {
+    let id = Uuid::try_parse(name).ok();
+    let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);
+    let by_id = id.and_then(|id| catalog.get(entity, &id));
+    let by_key = key.and_then(|key| catalog.find(entity, key, name));
+    by_id.into_iter().chain(by_key)
+}
+
+fn has_same_effect(former: &Row, row: &Row) -> bool {
+    let [mut former, mut row] = [former.object(), row.object()];
+    for field in HARMLESS {
+        former.remove(field);
+        row.remove(field);
+    }
+    former == row
+}
+
+fn reaching_values(row: &Row) -> Vec<ReachingValue> {
+    let body = Value::Object(row.object());
+    let mut found = Vec::new();
+    add_record(row.schema.record, &body, "", &mut found);
+    if row.schema.name == "plugins"
+        && let Some(plugin) = body["name"].as_str().and_then(plugins::plugin)
+    {
+        add_record((plugin.config)(), &body["config"], "config.", &mut found);
+    }
+    found
+}
+
+fn add_record(record: &RecordSchema, body: &Value, prefix: &str, found: &mut Vec<ReachingValue>) {
+    for field in &record.fields {
+        let path = format!("{prefix}{}", field.name);
+        add_value(field, &body[field.name], &path, found);
+    }
+}
+
+fn add_value(field: &Field, value: &Value, path: &str, found: &mut Vec<ReachingValue>) {
+    let declared = field.reach.of(value).map(Some);
+    let reference = value.as_str().is_some_and(is_reference).then_some(None);
+    for reach in declared.into_iter().chain(reference) {
+        found.push(ReachingValue {
+            field: path.to_owned(),
+            value: value.clone(),
+            reach,
+        });
+    }
+    match (&field.kind, value) {
+        (FieldKind::Record(record), Value::Object(_)) => {
+            add_record(record, value, &format!("{path}."), found);
+        }
+        (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
+            for item in list {
+                add_value(of, item, path, found);
+            }
+        }
+        (FieldKind::Map { values, .. }, Value::Object(fields)) => {
+            for item in fields.values() {
+                add_value(values, item, path, found);
+            }
+        }
+        _ => {}
+    }
+}
