@@ -1,5 +1,7 @@
 //! Lua code in the configuration of plugins.
 
+use std::time::{Duration, Instant};
+
 use serde_json::json;
 
 use crate::support::{Node, Upstream, wait_for};
@@ -16,6 +18,38 @@ fn an_endless_loop_costs_one_request_and_is_logged_with_its_line() {
     wait_for("the error is logged", || {
         node.log().contains("access[1]:2: ran for more than 500 ms")
     });
+}
+
+#[test]
+fn functions_for_tables_end_at_the_timeout() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let holes = "local t = { 1, 2, 3, 4 } for i = 30, 2, -1 do t[2^i] = 1 end t[5] = 1";
+    for (code, status) in [
+        ("table.insert({}, -2^31 + 1, 1)", 500),
+        ("while true do table.insert(t, 1, 1) end", 500),
+        ("while true do table.remove(t, 1) end", 500),
+        ("table.move({}, 1, 2^31 - 2, 2)", 500),
+        (
+            "for i = 1, 5e5 do t[-i] = 1 end while true do table.maxn(t) end",
+            500,
+        ),
+        (
+            "t = { 1, 3 } table.insert(t, 2, 2) table.insert(t, 4) \
+             assert(table.concat(t) == '1234')",
+            200,
+        ),
+    ] {
+        let plugin = node.add_plugin(
+            "pre-function",
+            json!({"access": [format!("{holes} {code}")]}),
+        );
+        let started = Instant::now();
+        assert_eq!(node.proxy.get("/").status, status, "{code}");
+        assert!(started.elapsed() < Duration::from_secs(5), "{code}");
+        let path = format!("/plugins/{}", plugin["id"].as_str().expect("an id"));
+        assert_eq!(node.admin.send("DELETE", &path, &[], "").status, 204);
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ local native = ...
 local check_time = native.check_time
 local error, pcall, rawlen, type = error, pcall, rawlen, type
 local select, tostring, unpack = select, tostring, unpack
+local modf, rawget, rawset, tonumber = math.modf, rawget, rawset, tonumber
 
 -- Texts and tables of up to this length are handled within a fraction of a millisecond.
 local SMALL = 100000
@@ -25,7 +26,7 @@ end
 for _, name in ipairs({ "byte", "lower", "reverse", "sub", "upper" }) do
   timed(string, name)
 end
-for _, name in ipairs({ "insert", "remove", "unpack" }) do
+for _, name in ipairs({ "remove", "unpack" }) do
   timed(table, name)
 end
 timed(_G, "unpack")
@@ -33,6 +34,25 @@ timed(_G, "unpack")
 timed(string, "rep", true)
 timed(table, "concat", true)
 timed(_G, "collectgarbage", true)
+timed(os, "date", true)
+-- It visits all keys, which the length doesn't count.
+timed(table, "maxn", true)
+
+-- The function in C visits every index between the position and the end. Even in a small table,
+-- these can be billions: the position can be negative, and a table with holes can have any length.
+local insert = table.insert
+function table.insert(list, ...)
+  local position, value = ...
+  position = select("#", ...) == 2 and type(list) == "table" and tonumber(position)
+  if not position then
+    return insert(list, ...)
+  end
+  position = modf(position)
+  for at = rawlen(list), position, -1 do
+    rawset(list, at + 1, rawget(list, at))
+  end
+  rawset(list, position, value)
+end
 
 -- `string.format` would call `__tostring` from C. If that formats a text again, and so on, the
 -- thread's stack would overflow, which ends the process. `tostring` only uses Lua's own stack.
