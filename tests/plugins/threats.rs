@@ -75,3 +75,69 @@ fn a_service_is_protected_from_all_clients_together() {
     let statuses = ["/", "/b", "/"].map(|path| node.proxy.get(path).status);
     assert_eq!(statuses, [200, 200, 429]);
 }
+
+#[test]
+fn line_comments_do_not_hide_injections() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("injection-protection", json!({}));
+    for comment in [
+        "--%20x%0A",
+        "%23x%0A",
+        "--x%0D",
+        "%23x%0Dy%0A",
+        "/*%23*/--/*%0A/**/",
+    ] {
+        let path = format!("/?a=1%20union{comment}select%20a%20from%20b");
+        assert_eq!(node.proxy.get(&path).status, 400, "{comment}");
+    }
+    assert_eq!(
+        node.proxy
+            .get("/?a=%23%20Title%0Atext%20--%20more%0A")
+            .status,
+        200
+    );
+}
+
+#[test]
+fn encodings_of_json_do_not_hide_threats() {
+    let json = r#"{"a": "1 union\nselect a from b"}"#;
+    let mut bodies = Vec::new();
+    for text in [json.to_owned(), format!("\u{feff}{json}")] {
+        bodies.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+        bodies.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
+        bodies.push(
+            text.chars()
+                .flat_map(|c| u32::from(c).to_le_bytes())
+                .collect(),
+        );
+        bodies.push(
+            text.chars()
+                .flat_map(|c| u32::from(c).to_be_bytes())
+                .collect(),
+        );
+        bodies.push(text.into_bytes());
+    }
+    bodies.push(json.replace('}', r#", "a": 1}"#).into_bytes());
+    let schema = json!({"properties": {"a": {"maxLength": 5}}}).to_string();
+    for (plugin, config) in [
+        ("injection-protection", json!({"locations": ["body"]})),
+        (
+            "json-threat-protection",
+            json!({"max_string_value_length": 5}),
+        ),
+        (
+            "request-validator",
+            json!({"version": "draft4", "body_schema": schema}),
+        ),
+    ] {
+        let upstream = Upstream::start("ok");
+        let node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin(plugin, config);
+        for body in &bodies {
+            let headers = [("Content-Type", "application/json")];
+            let response = node.proxy.send("POST", "/", &headers, body);
+            assert_eq!(response.status, 400, "{plugin} {body:?}");
+        }
+    }
+}

@@ -5,15 +5,14 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use memchr::memmem;
-use regex::bytes::Regex;
+use regex::bytes::{Captures, Regex};
 
 use crate::http::percent;
 
 /// How often nested encodings are decoded.
 const MAX_ROUNDS: usize = 3;
 
-/// The text after all encodings were decoded. Control characters and no-break spaces become spaces,
-/// as databases treat them.
+/// The text after all encodings were decoded.
 pub fn decode(text: &[u8]) -> Cow<'_, [u8]> {
     let mut decoded = Cow::Borrowed(text);
     for _ in 0..MAX_ROUNDS {
@@ -22,13 +21,52 @@ pub fn decode(text: &[u8]) -> Cow<'_, [u8]> {
         }
         decoded = escapes(&percent::decode(&decoded)).into();
     }
-    if decoded.iter().any(|byte| is_space(*byte)) {
-        let spaces = decoded
-            .iter()
-            .map(|byte| if is_space(*byte) { b' ' } else { *byte });
-        decoded = spaces.collect::<Vec<u8>>().into();
-    }
     decoded
+}
+
+/// The text with spaces for control characters and no-break spaces, as databases treat them.
+pub fn with_spaces(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.iter().any(|byte| is_space(*byte)) {
+        return text.into();
+    }
+    let spaces = text
+        .iter()
+        .map(|byte| if is_space(*byte) { b' ' } else { *byte });
+    spaces.collect::<Vec<u8>>().into()
+}
+
+/// A body in UTF-8, if it begins like text in UTF-16 or UTF-32. Parsers of JSON and XML detect
+/// these without a `charset`, by a byte order mark or by zeros (RFC 4627, section 3).
+pub fn from_wide(body: &[u8]) -> Option<Vec<u8>> {
+    let (width, is_big_endian) = match body {
+        [0, 0, ..] => (4, true),
+        [0xff, 0xfe, 0, 0, ..] | [_, 0, 0, 0, ..] => (4, false),
+        [0xfe, 0xff, ..] | [0, ..] => (2, true),
+        [0xff, 0xfe, ..] | [_, 0, ..] => (2, false),
+        _ => return None,
+    };
+    let mut text = String::with_capacity(body.len() / width);
+    for unit in body.chunks_exact(width) {
+        let bytes = unit.iter().map(|byte| u32::from(*byte));
+        let code = match is_big_endian {
+            true => bytes.fold(0, |code, byte| (code << 8) | byte),
+            false => bytes.rfold(0, |code, byte| (code << 8) | byte),
+        };
+        text.push(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
+    }
+    Some(text.into_bytes())
+}
+
+/// The text with white space for the escape sequences that JSON has for it. Borrowed if there are
+/// none.
+pub fn with_json_spaces(text: &[u8]) -> Cow<'_, [u8]> {
+    static ESCAPE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\\[fnrt]").expect("a valid pattern"));
+    ESCAPE.replace_all(text, |found: &Captures| match found[0][1] {
+        b'n' => b"\n",
+        b'r' => b"\r",
+        _ => b" ",
+    })
 }
 
 fn is_space(byte: u8) -> bool {
@@ -97,30 +135,47 @@ fn character(digits: &[u8], radix: u32) -> Option<char> {
 
 /// What attackers divide a text with.
 struct Dividers {
-    /// The first bytes of all dividers.
-    first: [u8; 2],
+    /// Finds the next byte with which a divider can begin.
+    next: fn(&[u8]) -> Option<usize>,
     /// The length of the mark that a text starts with, or 0.
     mark: fn(&[u8]) -> usize,
     /// What is between these two is part of the divider.
     start: &'static [u8],
     end: &'static [u8],
+    /// The bytes that end a comment after `--` or `#`. Empty if there are no such comments.
+    line_ends: &'static [u8],
     /// What upstreams see instead.
     replacement: &'static [u8],
 }
 
 const SQL_COMMENTS: Dividers = Dividers {
-    first: *b"/*",
+    next: |text| memchr::memchr2(b'/', b'*', text),
     mark: sql_mark,
     start: b"/*",
     end: b"*/",
+    line_ends: b"",
     replacement: b" ",
 };
 
+/// As in MySQL and SQLite.
+const COMMENTS_TO_LINE_FEED: Dividers = Dividers {
+    next: |text| text.iter().position(|byte| b"/*-#".contains(byte)),
+    line_ends: b"\n",
+    ..SQL_COMMENTS
+};
+
+/// As in PostgreSQL.
+const COMMENTS_TO_LINE_END: Dividers = Dividers {
+    line_ends: b"\n\r",
+    ..COMMENTS_TO_LINE_FEED
+};
+
 const XML_MARKUP: Dividers = Dividers {
-    first: *b"<]",
+    next: |text| memchr::memchr2(b'<', b']', text),
     mark: xml_mark,
     start: b"<!--",
     end: b"-->",
+    line_ends: b"",
     replacement: b"",
 };
 
@@ -146,7 +201,8 @@ impl Dividers {
     fn replace<'t>(&self, text: &'t [u8]) -> Cow<'t, [u8]> {
         let mut out = Vec::new();
         let (mut copied, mut at, mut has_end) = (0, 0, true);
-        while let Some(next) = memchr::memchr2(self.first[0], self.first[1], &text[at..]) {
+        let mut has_line_end = !self.line_ends.is_empty();
+        while let Some(next) = (self.next)(&text[at..]) {
             at += next;
             let rest = &text[at..];
             let mut length = (self.mark)(rest);
@@ -154,6 +210,12 @@ impl Dividers {
                 match memmem::find(&rest[self.start.len()..], self.end) {
                     Some(inside) => length = self.start.len() + inside + self.end.len(),
                     None => has_end = false,
+                }
+            }
+            if has_line_end && matches!(rest, [b'#', ..] | [b'-', b'-', ..]) {
+                match rest.iter().position(|byte| self.line_ends.contains(byte)) {
+                    Some(end) => length = end,
+                    None => has_line_end = false,
                 }
             }
             if length == 0 {
@@ -177,6 +239,18 @@ impl Dividers {
 /// `/*!50000 ... */`. Borrowed if there are none.
 pub fn without_comments(text: &[u8]) -> Cow<'_, [u8]> {
     SQL_COMMENTS.replace(text)
+}
+
+/// Like [`without_comments`], but also without those that end with their line, in each way that
+/// databases read them. Borrowed if there are none.
+pub fn without_line_comments(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    [
+        (b'\n', COMMENTS_TO_LINE_FEED),
+        (b'\r', COMMENTS_TO_LINE_END),
+    ]
+    .into_iter()
+    .filter(move |(end, _)| text.contains(end))
+    .map(move |(_, comments)| comments.replace(text))
 }
 
 /// The text without XML comments and the marks of CDATA sections, which can divide a text. Borrowed

@@ -55,14 +55,19 @@ impl InjectionDetector {
     /// The name of the first injection.
     pub fn find(&self, text: &[u8]) -> Option<Arc<str>> {
         let decoded = decode::decode(text);
-        let found = self.find_decoded(&decoded);
-        found.or_else(|| match decode::without_comments(&decoded) {
+        if let Some(found) = self.find_decoded(&decoded) {
+            return Some(found);
+        }
+        let mut views = std::iter::once(decode::without_comments(&decoded))
+            .chain(decode::without_line_comments(&decoded));
+        views.find_map(|view| match view {
             Cow::Owned(text) => self.find_decoded(&text),
             Cow::Borrowed(_) => None,
         })
     }
 
     fn find_decoded(&self, text: &[u8]) -> Option<Arc<str>> {
+        let text = &*decode::with_spaces(text);
         let at = match self.known.matches(text).iter().next() {
             Some(at) => at,
             None => self.known.len() + self.custom.matches(text).iter().next()?,
@@ -73,17 +78,27 @@ impl InjectionDetector {
     /// Like [`InjectionDetector::find`]. What the body is depends on the body itself, because
     /// clients choose its `Content-Type`.
     pub fn find_in_body(&self, body: &[u8]) -> Option<Arc<str>> {
+        let found = self.find_in_utf8(body);
+        found.or_else(|| self.find_in_utf8(&decode::from_wide(body)?))
+    }
+
+    fn find_in_utf8(&self, body: &[u8]) -> Option<Arc<str>> {
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
         if let Ok(json) = unique_json::parse(body) {
             return self.find_in_json(&json);
         }
         if decode::has_encoded_part(body) {
             return Some("encoded part".into());
         }
-        // as text, as a form, and as XML
+        // as text, as a form, as XML, and as JSON that only lenient parsers accept
         let text = String::from_utf8_lossy(body);
         let as_form = query::decode_bytes(&text);
         let mut found = self.find(body);
-        for view in [as_form, decode::without_xml_markup(body)] {
+        for view in [
+            as_form,
+            decode::without_xml_markup(body),
+            decode::with_json_spaces(body),
+        ] {
             if let (None, Cow::Owned(text)) = (&found, view) {
                 found = self.find(&text);
             }

@@ -38,10 +38,10 @@
 //! # Locations
 //! Parameters, headers and the strings in JSON bodies are checked one by one. Other bodies are
 //! checked as text. Percent-encoding, escape sequences, HTML entities and SQL comments are decoded
-//! first, also if they are nested.
+//! first, also if they are nested. Bodies in UTF-16 or UTF-32 without a `charset` are decoded too.
 //!
 //! With `body`, these are handled like injections, because they can't be checked: compressed
-//! bodies, parts of multipart bodies in Base64, character sets such as UTF-16, and
+//! bodies, parts of multipart bodies in Base64, a `charset` such as UTF-16, and
 //! bodies over 1 MiB. Messages in WebSockets aren't checked.
 //!
 //! # Log messages
