@@ -58,6 +58,10 @@
 //! Upstreams get the access token in `Authorization`. `upstream_headers_claims` sends claims in
 //! other headers.
 //!
+//! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. Those that are bound to a client
+//! certificate (`cnf.x5t#S256`) are accepted without it, as in Kong with
+//! `proof_of_possession_mtls = off`.
+//!
 //! # Access
 //! Providers issue tokens for many services. Set `audience_required` or `scopes_required` so that
 //! only those for yours are accepted. With `consumer_claim`, clients need a consumer. With

@@ -26,10 +26,12 @@ impl OpenIdConnect {
         let token = SignedToken::parse(&text).filter(|_| self.has(AuthMethod::Bearer));
         if let Some(token) = token {
             let claims = self.verify_jwt(x, &token).await?;
+            check_bearer(&claims)?;
             let mut identity = self.identity(x, AuthMethod::Bearer, &text);
             identity.access_token = Some(Arc::new(claims));
             if self.config.credentials.introspect_jwt_tokens {
                 let claims = Box::pin(self.introspect(x, &text)).await?;
+                check_bearer(&claims)?;
                 identity.introspection = Some(claims);
             }
             return Ok(identity);
@@ -43,6 +45,7 @@ impl OpenIdConnect {
         if self.has(method) && self.supports(method).await? {
             let claims = Box::pin(self.introspect(x, &text)).await?;
             self.check_times(x, &claims)?;
+            check_bearer(&claims)?;
             let mut identity = self.identity(x, method, &text);
             identity.introspection = Some(claims);
             return Ok(identity);
@@ -179,7 +182,8 @@ impl OpenIdConnect {
         self.check_issuer(&data, &claims)?;
         let id = self.clients.get(client).map(|client| client.id.as_str());
         let id = id.unwrap_or_default();
-        let audiences = claims.get("aud").map(values).unwrap_or_default();
+        let audiences = claims.get("aud").map(|claim| values(&audience_list(claim)));
+        let audiences = audiences.unwrap_or_default();
         let party = claims.get("azp").and_then(Value::as_str);
         let is_for_client = audiences.iter().any(|audience| audience == id)
             && party.map_or(audiences.len() == 1, |party| party == id);
@@ -250,9 +254,10 @@ impl OpenIdConnect {
             ("groups", &options.groups_required, &options.groups_claim),
             ("roles", &options.roles_required, &options.roles_claim),
         ] {
-            if let Some(required) = required
-                && !has_required(of.claim(path), required)
-            {
+            let Some(required) = required else { continue };
+            let claim = of.claim(path);
+            let audiences = claim.filter(|_| path[..] == ["aud"]).map(audience_list);
+            if !has_required(audiences.as_ref().or(claim), required) {
                 return Err(OidcFailure::Forbidden(format!("missing {name}")));
             }
         }
@@ -281,6 +286,23 @@ impl OpenIdConnect {
             }
         }
         Ok(())
+    }
+}
+
+/// The claim `aud` as a list. A text is one audience, even with spaces (RFC 7519, section 4.1.3).
+fn audience_list(claim: &Value) -> Value {
+    match claim {
+        Value::String(_) => Value::Array(vec![claim.clone()]),
+        other => other.clone(),
+    }
+}
+
+/// Rejects a token that is bound to a DPoP key. Its owner would never send it as a bearer token
+/// (RFC 9449, section 7.2).
+fn check_bearer(claims: &Object) -> Result<(), OidcFailure> {
+    match claims.get("cnf").is_some_and(|key| !key["jkt"].is_null()) {
+        true => Err(OidcFailure::unauthorized("the token needs a DPoP proof")),
+        false => Ok(()),
     }
 }
 

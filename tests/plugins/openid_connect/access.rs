@@ -33,6 +33,18 @@ fn which_claims_are_accepted() {
             json!({"a": "web"}),
             200,
         ),
+        (
+            json!({"audience_required": ["app"]}),
+            json!({"aud": "other app"}),
+            403,
+        ),
+        (
+            json!({"audience_required": ["app"]}),
+            json!({"aud": "app"}),
+            200,
+        ),
+        (json!({}), json!({"cnf": {"jkt": "key"}}), 401),
+        (json!({}), json!({"cnf": {"x5t#S256": "certificate"}}), 200),
         (json!({"groups_required": ["x"]}), json!({"g": ["x"]}), 403),
         (
             json!({"groups_required": ["x"], "groups_claim": ["g"]}),
