@@ -182,7 +182,7 @@ pub struct Active {
     #[field(optional, default = "http", one_of(CHECK_TYPES))]
     pub r#type: String,
     /// A map of header names to arrays of header values.
-    #[field(keys(|_| HeaderName::field()))]
+    #[field(keys(|_| HeaderName::field()), sensitive)]
     pub headers: Option<BTreeMap<String, Vec<String>>>,
 }
 

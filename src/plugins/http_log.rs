@@ -79,7 +79,7 @@ pub struct Config {
     /// Old name of `queue.max_coalescing_delay`.
     flush_timeout: Option<f64>,
     /// Additional headers.
-    #[field(keys(header), values(|value| value.referenceable()))]
+    #[field(keys(header), values(|value| value.referenceable()), sensitive)]
     headers: Option<BTreeMap<String, String>>,
     queue: QueueConfig,
     /// Additional log fields, as a map from names to Lua code that returns the value.

@@ -15,7 +15,11 @@ pub fn hide(record: &RecordSchema, config: Option<&RecordSchema>, row: &mut Obje
         // fields of unknown plugins, and deprecated names
         let is_secret = redactor.is_secret(name);
         let Some(field) = record.get(name) else {
-            hide_any(is_secret, value, &redactor);
+            hide_any(
+                is_secret || has_header_values(name, value),
+                value,
+                &redactor,
+            );
             continue;
         };
         match (&field.kind, config, value) {
@@ -28,7 +32,7 @@ pub fn hide(record: &RecordSchema, config: Option<&RecordSchema>, row: &mut Obje
 }
 
 fn hide_value(field: &Field, is_secret: bool, value: &mut Value, redactor: &Redactor) {
-    let is_secret = is_secret || field.encrypted;
+    let is_secret = is_secret || field.encrypted || field.sensitive;
     match (&field.kind, value) {
         (FieldKind::Record(record), Value::Object(fields)) => hide(record, None, fields),
         (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
@@ -72,11 +76,20 @@ pub fn hide_any(is_secret: bool, value: &mut Value, redactor: &Redactor) {
             .for_each(|item| hide_any(is_secret, item, redactor)),
         Value::Object(fields) => {
             for (name, value) in fields {
-                hide_any(is_secret || redactor.is_secret(name), value, redactor);
+                let is_secret =
+                    is_secret || redactor.is_secret(name) || has_header_values(name, value);
+                hide_any(is_secret, value, redactor);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
+}
+
+/// Whether a field without a schema seems to have the values of headers or parameters. They can be
+/// credentials, whatever their names are. In forms, `name` is a path with dots.
+fn has_header_values(name: &str, value: &Value) -> bool {
+    let parts = ["headers.", "_headers_values", "_args_values"];
+    name.ends_with("headers") && value.is_object() || parts.iter().any(|part| name.contains(part))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::net::Shutdown;
 
 use serde_json::{Value, json};
 
-use crate::support::{JSON, Node, Output, moment};
+use crate::support::{JSON, Node, Output, moment, wait_for};
 
 fn id(row: &Value) -> &str {
     row["id"].as_str().expect("an ID")
@@ -460,4 +460,32 @@ fn users_only_see_and_revert_what_they_are_allowed_to() {
     node.admin
         .send("GET", "/config?at=1s", &headers, "")
         .expect(403);
+}
+
+#[test]
+fn values_of_headers_for_other_servers_are_hidden() {
+    let node = Node::start(&[("audit_log", "on")]);
+    let (url, headers) = ("http://127.0.0.1:1/", json!({"x-api": "s3cret"}));
+    node.add_plugin(
+        "opentelemetry",
+        json!({"traces_endpoint": url, "headers": headers}),
+    );
+    node.add_plugin(
+        "http-log",
+        json!({"http_endpoint": url, "headers": headers}),
+    );
+    let checks = json!({"active": {"headers": {"x-api": ["s3cret"]}}});
+    node.admin
+        .add("/upstreams", json!({"name": "a", "healthchecks": checks}));
+    let mut paths = vec!["/audit/objects".to_owned(), "/audit/requests".to_owned()];
+    let all = node.admin.get("/changes").expect(200);
+    let all = all["data"].as_array().expect("a list");
+    paths.extend(all.iter().map(|change| format!("/changes/{}", id(change))));
+    for path in paths {
+        wait_for("the change is recorded", || {
+            node.admin.get(&path).text().contains("x-api")
+        });
+        let shown = node.admin.get(&path).text();
+        assert!(!shown.contains("s3cret"), "{path}: {shown}");
+    }
 }

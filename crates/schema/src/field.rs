@@ -27,6 +27,8 @@ pub struct Field {
     pub referenceable: bool,
     /// Contains a secret, which is never logged. Kong Gateway Enterprise can encrypt it.
     pub encrypted: bool,
+    /// May contain a secret, although Kong doesn't encrypt it. Hidden like those that it does.
+    pub sensitive: bool,
     /// What the value affects besides its own entity.
     pub reach: ReachRule,
     /// Can't be changed after the row was created.
@@ -138,6 +140,7 @@ impl Field {
             timestamp: false,
             referenceable: false,
             encrypted: false,
+            sensitive: false,
             reach: ReachRule::Never,
             immutable: false,
             transient: false,
@@ -247,6 +250,11 @@ impl Field {
 
     pub fn encrypted(mut self) -> Self {
         self.encrypted = true;
+        self
+    }
+
+    pub fn sensitive(mut self) -> Self {
+        self.sensitive = true;
         self
     }
 

@@ -131,7 +131,7 @@ pub struct Config {
     #[field(default = "username", one_of(&["username", "client_id"]))]
     consumer_by: String,
     /// Additional headers for the server.
-    #[field(default = {})]
+    #[field(default = {}, sensitive)]
     custom_introspection_headers: BTreeMap<String, String>,
     /// Additional claims for the service, as `X-Credential-<claim>`.
     #[field(default = [], elements(|claim| claim.check("claim", check_claim)))]

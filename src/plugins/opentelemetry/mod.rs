@@ -105,7 +105,7 @@ pub struct Config {
     #[field(referenceable)]
     logs_endpoint: Option<Url>,
     /// Additional headers for the server, such as credentials.
-    #[field(keys(|_| HeaderName::field()), values(|value| value.referenceable()))]
+    #[field(keys(|_| HeaderName::field()), values(|value| value.referenceable()), sensitive)]
     headers: Option<BTreeMap<String, String>>,
     /// Attributes that describe this gateway. By default, `service.name` is `kong`,
     /// `service.version` is Troop's version, and `service.instance.id` is the node's ID. Values can

@@ -258,6 +258,7 @@ pub struct CustomFields(pub BTreeMap<String, String>);
 impl FieldType for CustomFields {
     fn field() -> Field {
         <BTreeMap<String, String>>::field()
+            .sensitive()
             .values(|value| value.referenceable().check("template", check_template))
             .values(|value| value.reach_by_value(template_reach))
     }

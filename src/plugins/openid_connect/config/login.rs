@@ -66,7 +66,7 @@ pub struct LoginOptions {
     #[field(comma_separated)]
     pub authorization_query_args_names: Option<Vec<String>>,
     /// Values of `authorization_query_args_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub authorization_query_args_values: Option<Vec<String>>,
     /// Query parameters that are passed on to the login page.
     #[field(comma_separated)]

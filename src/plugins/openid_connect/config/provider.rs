@@ -29,7 +29,7 @@ pub struct ProviderOptions {
     #[field(comma_separated)]
     pub discovery_headers_names: Option<Vec<String>>,
     /// Values of `discovery_headers_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub discovery_headers_values: Option<Vec<String>>,
     /// Minimum time between two requests for the discovery document and keys, in seconds. They are
     /// requested when a token is signed with an unknown key, and every `cache_ttl` seconds.

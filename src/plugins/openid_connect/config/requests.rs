@@ -15,7 +15,7 @@ pub struct RequestOptions {
     #[field(comma_separated)]
     pub token_headers_names: Option<Vec<String>>,
     /// Values of `token_headers_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub token_headers_values: Option<Vec<String>>,
     /// Headers of clients that are passed on to the token endpoint.
     #[field(comma_separated)]
@@ -24,7 +24,7 @@ pub struct RequestOptions {
     #[field(comma_separated)]
     pub token_post_args_names: Option<Vec<String>>,
     /// Values of `token_post_args_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub token_post_args_values: Option<Vec<String>>,
     /// Parameters of clients (in the query, body or a header) that are passed on to the token
     /// endpoint.
@@ -58,7 +58,7 @@ pub struct RequestOptions {
     #[field(comma_separated)]
     pub introspection_post_args_names: Option<Vec<String>>,
     /// Values of `introspection_post_args_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub introspection_post_args_values: Option<Vec<String>>,
     /// Parameters of clients that are passed on to the introspection endpoint.
     #[field(comma_separated)]
@@ -73,7 +73,7 @@ pub struct RequestOptions {
     #[field(comma_separated)]
     pub userinfo_headers_names: Option<Vec<String>>,
     /// Values of `userinfo_headers_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub userinfo_headers_values: Option<Vec<String>>,
     /// Headers of clients that are passed on to the user info endpoint.
     #[field(comma_separated)]
@@ -82,7 +82,7 @@ pub struct RequestOptions {
     #[field(comma_separated)]
     pub userinfo_query_args_names: Option<Vec<String>>,
     /// Values of `userinfo_query_args_names`, in the same order.
-    #[field(comma_separated)]
+    #[field(comma_separated, sensitive)]
     pub userinfo_query_args_values: Option<Vec<String>>,
     /// Parameters of clients that are passed on to the user info endpoint.
     #[field(comma_separated)]
