@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::reach::ReachRule;
 use crate::record::RecordSchema;
 
 /// A field: its kind, default and rules. Created by `#[field(...)]`, with a method call per item.
@@ -26,6 +27,10 @@ pub struct Field {
     pub referenceable: bool,
     /// Contains a secret, which is never logged. Kong Gateway Enterprise can encrypt it.
     pub encrypted: bool,
+    /// May contain a secret, although Kong doesn't encrypt it. Hidden like those that it does.
+    pub sensitive: bool,
+    /// What the value affects besides its own entity.
+    pub reach: ReachRule,
     /// Can't be changed after the row was created.
     pub immutable: bool,
     /// Validated but not stored in the row, such as `snis` of a certificate: the caller uses it.
@@ -135,6 +140,8 @@ impl Field {
             timestamp: false,
             referenceable: false,
             encrypted: false,
+            sensitive: false,
+            reach: ReachRule::Never,
             immutable: false,
             transient: false,
             null_is_default: false,
@@ -243,6 +250,11 @@ impl Field {
 
     pub fn encrypted(mut self) -> Self {
         self.encrypted = true;
+        self
+    }
+
+    pub fn sensitive(mut self) -> Self {
+        self.sensitive = true;
         self
     }
 

@@ -125,13 +125,13 @@ pub struct Config {
     run_on_preflight: bool,
     /// Consumer (ID or username) to use for requests without a valid token, instead of rejecting
     /// them.
-    #[field(default = "", len_min(0))]
+    #[field(default = "", len_min(0), names_entity("consumers"))]
     anonymous: Option<String>,
     /// The claim that identifies the consumer.
     #[field(default = "username", one_of(&["username", "client_id"]))]
     consumer_by: String,
     /// Additional headers for the server.
-    #[field(default = {})]
+    #[field(default = {}, sensitive)]
     custom_introspection_headers: BTreeMap<String, String>,
     /// Additional claims for the service, as `X-Credential-<claim>`.
     #[field(default = [], elements(|claim| claim.check("claim", check_claim)))]
