@@ -121,11 +121,6 @@ const OPTIONS: &[EnterpriseOption] = &[
         r#"[{"scope": "cp"}]"#,
     ),
     option(&["oauth2"], "config.persistent_refresh_token", "false"),
-    option(
-        &["opentelemetry"],
-        "config.sampling_strategy",
-        r#""parent_drop_probability_fallback""#,
-    ),
     option(FUNCTIONS, "config.ws_handshake", "[]"),
     option(FUNCTIONS, "config.ws_client_frame", "[]"),
     option(FUNCTIONS, "config.ws_upstream_frame", "[]"),

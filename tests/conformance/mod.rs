@@ -9,7 +9,7 @@
 //! - `expressions`: `methods_and_hosts`, `over_tls`
 //! - `file-log`: `appended`
 //! - `hmac-auth`: `body_digest`
-//! - `oauth2-flows`: `authorize_refused`, `pkce`
+//! - `oauth2-flows`: `authorize_refused`
 //! - `opentelemetry`: `logs`
 //! - `pdk`: `service_target`
 //! - `proxy`: `path_normalization`

@@ -36,7 +36,8 @@
 //!   with `provision_key` and `authenticated_userid`.
 //!
 //! Clients can protect codes with PKCE (RFC 7636, method `S256`). Public clients must, unless
-//! `pkce` is `none`.
+//! `pkce` is `none`. Set it to `strict` if all clients support PKCE: otherwise, as in Kong, a code
+//! is accepted even if someone has removed the challenge from the client's request.
 //!
 //! Upstreams get the user and the scopes of a token in `X-Authenticated-UserId` and
 //! `X-Authenticated-Scope`.

@@ -148,13 +148,9 @@ impl OAuth2 {
                     && (service.is_some() || refers_to(code.plugin, Some(self.id)))
             })
             .ok_or_else(invalid_code)?;
-        let verifier = parameters.get("code_verifier");
-        // A verifier without a challenge means that someone has removed the challenge from the
-        // client's request (RFC 9700, section 2.1.1).
-        let has_verifier = verifier.is_some_and(|verifier| !verifier.is_empty());
-        if code.challenge.is_some() || has_verifier || self.requires_pkce(client) {
+        if code.challenge.is_some() || self.requires_pkce(client) {
             let challenge = code.challenge.as_deref().unwrap_or_default();
-            verify_challenge(challenge, verifier)?;
+            verify_challenge(challenge, parameters.get("code_verifier"))?;
         }
         let grant = TokenGrant {
             client: client.id,

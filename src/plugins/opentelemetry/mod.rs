@@ -110,6 +110,7 @@ struct OtlpExporter {
     logs: Option<LogExporter>,
     metrics: Option<Arc<MetricsExporter>>,
     tracing: TracingOptions,
+    stable_attributes: bool,
     redactor: Arc<Redactor>,
 }
 
@@ -166,6 +167,11 @@ pub struct Config {
     #[field(extension, one_of(&["parent_drop_probability_fallback",
         "parent_probability_fallback"]))]
     sampling_strategy: Option<String>,
+    /// Adds the attributes of OpenTelemetry's current conventions for HTTP to spans, such as
+    /// `http.request.method` and `url.path`, and marks requests with a status from 500 as errors.
+    /// Error rates in Grafana Tempo and Jaeger need this.
+    #[field(extension)]
+    stable_attributes: Option<bool>,
     /// Which [metrics](#metrics) are sent, and where.
     #[field(extension)]
     metrics: Option<MetricsConfig>,
@@ -249,6 +255,7 @@ impl Plugin for OpenTelemetry {
                 reader: env.services.log_messages.reader(),
             }),
             tracing,
+            stable_attributes: config.stable_attributes == Some(true),
             redactor: Arc::clone(&env.services.redactor),
         };
         Ok(Self {
@@ -331,6 +338,9 @@ impl OtlpExporter {
             && trace.sampled
         {
             spans = spans::of(request, trace, runs, &self.tracing, &self.redactor);
+            if self.stable_attributes {
+                spans::add_stable_attributes(&mut spans, request, &self.redactor);
+            }
             for span in &spans {
                 push(outbox, resource, span);
             }

@@ -55,6 +55,56 @@ pub fn of(
     spans
 }
 
+/// Kong's names of attributes, and those of the stable semantic conventions for HTTP.
+const STABLE_NAMES: [(&str, &str); 9] = [
+    ("http.method", "http.request.method"),
+    ("http.status_code", "http.response.status_code"),
+    ("http.scheme", "url.scheme"),
+    ("http.host", "server.address"),
+    ("http.flavor", "network.protocol.version"),
+    ("http.client_ip", "client.address"),
+    ("net.peer.ip", "network.peer.address"),
+    ("net.peer.name", "server.address"),
+    ("net.peer.port", "server.port"),
+];
+
+/// Adds the attributes of the stable conventions to the result of [`of`].
+pub fn add_stable_attributes(spans: &mut [Span], x: &FinishedRequest, redactor: &Redactor) {
+    for span in &mut *spans {
+        for (old, stable) in STABLE_NAMES {
+            let found = span.attributes.iter().find(|found| found.key == old);
+            let value = match found.and_then(|found| found.value.clone()?.value) {
+                // Kong sends ports as floats
+                Some(AttributeValue::Number(port)) => AttributeValue::Integer(port as i64),
+                Some(value) => value,
+                None => continue,
+            };
+            span.attributes.push(KeyValue::new(stable, value));
+        }
+    }
+    let Some(root) = spans.first_mut() else {
+        return;
+    };
+    let target = redactor.hide(&x.target);
+    let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+    let agent = x.headers.get_str("user-agent").unwrap_or_default();
+    let agent = redactor.hide(agent);
+    for (name, value) in [
+        ("url.path", path),
+        ("url.query", query),
+        ("user_agent.original", &agent),
+    ] {
+        if !value.is_empty() {
+            root.attributes.push(KeyValue::new(name, value));
+        }
+    }
+    if x.status >= 500 {
+        root.status = Some(FAILED);
+        root.attributes
+            .push(KeyValue::new("error.type", x.status.to_string()));
+    }
+}
+
 /// Nanoseconds since the Unix epoch.
 pub fn nanoseconds(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();

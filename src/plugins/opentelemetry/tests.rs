@@ -267,3 +267,24 @@ fn the_decision_of_the_client_can_replace_the_sampling_rate() {
         assert_eq!(!spans.is_empty(), is_traced, "{strategy}");
     }
 }
+
+#[test]
+fn spans_can_have_the_attributes_of_the_stable_conventions() {
+    let plugin = opentelemetry(json!({"stable_attributes": true}), &tracing_env());
+    let mut x = exchange("POST", "/a?apikey=secret", &[]);
+    x.response.status = 503;
+    let root = traced(&plugin, &mut x).swap_remove(0);
+    for (name, value) in [
+        ("http.method", "POST"),
+        ("http.request.method", "POST"),
+        ("url.path", "/a"),
+        ("url.query", "apikey=REDACTED"),
+        ("error.type", "503"),
+    ] {
+        assert!(
+            root.attributes.contains(&KeyValue::new(name, value)),
+            "{name}"
+        );
+    }
+    assert_eq!(root.status, Some(messages::FAILED));
+}
