@@ -23,6 +23,10 @@ const STARTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Starts a process that stays in the foreground, and waits until it has started.
 pub fn start(location: &NodeLocation, settings: &Settings, name: Program) -> CommandResult {
+    // the gateway's own warnings only go to its log file
+    for warning in settings.warnings() {
+        print_error(&format!("warning: {warning}"));
+    }
     let mut log = as_owner(&settings.prefix, || open_log(settings))?;
     let end = log.seek(SeekFrom::End(0))?;
     let mut command = Command::new(std::env::current_exe()?);

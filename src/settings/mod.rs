@@ -212,7 +212,12 @@ impl Settings {
         Ok((settings, errors))
     }
 
-    fn located(texts: source::RawSettings, sources: &Sources, errors: &mut Vec<String>) -> Self {
+    fn located(
+        mut texts: source::RawSettings,
+        sources: &Sources,
+        errors: &mut Vec<String>,
+    ) -> Self {
+        texts.infer_database();
         let mut settings = Self::read(texts, errors);
         if settings.prefix.as_os_str().is_empty() {
             settings.prefix = files::default_prefix();

@@ -324,6 +324,16 @@ impl RawSettings {
         self.values.insert(name.to_owned(), value);
     }
 
+    /// Selects PostgreSQL if only its settings say so. It is Kong's default, so that settings for
+    /// Kong often don't name it.
+    pub(super) fn infer_database(&mut self) {
+        let is_set = |name: &str| self.values.get(name).is_some_and(|text| !text.is_empty());
+        let mut names = TABLE.iter().map(|setting| setting.name);
+        if !is_set("database") && names.any(|name| name.starts_with("pg_") && is_set(name)) {
+            self.values.insert("database".into(), "postgres".into());
+        }
+    }
+
     /// Why it is not known which prefix is meant, where it is not.
     pub(super) fn prefix_warning(&self) -> Option<String> {
         let advice = "cannot determine the prefix: set it with -p";

@@ -338,7 +338,8 @@ settings! {
     // Configuration.
     /// Where the configuration is stored: `embedded` in a file in `prefix`, `postgres` in a
     /// [PostgreSQL database](postgres.md) that nodes share, or `off` in memory, from
-    /// `declarative_config`.
+    /// `declarative_config`. If you set `pg_host` or another `pg_` setting, the default is
+    /// `postgres`.
     database: Database = "embedded";
     /// Path of the declarative configuration, with `database = off`.
     declarative_config: Option<PathBuf> = "" [live];

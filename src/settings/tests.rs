@@ -75,10 +75,7 @@ fn later_sources_win() {
     assert!(settings.proxy_listen.is_empty());
     assert_eq!(settings.lua_max_uri_args, 9);
     assert_eq!(settings.prefix, std::path::Path::new("/p"));
-    assert_eq!(
-        settings.without_effect(),
-        [("lua_max_uri_args", UNUSED), ("pg_password", NOT_POSTGRES)]
-    );
+    assert_eq!(settings.without_effect(), [("lua_max_uri_args", UNUSED)]);
     assert_eq!(settings.as_json()["pg_password"], "******");
 }
 

@@ -62,6 +62,44 @@ fn kong_start_prints_why_the_gateway_cannot_start() {
     );
 }
 
+#[test]
+fn kong_start_prints_warnings_about_settings() {
+    let folder = Folder::create();
+    let [admin] = free_ports();
+    let admin = admin.to_string();
+    let settings = [
+        ("admin_listen", admin.as_str()),
+        ("proxy_listen", "off"),
+        ("pasword", "abc"),
+        ("declarative_config", "kong.yml"),
+    ];
+    let started = kong(&folder, &["start"], &settings);
+    kong(&folder, &["stop"], &[]);
+    assert!(started.success, "{started:?}");
+    for warning in ["did you mean password?", "declarative_config has no effect"] {
+        assert!(started.stderr.contains(warning), "{started:?}");
+    }
+}
+
+#[test]
+fn settings_of_postgresql_select_it_unless_database_is_set() {
+    let folder = Folder::create();
+    let [unused] = free_ports();
+    let port = unused.port().to_string();
+    let settings = [("pg_host", "127.0.0.1"), ("pg_port", &port)];
+    for command in [&["migrations", "bootstrap"][..], &["start"]] {
+        let failed = kong(&folder, command, &settings);
+        kong(&folder, &["stop"], &[]);
+        assert!(
+            !failed.success && failed.stderr.contains("PostgreSQL"),
+            "{failed:?}"
+        );
+    }
+    let embedded = [settings[0], ("database", "embedded")];
+    let created = kong(&folder, &["migrations", "bootstrap"], &embedded);
+    assert!(created.success, "{created:?}");
+}
+
 /// A gateway that `kong start -c` runs in the background. Stopped when it is dropped.
 struct BackgroundGateway {
     folder: Folder,
