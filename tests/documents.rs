@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use schema::{Field, FieldKind, RecordSchema, Rule, Value};
 use troop::plugin::{Descriptor, Phases};
-use troop::plugins::PLUGINS;
+use troop::plugins::{MISSING_ENTERPRISE, MISSING_OPEN_SOURCE, PLUGINS, similar};
 use troop::settings::{IGNORED, Settings, Sources, TABLE};
 
 fn root() -> &'static Path {
@@ -62,8 +62,9 @@ fn plugin_pages_are_up_to_date() {
 
 fn index() -> String {
     let mut out = String::from(
-        "# Plugins\n\nPlugins with a higher priority run first.\n\n| Plugin | Priority | \
-            Description |\n|---|---|---|\n",
+        "# Plugins\n\nEach of Kong's plugins is either in this table or among the \
+            [missing plugins](#missing-plugins). Plugins with a higher priority run first.\n\n\
+            | Plugin | Priority | Description |\n|---|---|---|\n",
     );
     let mut plugins: Vec<&Descriptor> = PLUGINS.iter().collect();
     plugins.sort_by(|a, b| b.priority.cmp(&a.priority).then(a.name.cmp(b.name)));
@@ -79,7 +80,37 @@ fn index() -> String {
         )
         .expect("a string");
     }
+    out + &missing_plugins()
+}
+
+/// The section about Kong's plugins that Troop doesn't have.
+fn missing_plugins() -> String {
+    let mut out = String::from(
+        "\n## Missing plugins\n\nTroop doesn't have these plugins of Kong. To load a file that \
+            uses them, [leave them out](../files.md#missing-plugins). Alternatives do a similar \
+            job, but have other options.\n\n| Plugin | Edition | Alternative |\n|---|---|---|\n",
+    );
+    for (edition, names) in [
+        ("Open source", MISSING_OPEN_SOURCE),
+        ("Enterprise", MISSING_ENTERPRISE),
+    ] {
+        for name in names {
+            let exists = PLUGINS.iter().any(|plugin| plugin.name == *name);
+            assert!(!exists, "{name} is no longer missing");
+            let link = similar(name).map(|other| format!("[{other}]({other}.md)"));
+            let link = link.unwrap_or_default();
+            writeln!(out, "| `{name}` | {edition} | {link} |").expect("a string");
+        }
+    }
     out
+}
+
+#[test]
+fn the_readme_names_the_missing_open_source_plugins() {
+    let readme = std::fs::read_to_string(root().join("README.md")).expect("README.md");
+    for name in MISSING_OPEN_SOURCE {
+        assert!(readme.contains(&format!("`{name}`")), "{name}");
+    }
 }
 
 /// The page of a plugin: its documentation, and its configuration.

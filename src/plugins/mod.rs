@@ -223,58 +223,42 @@ pub fn load_custom<'n>(
     found
 }
 
-/// Plugins of Kong's editions, its community and other gateways. Those that are not in [`PLUGINS`]
-/// are not part of this release.
+/// Kong's open-source plugins that are not part of this release.
+pub const MISSING_OPEN_SOURCE: &[&str] = &["grpc-gateway", "grpc-web"];
+
+/// Plugins of Kong Gateway Enterprise that are not part of this release.
 #[rustfmt::skip]
-const KNOWN: &[&str] = &[
-    "acl", "acme", "ai-aws-guardrails", "ai-azure-content-safety", "ai-gcp-model-armor",
-    "ai-llm-as-judge", "ai-mcp",
-    "ai-mcp-oauth2", "ai-mcp-proxy", "ai-prompt-compressor", "ai-prompt-decorator",
-    "ai-prompt-guard", "ai-prompt-template",
-    "ai-proxy", "ai-proxy-advanced", "ai-rag-injector", "ai-rate-limiting-advanced",
-    "ai-request-transformer",
-    "ai-response-transformer", "ai-sanitizer", "ai-semantic-cache", "ai-semantic-prompt-guard",
-    "ai-semantic-response-guard",
-    "app-dynamics", "application-registration", "aws-lambda", "azure-functions", "basic-auth",
-    "bot-detection", "canary",
-    "confluent", "confluent-consume", "correlation-id", "cors", "datadog", "datadog-tracing",
-    "datakit", "degraphql",
-    "exit-transformer", "file-log", "forward-proxy", "graphql-proxy-cache-advanced",
-    "graphql-rate-limiting-advanced",
-    "grpc-gateway", "grpc-web", "header-cert-auth", "hmac-auth", "http-log", "injection-protection",
-    "ip-restriction", "jq",
-    "json-threat-protection", "jwe-decrypt", "jwt", "jwt-signer", "kafka-consume", "kafka-log",
-    "kafka-upstream", "key-auth",
-    "key-auth-enc", "konnect-application-auth", "ldap-auth", "ldap-auth-advanced", "loggly",
-    "mocking", "mtls-auth",
-    "oas-validation", "oauth2", "oauth2-introspection", "opa", "openid-connect", "opentelemetry",
-    "post-function", "pre-function",
-    "prometheus", "proxy-cache", "proxy-cache-advanced", "rate-limiting", "rate-limiting-advanced",
-    "redirect", "request-callout",
-    "request-size-limiting", "request-termination", "request-transformer",
-    "request-transformer-advanced", "request-validator",
-    "response-ratelimiting", "response-transformer", "response-transformer-advanced",
-    "route-by-header",
-    "route-transformer-advanced", "saml", "service-protection", "session", "solace-consume",
-    "solace-log", "solace-upstream",
-    "standard-webhooks", "statsd", "statsd-advanced", "syslog", "tcp-log", "tls-handshake-modifier",
-    "tls-metadata-headers",
-    "udp-log", "upstream-oauth", "upstream-timeout", "vault-auth", "websocket-size-limit",
+pub const MISSING_ENTERPRISE: &[&str] = &[
+    "ai-aws-guardrails", "ai-azure-content-safety", "ai-gcp-model-armor", "ai-llm-as-judge",
+    "ai-mcp", "ai-mcp-oauth2", "ai-mcp-proxy", "ai-prompt-compressor", "ai-proxy-advanced",
+    "ai-rag-injector", "ai-rate-limiting-advanced", "ai-sanitizer", "ai-semantic-cache",
+    "ai-semantic-prompt-guard", "ai-semantic-response-guard", "app-dynamics",
+    "application-registration", "confluent", "confluent-consume", "datadog-tracing", "datakit",
+    "jwe-decrypt", "jwt-signer", "kafka-consume", "kafka-log", "kafka-upstream",
+    "konnect-application-auth", "saml", "solace-consume", "solace-log", "solace-upstream",
+    "statsd-advanced", "upstream-oauth", "vault-auth", "websocket-size-limit",
     "websocket-validator",
-    "xml-threat-protection", "zipkin",
-    // not from Kong
-    "api-breaker", "circuit-breaker", "csrf", "fault-injection", "ip-whitelist", "jwt-keycloak",
-    "kong-oidc", "moesif", "oidc",
-    "proxy-mirror", "request-mirror", "traffic-split",
+];
+
+/// Well-known plugins of Kong's community and of other gateways.
+#[rustfmt::skip]
+const MISSING_OTHERS: &[&str] = &[
+    "api-breaker", "fault-injection", "ip-whitelist", "jwt-keycloak", "kong-oidc", "moesif",
+    "oidc", "proxy-mirror", "request-mirror", "traffic-split",
 ];
 
 /// Plugins that do a similar job to some that are not in this release.
 #[rustfmt::skip]
 const SIMILAR: &[(&str, &str)] = &[
-    ("ip-whitelist", "ip-restriction"),
+    ("ai-proxy-advanced", "ai-proxy"), ("ai-rate-limiting-advanced", "rate-limiting-advanced"),
+    ("ai-semantic-prompt-guard", "ai-prompt-guard"), ("api-breaker", "circuit-breaker"),
+    ("app-dynamics", "opentelemetry"), ("datadog-tracing", "opentelemetry"),
+    ("datakit", "request-callout"), ("ip-whitelist", "ip-restriction"),
     ("jwt-keycloak", "openid-connect"), ("jwt-signer", "jwt"), ("kafka-log", "http-log"),
-    ("oidc", "openid-connect"), ("kong-oidc", "openid-connect"),
-    ("solace-log", "http-log"), ("statsd-advanced", "statsd"),
+    ("kong-oidc", "openid-connect"), ("konnect-application-auth", "key-auth"),
+    ("oidc", "openid-connect"), ("saml", "openid-connect"), ("solace-log", "http-log"),
+    ("statsd-advanced", "statsd"), ("traffic-split", "canary"),
+    ("upstream-oauth", "request-callout"), ("vault-auth", "key-auth"),
 ];
 
 /// A plugin that can do a similar job to one that is not in this release.
@@ -300,7 +284,8 @@ pub fn unavailable(name: &str) -> Option<UnavailablePlugin> {
     if plugin(name).is_some() {
         return None;
     }
-    if KNOWN.contains(&name) {
+    let missing = [MISSING_OPEN_SOURCE, MISSING_ENTERPRISE, MISSING_OTHERS];
+    if missing.iter().any(|names| names.contains(&name)) {
         return Some(UnavailablePlugin::NotInThisRelease);
     }
     let known = schema::closest(name, PLUGINS.iter().map(|p| p.name));
