@@ -119,7 +119,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("entities", &["model", "plugins"]),
         ("catalog", &["clock", "entities", "flat_map", "model"]),
         ("store", &["catalog", "entities", "model"]),
-        ("declarative", &["catalog", "entities", "model", "yaml"]),
+        ("declarative", &["catalog", "entities", "model", "plugin", "plugins", "yaml"]),
         ("router", &["flat_map", "model", "http", "plugin"]),
         ("balancer", &["model", "http"]),
         ("metrics", &[]),

@@ -25,6 +25,8 @@ pub struct Schemas {
     pub features: Vec<&'static str>,
     /// Whether passwords and the like are hashed. `false` for values that are hashes already.
     pub transform: bool,
+    /// Plugins that are left out of declarative documents.
+    pub without_plugins: Vec<String>,
     /// For changes of a running node.
     pub check_plugin: Arc<CheckPlugin>,
 }
@@ -37,6 +39,7 @@ impl Schemas {
             unknown: |_, _| None,
             features: Vec::new(),
             transform: true,
+            without_plugins: Vec::new(),
             check_plugin: Arc::new(|_, _| Ok(())),
         }
     }

@@ -324,15 +324,23 @@ pub enum MigrationsCommand {
     },
 }
 
-/// What to do with plugins in a file that Troop doesn't have.
+/// The option of all commands that load declarative configuration.
 #[derive(Clone, Debug, Default, ClapArgs)]
-pub struct MissingPlugins {
-    /// Accept plugins that Troop doesn't have. Requests to which they apply are rejected with 503.
-    #[arg(long)]
-    pub skip_missing_plugins: bool,
+pub struct WithoutPlugins {
     /// Leave out these plugins, separated by commas. Requests that they would reject are proxied.
+    /// Adds to the setting `without_plugins`.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub without_plugins: Vec<String>,
+}
+
+/// What an import does with plugins that Troop doesn't have.
+#[derive(Clone, Debug, Default, ClapArgs)]
+pub struct MissingPlugins {
+    #[command(flatten)]
+    pub left_out: WithoutPlugins,
+    /// Import plugins that Troop doesn't have. Requests to which they apply are rejected with 503.
+    #[arg(long)]
+    pub keep_missing_plugins: bool,
 }
 
 /// Options of `migrate-from-kong`.
@@ -370,7 +378,7 @@ pub enum ConfigCommand {
     Parse {
         file: PathBuf,
         #[command(flatten)]
-        missing: MissingPlugins,
+        left_out: WithoutPlugins,
         #[command(flatten)]
         location: NodeLocation,
     },
@@ -429,6 +437,8 @@ pub struct SyncOptions {
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     pub select_tags: Vec<String>,
     #[command(flatten)]
+    pub left_out: WithoutPlugins,
+    #[command(flatten)]
     pub node: NodeAccess,
 }
 
@@ -448,6 +458,8 @@ pub struct LintOptions {
     /// Exit with 1 if there are findings of this level.
     #[arg(long, value_enum, default_value_t = LintFailure::Error)]
     pub fail_on: LintFailure,
+    #[command(flatten)]
+    pub left_out: WithoutPlugins,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

@@ -8,11 +8,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use schema::ValidationContext;
 use uuid::Uuid;
 
-use super::args::{ConfigCommand, MissingPlugins, NodeLocation};
+use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
 use super::connection::NodeConnection;
-use super::missing_plugins::{accepting, skip_plugins};
+use super::missing_plugins::{LEAVE_OUT, print_kept};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, fail, lint, print_error, print_line, process, running_rows,
@@ -22,6 +23,7 @@ use crate::actors::authority::{ChangeOrigin, ChangeSource};
 use crate::actors::catalog::{change_stored, load};
 use crate::admin::running_node::Readiness;
 use crate::catalog::{Catalog, Change, Row, Schemas};
+use crate::declarative::missing_plugins::{self, accepting, is_missing};
 use crate::declarative::present::label;
 use crate::declarative::{self, Document};
 use crate::entities::ENTITIES;
@@ -32,8 +34,6 @@ use crate::settings::Settings;
 use crate::settings::value::Database;
 use crate::store::{Embedded, Store};
 
-/// How commands that import a document leave out plugins that Troop doesn't have.
-pub const SKIP_MISSING: &str = "add --skip-missing-plugins";
 /// The file that `config init` writes.
 const EXAMPLE: &str = include_str!("../../config/declarative.example.yml");
 
@@ -42,9 +42,9 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
         ConfigCommand::Init { file, .. } => init(file),
         ConfigCommand::Parse {
             file,
-            missing,
+            left_out,
             location,
-        } => parse(file, missing, location, name),
+        } => parse(file, left_out, location),
         ConfigCommand::DbImport {
             file,
             missing,
@@ -76,18 +76,13 @@ fn init(file: &Path) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse(
-    file: &Path,
-    missing: &MissingPlugins,
-    location: &NodeLocation,
-    name: Program,
-) -> CommandResult {
-    let settings = settings(location)?;
-    // only an import can leave plugins out
-    let import = format!("config db_import {} --skip-missing-plugins", file.display());
-    let import = advice::command(name, &import, &settings.prefix);
-    let advice = format!("import it with {import}");
-    read(file, missing, &all_schemas(&settings), &advice)?;
+fn parse(file: &Path, left_out: &WithoutPlugins, location: &NodeLocation) -> CommandResult {
+    let schemas = all_schemas(&settings(location)?);
+    let missing = MissingPlugins {
+        left_out: left_out.clone(),
+        keep_missing_plugins: false,
+    };
+    read(file, &missing, &schemas)?;
     print_line("parse successful");
     Ok(ExitCode::SUCCESS)
 }
@@ -108,7 +103,7 @@ fn import(
         name,
     )?;
     let schemas = all_schemas(&settings);
-    let (document, text) = read(file, missing, &schemas, SKIP_MISSING)?;
+    let (document, text) = read(file, missing, &schemas)?;
     print_line("parse successful, beginning import");
     import_document(document, &text, &settings, &schemas, name)?;
     print_line("import successful");
@@ -326,7 +321,6 @@ fn read(
     file: &Path,
     missing: &MissingPlugins,
     schemas: &Schemas,
-    advice: &str,
 ) -> anyhow::Result<(Document, String)> {
     if !file
         .extension()
@@ -342,20 +336,24 @@ fn read(
         Ok(text) => text,
         Err(e) => return fail(format!("Failed parsing:\n{}: {e}", file.display())),
     };
-    let document = read_text(&text, missing, schemas, advice);
+    let document = read_text(&text, missing, schemas);
     let document = document.or_else(|error| fail(format!("Failed parsing:\n{error}")))?;
     Ok((document, text))
 }
 
-/// The document in a text. Prints warnings. `advice` says how to use it without missing plugins.
+/// The document in a text. Prints warnings.
 pub fn read_text(
     text: &str,
     missing: &MissingPlugins,
     schemas: &Schemas,
-    advice: &str,
 ) -> anyhow::Result<Document> {
-    match declarative::parse(text, &accepting(schemas, missing).context()) {
-        Ok(mut document) => {
+    let mut schemas = missing.left_out.added_to(schemas);
+    if missing.keep_missing_plugins {
+        schemas = accepting(&schemas, is_missing);
+    }
+    let parse = |context: &ValidationContext| declarative::parse(text, context);
+    match missing_plugins::load_without(&schemas, Some(text), parse) {
+        Ok(document) => {
             document
                 .warnings
                 .iter()
@@ -366,22 +364,12 @@ pub fn read_text(
                     print_error(&format!("{}: {problem}", label(row, &Catalog::default())));
                 }
             }
-            skip_plugins(&mut document, text, schemas, missing);
+            if missing.keep_missing_plugins {
+                print_kept(&document);
+            }
             Ok(document)
         }
-        Err(e) => {
-            let mut message = e.listing().to_string();
-            let all = MissingPlugins {
-                skip_missing_plugins: true,
-                ..MissingPlugins::default()
-            };
-            if declarative::parse(text, &accepting(schemas, &all).context()).is_ok() {
-                message.push_str(&format!(
-                    "\nThe rest of the file is valid. To use it without these plugins, {advice}"
-                ));
-            }
-            fail(message)
-        }
+        Err(e) => fail(e.listing() + &missing_plugins::advice(&schemas, LEAVE_OUT, parse)),
     }
 }
 

@@ -20,7 +20,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         (state.catalog, state.schemas.features)
     } else {
         let settings = running_settings(&options.node.location)?;
-        let schemas = all_schemas(&settings);
+        let schemas = options.left_out.added_to(&all_schemas(&settings));
         // unknown fields and other errors end here, all of them with their lines
         let document = StateDocument::read(&options.files, &[])?;
         let file = document.load(&Catalog::default(), &schemas)?;

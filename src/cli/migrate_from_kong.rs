@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::args::KongMigration;
 use super::config::{
-    SKIP_MISSING, all_schemas, import_document, must_accept_import, read_text, with_store, write,
+    all_schemas, import_document, must_accept_import, read_text, with_store, write,
 };
 use super::{CommandResult, Program, fail, print_error, print_line, settings};
 use crate::declarative;
@@ -45,7 +45,7 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
     show(&kong);
     let text = serde_json::to_string_pretty(&kong.document)?;
     let schemas = all_schemas(&settings);
-    let document = match read_text(&text, &options.missing, &schemas, SKIP_MISSING) {
+    let document = match read_text(&text, &options.missing, &schemas) {
         Ok(document) => document,
         Err(error) => {
             let Some(file) = options.output.as_deref().filter(|_| !options.dry_run) else {

@@ -12,7 +12,7 @@
 //! | [`connection`] | connects to the Admin API of a node |
 //! | [`explain`] | explains what would happen to a request |
 //! | [`config`] | declarative configuration: init, parse, import, export |
-//! | [`missing_plugins`] | imports files with plugins that Troop doesn't have |
+//! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
 //! | [`changes`] | the history of changes |
 //! | [`cluster`] | certificates and state of a cluster |
 //! | [`hybrid`] | certificates for Kong's hybrid mode |

@@ -12,6 +12,7 @@
 //! | [`dump`] | writes rows as people write them |
 //! | [`deck`] | reads files for decK |
 //! | [`present`] | recognizes entities that exist already |
+//! | [`missing_plugins`] | leaves out plugins that Troop doesn't have |
 //! | [`diff`] | compares configurations by field |
 
 pub mod deck;
@@ -23,6 +24,7 @@ mod flatten;
 mod ids;
 pub mod limits;
 mod load;
+pub mod missing_plugins;
 pub mod present;
 pub mod problem;
 mod source_lines;

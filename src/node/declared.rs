@@ -3,10 +3,12 @@
 
 use std::path::Path;
 
+use schema::ValidationContext;
+
 use crate::actors::authority::{ChangeOrigin, ChangeSource};
 use crate::actors::catalog::{change_stored, load};
 use crate::catalog::{Catalog, Change, Schemas, WriteError};
-use crate::declarative::{self, Document};
+use crate::declarative::{self, Document, missing_plugins};
 use crate::entities::ENTITIES;
 use crate::node::StartError;
 use crate::settings::Settings;
@@ -40,10 +42,12 @@ pub fn read(settings: &Settings, schemas: &Schemas) -> Result<Option<ParsedDocum
         (None, Some(text)) => ("declarative_config_string".to_owned(), text.clone()),
         (None, None) => return Ok(None),
     };
-    let document = match declarative::parse(&text, &schemas.context()) {
+    let parse = |context: &ValidationContext| declarative::parse(&text, context);
+    let document = match missing_plugins::load_without(schemas, Some(&text), parse) {
         Ok(document) => document,
         Err(error) => {
-            let errors = error.listing();
+            let how = "start with TROOP_WITHOUT_PLUGINS=";
+            let errors = error.listing() + &missing_plugins::advice(schemas, how, parse);
             return Err(StartError::Declarative { path, errors });
         }
     };

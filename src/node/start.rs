@@ -768,6 +768,7 @@ pub fn schemas(settings: &Settings, enabled: Vec<&'static Descriptor>) -> Schema
         }),
         unknown,
         features,
+        without_plugins: settings.without_plugins.clone(),
         ..Schemas::bare()
     }
 }

@@ -345,6 +345,9 @@ settings! {
     declarative_config: Option<PathBuf> = "" [live];
     /// The declarative configuration as text, instead of a path.
     declarative_config_string: Option<String> = "" [secret] [live];
+    /// Plugins to [leave out](files.md#missing-plugins) of declarative configuration, because Troop
+    /// doesn't have them. Requests that they would reject are proxied.
+    without_plugins: Vec<String> = "";
     /// Keys for encrypting the configuration on disk: each at least 32 random characters, or the
     /// path of a file that contains them. The first one encrypts, the others are only for reading.
     /// See [how to replace a key](operations.md#encryption). To stop encrypting, set `plain, OLD`.

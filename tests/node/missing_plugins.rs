@@ -1,4 +1,6 @@
-//! Imports files with plugins that Troop doesn't have.
+//! Files with plugins that Troop doesn't have.
+
+use serde_json::json;
 
 use crate::support::{Folder, Node, Upstream, troop};
 
@@ -32,8 +34,7 @@ fn all_missing_plugins_are_listed_with_their_lines() {
     for text in [
         "line 9: service 'shop', route 'orders', plugin 'company-login'",
         "line 14: service 'shop', route 'catalog', plugin 'audit-trail'",
-        "import it with 'troop config db_import ",
-        "kong.yml --skip-missing-plugins",
+        "add --without-plugins audit-trail,company-login;",
     ] {
         assert!(parsed.stderr.contains(text), "{text}: {}", parsed.stderr);
     }
@@ -44,14 +45,14 @@ fn routes_of_missing_plugins_stay_closed() {
     let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
     let path = folder.write("kong.yml", file(&upstream));
     let prefix = folder.path("data");
-    let options = ["--skip-missing-plugins", "--without-plugins", "audit-trail"];
+    let options = ["--keep-missing-plugins", "--without-plugins", "audit-trail"];
     let imported = troop(
         &[&["config", "db_import", &path][..], &options].concat(),
         &[("prefix", &prefix)],
     );
     assert!(imported.success, "{}", imported.stderr);
     for text in [
-        "line 9: service 'shop', route 'orders', plugin 'company-login': missing",
+        ": missing; requests to which it applies are rejected",
         "line 14: service 'shop', route 'catalog', plugin 'audit-trail': left out",
     ] {
         assert!(imported.stderr.contains(text), "{}", imported.stderr);
@@ -59,8 +60,66 @@ fn routes_of_missing_plugins_stay_closed() {
     let node = Node::start_in(prefix.into(), &[], &[]);
     assert_eq!(node.proxy.get("/orders").status, 503);
     assert_eq!(node.proxy.get("/catalog").status, 200);
+    let request = json!({"url": "/orders"});
+    let explained = node.admin.post("/explain", request).expect(200);
+    assert_eq!(explained["response"]["status"], 503);
+    assert_eq!(explained["response"]["plugin"], "company-login");
+    assert_eq!(explained["assumptions"], json!([]));
+    let dump = node.run(&["config", "dump"]).stdout;
+    for (text, is_same) in [
+        (dump.replace("realm: shop", "realm: x"), false),
+        (dump, true),
+    ] {
+        let path = folder.write("dump.yml", text);
+        let diff = node.run(&["config", "diff", &path, "--non-zero-exit-code"]);
+        assert!(
+            diff.success == is_same && !diff.stderr.contains("Error"),
+            "{diff:?}"
+        );
+    }
     let plugins = node.admin.get("/plugins").expect(200);
     let id = plugins["data"][0]["id"].as_str().expect("an ID");
     node.admin.delete(&format!("/plugins/{id}"));
+    assert_eq!(node.proxy.get("/orders").status, 200);
+}
+
+const BOTH: &str = "audit-trail,company-login";
+
+#[test]
+fn all_commands_leave_out_plugins_in_the_same_way() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
+    let path = folder.write("kong.yml", file(&upstream));
+    let node = Node::start(&[]);
+    for command in ["parse", "lint", "diff", "sync"] {
+        let failed = node.run(&["config", command, &path]);
+        let advice = format!("add --without-plugins {BOTH};");
+        assert!(
+            !failed.success && failed.stderr.contains(&advice),
+            "{failed:?}"
+        );
+        let done = node.run(&["config", command, &path, "--without-plugins", BOTH]);
+        assert!(done.success && done.stderr.contains("left out"), "{done:?}");
+    }
+    assert_eq!(node.proxy.get("/orders").status, 200);
+}
+
+#[test]
+fn a_setting_leaves_out_plugins_without_a_database() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
+    let path = folder.write("kong.yml", file(&upstream));
+    let settings = [("database", "off"), ("declarative_config", &path)];
+    let failed = troop(&["start", "-p", &folder.path("data")], &settings);
+    let advice = format!("TROOP_WITHOUT_PLUGINS={BOTH};");
+    assert!(
+        !failed.success && failed.stderr.contains(&advice),
+        "{failed:?}"
+    );
+    let node = Node::start(&[settings[0], settings[1], ("without_plugins", BOTH)]);
+    assert_eq!(node.proxy.get("/orders").status, 200);
+    let sent = json!({"config": file(&upstream).replace("/orders", "/new")});
+    node.admin.post("/config", sent).expect(201);
+    assert_eq!(node.proxy.get("/new").status, 200);
+    let synced = node.run(&["config", "sync", &path]);
+    assert!(synced.success, "{synced:?}");
     assert_eq!(node.proxy.get("/orders").status, 200);
 }

@@ -17,6 +17,7 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::{Catalog, Row, Schemas, is_access_control};
+use crate::declarative::missing_plugins::load_without;
 use crate::declarative::{self, DeclarativeError, Document};
 use crate::entities::ENTITIES;
 
@@ -159,18 +160,22 @@ fn read(
     schemas: &Schemas,
     present: Option<Arc<String>>,
 ) -> Result<Option<(String, Document, String)>, DeclarativeError> {
-    let context = schemas.context();
     let (hash, document) = match sent {
         SentDocument::Text(text) => {
             let hash = declarative::hash(&text);
             if present.is_some_and(|present| *present == hash) {
                 return Ok(None);
             }
-            (hash, declarative::parse_limited(&text, &context)?)
+            let document = load_without(schemas, None, |context| {
+                declarative::parse_limited(&text, context)
+            });
+            (hash, document?)
         }
         SentDocument::Table(table) => (
             declarative::hash(&table.to_string()),
-            declarative::load_sent(table, &context)?,
+            load_without(schemas, None, |context| {
+                declarative::load_sent(table, context)
+            })?,
         ),
     };
     let shown = rows_by_entity(&document.rows);

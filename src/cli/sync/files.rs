@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use schema::{EntitySchema, Object};
+use schema::{EntitySchema, Object, ValidationContext};
 use uuid::Uuid;
 
 use crate::catalog::{Catalog, Row, Schemas};
+use crate::cli::missing_plugins::LEAVE_OUT;
 use crate::cli::{fail, print_error};
 use crate::declarative::deck::{DeckDocument, with_variables};
-use crate::declarative::{load_onto, read_value};
+use crate::declarative::{load_onto, missing_plugins, read_value};
 
 /// Files with the desired configuration.
 pub struct StateDocument {
@@ -79,13 +80,15 @@ impl StateDocument {
 
     /// The rows of the files. Entities that are in `present` keep their IDs.
     pub fn load(&self, present: &Catalog, schemas: &Schemas) -> anyhow::Result<StateFile> {
-        let loaded = load_onto(
-            self.deck.document.clone().into(),
-            self.text.as_deref(),
-            present,
-            &schemas.context(),
-        );
-        let document = loaded.map_err(|error| anyhow!("{}:\n{}", self.names, error.listing()))?;
+        let text = self.text.as_deref();
+        let load = |context: &ValidationContext| {
+            load_onto(self.deck.document.clone().into(), text, present, context)
+        };
+        // decK's additions can move entities, so that the lines of warnings could be wrong
+        let document = missing_plugins::load_without(schemas, None, load).map_err(|error| {
+            let advice = missing_plugins::advice(schemas, LEAVE_OUT, load);
+            anyhow!("{}:\n{}{advice}", self.names, error.listing())
+        })?;
         Ok(StateFile {
             rows: document.rows,
             tags: self.deck.select_tags.clone(),

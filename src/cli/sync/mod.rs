@@ -14,6 +14,7 @@ use schema::Object;
 use super::args::{DumpCommand, NodeAccess, SyncOptions};
 use super::config::all_schemas;
 use super::connection::NodeConnection;
+use super::missing_plugins::accepting_kept;
 use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
@@ -63,6 +64,11 @@ impl ConfiguredNode {
         if configuration["router_flavor"] == "expressions" {
             schemas.features.push(EXPRESSIONS);
         }
+        if let Ok(names) =
+            serde_json::from_value::<Vec<String>>(configuration["without_plugins"].clone())
+        {
+            schemas.without_plugins.extend(names);
+        }
         let progress = Progress::start(&format!("reading {}", connection.target()), None);
         let dbless = configuration["database"] == "off";
         // a new configuration replaces everything there, so it must contain what it should keep
@@ -72,6 +78,7 @@ impl ConfiguredNode {
             .into_iter()
             .find_map(|setting| Some((setting, configuration[setting].as_str()?)))
             .filter(|_| dbless);
+        let catalog = Catalog::of(rows);
         Ok(Self {
             dbless,
             declared: declared.map(|(setting, value)| match setting {
@@ -79,15 +86,16 @@ impl ConfiguredNode {
                 setting => format!("the setting {setting}"),
             }),
             has_batch: root["troop_version"].is_string(),
-            catalog: Catalog::of(rows),
-            schemas,
+            schemas: accepting_kept(&schemas, &catalog, &root),
+            catalog,
             connection,
         })
     }
 
     /// The desired configuration.
-    fn load(&self, document: &StateDocument) -> anyhow::Result<StateFile> {
-        let mut file = document.load(&self.catalog, &self.schemas)?;
+    fn load(&self, document: &StateDocument, options: &SyncOptions) -> anyhow::Result<StateFile> {
+        let schemas = options.left_out.added_to(&self.schemas);
+        let mut file = document.load(&self.catalog, &schemas)?;
         let issued = "tokens and sessions, as only plugins create them";
         file.ignore(|entity| !entity.exported || entity.issued, issued);
         // nobody gains rights by a backup, and nobody is locked out by a file without users
@@ -100,7 +108,7 @@ impl ConfiguredNode {
 pub fn diff(options: &SyncOptions, non_zero_exit_code: bool, name: Program) -> CommandResult {
     let state = ConfiguredNode::read(&options.node, name)?;
     let document = StateDocument::read(&options.files, &options.select_tags)?;
-    let file = state.load(&document)?;
+    let file = state.load(&document, options)?;
     file.print_warnings();
     let found = compare(&file, &state)?;
     report::print(&found, &state);
@@ -113,7 +121,7 @@ pub fn diff(options: &SyncOptions, non_zero_exit_code: bool, name: Program) -> C
 pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program) -> CommandResult {
     let state = ConfiguredNode::read(&options.node, name)?;
     let document = StateDocument::read(&options.files, &options.select_tags)?;
-    let file = state.load(&document)?;
+    let file = state.load(&document, options)?;
     file.print_warnings();
     let found = compare(&file, &state)?;
     report::print(&found, &state);
@@ -131,7 +139,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
     }
     // the node may understand a value differently, or somebody else may have changed it
     let after = ConfiguredNode::read(&options.node, name)?;
-    let remaining = compare(&after.load(&document)?, &after)?;
+    let remaining = compare(&after.load(&document, options)?, &after)?;
     if !remaining.is_empty() {
         print_line("The changes were made, but these differences remain:");
         report::print(&remaining, &after);

@@ -1,0 +1,110 @@
+//! Documents with plugins that Troop doesn't have. Those in `without_plugins` are left out.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use schema::{EntityType, Field, FieldKind, ValidationContext, json};
+
+use super::{Document, located};
+use crate::catalog::{Row, Schemas};
+use crate::model::PluginRow;
+use crate::plugin::unusable::UNKNOWN;
+use crate::plugins::{UnavailablePlugin, unavailable};
+
+/// Whether Troop doesn't have a plugin. Others are only disabled in the settings, or misspelled.
+pub fn is_missing(name: &str) -> bool {
+    matches!(
+        unavailable(name),
+        Some(UnavailablePlugin::NotInThisRelease | UnavailablePlugin::Unknown)
+    )
+}
+
+/// The name of the plugin that a row configures; `None` for other entities.
+pub fn plugin_name(row: &Row) -> Option<String> {
+    if row.schema.name != PluginRow::entity().name {
+        return None;
+    }
+    Some(row.object().get("name")?.as_str()?.to_owned())
+}
+
+/// Schemas that also accept some plugins with any configuration.
+pub fn accepting(
+    schemas: &Schemas,
+    is_accepted: impl Fn(&str) -> bool + Send + Sync + 'static,
+) -> Schemas {
+    let known = Arc::clone(&schemas.find_subschema);
+    Schemas {
+        find_subschema: Arc::new(move |entity, name| {
+            if entity != PluginRow::entity().name || !is_accepted(name) {
+                return known(entity, name);
+            }
+            let mut subschema = UNKNOWN.subschema();
+            let config = Field::new(FieldKind::Any).named("config");
+            subschema.fields.push(config.default(json!({})));
+            subschema.config = None;
+            Some(subschema)
+        }),
+        ..schemas.clone()
+    }
+}
+
+/// Loads a document without the plugins in [`Schemas::without_plugins`], and adds a warning for
+/// each. `text` is that of the document, for the lines in warnings.
+pub fn load_without<E>(
+    schemas: &Schemas,
+    text: Option<&str>,
+    load: impl FnOnce(&ValidationContext) -> Result<Document, E>,
+) -> Result<Document, E> {
+    if schemas.without_plugins.is_empty() {
+        return load(&schemas.context());
+    }
+    let names = schemas.without_plugins.clone();
+    let tolerant = accepting(schemas, move |name| names.iter().any(|own| own == name));
+    let mut document = load(&tolerant.context())?;
+    let is_left_out = |name: &String| schemas.without_plugins.contains(name);
+    let message = "left out; requests that it would reject are now proxied";
+    let warnings = warnings(&document, text, is_left_out, message);
+    document.warnings.extend(warnings);
+    let rows = &mut document.rows;
+    rows.retain(|row| !plugin_name(row).is_some_and(|name| is_left_out(&name)));
+    Ok(document)
+}
+
+/// A warning for each plugin with one of some names.
+fn warnings(
+    document: &Document,
+    text: Option<&str>,
+    is_meant: impl Fn(&String) -> bool,
+    message: &str,
+) -> Vec<String> {
+    let names = document.rows.iter().filter_map(|row| plugin_name(row));
+    let meant = names.enumerate().filter(|(_, name)| is_meant(name));
+    let Some(text) = text else {
+        return meant
+            .map(|(_, name)| format!("plugin '{name}': {message}"))
+            .collect();
+    };
+    let plugins = PluginRow::entity().name;
+    let messages = meant.map(|(nth, _)| (plugins, nth, message.to_owned()));
+    located(text, messages.collect())
+}
+
+/// For a document that is only invalid because of missing plugins: a line that says how to use it.
+/// Otherwise empty. `how` says what to do with the names, such as `add --without-plugins `.
+pub fn advice<E>(
+    schemas: &Schemas,
+    how: &str,
+    load: impl FnOnce(&ValidationContext) -> Result<Document, E>,
+) -> String {
+    let Ok(document) = load_without(&accepting(schemas, is_missing), None, load) else {
+        return String::new();
+    };
+    let names = document.rows.iter().filter_map(|row| plugin_name(row));
+    let mut names: BTreeSet<String> = names.filter(|name| is_missing(name)).collect();
+    names.extend(schemas.without_plugins.iter().cloned());
+    format!(
+        "\nThe rest is valid. To leave these plugins out, {how}{}; requests that they would reject \
+            are then proxied",
+        Vec::from_iter(names).join(",")
+    )
+}
