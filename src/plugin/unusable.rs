@@ -62,6 +62,14 @@ pub struct UnusablePlugin {
 #[derive(Deserialize, Record)]
 pub struct NoConfig {}
 
+/// The response to requests that an unusable plugin applies to.
+pub fn rejection() -> Reply {
+    Reply::error(
+        503,
+        "a plugin for this request is misconfigured; see the gateway's log",
+    )
+}
+
 impl UnusablePlugin {
     fn reject(&self, x: &Exchange) -> PhaseResult {
         tracing::info!(
@@ -70,10 +78,7 @@ impl UnusablePlugin {
             request_id = x.request_id.as_str(),
             "request rejected because a plugin is misconfigured"
         );
-        Err(Reply::error(
-            503,
-            "a plugin for this request is misconfigured; see the gateway's log",
-        ))
+        Err(rejection())
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
-use crate::plugin::{Descriptor, Exchange, Phases, Purpose, Reply};
+use crate::plugin::{Descriptor, Exchange, Phases, Purpose, Reply, unusable};
 use crate::router::RouterInput;
 use crate::router::comparison::{Mismatch, RouteComparison};
 use crate::snapshot::{RouteEntry, Snapshot};
@@ -45,7 +45,7 @@ pub struct PluginTrial {
 
 /// The response of a plugin.
 pub struct PluginReply {
-    pub plugin: &'static str,
+    pub plugin: Box<str>,
     pub reply: Reply,
 }
 
@@ -67,6 +67,14 @@ impl Snapshot {
                 .as_ref()
                 .map(|consumer| consumer.id);
             let picked = planned.pick(consumer, &x.authenticated.groups);
+            let problem = picked.and_then(|instance| self.plugin_problems().get(&instance.id));
+            if let Some(problem) = problem {
+                trial.reply = Some(PluginReply {
+                    plugin: problem.name.clone(),
+                    reply: unusable::rejection(),
+                });
+                break;
+            }
             let Some(instance) = picked.filter(|_| planned.phases.has(Phases::ACCESS)) else {
                 continue;
             };
@@ -87,7 +95,7 @@ impl Snapshot {
                 Some(Ok(())) => {}
                 Some(Err(reply)) => {
                     let reply = Some(PluginReply {
-                        plugin: plugin.name,
+                        plugin: plugin.name.into(),
                         reply,
                     });
                     if !authenticates {
@@ -112,15 +120,21 @@ impl Snapshot {
         let query = RouterInput::of(x);
         let selected = selected.map(|entry| &*entry.route);
         let comparison = RouteComparison::new(&self.router, &query, selected);
+        let selected_index = self.routes.iter().position(|entry| {
+            let pair = entry.as_ref().zip(selected);
+            pair.is_some_and(|(entry, selected)| entry.route.id == selected.id)
+        });
         let (mut count, mut considered) = (0, Vec::new());
         for (index, entry) in self.routes.iter().enumerate() {
             let Some(entry) = entry else { continue };
             count += 1;
             if selected.is_none_or(|selected| selected.id != entry.route.id) {
-                considered.push(ConsideredRoute {
-                    entry,
-                    mismatches: comparison.mismatches(index, &entry.route),
-                });
+                let shared = selected_index.and_then(|at| self.shared_routes.reason(index, at, x));
+                let mismatches = match shared {
+                    Some(reason) => vec![Mismatch::Precedence(reason)],
+                    None => comparison.mismatches(index, &entry.route),
+                };
+                considered.push(ConsideredRoute { entry, mismatches });
             }
         }
         considered.sort_by_cached_key(|route| route.distance(&x.path));

@@ -78,6 +78,18 @@ impl SharedRoutes {
             None => found,
         }
     }
+
+    /// Why the route with this index doesn't get a request that the one with the index `selected`
+    /// gets, if a plugin has decided between them.
+    pub fn reason(&self, index: usize, selected: usize, x: &Exchange) -> Option<&'static str> {
+        let shared = self.0.get(&selected)?;
+        shared.plugin.takes_request(x)?;
+        if index == shared.route {
+            Some("this request is outside its canary's share")
+        } else {
+            (index == shared.other).then_some("this request is within the canary's share")
+        }
+    }
 }
 
 /// Whether two routes match the same requests with the same priority.

@@ -318,3 +318,28 @@ fn the_node_says_whether_it_can_connect_to_a_new_service() {
         .expect(400);
     assert_eq!(node.admin.get("/services").expect(200)["data"], json!([]));
 }
+
+#[test]
+fn an_explanation_says_that_the_share_of_a_canary_has_decided() {
+    for (percentage, selected, reason) in [
+        (0, "stable", "this request is outside its canary's share"),
+        (100, "new", "this request is within the canary's share"),
+    ] {
+        let node = Node::start(&[]);
+        node.admin.add(
+            "/services",
+            json!({"name": "s", "url": "http://127.0.0.1:9"}),
+        );
+        for name in ["stable", "new"] {
+            let route = json!({"name": name, "paths": ["/message"]});
+            node.admin.add("/services/s/routes", route);
+        }
+        let canary = json!({"name": "canary", "config": {"percentage": percentage}});
+        node.admin.add("/routes/new/plugins", canary);
+        let request = json!({"url": "/message"});
+        let explained = node.admin.post("/explain", request).expect(200);
+        assert_eq!(explained["route"]["name"], selected);
+        let reason = format!("matches too, but {reason}");
+        assert_eq!(explained["other_routes"][0]["reason"], reason);
+    }
+}

@@ -212,8 +212,7 @@ pub fn summary(explanation: &Value) -> String {
         false => format!("Matches the route {}. ", name(route)),
     };
     if let Some(broken) = running.iter().find(|plugin| plugin["problem"].is_string()) {
-        text.push_str(&format!("The plugin {} can't be used.", name(broken)));
-        return text;
+        text.push_str(&format!("The plugin {} can't be used. ", name(broken)));
     }
     if explanation["needs_credentials"] == true {
         text.push_str(&format!("{} With valid credentials: ", responds(response)));
