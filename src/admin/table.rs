@@ -186,7 +186,8 @@ impl EndpointTable {
 
     /// A similar path that exists: only one segment is different.
     pub fn similar_path(&self, path: &str) -> Option<String> {
-        let path: Vec<&str> = segments(path).collect();
+        let mut path: Vec<&str> = segments(path).collect();
+        let mut candidates = Vec::new();
         for endpoint in self.endpoints() {
             let pattern: Vec<&str> = segments(&endpoint.pattern).collect();
             if pattern.len() != path.len() {
@@ -197,12 +198,13 @@ impl EndpointTable {
             if let (Some(at), None) = (different.next(), different.next())
                 && schema::closest(path[at], [pattern[at]]).is_some()
             {
-                let mut meant = path;
-                meant[at] = pattern[at];
-                return Some(format!("/{}", meant.join("/")));
+                candidates.push((at, pattern[at]));
             }
         }
-        None
+        let (at, _) = *candidates.first()?;
+        let words = candidates.iter().filter(|(own, _)| *own == at);
+        path[at] = schema::closest(path[at], words.map(|(_, word)| *word))?;
+        Some(format!("/{}", path.join("/")))
     }
 
     /// All endpoints, sorted by segments.

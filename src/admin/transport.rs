@@ -234,6 +234,7 @@ async fn api_response(
         _ => false,
     };
     let size = bytes.len();
+    let looks_like_json = bytes.trim_ascii_start().starts_with(b"{");
     let body = if has_body {
         let media_type = request
             .headers()
@@ -251,6 +252,7 @@ async fn api_response(
     } else {
         DecodedBody::Absent
     };
+    let is_json_as_form = looks_like_json && matches!(body, DecodedBody::Form(_));
     let audit_id = audited.map(|audited| {
         (service.context.audit).add_body(audited, &body, size, endpoint, &service.table);
         Arc::clone(&audited.id)
@@ -325,6 +327,8 @@ async fn api_response(
     let outcome = outcome.map_err(|api_response| {
         if !service.is_status_api && api_response.status == 404 {
             not_found::explain(api_response, &catalog, &params)
+        } else if is_json_as_form && api_response.status == 400 {
+            api_response.hint("to send JSON, add the header Content-Type: application/json")
         } else {
             api_response
         }

@@ -46,7 +46,10 @@ fn call(
     match (response.status, body["message"].as_str()) {
         (404, _) => fail("there is no such user; 'troop admin list' shows all"),
         (409, _) => fail("the user exists already; 'troop admin token' creates another token"),
-        (_, Some(message)) => fail(message),
+        (_, Some(message)) => match body["hint"].as_str() {
+            Some(hint) => fail(format!("{message}; {hint}")),
+            None => fail(message),
+        },
         (status, None) => fail(format!("the node responded with {status}")),
     }
 }

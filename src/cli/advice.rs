@@ -74,6 +74,18 @@ pub fn commands(words: &[OsString]) -> Vec<String> {
     commands
 }
 
+/// Makes `help` directly after a command mean `--help`, as in `troop start help`.
+pub fn with_help_option(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    if let [_, words @ .., last] = &mut arguments[..]
+        && *last == "help"
+        && !words.is_empty()
+        && commands(words).len() == words.len()
+    {
+        *last = "--help".into();
+    }
+    arguments
+}
+
 /// What to do about an unknown argument. `similar`: whether the command has an option with a
 /// similar name.
 pub fn on_argument(

@@ -202,7 +202,10 @@ fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value
     if response.status == 200 {
         return Ok(body);
     }
-    if response.status == 404 && !path.starts_with("/changes?") {
+    if response.status == 401 || response.status == 404 && path.starts_with("/changes?") {
+        return response.json(&format!("{method} /changes"));
+    }
+    if response.status == 404 {
         return fail("there is no change with this ID; 'troop changes' lists those that exist");
     }
     let mut text = body["message"]
@@ -243,6 +246,8 @@ fn author(change: &Value) -> String {
     match (change["user"].as_str(), change["client"].as_str()) {
         (Some(user), Some(client)) => format!("{user} ({client})"),
         (Some(one), None) | (None, Some(one)) => one.to_owned(),
+        // only requests through the control socket have no client
+        (None, None) if source == "admin_api" => "local command".to_owned(),
         (None, None) => source.replace('_', " "),
     }
 }

@@ -348,12 +348,18 @@ fn call_node(
     path: &str,
 ) -> anyhow::Result<api::ApiResponse> {
     process::must_respond(settings, name)?;
-    api::call(settings, method, path, "")
+    let response = api::call(settings, method, path, "")?;
+    if response.status == 404
+        && process::configuration(settings).is_some_and(|node| node["cluster"] != true)
+    {
+        return fail("this node isn't part of a cluster; to join one, start it with cluster = on");
+    }
+    Ok(response)
 }
 
 fn unexpected<T>(response: &api::ApiResponse) -> anyhow::Result<T> {
     fail(format!(
-        "the node responded with {}: {}; was it started with cluster = on?",
+        "the node responded with {}: {}",
         response.status,
         response.body.trim_end()
     ))

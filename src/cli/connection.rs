@@ -222,14 +222,19 @@ impl ApiResponse {
 
     fn error(&self, body: &Value, what: &str) -> String {
         let message = body["message"].as_str().unwrap_or("no further information");
-        let mut text = format!("{what} failed with {}: {message}", self.status);
+        let text = format!("{what} failed with {}: {message}", self.status);
+        // the responses of the status API and of the proxy
+        let is_unknown = message == "Not found" || message.starts_with("no Route matched");
         let hint = match (body["hint"].as_str(), self.status) {
+            (_, 401) => "send a valid token with --token @FILE; 'troop admin create' creates one",
+            (_, 404) if what == "GET /" => "this isn't the Admin API, whose default port is 8001",
             (Some(hint), _) => hint,
-            (None, 401) => "send a token with --token @FILE; 'troop admin create' creates one",
-            (None, 404) if message == "Not found" => "the node may be older than this program",
+            (None, 404) if is_unknown => {
+                "is this the Admin API, whose default port is 8001? If so, the node may be older \
+                    than this program"
+            }
             _ => return text,
         };
-        text.push_str(&format!("; {hint}"));
-        text
+        format!("{text}; {hint}")
     }
 }

@@ -99,6 +99,7 @@ pub fn run() -> ExitCode {
     let present = umask(NOT_WRITABLE);
     umask(present | NOT_WRITABLE);
     let arguments = explain::with_curl_options(std::env::args_os().collect());
+    let arguments = advice::with_help_option(arguments);
     let name = Program::of(arguments.first());
     let args = match Args::try_parse_from(&arguments) {
         Ok(args) => args,

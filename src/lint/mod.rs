@@ -64,6 +64,7 @@ pub fn lint(snapshot: &Snapshot, now: i64) -> Vec<Finding> {
         findings: Vec::new(),
     };
     linter.unreachable_routes();
+    linter.unmarked_patterns();
     linter.open_routes();
     linter.upstreams_without_targets();
     linter.unsupported_protocols();

@@ -26,6 +26,10 @@ impl Linter<'_> {
     pub(super) fn unreachable_routes(&mut self) {
         let snapshot = self.snapshot;
         for entry in snapshot.served_routes() {
+            if unmarked_pattern(&entry.route).is_some() {
+                // has a finding of its own
+                continue;
+            }
             let shares = entry.plan.plugins.iter().any(|planned| {
                 plugin(planned.name).is_some_and(|descriptor| descriptor.shares_route)
             });
@@ -57,6 +61,30 @@ impl Linter<'_> {
                 (FindingLevel::Error, "unreachable-route"),
                 row,
                 ["never gets a request", &reason, fix],
+            );
+        }
+    }
+
+    pub(super) fn unmarked_patterns(&mut self) {
+        let snapshot = self.snapshot;
+        for entry in snapshot.served_routes() {
+            let row = snapshot.catalog.get("routes", &entry.route.id);
+            let Some((row, path)) = row.zip(unmarked_pattern(&entry.route)) else {
+                continue;
+            };
+            // the path of a request ends before a question mark
+            let level = match path.contains('?') {
+                true => FindingLevel::Error,
+                false => FindingLevel::Warning,
+            };
+            self.add(
+                (level, "regex-without-tilde"),
+                row,
+                [
+                    &format!("has the path '{path}', which looks like a regular expression"),
+                    "since format 3.0, paths that don't start with ~ are matched literally",
+                    &format!("add ~ before it: '~{path}'"),
+                ],
             );
         }
     }
@@ -122,6 +150,15 @@ impl Linter<'_> {
             }
         }
     }
+}
+
+/// A path of a route that looks like a regular expression, but doesn't start with `~`.
+fn unmarked_pattern(route: &Route) -> Option<&String> {
+    let signs = ["(?", ".*", ".+", "\\", "[^", "]+", "]*", "]{", "|"];
+    route.paths.iter().flatten().find(|path| {
+        !path.starts_with('~')
+            && (path.ends_with('$') || signs.iter().any(|sign| path.contains(sign)))
+    })
 }
 
 /// Requests that represent everything that a route matches. `None` if this isn't known, because it

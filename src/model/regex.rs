@@ -1,6 +1,8 @@
 //! Validates regular expressions. Uses PCRE's error messages where possible.
 
 use regex::RegexBuilder;
+use regex_syntax::ast::ErrorKind;
+use regex_syntax::ast::parse::Parser;
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 /// Maximum size of a compiled pattern, in bytes, as in Kong's router.
@@ -73,6 +75,20 @@ fn program_size(part: &Hir) -> usize {
             .map(program_size)
             .fold(0, usize::saturating_add),
     }
+}
+
+/// The error for a pattern with a feature of PCRE that needs backtracking, if it has one.
+pub fn unsupported_feature(pattern: &str) -> Option<String> {
+    let feature = match Parser::new().parse(pattern).err()?.kind() {
+        ErrorKind::UnsupportedLookAround => "look-around",
+        ErrorKind::UnsupportedBackreference => "backreferences",
+        _ => return None,
+    };
+    Some(format!(
+        "invalid regex: '{pattern}' (routes don't support {feature}, so that clients can't make \
+            matching slow; to exclude requests, add a route for them with a higher regex_priority \
+            and the plugin request-termination)"
+    ))
 }
 
 /// Why a pattern is invalid, if it is.

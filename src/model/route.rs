@@ -12,7 +12,7 @@ use serde::Deserialize;
 use crate::http::path::normalize;
 
 use super::expression;
-use super::regex::{pattern_error, patterns_error};
+use super::regex::{pattern_error, patterns_error, unsupported_feature};
 
 /// The feature of nodes with the expressions router, named after the setting that enables it.
 pub const EXPRESSIONS: &str = "router_flavor = expressions";
@@ -365,16 +365,18 @@ fn check_headers(headers: &Value) -> Result<(), String> {
         .flat_map(|headers| headers.values())
         .filter_map(Value::as_array)
         .flatten();
-    patterns_error(values.filter_map(|value| value.as_str()?.strip_prefix("~*")))
+    let patterns = values.filter_map(|value| value.as_str()?.strip_prefix("~*"));
+    let unsupported = patterns.clone().find_map(unsupported_feature);
+    unsupported
+        .or_else(|| patterns_error(patterns))
         .map_or(Ok(()), Err)
 }
 
 fn check_path(path: &str) -> Result<(), String> {
     if let Some(pattern) = path.strip_prefix('~') {
         return match pattern_error(pattern) {
-            Some(error) => Err(format!(
-                "invalid regex: '{pattern}' (PCRE returned: {error})"
-            )),
+            Some(error) => Err(unsupported_feature(pattern)
+                .unwrap_or_else(|| format!("invalid regex: '{pattern}' (PCRE returned: {error})"))),
             None => Ok(()),
         };
     }

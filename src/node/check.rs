@@ -43,7 +43,15 @@ pub fn problems(
     problems.extend(options::services(settings).err());
     let audit = AuditOptions::of(settings).map_err(StartError::Settings);
     problems.extend(audit.err());
-    if settings.cluster && !settings.cluster_insecure && settings.cluster_secret.is_empty() {
+    // missing ones are errors of the settings
+    let has_certificates = settings.cluster_cert.is_some()
+        && settings.cluster_cert_key.is_some()
+        && settings.cluster_ca_cert.is_some();
+    if settings.cluster
+        && !settings.cluster_insecure
+        && settings.cluster_secret.is_empty()
+        && has_certificates
+    {
         problems.extend(ClusterIdentity::of(settings).err());
     }
     problems.extend(store(settings, keys).err());

@@ -12,6 +12,7 @@ mod logs;
 mod lost_prefix;
 mod metrics;
 mod missing_plugins;
+mod next_steps;
 mod ownership;
 mod paths;
 mod postgres;

@@ -22,6 +22,8 @@ use crate::model::{
 
 const USER: &str = "/rbac/users/{rbac_users}";
 const ROLE: &str = "/rbac/roles/{rbac_roles}";
+/// Maximum number of custom roles in an error.
+const MAX_LISTED_ROLES: usize = 20;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/rbac/users", "POST", handler(create_user));
@@ -154,6 +156,17 @@ fn user(call: &AdminRequest) -> Result<&Row, AdminResponse> {
     row.map(|row| &**row).ok_or_else(AdminResponse::not_found)
 }
 
+/// The names of the built-in roles and of some custom ones.
+fn role_names(call: &AdminRequest) -> Vec<String> {
+    let built_in = BuiltInRole::all().iter().map(|role| role.name.to_owned());
+    let rows = call
+        .catalog
+        .rows(RbacRole::entity().name)
+        .take(MAX_LISTED_ROLES);
+    let custom = rows.filter_map(|row| Some(row.object().get("name")?.as_str()?.to_owned()));
+    built_in.chain(custom).collect()
+}
+
 /// The IDs of roles: names or IDs, as a list or separated by commas.
 fn find_roles(call: &AdminRequest, given: &Value) -> Result<Vec<Uuid>, AdminResponse> {
     let words: Vec<&str> = match given {
@@ -166,7 +179,8 @@ fn find_roles(call: &AdminRequest, given: &Value) -> Result<Vec<Uuid>, AdminResp
     for word in words {
         let Some((id, _)) = role(call, word) else {
             let message = format!("role not found with name '{word}'");
-            return Err(AdminResponse::message(400, message));
+            let hint = format!("the roles are {}", role_names(call).join(", "));
+            return Err(AdminResponse::message(400, message).hint(&hint));
         };
         if !roles.contains(&id) {
             roles.push(id);

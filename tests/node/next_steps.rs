@@ -1,0 +1,143 @@
+//! Errors say what was wrong and what to do next.
+
+use serde_json::json;
+
+use crate::support::{Folder, Node, Output, troop};
+
+#[track_caller]
+fn fails_with(output: &Output, text: &str) {
+    assert!(
+        !output.success && output.stderr.contains(text),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn an_unknown_role_lists_the_roles() {
+    let node = Node::start(&[]);
+    node.admin.add("/rbac/roles", json!({"name": "shop"}));
+    let created = node.run(&["admin", "create", "anna", "--role", "reader"]);
+    fails_with(&created, "read-only, operator, admin, super-admin, shop");
+}
+
+#[test]
+fn commands_say_how_to_send_a_token() {
+    let node = Node::start(&[]);
+    node.run(&["admin", "create", "anna", "--role", "admin"]);
+    let address = node.admin.to_string();
+    for command in [
+        &["changes"][..],
+        &["undo"],
+        &["config", "dump"],
+        &["explain", "/"],
+    ] {
+        let output = troop(&[command, &["-a", &address]].concat(), &[]);
+        fails_with(&output, "--token @FILE");
+    }
+}
+
+#[test]
+fn commands_say_that_an_address_is_not_the_admin_api() {
+    let node = Node::start(&[]);
+    for address in [node.status.to_string(), node.proxy.to_string()] {
+        let dump = troop(&["config", "dump", "-a", &address], &[]);
+        fails_with(&dump, "this isn't the Admin API");
+        let changes = troop(&["changes", "-a", &address], &[]);
+        fails_with(&changes, "is this the Admin API");
+    }
+}
+
+#[test]
+fn cluster_commands_say_that_a_node_is_not_in_a_cluster() {
+    let node = Node::start(&[]);
+    for command in ["status", "leave", "release"] {
+        let output = node.run(&["cluster", command]);
+        fails_with(&output, "Error: this node isn't part of a cluster");
+    }
+}
+
+#[test]
+fn a_cluster_without_a_secret_is_one_error() {
+    let folder = Folder::create();
+    let checked = troop(
+        &["check"],
+        &[("cluster", "on"), ("prefix", &folder.path("data"))],
+    );
+    fails_with(&checked, "requires cluster_secret");
+    assert!(!checked.stderr.contains("cluster_cert"), "{checked:?}");
+}
+
+#[test]
+fn help_after_a_command_prints_its_usage() {
+    for command in ["explain", "start", "check", "config sync", "config"] {
+        let words: Vec<&str> = command.split(' ').chain(["help"]).collect();
+        let output = troop(&words, &[]);
+        let usage = format!("Usage: troop {command}");
+        assert!(
+            output.success && output.stdout.contains(&usage),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn json_that_is_sent_as_a_form_gets_a_hint() {
+    let node = Node::start(&[]);
+    let error = node
+        .admin
+        .form("POST", "/plugins", r#"{"name":"cors"}"#)
+        .expect(400);
+    assert_eq!(error["fields"]["name"], "required field missing");
+    assert_eq!(
+        error["hint"],
+        "to send JSON, add the header Content-Type: application/json"
+    );
+}
+
+#[test]
+fn the_most_similar_path_is_suggested() {
+    let node = Node::start(&[]);
+    assert_eq!(
+        node.admin.get("/servics").expect(404)["hint"],
+        "did you mean /services?"
+    );
+}
+
+#[test]
+fn changes_of_commands_have_an_author() {
+    let node = Node::start(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.run(&["undo"]);
+    let listed = node.run(&["changes"]);
+    assert!(listed.stdout.contains("local command"), "{listed:?}");
+}
+
+#[test]
+fn routes_say_what_to_use_instead_of_look_around() {
+    let node = Node::start(&[("router_flavor", "traditional")]);
+    for route in [
+        json!({"paths": ["~/a/(?!admin).*"]}),
+        json!({"paths": [r"~/(a)/\1"]}),
+        json!({"headers": {"x-team": ["~*(?!admin).*"]}}),
+    ] {
+        let response = node.admin.post("/routes", route);
+        let text = response.text();
+        assert_eq!(response.status, 400);
+        assert!(
+            text.contains("regex_priority") && !text.contains("PCRE"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn lint_says_that_a_regular_expression_needs_a_tilde() {
+    let folder = Folder::create();
+    for (path, is_error) in [("/a/(?<id>.+)", true), ("/a/.*", false)] {
+        let text = format!("_format_version: '3.0'\nroutes: [{{name: r, paths: ['{path}']}}]\n");
+        let linted = troop(&["config", "lint", &folder.write("kong.yml", text)], &[]);
+        assert_eq!(linted.success, !is_error, "{linted:?}");
+        assert!(linted.stdout.contains(&format!("'~{path}'")), "{linted:?}");
+        assert!(!linted.stdout.contains("unreachable-route"), "{linted:?}");
+    }
+}
