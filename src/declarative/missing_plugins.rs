@@ -11,12 +11,9 @@ use crate::model::PluginRow;
 use crate::plugin::unusable::UNKNOWN;
 use crate::plugins::{UnavailablePlugin, unavailable};
 
-/// Whether Troop doesn't have a plugin. Others are only disabled in the settings, or misspelled.
+/// Whether Troop doesn't have a plugin. Others are only disabled in the settings.
 pub fn is_missing(name: &str) -> bool {
-    matches!(
-        unavailable(name),
-        Some(UnavailablePlugin::NotInThisRelease | UnavailablePlugin::Unknown)
-    )
+    unavailable(name).is_some()
 }
 
 /// The name of the plugin that a row configures; `None` for other entities.
@@ -96,7 +93,11 @@ pub fn advice<E>(
     how: &str,
     load: impl FnOnce(&ValidationContext) -> Result<Document, E>,
 ) -> String {
-    let Ok(document) = load_without(&accepting(schemas, is_missing), None, load) else {
+    // a misspelled plugin should be corrected instead
+    let tolerant = accepting(schemas, |name| {
+        unavailable(name).is_some_and(|why| !matches!(why, UnavailablePlugin::Misspelt(_)))
+    });
+    let Ok(document) = load_without(&tolerant, None, load) else {
         return String::new();
     };
     let names = document.rows.iter().filter_map(|row| plugin_name(row));

@@ -15,6 +15,8 @@ fn kong(folder: &Folder, arguments: &[&str], settings: &[(&str, &str)]) -> Outpu
     let _ = symlink(program(), &link);
     let mut command = Command::new(link);
     command.args(arguments).args(["-p", &folder.path("prefix")]);
+    // its default port may be in use
+    command.env("KONG_STATUS_LISTEN", "off");
     for (name, value) in settings {
         command.env(format!("KONG_{}", name.to_uppercase()), value);
     }

@@ -108,7 +108,9 @@ fn a_setting_leaves_out_plugins_without_a_database() {
     let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
     let path = folder.write("kong.yml", file(&upstream));
     let settings = [("database", "off"), ("declarative_config", &path)];
-    let failed = troop(&["start", "-p", &folder.path("data")], &settings);
+    let listeners = ["proxy_listen", "admin_listen", "status_listen"].map(|name| (name, "off"));
+    let start = ["start", "-p", &folder.path("data")];
+    let failed = troop(&start, &[&settings[..], &listeners].concat());
     let advice = format!("TROOP_WITHOUT_PLUGINS={BOTH};");
     assert!(
         !failed.success && failed.stderr.contains(&advice),
