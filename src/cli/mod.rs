@@ -12,7 +12,7 @@
 //! | [`connection`] | connects to the Admin API of a node |
 //! | [`explain`] | explains what would happen to a request |
 //! | [`config`] | declarative configuration: init, parse, import, export |
-//! | [`missing_plugins`] | imports files with plugins that Troop doesn't have |
+//! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
 //! | [`changes`] | the history of changes |
 //! | [`cluster`] | certificates and state of a cluster |
 //! | [`hybrid`] | certificates for Kong's hybrid mode |
@@ -99,6 +99,7 @@ pub fn run() -> ExitCode {
     let present = umask(NOT_WRITABLE);
     umask(present | NOT_WRITABLE);
     let arguments = explain::with_curl_options(std::env::args_os().collect());
+    let arguments = advice::with_help_option(arguments);
     let name = Program::of(arguments.first());
     let args = match Args::try_parse_from(&arguments) {
         Ok(args) => args,

@@ -74,6 +74,7 @@ pub fn lint(snapshot: &Snapshot, coverage: LintCoverage, now: i64) -> Vec<Findin
         findings: Vec::new(),
     };
     linter.unreachable_routes();
+    linter.unmarked_patterns();
     linter.open_routes();
     linter.upstreams_without_targets();
     linter.unsupported_protocols();

@@ -6,13 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use schema::{EntitySchema, Object};
+use schema::{EntitySchema, Object, ValidationContext};
 use uuid::Uuid;
 
 use crate::catalog::{Catalog, Row, Schemas};
+use crate::cli::missing_plugins::LEAVE_OUT;
 use crate::cli::{fail, print_error};
 use crate::declarative::deck::{DeckDocument, with_variables};
-use crate::declarative::{DeclarativeError, Document, load_onto, load_part, read_value};
+use crate::declarative::{
+    DeclarativeError, Document, load_onto, load_part, missing_plugins, read_value,
+};
 
 /// Files with the desired configuration.
 pub struct StateDocument {
@@ -79,13 +82,10 @@ impl StateDocument {
 
     /// The rows of the files. Entities that are in `present` keep their IDs.
     pub fn load(&self, present: &Catalog, schemas: &Schemas) -> anyhow::Result<StateFile> {
-        let loaded = load_onto(
-            self.deck.document.clone().into(),
-            self.text.as_deref(),
-            present,
-            &schemas.context(),
-        );
-        self.state_file(loaded)
+        self.load_with(schemas, |context| {
+            let document = self.deck.document.clone().into();
+            load_onto(document, self.text.as_deref(), present, context)
+        })
     }
 
     /// The rows of the files, without a node. With tags, they may refer to entities of other files.
@@ -93,16 +93,22 @@ impl StateDocument {
         if self.deck.select_tags.is_empty() {
             return self.load(&Catalog::default(), schemas);
         }
-        let document = self.deck.document.clone().into();
-        self.state_file(load_part(
-            document,
-            self.text.as_deref(),
-            &schemas.context(),
-        ))
+        self.load_with(schemas, |context| {
+            let document = self.deck.document.clone().into();
+            load_part(document, self.text.as_deref(), context)
+        })
     }
 
-    fn state_file(&self, loaded: Result<Document, DeclarativeError>) -> anyhow::Result<StateFile> {
-        let document = loaded.map_err(|error| anyhow!("{}:\n{}", self.names, error.listing()))?;
+    fn load_with(
+        &self,
+        schemas: &Schemas,
+        load: impl Fn(&ValidationContext) -> Result<Document, DeclarativeError>,
+    ) -> anyhow::Result<StateFile> {
+        // decK's additions can move entities, so that the lines of warnings could be wrong
+        let document = missing_plugins::load_without(schemas, None, &load).map_err(|error| {
+            let advice = missing_plugins::advice(schemas, LEAVE_OUT, &load);
+            anyhow!("{}:\n{}{advice}", self.names, error.listing())
+        })?;
         Ok(StateFile {
             rows: document.rows,
             tags: self.deck.select_tags.clone(),
