@@ -17,6 +17,7 @@ use crate::actors::replication::Replication;
 use crate::admin::alerts::AlertQuery;
 use crate::admin::alerts::report::ReportQuery;
 use crate::admin::context::AdminContext;
+use crate::admin::node::dry_run::LimitQuery;
 use crate::admin::node::series::TrafficQuery;
 use crate::admin::overrides::target_health::TargetHealthQuery;
 use crate::admin::response::AdminResponse;
@@ -36,6 +37,7 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<AlertQuery>(),
     QueryEntry::of::<ReportQuery>(),
     QueryEntry::of::<TrafficQuery>(),
+    QueryEntry::of::<LimitQuery>(),
     QueryEntry::of::<RequestFilter>(),
     QueryEntry::of::<TargetHealthQuery>(),
     QueryEntry::of::<UsageQuery>(),

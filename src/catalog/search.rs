@@ -186,8 +186,8 @@ impl RowSearch {
             fields.extend(catalog.shown(row).remove_entry("snis"));
         }
         self.words.iter().all(|word| {
-            row.id.to_string().starts_with(word.as_str())
-                || fields.values().any(|value| contains(value, word))
+            fields.values().any(|value| contains(value, word))
+                || row.id.to_string().starts_with(word.as_str())
         }) && self.field_words.iter().all(|(field, word)| {
             let mut named = fields.iter().filter(|(name, _)| names(name, field));
             named.any(|(_, value)| contains(value, word))

@@ -1,8 +1,8 @@
 //! Declares `pre-function` and `post-function`, which only differ in when they run.
 
-/// Declares a plugin with code for each phase: its type, name and priority.
+/// Declares a plugin with code for each phase: its type, name, priority and title.
 macro_rules! function_plugin {
-    ($plugin:ident, $name:literal, $priority:literal) => {
+    ($plugin:ident, $name:literal, $priority:literal, $title:literal) => {
         use std::sync::Arc;
 
         use bytes::Bytes;
@@ -12,6 +12,7 @@ macro_rules! function_plugin {
 
         use crate::lua;
         use crate::lua::phases::{LuaPhase, PhaseCode, PhaseSources};
+        use crate::plugin::listing::Listing;
         use crate::plugin::{ALL_PROTOCOLS, HTTP_PROTOCOLS, Phases, Plugin, Scopes};
         use crate::plugin::{Env, Exchange, PhaseResult};
 
@@ -20,22 +21,22 @@ macro_rules! function_plugin {
         #[derive(Clone, Debug, Deserialize, Record)]
         pub struct Config {
             /// Lua code that runs when a client connects with TLS.
-            #[field(default = [], elements(code))]
+            #[field(default = [], elements(code), multiline)]
             certificate: Vec<String>,
             /// Lua code that runs before a route is selected.
-            #[field(default = [], elements(code))]
+            #[field(default = [], elements(code), multiline)]
             rewrite: Vec<String>,
             /// Lua code that runs before the request is sent to the service.
-            #[field(default = [], elements(code))]
+            #[field(default = [], elements(code), multiline)]
             access: Vec<String>,
             /// Lua code that runs before the response's headers are sent.
-            #[field(default = [], elements(code))]
+            #[field(default = [], elements(code), multiline)]
             header_filter: Vec<String>,
             /// Lua code that runs for each chunk of the response's body.
-            #[field(default = [], elements(code))]
+            #[field(default = [], elements(code), multiline)]
             body_filter: Vec<String>,
             /// Lua code that runs after the response was sent.
-            #[field(default = [], elements(code))]
+            #[field(default = [], elements(code), multiline)]
             log: Vec<String>,
         }
 
@@ -48,6 +49,7 @@ macro_rules! function_plugin {
 
         impl Plugin for $plugin {
             const NAME: &'static str = $name;
+            const LISTING: Listing = Listing::Functions($title);
             const PRIORITY: i32 = $priority;
             const PHASES: Phases = Phases::CERTIFICATE
                 .or(Phases::REWRITE)

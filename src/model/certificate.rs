@@ -29,16 +29,16 @@ pub struct Certificate {
     #[field(auto, timestamp)]
     pub updated_at: i64,
     /// The certificate, with those of the authorities that link it to a root, as PEM.
-    #[field(referenceable, check("certificate", check_certificate))]
+    #[field(multiline, referenceable, check("certificate", check_certificate))]
     pub cert: String,
     /// The private key, as PEM.
-    #[field(referenceable, encrypted, check("key", check_key))]
+    #[field(multiline, referenceable, encrypted, check("key", check_key))]
     pub key: String,
     /// A second certificate, of another type (RSA beside ECDSA).
-    #[field(referenceable, check("certificate", check_certificate))]
+    #[field(multiline, referenceable, check("certificate", check_certificate))]
     pub cert_alt: Option<String>,
     /// The private key of the second certificate.
-    #[field(referenceable, encrypted, check("key", check_key))]
+    #[field(multiline, referenceable, encrypted, check("key", check_key))]
     pub key_alt: Option<String>,
     pub tags: Option<Tags>,
     /// Names for which the certificate is shown; each becomes an SNI.
@@ -79,6 +79,7 @@ pub struct CaCertificate {
     pub updated_at: i64,
     /// The certificate, as PEM.
     #[field(check("certificate", check_certificate))]
+    #[field(multiline)]
     pub cert: String,
     /// SHA-256 of the certificate, in hexadecimal.
     #[field(unique)]

@@ -9,6 +9,7 @@ use serde::Deserialize;
 #[entity(name = "consumers", endpoint_key = "username")]
 #[record(check(Check::at_least_one_of(&["custom_id", "username"])))]
 #[repr(C)] // in this order, the fields that requests read share cache lines
+#[record(important(&["username", "custom_id"]))]
 pub struct Consumer {
     #[field(auto)]
     pub id: Id,

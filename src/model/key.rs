@@ -31,6 +31,7 @@ pub struct KeySet {
     check(Check::at_least_one_of(&["pem", "jwk"])),
     check(Check::custom(&["jwk", "pem", "kid"], check_key)),
 )]
+#[record(important(&["name"]))]
 pub struct Key {
     #[field(auto)]
     pub id: Id,
@@ -43,7 +44,7 @@ pub struct Key {
     /// Identifies the key within its set.
     pub kid: String,
     /// The key as the JSON text of a JSON Web Key.
-    #[field(referenceable, encrypted)]
+    #[field(multiline, referenceable, encrypted)]
     pub jwk: Option<String>,
     /// The key as PEM.
     pub pem: Option<PemPair>,
@@ -58,9 +59,9 @@ pub struct Key {
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::at_least_one_of(&["private_key", "public_key"])))]
 pub struct PemPair {
-    #[field(referenceable, encrypted)]
+    #[field(multiline, referenceable, encrypted)]
     pub private_key: Option<String>,
-    #[field(referenceable)]
+    #[field(multiline, referenceable)]
     pub public_key: Option<String>,
 }
 

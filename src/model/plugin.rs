@@ -13,6 +13,8 @@ use serde_json::Value;
     cache_key = &["name", "route", "service", "consumer", "consumer_group"],
     installed("name", "plugin '%s' not enabled; add it to the 'plugins' configuration property"),
 )]
+#[record(important(&["route", "service", "consumer", "consumer_group", "enabled", "instance_name",
+    "tags"]))]
 pub struct PluginRow {
     #[field(auto)]
     pub id: Id,

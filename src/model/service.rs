@@ -19,6 +19,7 @@ use uuid::Uuid;
     check(only_with_tls("tls_verify_depth")),
     check(only_with_tls("ca_certificates")),
 )]
+#[record(important(&["name", "protocol", "host", "port", "path", "enabled", "tags"]))]
 pub struct Service {
     #[field(auto)]
     pub id: Id,

@@ -13,6 +13,7 @@ use serde::Deserialize;
     cache_key = &["upstream", "target"],
     transform(&["target"], add_port),
 )]
+#[record(important(&["target", "weight"]))]
 pub struct Target {
     #[field(auto)]
     pub id: Id,

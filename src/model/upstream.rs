@@ -36,6 +36,7 @@ use serde::Deserialize;
     check(needs("hash_fallback", "^uri_capture$", "hash_fallback_uri_capture")),
     check(Check::Distinct(vec!["hash_on_uri_capture", "hash_fallback_uri_capture"])),
 )]
+#[record(important(&["name", "algorithm", "tags"]))]
 pub struct Upstream {
     #[field(auto)]
     pub id: Id,

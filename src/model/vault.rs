@@ -15,6 +15,7 @@ use serde_json::Value;
     cache_key = &["prefix"],
     selects_subschema("name", "vault '%s' is not installed", of_kind),
 )]
+#[record(important(&["name"]))]
 pub struct Vault {
     #[field(auto)]
     pub id: Id,

@@ -9,6 +9,8 @@ use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, Field, Object, RecordSchema, RecordType, Subschema, Violations};
 use serde_json::Value;
 
+use crate::plugin::limits::RequestLimits;
+use crate::plugin::listing::Listing;
 use crate::plugin::panics::{guard, guard_sync};
 use crate::plugin::timed::TimedPlugin;
 use crate::plugin::unusable::UnusablePlugin;
@@ -26,6 +28,9 @@ pub struct Descriptor {
     pub phases: Phases,
     pub scopes: Scopes,
     pub purpose: Purpose,
+    pub listing: Listing,
+    /// See [`Plugin::LIMITS`].
+    pub limits: Option<fn(&Object) -> RequestLimits>,
     /// See [`Plugin::ACCESS_IS_PURE`].
     pub access_is_pure: bool,
     pub changes_body: bool,
@@ -58,6 +63,8 @@ impl Descriptor {
             phases: P::PHASES,
             scopes: P::SCOPES,
             purpose: P::PURPOSE,
+            listing: P::LISTING,
+            limits: P::LIMITS,
             access_is_pure: P::ACCESS_IS_PURE,
             changes_body: P::CHANGES_BODY,
             shares_route: P::SHARES_ROUTE,

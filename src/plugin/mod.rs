@@ -14,6 +14,8 @@
 //! | [`forwarded`] | the headers that tell an upstream about the client |
 //! | [`endpoint`] | endpoints in the Admin API |
 //! | [`instance`] | configured plugins with a common interface |
+//! | [`limits`] | limits in a common form, to try them on past requests |
+//! | [`listing`] | how lists show a plugin |
 //! | [`panics`] | handles panics of plugins |
 //! | [`summary`] | what a configuration does, in a few words |
 //! | [`timed`] | records how long plugins take |
@@ -26,6 +28,8 @@ pub mod endpoint;
 pub mod exchange;
 pub mod forwarded;
 pub mod instance;
+pub mod limits;
+pub mod listing;
 pub mod panics;
 pub mod reply;
 pub mod summary;
@@ -41,6 +45,9 @@ use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, Object, RecordType, Violations};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
+
+use limits::RequestLimits;
+use listing::Listing;
 
 pub use endpoint::PluginEndpoints;
 pub use exchange::{Exchange, RequestState};
@@ -64,10 +71,15 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// Plugins with a higher priority run first.
     const PRIORITY: i32;
     const PHASES: Phases;
+    /// The plugin's group in lists, and what it is for.
+    const LISTING: Listing = Listing::Other("Your own plugin");
     /// The foreign keys that a configuration may have.
     const SCOPES: Scopes = Scopes::ALL;
     /// What the plugin means for who can send requests, and how many.
     const PURPOSE: Purpose = Purpose::Other;
+    /// For a plugin that limits the number of requests: the limits of a valid configuration, for
+    /// `POST /plugins/dry-run`.
+    const LIMITS: Option<fn(&Object) -> RequestLimits> = None;
     /// Whether [`Plugin::access`] only reads the request and the configuration, and changes nothing
     /// but the request: it counts nothing and contacts no server. It then also runs for requests
     /// that are only explained.

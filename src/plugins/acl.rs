@@ -33,6 +33,7 @@ use serde::Deserialize;
 
 use crate::kit::auth::acl_group::AclGroup;
 use crate::model::ConsumerGroup;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
 
 pub struct Acl {
@@ -66,6 +67,7 @@ pub struct Config {
 
 impl Plugin for Acl {
     const NAME: &'static str = "acl";
+    const LISTING: Listing = Listing::Security("Allow or deny groups");
     const PRIORITY: i32 = 950;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

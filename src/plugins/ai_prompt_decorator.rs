@@ -45,6 +45,7 @@ use schema::{Check, Record, Value, Violations, json};
 use serde::{Deserialize, Serialize};
 
 use crate::kit::llm;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 pub struct AiPromptDecorator {
@@ -83,12 +84,13 @@ struct DecoratorMessage {
     #[field(default = "system", one_of(&["system", "assistant", "user"]))]
     role: String,
     /// Text of the message.
-    #[field(len_max(500))]
+    #[field(multiline, len_max(500))]
     content: String,
 }
 
 impl Plugin for AiPromptDecorator {
     const NAME: &'static str = "ai-prompt-decorator";
+    const LISTING: Listing = Listing::LanguageModels("Add messages to prompts");
     const PRIORITY: i32 = 772;
     const PHASES: Phases = Phases::ACCESS;
     type Config = Config;

@@ -46,6 +46,7 @@ use serde::Deserialize;
 use serde_json::Map;
 
 use crate::kit::{form, llm, pattern};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose};
 
 /// Maximum size of a compiled pattern, in bytes.
@@ -109,6 +110,7 @@ fn check_pattern(pattern: &Value) -> Result<(), String> {
 
 impl Plugin for AiPromptGuard {
     const NAME: &'static str = "ai-prompt-guard";
+    const LISTING: Listing = Listing::LanguageModels("Allow or deny prompts");
     const PRIORITY: i32 = 771;
     const PHASES: Phases = Phases::ACCESS;
     const PURPOSE: Purpose = Purpose::Restriction;

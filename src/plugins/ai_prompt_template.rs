@@ -51,6 +51,7 @@ use serde_json::Map;
 
 use crate::kit::llm::usage::add_log_field;
 use crate::kit::{json_fields, llm, unique_json};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 static VARIABLE: LazyLock<Regex> =
@@ -78,7 +79,7 @@ struct PromptTemplate {
     /// Name in `{template://name}`.
     name: String,
     /// JSON body of a request, with `{{variables}}`.
-    #[field(check("template", check_template))]
+    #[field(multiline, check("template", check_template))]
     template: String,
 }
 
@@ -93,6 +94,7 @@ fn check_template(template: &Value) -> Result<(), String> {
 
 impl Plugin for AiPromptTemplate {
     const NAME: &'static str = "ai-prompt-template";
+    const LISTING: Listing = Listing::LanguageModels("Prompts with variables");
     const PRIORITY: i32 = 773;
     const PHASES: Phases = Phases::ACCESS;
     type Config = Config;

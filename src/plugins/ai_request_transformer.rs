@@ -50,6 +50,7 @@ use schema::{Check, Violations};
 use crate::http::Need;
 use crate::kit::llm::client::{self, LlmClient, TransformerConfig};
 use crate::kit::{form, functions, llm};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 pub struct AiRequestTransformer {
@@ -59,6 +60,7 @@ pub struct AiRequestTransformer {
 
 impl Plugin for AiRequestTransformer {
     const NAME: &'static str = "ai-request-transformer";
+    const LISTING: Listing = Listing::LanguageModels("Change requests with a model");
     const PRIORITY: i32 = 777;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

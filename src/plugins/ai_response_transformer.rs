@@ -56,6 +56,7 @@ use crate::kit::form::MAX_BODY;
 use crate::kit::gzip::{self, BodyCoding};
 use crate::kit::llm::client::{self, LlmClient, TransformerConfig};
 use crate::kit::{functions, llm};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 pub struct AiResponseTransformer {
@@ -93,6 +94,7 @@ impl RecordType for Config {
 
 impl Plugin for AiResponseTransformer {
     const NAME: &'static str = "ai-response-transformer";
+    const LISTING: Listing = Listing::LanguageModels("Change responses with a model");
     const PRIORITY: i32 = 768;
     const PHASES: Phases = Phases::ACCESS.or(Phases::RESPONSE);
     type Config = Config;

@@ -44,6 +44,7 @@ use serde_json::json;
 use crate::http::syntax::is_target;
 use crate::http::{HopByHop, Need};
 use crate::kit::{form, functions};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use crate::services::http::{HttpClient, HttpRequest};
 
@@ -58,6 +59,7 @@ pub struct AzureFunctions {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["appname", "functionname", "apikey"]))]
 pub struct Config {
     /// Timeout for calling the function, in milliseconds.
     #[field(default = 600_000)]
@@ -110,6 +112,7 @@ fn check_host(plugin: &Object) -> Result<(), Violations> {
 
 impl Plugin for AzureFunctions {
     const NAME: &'static str = "azure-functions";
+    const LISTING: Listing = Listing::Functions("Call Azure Functions");
     const PRIORITY: i32 = 749;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

@@ -37,6 +37,7 @@ use crate::kit::auth::header_credentials::{HEADERS, user_and_password};
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::model::hex;
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
 /// Maximum number of cached headers.
@@ -112,6 +113,7 @@ fn hash_password(row: &mut Object) -> Result<(), Violations> {
 
 impl Plugin for BasicAuth {
     const NAME: &'static str = "basic-auth";
+    const LISTING: Listing = Listing::Authentication("Username and password");
     const PRIORITY: i32 = 1100;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -37,6 +37,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 
 use crate::kit::pattern::{self, MAX_TEXT, Pattern};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 /// Maximum number of cached results.
@@ -107,6 +108,7 @@ fn patterns(list: &[String]) -> Vec<Pattern> {
 
 impl Plugin for BotDetection {
     const NAME: &'static str = "bot-detection";
+    const LISTING: Listing = Listing::Security("Block known crawlers");
     const PRIORITY: i32 = 2500;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

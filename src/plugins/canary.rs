@@ -104,6 +104,7 @@ use crate::kit::auth::acl_group::AclGroup;
 use crate::kit::limits::{self, Identifier};
 use crate::kit::upstream_failure::has_upstream_failed;
 use crate::model::PluginRow;
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, RequestState, Scopes, Services,
 };
@@ -129,6 +130,7 @@ pub struct Canary {
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Record)]
+#[record(important(&["percentage", "upstream_host", "upstream_port", "upstream_uri", "hash"]))]
 pub struct Config {
     /// When the release starts, in seconds since the Unix epoch, or the share that it starts with.
     /// Unset: when the plugin was created.
@@ -176,6 +178,7 @@ pub struct Config {
 
 impl Plugin for Canary {
     const NAME: &'static str = "canary";
+    const LISTING: Listing = Listing::TrafficControl("Send a share of requests to a new version");
     /// Before `proxy-cache`, so that cached responses are those of the same version.
     const PRIORITY: i32 = 101;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);

@@ -25,6 +25,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 use uuid::Uuid;
 
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 /// The prefix of `uuid#counter`, which is kept as long as the process runs.
@@ -96,6 +97,7 @@ impl Generator {
 
 impl Plugin for CorrelationId {
     const NAME: &'static str = "correlation-id";
+    const LISTING: Listing = Listing::Transformation("Add a request ID");
     const PRIORITY: i32 = 100001;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     type Config = Config;

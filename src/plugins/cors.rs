@@ -27,6 +27,7 @@ use serde::Deserialize;
 use crate::http::Headers;
 use crate::http::host::split_port;
 use crate::kit::pattern::{self, Pattern};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 
 const METHODS: &[&str] = &[
@@ -47,6 +48,7 @@ pub struct Cors {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["origins", "methods", "headers", "credentials"]))]
 pub struct Config {
     /// Allowed websites: `*`, origins, host names or regular expressions.
     #[field(comma_separated, elements(|e| e.check("origin", check_origin)),
@@ -82,6 +84,7 @@ struct Preflight;
 
 impl Plugin for Cors {
     const NAME: &'static str = "cors";
+    const LISTING: Listing = Listing::Security("Allow cross-origin requests");
     const PRIORITY: i32 = 2000;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const ACCESS_IS_PURE: bool = true;

@@ -52,6 +52,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::http::{Headers, Method, host};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 use crate::services::counters::Moment;
 
@@ -91,6 +92,7 @@ pub struct Config {
 
 impl Plugin for Csrf {
     const NAME: &'static str = "csrf";
+    const LISTING: Listing = Listing::Security("Protect forms against other sites");
     /// After authentication plugins, as tokens belong to a consumer.
     const PRIORITY: i32 = 980;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);

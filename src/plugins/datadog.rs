@@ -61,6 +61,7 @@ use crate::kit::logs::statsd::{
     ConsumerIdentifier, RequestMetric, StatType, StatsdServer, TAG_SEPARATORS, check_sample_rate,
     default_metric, name_or_host, push, replace,
 };
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 
@@ -89,6 +90,7 @@ struct PreparedLine {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["host", "port", "prefix"]))]
 pub struct Config {
     /// Host name or IP address of the agent.
     #[field(default = "localhost", referenceable)]
@@ -165,6 +167,7 @@ fn by_name(metric: Field) -> Field {
 
 impl Plugin for Datadog {
     const NAME: &'static str = "datadog";
+    const LISTING: Listing = Listing::Observability("Metrics for Datadog");
     const PRIORITY: i32 = 10;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -59,6 +59,7 @@ use crate::kit::cache::caching::CacheHit;
 use crate::lua;
 use crate::lua::exit_functions::ExitFunctions;
 use crate::plugin::exchange::ResponseSource;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, Phases, Plugin, Scopes};
 
 pub struct ExitTransformer {
@@ -70,7 +71,7 @@ pub struct ExitTransformer {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// Lua code that returns a function.
-    #[field(elements(code))]
+    #[field(multiline, elements(code))]
     functions: Vec<String>,
     /// Whether to change responses to requests that match no route.
     #[field(default = false)]
@@ -89,6 +90,7 @@ fn code(field: Field) -> Field {
 
 impl Plugin for ExitTransformer {
     const NAME: &'static str = "exit-transformer";
+    const LISTING: Listing = Listing::Transformation("Change error responses");
     const PRIORITY: i32 = 9999;
     const PHASES: Phases = Phases::HEADER_FILTER;
     const SCOPES: Scopes = Scopes {

@@ -41,6 +41,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::files::LogFile;
 
@@ -67,6 +68,7 @@ pub struct Config {
 
 impl Plugin for FileLog {
     const NAME: &'static str = "file-log";
+    const LISTING: Listing = Listing::Observability("Log requests to a file");
     const PRIORITY: i32 = 9;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

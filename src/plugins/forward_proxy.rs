@@ -45,6 +45,7 @@ use schema::{Check, FieldType, Object, Record, Value, Violations};
 use serde::Deserialize;
 
 use crate::plugin::exchange::{ForwardedHeaders, UpstreamProxy};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use crate::services::tunnel::HttpProxy;
 
@@ -62,6 +63,8 @@ pub struct ForwardProxy {
     expand(Host::field().named("proxy_host").nullable(), expand_host),
     expand(u16::field().named("proxy_port").nullable().between(0, 65535), expand_port),
 )]
+#[record(important(&["http_proxy_host", "http_proxy_port", "https_proxy_host",
+    "https_proxy_port"]))]
 pub struct Config {
     /// What happens to `Via`, `X-Real-IP` and `X-Forwarded-*`. `append` adds the gateway,
     /// `transparent` sends them as the client did, `delete` removes them.
@@ -109,6 +112,7 @@ fn expand(names: [&str; 2], value: &Value) -> Object {
 
 impl Plugin for ForwardProxy {
     const NAME: &'static str = "forward-proxy";
+    const LISTING: Listing = Listing::TrafficControl("Reach services through a proxy");
     const PRIORITY: i32 = 50;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

@@ -65,6 +65,7 @@ use crate::kit::cache::{self, CacheStorage, ResponseCaching};
 use crate::kit::media_type::MediaType;
 use crate::kit::redis_options::RedisOptions;
 use crate::kit::{form, graphql, unique_json};
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, Scopes, Services,
 };
@@ -96,6 +97,7 @@ pub struct Config {
 
 impl Plugin for GraphqlProxyCacheAdvanced {
     const NAME: &'static str = "graphql-proxy-cache-advanced";
+    const LISTING: Listing = Listing::Caching("Cache responses to GraphQL queries");
     /// Right after `proxy-cache-advanced`.
     const PRIORITY: i32 = 98;
     const PHASES: Phases = Phases::ACCESS

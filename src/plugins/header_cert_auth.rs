@@ -53,6 +53,7 @@ use crate::kit::auth::client_certificate::{CertificateAuth, SubjectMapping};
 use crate::kit::auth::token::decode_base64;
 use crate::model::pem;
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 
 pub struct HeaderCertAuth {
@@ -127,6 +128,7 @@ impl SubjectMapping for HeaderCertAuthCredential {
 
 impl Plugin for HeaderCertAuth {
     const NAME: &'static str = "header-cert-auth";
+    const LISTING: Listing = Listing::Authentication("Client certificates in a header");
     // Kong's is 1009, like that of `json-threat-protection`
     const PRIORITY: i32 = 1010;
     const PHASES: Phases = Phases::ACCESS;

@@ -57,6 +57,7 @@ use crate::kit::auth::header_credentials::{HEADERS, after_scheme};
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::kit::form;
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
 /// Headers that contain the time of the request.
@@ -133,6 +134,7 @@ pub struct HmacAuthCredential {
 
 impl Plugin for HmacAuth {
     const NAME: &'static str = "hmac-auth";
+    const LISTING: Listing = Listing::Authentication("HMAC-signed requests");
     const PRIORITY: i32 = 1030;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

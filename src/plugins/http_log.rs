@@ -41,6 +41,7 @@ use serde::Deserialize;
 use crate::kit::logs::http::{ServerUrl, deliver};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 use crate::services::http::HttpRequest;
@@ -54,6 +55,7 @@ pub struct HttpLog {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["http_endpoint", "method", "content_type"]))]
 pub struct Config {
     /// URL of the server. A username and password in it are sent as basic authentication. Its query
     /// is not sent.
@@ -102,6 +104,7 @@ fn header(_: Field) -> Field {
 
 impl Plugin for HttpLog {
     const NAME: &'static str = "http-log";
+    const LISTING: Listing = Listing::Observability("Log requests to an HTTP server");
     const PRIORITY: i32 = 12;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -26,6 +26,7 @@ use schema::types::IpOrCidr;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
 
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply};
 
 pub struct IpRestriction {
@@ -49,6 +50,7 @@ pub struct Config {
 
 impl Plugin for IpRestriction {
     const NAME: &'static str = "ip-restriction";
+    const LISTING: Listing = Listing::Security("Allow or deny IP addresses");
     const PRIORITY: i32 = 990;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -54,6 +54,7 @@ use crate::http::Headers;
 use crate::kit::form;
 use crate::kit::media_type::MediaType;
 use crate::kit::threats::ThreatResponse;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 /// Maximum size of a body if `max_body_size` is -1.
@@ -62,6 +63,7 @@ const MAX_BODY: usize = 16 * 1024 * 1024;
 const LARGE: usize = 256 * 1024;
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["max_body_size", "max_container_depth", "enforcement_mode"]))]
 pub struct Config {
     /// Maximum size of the body, in bytes. -1 for no limit of its own.
     #[field(default = 8192, between(-1, 2147483648))]
@@ -124,6 +126,7 @@ fn limit(value: Option<i64>) -> usize {
 
 impl Plugin for JsonThreatProtection {
     const NAME: &'static str = "json-threat-protection";
+    const LISTING: Listing = Listing::Security("Limit the size and depth of JSON");
     const PRIORITY: i32 = 1009;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

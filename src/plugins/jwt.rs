@@ -53,6 +53,7 @@ use crate::kit::auth::unverified;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::model::public_key::PublicKey;
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
 /// Maximum number of cached public keys.
@@ -75,6 +76,7 @@ struct CachedPublicKey {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["key_claim_name", "claims_to_verify"]))]
 pub struct Config {
     /// Query arguments that can contain the token.
     #[field(optional, default = ["jwt"], comma_separated)]
@@ -133,6 +135,7 @@ pub struct JwtSecret {
     pub key: String,
     #[field(optional, auto)]
     pub secret: String,
+    #[field(multiline)]
     pub rsa_public_key: Option<String>,
     #[field(optional, default = "HS256", one_of(ALGORITHMS))]
     pub algorithm: String,
@@ -158,6 +161,7 @@ fn check_public_key(value: &Value) -> Result<(), String> {
 
 impl Plugin for Jwt {
     const NAME: &'static str = "jwt";
+    const LISTING: Listing = Listing::Authentication("Signed tokens (RS, ES, HS)");
     const PRIORITY: i32 = 1450;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -34,6 +34,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::kit::auth::api_key::{self, ApiKeyAuth, ApiKeyConfig, ApiKeyCredential};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 
 pub struct KeyAuth(ApiKeyAuth);
@@ -73,6 +74,7 @@ impl ApiKeyCredential for KeyAuthCredential {
 
 impl Plugin for KeyAuth {
     const NAME: &'static str = "key-auth";
+    const LISTING: Listing = Listing::Authentication("API keys in a header, query or body");
     const PRIORITY: i32 = 1250;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -48,6 +48,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::kit::auth::api_key::{self, ApiKeyAuth, ApiKeyConfig, ApiKeyCredential};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 
 /// How hashes start.
@@ -143,6 +144,7 @@ impl ApiKeyCredential for KeyAuthEncCredential {
 
 impl Plugin for KeyAuthEnc {
     const NAME: &'static str = "key-auth-enc";
+    const LISTING: Listing = Listing::Authentication("API keys that are stored as a hash");
     /// The same as `key-auth` in Kong. Priorities are unique here.
     const PRIORITY: i32 = 1249;
     const PHASES: Phases = Phases::ACCESS;

@@ -57,6 +57,7 @@ use crate::kit::ldap::directory::{
 };
 use crate::kit::ldap::{LdapLogin, LdapLoginOptions};
 use crate::plugin::exchange::Credential;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes, Services};
 
 pub struct LdapAuth {
@@ -75,6 +76,7 @@ pub struct LdapAuth {
     Condition::eq(false),
     "'ldaps' and 'start_tls' cannot be enabled simultaneously",
 )))]
+#[record(important(&["ldap_host", "ldap_port", "ldaps"]))]
 pub struct Config {
     /// Host of the LDAP server.
     ldap_host: Host,
@@ -119,6 +121,7 @@ pub struct Config {
 
 impl Plugin for LdapAuth {
     const NAME: &'static str = "ldap-auth";
+    const LISTING: Listing = Listing::Authentication("Username and password in LDAP");
     const PRIORITY: i32 = 1200;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

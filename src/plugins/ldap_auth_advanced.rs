@@ -72,6 +72,7 @@ use crate::kit::ldap::directory::{
 use crate::kit::ldap::{LdapLogin, LdapLoginOptions};
 use crate::model::Consumer;
 use crate::plugin::exchange::Credential;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
 pub struct LdapAuthAdvanced {
@@ -97,6 +98,7 @@ pub struct LdapAuthAdvanced {
     )),
     check(Check::mutually_required(&["bind_dn", "ldap_password"])),
 )]
+#[record(important(&["ldap_host", "ldap_port", "ldaps"]))]
 pub struct Config {
     /// Host of the LDAP server.
     ldap_host: Host,
@@ -173,6 +175,7 @@ pub struct Config {
 
 impl Plugin for LdapAuthAdvanced {
     const NAME: &'static str = "ldap-auth-advanced";
+    const LISTING: Listing = Listing::Authentication("LDAP with groups");
     // Kong's is 1200, like that of `ldap-auth`
     const PRIORITY: i32 = 1201;
     const PHASES: Phases = Phases::ACCESS;

@@ -32,6 +32,7 @@ use crate::kit::durations::milliseconds;
 use crate::kit::logs::severity::{Severities, Severity};
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 
@@ -48,6 +49,7 @@ pub struct Loggly {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["key", "host", "port"]))]
 pub struct Config {
     /// Host name or IP address of the server.
     #[field(default = "logs-01.loggly.com")]
@@ -82,6 +84,7 @@ pub struct Config {
 
 impl Plugin for Loggly {
     const NAME: &'static str = "loggly";
+    const LISTING: Listing = Listing::Observability("Log requests to Loggly");
     const PRIORITY: i32 = 6;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -64,6 +64,7 @@ use crate::kit::auth::client_certificate::config::CertificateConfig;
 use crate::kit::auth::client_certificate::{
     CertificateAuth, CertificateAuthOptions, SubjectMapping,
 };
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 
 pub struct MtlsAuth {
@@ -133,6 +134,7 @@ impl SubjectMapping for MtlsAuthCredential {
 
 impl Plugin for MtlsAuth {
     const NAME: &'static str = "mtls-auth";
+    const LISTING: Listing = Listing::Authentication("Client certificates");
     const PRIORITY: i32 = 1600;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

@@ -28,4 +28,9 @@
 
 use crate::lua::function_plugin::function_plugin;
 
-function_plugin!(PostFunction, "post-function", -1000);
+function_plugin!(
+    PostFunction,
+    "post-function",
+    -1000,
+    "Run Lua code after other plugins"
+);

@@ -82,4 +82,9 @@
 
 use crate::lua::function_plugin::function_plugin;
 
-function_plugin!(PreFunction, "pre-function", 1_000_000);
+function_plugin!(
+    PreFunction,
+    "pre-function",
+    1_000_000,
+    "Run Lua code before other plugins"
+);

@@ -63,6 +63,7 @@ use serde::Deserialize;
 use crate::kit::cache::admin::{CachePaths, add_endpoints};
 use crate::kit::cache::config::CacheConfig;
 use crate::kit::cache::{self, ResponseCaching};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Services};
 
 pub struct ProxyCacheAdvanced(ResponseCaching);
@@ -91,6 +92,7 @@ impl RecordType for Config {
 
 impl Plugin for ProxyCacheAdvanced {
     const NAME: &'static str = "proxy-cache-advanced";
+    const LISTING: Listing = Listing::Caching("Cache responses, with more options");
     /// Right after `proxy-cache`.
     const PRIORITY: i32 = 99;
     const PHASES: Phases = Phases::ACCESS

@@ -81,6 +81,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use schema::check::at;
 use schema::types::{HeaderName, Path};
 use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
@@ -89,6 +90,8 @@ use serde_json::{Map, Value};
 use crate::http::Headers;
 use crate::kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use crate::kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
+use crate::plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
 };
@@ -137,6 +140,8 @@ enum CounterStore {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(aliases(redis::shorthands()))]
+#[record(group("Maximum requests", &Period::ALL.map(Period::name)))]
+#[record(important(&["limit_by", "policy", "fault_tolerant"]))]
 pub struct Config {
     /// Maximum requests per second.
     #[field(gt(0.0))]
@@ -165,10 +170,11 @@ pub struct Config {
     /// Path for `limit_by: path`. Requests with other paths are counted by IP address.
     path: Option<Path>,
     /// Where counters are kept.
-    #[field(default = "local", len_min(0), one_of(&["local", "cluster", "redis"]))]
+    #[field(title = "Counter storage", default = "local", len_min(0),
+        one_of(&["local", "cluster", "redis"]))]
     policy: Option<String>,
     /// Lets requests pass when counters are unavailable.
-    #[field(default = true)]
+    #[field(title = "Fault tolerance", default = true)]
     fault_tolerant: bool,
     redis: RedisConfig,
     /// Omits the rate-limit headers.
@@ -187,9 +193,11 @@ pub struct Config {
 
 impl Plugin for RateLimiting {
     const NAME: &'static str = "rate-limiting";
+    const LISTING: Listing = Listing::TrafficControl("Limits per consumer, IP address or path");
     const PRIORITY: i32 = 910;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
+    const LIMITS: Option<fn(&Object) -> RequestLimits> = Some(request_limits);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -447,6 +455,25 @@ impl Usage {
         set_number(headers, "RateLimit-Limit", limits[n].unwrap_or(0.0));
         set_number(headers, "RateLimit-Remaining", self.remaining[n]);
         set_number(headers, "RateLimit-Reset", self.reset as f64);
+    }
+}
+
+fn request_limits(config: &Object) -> RequestLimits {
+    let windows = Period::ALL.into_iter().filter_map(|period| {
+        Some(WindowLimit {
+            requests: config.get(period.name())?.as_f64()?,
+            seconds: period.seconds(),
+        })
+    });
+    let policy = at(config, "policy");
+    let is_synced = at(config, "sync_rate").as_f64() > Some(0.0);
+    RequestLimits {
+        windows: windows.collect(),
+        per: LimitedClient::named(at(config, "limit_by").as_str()),
+        is_shared: policy == "redis" || policy == "cluster",
+        is_sliding: false,
+        has_penalty: policy == "redis" && !is_synced,
+        throttles: false,
     }
 }
 

@@ -19,6 +19,7 @@ use schema::types::Url;
 use schema::{Record, Violations};
 use serde::Deserialize;
 
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply};
 
 pub struct Redirect {
@@ -46,6 +47,7 @@ pub struct Config {
 
 impl Plugin for Redirect {
     const NAME: &'static str = "redirect";
+    const LISTING: Listing = Listing::TrafficControl("Redirect to another URL");
     const PRIORITY: i32 = 779;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -24,6 +24,7 @@ use serde::Deserialize;
 use crate::http::{Headers, Need};
 use crate::kit::form;
 use crate::kit::form::MAX_BODY;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply};
 
 pub struct RequestSizeLimiting {
@@ -46,6 +47,7 @@ pub struct Config {
 
 impl Plugin for RequestSizeLimiting {
     const NAME: &'static str = "request-size-limiting";
+    const LISTING: Listing = Listing::TrafficControl("Maximum body size");
     const PRIORITY: i32 = 951;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -26,6 +26,7 @@ use crate::http::Need;
 use crate::http::host::split_port;
 use crate::http::query::{self, QueryValue};
 use crate::kit::form::{self, Form, FormBody, MAX_BODY};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply};
 use crate::services::NodeInfo;
 
@@ -45,6 +46,7 @@ pub struct Config {
     /// Content type of `body`. Unset: JSON.
     content_type: Option<String>,
     /// Complete response body, instead of `message`.
+    #[field(multiline)]
     body: Option<String>,
     /// Responds with a description of the request.
     #[field(default = false)]
@@ -55,6 +57,7 @@ pub struct Config {
 
 impl Plugin for RequestTermination {
     const NAME: &'static str = "request-termination";
+    const LISTING: Listing = Listing::TrafficControl("Return a fixed response");
     const PRIORITY: i32 = 2;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -79,6 +79,7 @@ use crate::kit::transform::{ChangeLists, JsonType, check_header, check_two_heade
 use crate::lua::request_changes::{
     RequestChangeOptions, RequestChanges, check_path, header_and_template, name_and_template,
 };
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 pub struct RequestTransformerAdvanced(RequestChanges);
@@ -180,6 +181,7 @@ struct AllowedRequestFields {
 
 impl Plugin for RequestTransformerAdvanced {
     const NAME: &'static str = "request-transformer-advanced";
+    const LISTING: Listing = Listing::Transformation("Change requests, also nested JSON");
     const PRIORITY: i32 = 802;
     const PHASES: Phases = Phases::ACCESS;
     type Config = Config;

@@ -56,6 +56,7 @@ use crate::http::Body;
 use crate::kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use crate::kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
 use crate::plugin::exchange::ResponseSource;
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
 };
@@ -148,6 +149,7 @@ fn check_order(limits: &Value) -> Result<(), String> {
 
 impl Plugin for ResponseRateLimiting {
     const NAME: &'static str = "response-ratelimiting";
+    const LISTING: Listing = Listing::TrafficControl("Limits set by response headers");
     const PRIORITY: i32 = 900;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;

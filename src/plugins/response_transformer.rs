@@ -46,6 +46,7 @@ use crate::kit::transform::json_response::{JsonResponses, json_coding};
 use crate::kit::transform::{
     ChangeLists, FieldChange, FieldValue, JsonType, check_two_headers, pair,
 };
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 pub struct ResponseTransformer {
@@ -103,6 +104,7 @@ struct ValueOptions {
 
 impl Plugin for ResponseTransformer {
     const NAME: &'static str = "response-transformer";
+    const LISTING: Listing = Listing::Transformation("Change response headers and body");
     const PRIORITY: i32 = 800;
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)

@@ -41,6 +41,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 
 use crate::model::Upstream;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 pub struct RouteByHeader(Config);
@@ -64,6 +65,7 @@ struct HeaderRule {
 
 impl Plugin for RouteByHeader {
     const NAME: &'static str = "route-by-header";
+    const LISTING: Listing = Listing::TrafficControl("Choose the upstream by a header");
     const PRIORITY: i32 = 850;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -50,6 +50,7 @@ use crate::http::path::{Ambiguity, escape};
 use crate::http::syntax::{is_host, is_target};
 use crate::lua::LuaOwner;
 use crate::lua::template::{RenderError, Template};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 pub struct RouteTransformerAdvanced {
@@ -118,6 +119,7 @@ fn host_label(value: String) -> Result<String, RenderError> {
 
 impl Plugin for RouteTransformerAdvanced {
     const NAME: &'static str = "route-transformer-advanced";
+    const LISTING: Listing = Listing::Transformation("Change host, port and path");
     const PRIORITY: i32 = 780;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

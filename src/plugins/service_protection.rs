@@ -39,12 +39,15 @@ use serde::Deserialize;
 
 use crate::kit::limits::advanced::{self, AdvancedLimits, LimitConfig, LimitUsage};
 use crate::kit::redis_options::RedisOptions;
+use crate::plugin::limits::{LimitedClient, RequestLimits};
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Scopes,
 };
 
 #[derive(Clone, Deserialize, Record)]
 #[expect(dead_code, reason = "dictionaries have no effect")]
+#[record(important(&["limit", "window_size", "window_type", "strategy"]))]
 pub struct Config {
     /// Lengths of the windows, in seconds. At most 6.
     window_size: Vec<f64>,
@@ -95,6 +98,7 @@ pub struct ServiceProtection {
 
 impl Plugin for ServiceProtection {
     const NAME: &'static str = "service-protection";
+    const LISTING: Listing = Listing::TrafficControl("A limit for all clients of a service");
     const PRIORITY: i32 = 901;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const SCOPES: Scopes = Scopes {
@@ -102,6 +106,8 @@ impl Plugin for ServiceProtection {
         ..Scopes::NO_CONSUMER
     };
     const PURPOSE: Purpose = Purpose::RateLimit;
+    const LIMITS: Option<fn(&Object) -> RequestLimits> =
+        Some(|config| advanced::request_limits(config, LimitedClient::Service));
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

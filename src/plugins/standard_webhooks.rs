@@ -44,6 +44,7 @@ use crate::http::Need;
 use crate::kit::auth::token::decode_base64;
 use crate::kit::form;
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
 
 /// Maximum number of signatures that are checked.
@@ -67,6 +68,7 @@ pub struct Config {
 
 impl Plugin for StandardWebhooks {
     const NAME: &'static str = "standard-webhooks";
+    const LISTING: Listing = Listing::Security("Verify signed webhooks");
     const PRIORITY: i32 = 760;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

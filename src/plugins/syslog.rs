@@ -34,6 +34,7 @@ use tokio::net::UnixDatagram;
 use crate::kit::logs::severity::{Severities, Severity};
 use crate::kit::logs::socket::drop_oversized;
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::{DeliveryOptions, Outbox};
 
@@ -94,6 +95,7 @@ pub struct Config {
 
 impl Plugin for Syslog {
     const NAME: &'static str = "syslog";
+    const LISTING: Listing = Listing::Observability("Log requests to syslog");
     const PRIORITY: i32 = 4;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -31,6 +31,7 @@ use serde::Deserialize;
 use crate::kit::durations::milliseconds;
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 
@@ -63,6 +64,7 @@ pub struct Config {
 
 impl Plugin for TcpLog {
     const NAME: &'static str = "tcp-log";
+    const LISTING: Listing = Listing::Observability("Log requests to a TCP server");
     const PRIORITY: i32 = 7;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -27,6 +27,7 @@
 use schema::{Record, Violations};
 use serde::Deserialize;
 
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Phases, Plugin, Scopes};
 
 pub struct TlsHandshakeModifier;
@@ -41,6 +42,7 @@ pub struct Config {
 
 impl Plugin for TlsHandshakeModifier {
     const NAME: &'static str = "tls-handshake-modifier";
+    const LISTING: Listing = Listing::Certificates("Request client certificates");
     const PRIORITY: i32 = 997;
     const PHASES: Phases = Phases::CERTIFICATE;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

@@ -43,6 +43,7 @@ use serde::Deserialize;
 
 use crate::http::syntax::same_variable;
 use crate::kit::auth::client_certificate::text::CertificateText;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 pub struct TlsMetadataHeaders(Config);
@@ -71,6 +72,7 @@ pub struct Config {
 
 impl Plugin for TlsMetadataHeaders {
     const NAME: &'static str = "tls-metadata-headers";
+    const LISTING: Listing = Listing::Transformation("Client certificates as headers");
     const PRIORITY: i32 = 996;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

@@ -30,6 +30,7 @@ use serde::Deserialize;
 use crate::kit::durations::milliseconds;
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 
@@ -54,6 +55,7 @@ pub struct Config {
 
 impl Plugin for UdpLog {
     const NAME: &'static str = "udp-log";
+    const LISTING: Listing = Listing::Observability("Log requests to a UDP server");
     const PRIORITY: i32 = 8;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -26,6 +26,7 @@ use std::time::Duration;
 use schema::{Record, Violations};
 use serde::Deserialize;
 
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 /// The default of services, in milliseconds.
@@ -48,6 +49,7 @@ pub struct Config {
 
 impl Plugin for UpstreamTimeout {
     const NAME: &'static str = "upstream-timeout";
+    const LISTING: Listing = Listing::TrafficControl("Timeouts of a route");
     const PRIORITY: i32 = 400;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;

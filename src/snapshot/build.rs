@@ -15,6 +15,7 @@ use crate::plugin::{Descriptor, Phases, Services};
 use crate::plugins::{PLUGINS, plugin};
 use crate::router::{self, RouterFlavor};
 use crate::snapshot::instance::BuiltPlugin;
+use crate::snapshot::latencies::PluginLatencies;
 use crate::snapshot::plan::{InstancesByScope, ScopedInstance};
 use crate::snapshot::shared_route::SharedRoutes;
 use crate::snapshot::target::Destination;
@@ -335,6 +336,7 @@ impl SnapshotBuilder {
             protocols,
             rewrite,
             buffers,
+            latencies: PluginLatencies::default(),
         })
     }
 

@@ -168,7 +168,7 @@ impl EffectivePlugins {
     }
 
     /// The plugins that run, except for those that this node doesn't have.
-    fn descriptors(&self) -> impl Iterator<Item = (&PluginRow, &'static Descriptor)> {
+    pub fn descriptors(&self) -> impl Iterator<Item = (&PluginRow, &'static Descriptor)> {
         let running = self.plugins.iter().filter_map(|each| each.running.as_ref());
         running.filter_map(|row| Some((&**row, plugin(&row.name)?)))
     }

@@ -10,8 +10,10 @@
 //! | [`effective`] | lists the plugins of a route, and what they mean for clients |
 //! | [`explain`] | explains which routes a request doesn't match |
 //! | [`instance`] | creates plugins, and replaces those that can't be used |
+//! | [`latencies`] | how long the plugins of a route take |
 //! | [`offline`] | snapshots without a node |
 //! | [`plan`] | which plugin configurations run on a request |
+//! | [`reach`] | which requests a plugin would run on, if it was saved |
 //! | [`service`] | services |
 //! | [`shared_route`] | routes that share their requests |
 //! | [`target`] | selects the address for a request |
@@ -24,8 +26,10 @@ pub mod certificates;
 pub mod effective;
 pub mod explain;
 pub mod instance;
+pub mod latencies;
 pub mod offline;
 pub mod plan;
+pub mod reach;
 pub mod service;
 pub mod shared_route;
 pub mod target;
@@ -49,6 +53,7 @@ use crate::router::{PathHandling, Router, RouterFlavor, RouterInput};
 pub use build::{Destinations, SnapshotBuilder};
 pub use certificate_requests::CertificateRequests;
 pub use certificates::Certificates;
+pub use latencies::PluginLatencies;
 pub use plan::PluginPlan;
 pub use service::{ServiceDefaults, ServiceEntry, Timeouts, client_pair};
 pub use target::{AddressPreview, AddressSelection, Destination, SelectedAddress};
@@ -79,6 +84,7 @@ pub struct RouteEntry {
     pub rewrite: RequestRewrite,
     /// `request_buffering`
     pub buffers: bool,
+    pub latencies: PluginLatencies,
 }
 
 impl AsRef<Route> for RouteEntry {

@@ -18,6 +18,7 @@ const TESTS: &[&str] = &[
     include_str!("collections.rs"),
     include_str!("consumer_groups.rs"),
     include_str!("dbless.rs"),
+    include_str!("dry_run.rs"),
     include_str!("elements.rs"),
     include_str!("events.rs"),
     include_str!("explain.rs"),

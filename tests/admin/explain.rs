@@ -318,3 +318,46 @@ fn the_node_says_whether_it_can_connect_to_a_new_service() {
         .expect(400);
     assert_eq!(node.admin.get("/services").expect(200)["data"], json!([]));
 }
+
+#[test]
+fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
+    let node = Node::start(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin.add("/consumers/anna/key-auth", json!({}));
+    node.admin.add("/consumer_groups", json!({"name": "gold"}));
+    let membership = json!({"group": "gold"});
+    node.admin
+        .add("/consumers/anna/consumer_groups", membership);
+    let limit = json!({"name": "rate-limiting", "config": {"minute": 5}});
+    node.admin.add("/consumer_groups/gold/plugins", limit);
+    let key = json!({"name": "key-auth"});
+    let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
+    let office = json!({"name": "ip-restriction", "config": {"allow": ["10.0.0.0/8"]}});
+    let routes = [
+        ("public", vec![], "allowed"),
+        ("key", vec![key.clone()], "allowed"),
+        ("password", vec![json!({"name": "basic-auth"})], "denied"),
+        ("staff", vec![key.clone(), acl], "denied"),
+        ("office", vec![key, office], "conditional"),
+    ];
+    for (name, plugins, _) in &routes {
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        node.admin.add("/routes", route);
+        for plugin in plugins {
+            let path = format!("/routes/{name}/plugins");
+            node.admin.add(&path, plugin.clone());
+        }
+    }
+    let access = node.admin.get("/consumers/anna/access").expect(200);
+    for (name, _, result) in routes {
+        let mut listed = access["data"].as_array().expect("a list").iter();
+        let route = listed
+            .find(|each| each["route"]["name"] == name)
+            .expect(name);
+        assert_eq!(route["result"], result, "{route}");
+        assert_eq!(route["rate_limit"], "5/min per consumer");
+    }
+    let consumers = node.admin.get("/consumers?details=1").expect(200);
+    let details = json!({"groups": ["gold"], "credentials": {"key-auth": 1}});
+    assert_eq!(consumers["data"][0]["details"], details);
+}

@@ -27,8 +27,13 @@ fn entity_schemas_are_up_to_date() {
                 ".expressions"
             };
             let path = folder.join(format!("{}{suffix}.json", entity.name));
-            let described =
-                serde_json::to_string_pretty(&describe::entity(entity, &context)).unwrap() + "\n";
+            let described = serde_json::to_string_pretty(&describe::entity(
+                entity,
+                &context,
+                describe::SchemaFormat::Kong,
+            ))
+            .unwrap()
+                + "\n";
             if update {
                 std::fs::create_dir_all(&folder).unwrap();
                 std::fs::write(&path, described).unwrap();

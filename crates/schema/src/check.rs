@@ -104,6 +104,24 @@ impl Condition {
 }
 
 impl Check {
+    /// The fields that the check is about. Those that have to be corrected come first.
+    pub fn fields(&self) -> Vec<&'static str> {
+        match self {
+            Self::AtLeastOneOf(fields)
+            | Self::OnlyOneOf(fields)
+            | Self::MutuallyExclusive(fields)
+            | Self::MutuallyRequired(fields)
+            | Self::Distinct(fields)
+            | Self::Dynamic { fields, .. } => fields.clone(),
+            Self::Custom { fields, .. } | Self::Contextual { fields, .. } => fields.to_vec(),
+            Self::Conditional { when, then, .. } => vec![*then, *when],
+            Self::ConditionalAtLeastOneOf { when, then, or, .. } => {
+                let others = or.iter().flat_map(|(_, fields, _)| fields);
+                then.iter().chain(others).chain([when]).copied().collect()
+            }
+        }
+    }
+
     pub fn at_least_one_of(fields: &[&'static str]) -> Self {
         Self::AtLeastOneOf(fields.to_vec())
     }

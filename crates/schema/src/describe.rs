@@ -6,23 +6,38 @@ use serde_json::{Map, Value, json};
 use crate::check::{Check, Condition};
 use crate::complete::EffectiveSchema;
 use crate::field::{Field, FieldKind, OnDelete, Rule};
+use crate::form;
 use crate::record::{EntitySchema, RecordSchema, Shorthand, ShorthandMeaning, Subschema};
 use crate::validate::ValidationContext;
 
+/// What a description contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SchemaFormat {
+    /// The same as in Kong.
+    Kong,
+    /// Also what forms need: see [`form::details`], and the fields of each check.
+    Detailed,
+}
+
 /// `GET /schemas/{entity}`.
-pub fn entity(schema: &EntitySchema, context: &ValidationContext) -> Value {
+pub fn entity(schema: &EntitySchema, context: &ValidationContext, format: SchemaFormat) -> Value {
     let shape = EffectiveSchema::of(schema.record, context);
     let of = SchemaName {
         name: schema.name,
         plugin: false,
+        format,
     };
     let fields: Vec<Value> = shape.fields().map(|f| named(f, of)).collect();
-    json!({ "fields": fields, "entity_checks": checks(&schema.record.checks) })
+    json!({ "fields": fields, "entity_checks": checks(&schema.record.checks, of) })
 }
 
 /// `GET /schemas/plugins/{name}` etc.: the additional schema of a plugin or vault.
-pub fn subschema(subschema: &Subschema, name: &str) -> Value {
-    let of = SchemaName { name, plugin: true };
+pub fn subschema(subschema: &Subschema, name: &str, format: SchemaFormat) -> Value {
+    let of = SchemaName {
+        name,
+        plugin: true,
+        format,
+    };
     // Kong has no consumer groups here, so it does not say that a plugin cannot have one
     let mut fields: Vec<Value> = subschema
         .fields
@@ -35,7 +50,7 @@ pub fn subschema(subschema: &Subschema, name: &str) -> Value {
         described.insert("required".to_owned(), true.into());
         fields.push(json!({ "config": described }));
     }
-    json!({ "fields": fields, "entity_checks": checks(&subschema.checks) })
+    json!({ "fields": fields, "entity_checks": checks(&subschema.checks, of) })
 }
 
 /// The schema to describe.
@@ -44,10 +59,15 @@ struct SchemaName<'a> {
     /// Name of the plugin or entity, for messages.
     name: &'a str,
     plugin: bool,
+    format: SchemaFormat,
 }
 
 fn named(field: &Field, of: SchemaName) -> Value {
-    json!({ field.name: describe(field, of) })
+    let mut described = describe(field, of);
+    if of.format == SchemaFormat::Detailed {
+        described.extend(form::details(field));
+    }
+    json!({ field.name: described })
 }
 
 fn put(out: &mut Map<String, Value>, name: &str, value: Value) {
@@ -151,7 +171,7 @@ fn record(record: &RecordSchema, of: SchemaName) -> Map<String, Value> {
         ("fields".to_owned(), fields.into()),
     ]);
     if !record.checks.is_empty() {
-        out.insert("entity_checks".to_owned(), checks(&record.checks));
+        out.insert("entity_checks".to_owned(), checks(&record.checks, of));
     }
     if !record.shorthands.is_empty() {
         let shorthands: Vec<Value> = record.shorthands.iter().map(|s| shorthand(s, of)).collect();
@@ -237,8 +257,15 @@ fn describe_match(condition: &Condition) -> Value {
     }
 }
 
-fn checks(checks: &[Check]) -> Value {
-    checks.iter().map(describe_check).collect()
+fn checks(checks: &[Check], of: SchemaName) -> Value {
+    let described = checks.iter().map(|check| {
+        let mut described = describe_check(check);
+        if of.format == SchemaFormat::Detailed {
+            described["fields"] = check.fields().into();
+        }
+        described
+    });
+    described.collect()
 }
 
 fn describe_check(check: &Check) -> Value {

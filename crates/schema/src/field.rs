@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::form::FormOptions;
 use crate::record::RecordSchema;
 
 /// A field: its kind, default and rules. Created by `#[field(...)]`, with a method call per item.
@@ -44,6 +45,7 @@ pub struct Field {
     pub next_element: Option<fn(&str) -> bool>,
     /// For records: what a text stands for that is given instead of one.
     pub text_shorthand: Option<fn(&str) -> Value>,
+    pub form: FormOptions,
 }
 
 /// The type of a field's value.
@@ -143,6 +145,7 @@ impl Field {
             error: None,
             next_element: None,
             text_shorthand: None,
+            form: FormOptions::default(),
         }
     }
 
@@ -167,6 +170,18 @@ impl Field {
         if !doc.is_empty() {
             self.doc = doc;
         }
+        self
+    }
+
+    /// The label in forms, if the name doesn't make a good one.
+    pub fn title(mut self, title: &'static str) -> Self {
+        self.form.title = Some(title);
+        self
+    }
+
+    /// Texts usually have several lines, such as code or certificates.
+    pub fn multiline(mut self) -> Self {
+        self.form.multiline = true;
         self
     }
 

@@ -16,6 +16,7 @@
 //! | [`rules`] | rules for a value, with their messages |
 //! | [`lua`] | Lua patterns and Lua's table format |
 //! | [`violations`] | a tree of errors, and Kong's message for it |
+//! | [`form`] | what forms need to know about a field: title, group, unit |
 //! | [`describe`] | formats schemas like `GET /schemas/...` |
 
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub mod closest;
 pub mod complete;
 pub mod describe;
 pub mod field;
+pub mod form;
 pub mod hints;
 pub mod host;
 pub mod infer;

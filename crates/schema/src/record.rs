@@ -83,6 +83,41 @@ impl RecordSchema {
         self
     }
 
+    /// The fields that people need most. Forms show them first, in this order, and fold others.
+    ///
+    /// # Panics
+    /// If one of the fields doesn't exist.
+    pub fn important(mut self, names: &[&str]) -> Self {
+        for (at, name) in names.iter().enumerate() {
+            self.declared(name).form.order = Some(at);
+        }
+        self
+    }
+
+    /// Fields that forms show together, with this title.
+    ///
+    /// # Panics
+    /// If one of the fields doesn't exist.
+    pub fn group(mut self, title: &'static str, names: &[&str]) -> Self {
+        for name in names {
+            self.declared(name).form.group = Some(title);
+        }
+        self
+    }
+
+    /// Makes all fields a group, for a record that is [merged](Self::merged) with others.
+    pub fn section(mut self, title: &'static str) -> Self {
+        for field in &mut self.fields {
+            field.form.group = Some(title);
+        }
+        self
+    }
+
+    fn declared(&mut self, name: &str) -> &mut Field {
+        let found = self.fields.iter_mut().find(|field| field.name == name);
+        found.unwrap_or_else(|| panic!("the record has no field {name}"))
+    }
+
     pub fn get(&self, name: &str) -> Option<&Field> {
         self.fields.iter().find(|f| f.name == name)
     }

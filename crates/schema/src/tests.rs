@@ -424,7 +424,7 @@ fn described_field(described: &Value, name: &str) -> Value {
 
 #[test]
 fn descriptions() {
-    let described = describe::entity(Thing::entity(), &context());
+    let described = describe::entity(Thing::entity(), &context(), describe::SchemaFormat::Kong);
     assert_eq!(
         described_field(&described, "port"),
         json!({"type": "integer", "required": true, "default": 80, "between": [0, 65535]})
@@ -442,7 +442,11 @@ fn descriptions() {
         described["entity_checks"][0],
         json!({"at_least_one_of": ["name", "secret"]})
     );
-    let plain = describe::subschema(&subschema("things", "plain").expect("installed"), "plain");
+    let plain = describe::subschema(
+        &subschema("things", "plain").expect("installed"),
+        "plain",
+        describe::SchemaFormat::Kong,
+    );
     assert_eq!(
         plain["fields"][0]["config"]["shorthand_fields"][0]["redis_host"]["deprecation"],
         json!({

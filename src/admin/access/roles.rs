@@ -31,6 +31,7 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
             &[
                 ("*", READ, false),
                 ("/explain", &["create"], false),
+                ("/plugins/dry-run", &["create"], false),
                 ("/search", &["create"], false),
             ],
         ),
@@ -89,6 +90,7 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/search", READ, false),
                 ("/consumers", READ, false),
                 ("/consumers/*", READ, false),
+                ("/consumers/*/access", READ, false),
                 ("/consumer_groups", READ, false),
                 ("/consumer_groups/*", READ, false),
                 ("/series", READ, false),

@@ -4,6 +4,7 @@ pub mod cache;
 pub mod cluster;
 pub mod clustering;
 pub mod config;
+pub mod dry_run;
 pub mod explain;
 pub mod log_level;
 pub mod metrics;
@@ -27,6 +28,7 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     cluster::endpoints(table, context);
     clustering::endpoints(table);
     config::endpoints(table, context);
+    dry_run::endpoints(table);
     explain::endpoints(table);
     log_level::endpoints(table);
     metrics::endpoints(table);

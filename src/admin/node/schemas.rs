@@ -1,8 +1,10 @@
 //! `/schemas`: the schemas of entities, and validation.
 
-use schema::describe;
+use schema::describe::{self, SchemaFormat};
+use serde_json::Value;
 
 use crate::admin::entities::input;
+use crate::admin::overrides::plugins;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -36,19 +38,34 @@ async fn entity(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::ok(&describe::entity(
         entity,
         &call.context.schemas.context(),
+        format(&call),
     )))
+}
+
+fn format(call: &AdminRequest) -> SchemaFormat {
+    match call.query.is_on("details") {
+        true => SchemaFormat::Detailed,
+        false => SchemaFormat::Kong,
+    }
 }
 
 /// The schema of a plugin.
 pub async fn plugin(call: AdminRequest) -> AdminResult {
-    subschema(&call, "plugins", "plugin")
+    let mut schema = subschema(&call, "plugins", "plugin")?;
+    let mut available = call.context.plugins.iter();
+    if format(&call) == SchemaFormat::Detailed
+        && let Some(plugin) = available.find(|plugin| plugin.name == call.param("name"))
+    {
+        plugins::add_details(&mut schema, plugin);
+    }
+    Ok(AdminResponse::ok(&schema))
 }
 
 async fn vault(call: AdminRequest) -> AdminResult {
-    subschema(&call, "vaults", "vault")
+    Ok(AdminResponse::ok(&subschema(&call, "vaults", "vault")?))
 }
 
-fn subschema(call: &AdminRequest, entity: &str, what: &str) -> AdminResult {
+fn subschema(call: &AdminRequest, entity: &str, what: &str) -> Result<Value, AdminResponse> {
     let name = call.param("name");
     let own = entities::entity(entity)
         .and_then(|e| e.selector)
@@ -65,7 +82,7 @@ fn subschema(call: &AdminRequest, entity: &str, what: &str) -> AdminResult {
             None => missing,
         }
     })?;
-    Ok(AdminResponse::ok(&describe::subschema(&subschema, name)))
+    Ok(describe::subschema(&subschema, name, format(call)))
 }
 
 /// Checks whether the schema would accept a body.

@@ -244,11 +244,17 @@ struct ShownSeries {
     series: FoundSeries,
 }
 
-async fn series(call: AdminRequest) -> AdminResult {
-    if !call.context.services.traffic.is_enabled() {
-        let hint = "set traffic_history_size, and restart the node";
-        return Err(AdminResponse::message(404, "no requests are counted").hint(hint));
+/// Fails if the node doesn't count requests.
+pub fn require_counts(call: &AdminRequest) -> Result<(), AdminResponse> {
+    if call.context.services.traffic.is_enabled() {
+        return Ok(());
     }
+    let hint = "set traffic_history_size, and restart the node";
+    Err(AdminResponse::message(404, "no requests are counted").hint(hint))
+}
+
+async fn series(call: AdminRequest) -> AdminResult {
+    require_counts(&call)?;
     let subject = call.query.get("of").unwrap_or_default();
     let Ok(of) = serde_json::from_value::<TrafficSubject>(subject.into()) else {
         let message = "of: expected all, node, service, route, target or consumer";

@@ -29,6 +29,11 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
         "/config",
         "Replace the whole configuration (only without a database)",
     ),
+    (
+        "GET",
+        "/consumers/{consumers}/access",
+        "The routes that a consumer can call, and how often",
+    ),
     ("GET", "/debug/node/log-level", "The log level"),
     (
         "PUT",
@@ -44,6 +49,11 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
     ("GET", "/events", "What has happened, as a list or a stream"),
     ("GET", "/metrics", "Metrics in the format of Prometheus"),
     ("GET", "/openapi.json", "This description"),
+    (
+        "POST",
+        "/plugins/dry-run",
+        "Requests that a limit would have rejected in the last hour",
+    ),
     ("GET", "/plugins/enabled", "Names of the available plugins"),
     (
         "POST",
@@ -128,6 +138,24 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "A measure, with - for the reverse order",
     ),
     ("/series", "size", "integer", "Maximum number of series"),
+    (
+        "/plugins/enabled",
+        "details",
+        "string",
+        "1: with the group and title of each plugin",
+    ),
+    (
+        "/schemas/{name}",
+        "details",
+        "string",
+        "1: with what forms need",
+    ),
+    (
+        "/schemas/plugins/{name}",
+        "details",
+        "string",
+        "1: with what forms need",
+    ),
     ("/events", "type", "string", "change, health, node or alert"),
     ("/events", "size", "integer", "Maximum number of events"),
     ("/requests", "route", "string", "Name or ID of a route"),

@@ -18,13 +18,15 @@ use crate::admin::node::explain;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
+use crate::admin::usage;
 use crate::catalog::Catalog;
-use crate::model::{Route, Sni, pem};
+use crate::model::{ConsumerGroupConsumer, Route, Sni, pem};
 use crate::snapshot::certificates::find_by_server_name;
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// Collections with details.
-const DETAILED: [(&str, DetailKind); 5] = [
+const DETAILED: [(&str, DetailKind); 6] = [
+    ("/consumers", DetailKind::Consumer),
     ("/routes", DetailKind::Route),
     ("/services/{services}/routes", DetailKind::Route),
     ("/upstreams", DetailKind::Upstream),
@@ -36,6 +38,7 @@ static WORKERS: Semaphore = Semaphore::const_new(2);
 
 #[derive(Clone, Copy)]
 enum DetailKind {
+    Consumer,
     Route,
     Upstream,
     Certificate,
@@ -60,19 +63,19 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
     }
     let context = Arc::clone(&call.context);
     let explains = explain::may_explain(&call).is_ok();
-    let routes = call
-        .may_read(Route::entity().name)
-        .then(|| Arc::clone(&call.catalog));
+    let reads_routes = call.may_read(Route::entity().name);
+    let catalog = Arc::clone(&call.catalog);
     let mut body = body_of(&inner(call).await?);
     let _permit = WORKERS.acquire().await;
     let detailed = actix_web::rt::task::spawn_blocking(move || {
         match kind {
+            DetailKind::Consumer => add_credentials(&catalog, &mut body),
             DetailKind::Route if explains => add_access(&context, &mut body),
             DetailKind::Route => {}
             DetailKind::Upstream => add_health(&context, &mut body),
             DetailKind::Certificate => {
                 add_validity(&mut body);
-                if let Some(catalog) = routes {
+                if reads_routes {
                     add_routes(&catalog, &mut body);
                 }
             }
@@ -96,6 +99,27 @@ pub fn entities(body: &mut Value) -> Vec<&mut Value> {
 
 pub fn id(entity: &Value) -> Option<Uuid> {
     entity["id"].as_str()?.parse().ok()
+}
+
+/// The names of each consumer's groups, and how many credentials of each kind it has.
+fn add_credentials(catalog: &Catalog, body: &mut Value) {
+    let kinds: Vec<_> = usage::credentials().collect();
+    for consumer in entities(body) {
+        let Some(id) = id(consumer) else { continue };
+        let memberships = catalog.children(ConsumerGroupConsumer::entity().name, "consumer", id);
+        let groups = memberships.filter_map(|row| {
+            let group = row.typed::<ConsumerGroupConsumer>()?.consumer_group;
+            catalog.get("consumer_groups", &group.id)?.name()
+        });
+        let mut details = json!({"groups": groups.collect::<Vec<_>>(), "credentials": {}});
+        for kind in &kinds {
+            let count = catalog.children(kind.name, "consumer", id).count();
+            if count > 0 {
+                details["credentials"][kind.nested_path()] = count.into();
+            }
+        }
+        consumer["details"] = details;
+    }
 }
 
 /// Routes that aren't served get no details, for example because their service is disabled.

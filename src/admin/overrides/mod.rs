@@ -4,7 +4,7 @@ mod certificates;
 mod consumer_groups;
 mod consumers;
 pub mod details;
-mod plugins;
+pub mod plugins;
 pub mod target_health;
 mod targets;
 mod upstreams;

@@ -32,6 +32,7 @@ const DICTIONARIES: &[&str] = &[
 ];
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["strategy", "cache_ttl", "content_type"]))]
 pub struct CacheConfig {
     /// Status codes to cache.
     #[field(default = [200, 301, 404], len_min(1), elements(|e| e.between(100, 900)))]

@@ -28,6 +28,7 @@ const ONLY_TEXT: &str = "Answer only with the resulting text, without explanatio
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct TransformerConfig {
     /// What the model should do with the body.
+    #[field(multiline)]
     prompt: String,
     /// Regular expression for the part of the answer that is used.
     #[field(check("is_regex", check_pattern))]

@@ -111,7 +111,11 @@ fn schemas_are_those_of_kong() {
     ] {
         assert_eq!(validated(plugin, config), Err(errors));
     }
-    let described = schema::describe::subschema(&plugin.subschema(), "mine");
+    let described = schema::describe::subschema(
+        &plugin.subschema(),
+        "mine",
+        schema::describe::SchemaFormat::Kong,
+    );
     let fields = described["fields"].as_array().expect("a list");
     let config = &fields.last().expect("config")["config"];
     assert_eq!(

@@ -24,6 +24,7 @@ const DAY: f64 = 86_400.0;
     dead_code,
     reason = "some options have no effect, and others can only be null"
 )]
+#[record(important(&["account_email", "domains", "tos_accepted", "storage"]))]
 pub struct Config {
     /// Email address of the account at the ACME server.
     #[field(matches("%w*%p*@+%w*%.?%w*"), referenceable, encrypted)]

@@ -63,6 +63,7 @@ use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, EntityType, Violations};
 
 use crate::http::host;
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, Scopes, Services,
 };
@@ -82,6 +83,7 @@ pub struct Acme {
 
 impl Plugin for Acme {
     const NAME: &'static str = "acme";
+    const LISTING: Listing = Listing::Certificates("Certificates from Let's Encrypt");
     const PRIORITY: i32 = 1705;
     const PHASES: Phases = Phases::CERTIFICATE.or(Phases::REWRITE);
     const SCOPES: Scopes = Scopes {

@@ -102,6 +102,7 @@ use crate::kit::transform::headers::remove_other_spellings;
 use crate::kit::transform::json_response::{JsonResponses, json_coding};
 use crate::kit::{auth, functions, llm};
 use crate::plugin::exchange::ResponseSource;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState};
 
 const NOT_JSON: &str = "content-type header does not match request body, or bad JSON formatting";
@@ -173,6 +174,7 @@ pub struct Config {
 
 impl Plugin for AiProxy {
     const NAME: &'static str = "ai-proxy";
+    const LISTING: Listing = Listing::LanguageModels("One format for several providers");
     const PRIORITY: i32 = 770;
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)

@@ -77,6 +77,7 @@ use crate::kit::aws::credentials::{
 use crate::kit::aws::domain;
 use crate::kit::aws::signature::{RequestSigner, SignedParts, encode};
 use crate::kit::{form, functions};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use crate::services::http::{HttpClient, HttpRequest};
 use crate::services::tunnel::HttpProxy;
@@ -97,6 +98,7 @@ pub struct AwsLambda {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["function_name", "aws_region", "aws_key", "aws_secret"]))]
 pub struct Config {
     /// Timeout for calling the function, in milliseconds.
     #[field(default = 60_000)]
@@ -190,6 +192,7 @@ pub struct Config {
 
 impl Plugin for AwsLambda {
     const NAME: &'static str = "aws-lambda";
+    const LISTING: Listing = Listing::Functions("Call AWS Lambda");
     const PRIORITY: i32 = 750;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

@@ -66,6 +66,7 @@ use uuid::Uuid;
 
 use crate::kit::upstream_failure::has_upstream_failed;
 use crate::model::Service;
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, RequestState, Scopes,
     Services,
@@ -112,6 +113,7 @@ pub struct Config {
 
 impl Plugin for CircuitBreaker {
     const NAME: &'static str = "circuit-breaker";
+    const LISTING: Listing = Listing::TrafficControl("Stop calling a failing service");
     /// After all plugins that change where a request is sent, and after caches.
     const PRIORITY: i32 = 97;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);

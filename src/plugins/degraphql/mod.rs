@@ -57,6 +57,7 @@ use crate::http::Method;
 use crate::http::message::path_of;
 use crate::kit::form::{self, FormBody};
 use crate::kit::functions;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use route::DegraphqlRoute;
 
@@ -74,6 +75,7 @@ pub struct Config {
 
 impl Plugin for Degraphql {
     const NAME: &'static str = "degraphql";
+    const LISTING: Listing = Listing::Transformation("REST paths for GraphQL queries");
     /// Kong's is 1500. After authentication, which needs the original query string.
     const PRIORITY: i32 = 940;
     const PHASES: Phases = Phases::ACCESS;

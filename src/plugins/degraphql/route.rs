@@ -28,7 +28,7 @@ pub struct DegraphqlRoute {
     #[field(starts_with("/"))]
     pub uri: String,
     /// GraphQL document with one operation.
-    #[field(check("query", check_query))]
+    #[field(multiline, check("query", check_query))]
     pub query: String,
 }
 

@@ -102,6 +102,7 @@ use crate::http::Headers;
 use crate::kit::limits;
 use crate::kit::limits::advanced::{self, AdvancedLimits, LimitConfig, LimitUsage};
 use crate::kit::redis_options::RedisOptions;
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Scopes, Services,
 };
@@ -118,6 +119,7 @@ const LIMIT_REACHED: &str = "API rate limit exceeded";
 
 #[derive(Clone, Deserialize, Record)]
 #[expect(dead_code, reason = "the dictionary has no effect")]
+#[record(important(&["limit", "window_size", "identifier", "strategy"]))]
 pub struct Config {
     /// Whose queries share a limit.
     #[field(default = "consumer", one_of(&["ip", "credential", "consumer"]))]
@@ -178,6 +180,7 @@ struct CountedQuery {
 
 impl Plugin for GraphqlRateLimitingAdvanced {
     const NAME: &'static str = "graphql-rate-limiting-advanced";
+    const LISTING: Listing = Listing::TrafficControl("Limits by the cost of GraphQL queries");
     const PRIORITY: i32 = 902;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const SCOPES: Scopes = Scopes {

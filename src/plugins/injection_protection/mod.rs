@@ -71,6 +71,7 @@ use serde::Deserialize;
 use crate::http::query;
 use crate::kit::form;
 use crate::kit::threats::ThreatResponse;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 use detector::InjectionDetector;
 
@@ -125,6 +126,7 @@ pub struct InjectionProtection {
 
 impl Plugin for InjectionProtection {
     const NAME: &'static str = "injection-protection";
+    const LISTING: Listing = Listing::Security("Block injected SQL and scripts");
     const PRIORITY: i32 = 1007;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

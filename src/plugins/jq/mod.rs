@@ -70,6 +70,7 @@ use crate::http::{Body, Headers, Need};
 use crate::kit::form;
 use crate::kit::gzip::{self, BodyCoding};
 use crate::kit::media_type::{self, MediaType};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use program::{JqOptions, JqProgram, ProgramError};
 
@@ -97,9 +98,10 @@ struct BodyProgram {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::at_least_one_of(&["request_jq_program", "response_jq_program"])))]
+#[record(important(&["request_jq_program", "response_jq_program"]))]
 pub struct Config {
     /// Program for the bodies of requests.
-    #[field(check("jq_program", check_program))]
+    #[field(multiline, check("jq_program", check_program))]
     request_jq_program: Option<String>,
     /// Format of the output of `request_jq_program`.
     request_jq_program_options: JqOptions,
@@ -108,7 +110,7 @@ pub struct Config {
         elements(|media_type| media_type.check("media_type", media_type::check)))]
     request_if_media_type: Option<Vec<String>>,
     /// Program for the bodies of responses.
-    #[field(check("jq_program", check_program))]
+    #[field(multiline, check("jq_program", check_program))]
     response_jq_program: Option<String>,
     /// Format of the output of `response_jq_program`.
     response_jq_program_options: JqOptions,
@@ -123,6 +125,7 @@ pub struct Config {
 
 impl Plugin for Jq {
     const NAME: &'static str = "jq";
+    const LISTING: Listing = Listing::Transformation("Change JSON with jq");
     const PRIORITY: i32 = 811;
     const PHASES: Phases = Phases::ACCESS.or(Phases::RESPONSE);
     const SCOPES: Scopes = Scopes {

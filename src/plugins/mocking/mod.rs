@@ -74,6 +74,7 @@ use schema::{Check, Object, Record, Value, Violations};
 use serde::Deserialize;
 
 use crate::kit::openapi::specification::{Specification, StatusCode};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use offers::{Offer, Offers};
 
@@ -90,6 +91,7 @@ pub struct Mocking {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::custom(&["min_delay_time", "max_delay_time"], check_delay)))]
+#[record(important(&["api_specification"]))]
 pub struct Config {
     /// Not supported, because Troop has no Dev Portal. Use `api_specification`.
     #[field(check("filename", |_| Err("there is no Dev Portal with specifications; use \
@@ -97,7 +99,7 @@ pub struct Config {
     #[expect(dead_code, reason = "it is always rejected")]
     api_specification_filename: Option<String>,
     /// The OpenAPI specification.
-    #[field(check("specification", check_specification))]
+    #[field(multiline, check("specification", check_specification))]
     api_specification: Option<String>,
     /// Delays responses by a random time.
     #[field(optional, default = false)]
@@ -144,6 +146,7 @@ fn check_delay(config: &Object) -> Result<(), Violations> {
 
 impl Plugin for Mocking {
     const NAME: &'static str = "mocking";
+    const LISTING: Listing = Listing::TrafficControl("Responses from an OpenAPI document");
     const PRIORITY: i32 = -1;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

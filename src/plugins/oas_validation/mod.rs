@@ -102,6 +102,7 @@ use crate::kit::media_type::MediaType;
 use crate::kit::openapi::parameter::{ParameterError, ParameterLocation};
 use crate::kit::openapi::specification::Specification;
 use crate::kit::{form, json_schema, unique_json};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use body::{BodyFormat, BodyType};
 use form::FormBody;
@@ -129,8 +130,10 @@ pub struct OasValidation {
     &["api_spec", "api_spec_encoded", "validate_response_body"],
     check_specification
 )))]
+#[record(important(&["api_spec", "validate_request_body", "validate_response_body"]))]
 pub struct Config {
     /// The OpenAPI specification, as JSON or YAML.
+    #[field(multiline)]
     api_spec: String,
     /// Tells clients what is wrong.
     #[field(optional, default = false)]
@@ -194,6 +197,7 @@ struct InvalidRequest {
 
 impl Plugin for OasValidation {
     const NAME: &'static str = "oas-validation";
+    const LISTING: Listing = Listing::TrafficControl("Validate against an OpenAPI document");
     const PRIORITY: i32 = 840;
     const PHASES: Phases = Phases::ACCESS.or(Phases::RESPONSE);
     const SCOPES: Scopes = Scopes {

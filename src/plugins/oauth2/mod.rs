@@ -78,6 +78,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes, Services};
 use endpoint::OAuth2Endpoint;
 use entities::{OAuth2AuthorizationCode, OAuth2Credential, OAuth2Token};
@@ -101,6 +102,8 @@ pub struct OAuth2 {
     "scopes",
     Condition::Required,
 )))]
+#[record(important(&["scopes", "mandatory_scope", "enable_authorization_code",
+    "enable_client_credentials"]))]
 pub struct Config {
     /// Scopes that clients can request.
     #[field(comma_separated)]
@@ -173,6 +176,7 @@ fn check_flows(row: &Object) -> Result<(), Violations> {
 
 impl Plugin for OAuth2 {
     const NAME: &'static str = "oauth2";
+    const LISTING: Listing = Listing::Authentication("OAuth 2.0 tokens that the gateway issues");
     const PRIORITY: i32 = 1400;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

@@ -62,6 +62,7 @@ use crate::kit::shared_results::{SharedResults, result_key};
 use crate::kit::unique_json;
 use crate::model::Consumer;
 use crate::plugin::exchange::{Credential, CredentialLocation};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 use crate::services::http::HttpRequest;
 
@@ -140,6 +141,7 @@ pub struct Config {
 
 impl Plugin for OAuth2Introspection {
     const NAME: &'static str = "oauth2-introspection";
+    const LISTING: Listing = Listing::Authentication("OAuth 2.0 tokens of another server");
     const PRIORITY: i32 = 1700;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

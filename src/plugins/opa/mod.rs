@@ -103,6 +103,7 @@ use crate::kit::form::{self, FormBody, FormKind};
 use crate::kit::logs::record;
 use crate::kit::{request_json, unique_json};
 use crate::plugin::exchange::Captures;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
 use crate::services::http::{HttpClient, HttpRequest};
 
@@ -116,6 +117,7 @@ pub struct Opa {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["opa_host", "opa_port", "opa_path"]))]
 pub struct Config {
     /// Protocol of the OPA server.
     #[field(default = "http", one_of(&["http", "https"]))]
@@ -156,6 +158,7 @@ pub struct Config {
 
 impl Plugin for Opa {
     const NAME: &'static str = "opa";
+    const LISTING: Listing = Listing::Security("Decisions of an Open Policy Agent");
     const PRIORITY: i32 = 920;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

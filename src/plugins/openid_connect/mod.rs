@@ -117,6 +117,7 @@ use crate::kit::auth;
 use crate::kit::session::SessionKey;
 use crate::model::Certificate;
 use crate::plugin::exchange::CredentialLocation;
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, RequestState, Scopes,
     Services,
@@ -166,6 +167,7 @@ struct ResponseChanges {
 
 impl Plugin for OpenIdConnect {
     const NAME: &'static str = "openid-connect";
+    const LISTING: Listing = Listing::Authentication("Sign-in with an identity provider");
     const PRIORITY: i32 = 1050;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

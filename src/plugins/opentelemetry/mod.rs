@@ -61,6 +61,7 @@ use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceId};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, RequestState, Services};
 use crate::plugins::opentelemetry::logs::LogExporter;
 use crate::plugins::opentelemetry::messages::{
@@ -89,6 +90,7 @@ pub struct OpenTelemetry {
     expand(endpoint(), expand_endpoint),
     check(Check::at_least_one_of(&["traces_endpoint", "logs_endpoint"])),
 )]
+#[record(important(&["traces_endpoint", "logs_endpoint", "headers", "sampling_rate"]))]
 pub struct Config {
     /// URL to which traces are sent.
     #[field(referenceable)]
@@ -162,6 +164,7 @@ struct RequestTrace {
 
 impl Plugin for OpenTelemetry {
     const NAME: &'static str = "opentelemetry";
+    const LISTING: Listing = Listing::Observability("Traces and logs in OTLP");
     const PRIORITY: i32 = 14;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER).or(Phases::LOG);
     type Config = Config;

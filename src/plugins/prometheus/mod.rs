@@ -28,6 +28,7 @@ use uuid::Uuid;
 use crate::kit::logs::record::Latencies;
 use crate::metrics::{MemoryTable, WantsHealth};
 use crate::plugin::exchange::ResponseSource;
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin, Services};
 use language_models::LlmMetrics;
 use series::{SeriesKey, SeriesKind};
@@ -84,6 +85,7 @@ fn key_if_enabled(is_enabled: bool, key: SeriesKey) -> SeriesKey {
 
 impl Plugin for Prometheus {
     const NAME: &'static str = "prometheus";
+    const LISTING: Listing = Listing::Observability("Metrics per route and consumer");
     const PRIORITY: i32 = 13;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

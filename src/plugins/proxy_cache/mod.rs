@@ -100,6 +100,7 @@ use schema::{Check, Violations};
 use crate::kit::cache::admin::{CachePaths, add_endpoints};
 use crate::kit::cache::config::CacheConfig;
 use crate::kit::cache::{self, ResponseCaching};
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Services,
 };
@@ -108,6 +109,7 @@ pub struct ProxyCache(ResponseCaching);
 
 impl Plugin for ProxyCache {
     const NAME: &'static str = "proxy-cache";
+    const LISTING: Listing = Listing::Caching("Cache responses");
     const PRIORITY: i32 = 100;
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)

@@ -23,6 +23,7 @@ const IDENTIFIERS: &[&str] = &[
     dead_code,
     reason = "dictionaries have no effect, and the old groups are rejected"
 )]
+#[record(important(&["limit", "window_size", "window_type", "identifier", "strategy"]))]
 pub struct Config {
     /// What requests are counted by.
     #[field(default = "consumer", one_of(IDENTIFIERS))]

@@ -119,11 +119,14 @@ mod tests;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use schema::check::at;
 use schema::{Check, Object, Violations};
 use uuid::Uuid;
 
 use crate::kit::limits;
 use crate::kit::limits::advanced::{self, AdvancedLimits, LimitConfig, LimitUsage};
+use crate::plugin::limits::{LimitedClient, RequestLimits};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState};
 use crate::services::counters::Moment;
 use config::Config;
@@ -139,10 +142,12 @@ pub struct RateLimitingAdvanced {
 
 impl Plugin for RateLimitingAdvanced {
     const NAME: &'static str = "rate-limiting-advanced";
+    const LISTING: Listing = Listing::TrafficControl("Several limits, with sliding windows");
     /// Right after `rate-limiting`.
     const PRIORITY: i32 = 909;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
+    const LIMITS: Option<fn(&Object) -> RequestLimits> = Some(request_limits);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -253,6 +258,18 @@ impl RateLimitingAdvanced {
             _ => Some(x.authenticated.consumer.as_ref()?.id.to_string()),
         }
     }
+}
+
+fn request_limits(config: &Object) -> RequestLimits {
+    let per = match at(config, "compound_identifier")
+        .as_array()
+        .map(Vec::as_slice)
+    {
+        None | Some([]) => LimitedClient::named(at(config, "identifier").as_str()),
+        Some([only]) => LimitedClient::named(only.as_str()),
+        Some(_) => LimitedClient::Other,
+    };
+    advanced::request_limits(config, per)
 }
 
 /// A request that waits because of `throttling`.

@@ -105,6 +105,7 @@ use schema::Violations;
 
 use crate::kit::{cache, functions};
 use crate::lua::LuaOwner;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Services};
 use caching::CalloutCache;
 use callout::Callout;
@@ -121,6 +122,7 @@ pub struct RequestCallout {
 
 impl Plugin for RequestCallout {
     const NAME: &'static str = "request-callout";
+    const LISTING: Listing = Listing::Transformation("Call other services first");
     const PRIORITY: i32 = 812;
     const PHASES: Phases = Phases::ACCESS;
     type Config = Config;

@@ -46,6 +46,7 @@ use schema::Violations;
 
 use crate::kit::transform::ChangeLists;
 use crate::lua::request_changes::{RequestChangeOptions, RequestChanges};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin};
 use config::Config;
 
@@ -53,6 +54,7 @@ pub struct RequestTransformer(RequestChanges);
 
 impl Plugin for RequestTransformer {
     const NAME: &'static str = "request-transformer";
+    const LISTING: Listing = Listing::Transformation("Change headers, query and body");
     const PRIORITY: i32 = 801;
     const PHASES: Phases = Phases::ACCESS;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

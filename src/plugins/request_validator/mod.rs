@@ -109,6 +109,7 @@ use crate::kit::openapi::parameter::{
     Parameter, ParameterError, ParameterLocation, ParameterStyle, ParameterValue,
 };
 use crate::kit::{form, unique_json};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use kong_schema::KongSchema;
 
@@ -141,6 +142,7 @@ enum BodySchema {
 )]
 pub struct Config {
     /// Schema of the body, as JSON.
+    #[field(multiline)]
     body_schema: Option<String>,
     /// Content types of requests with a body. Only checked if there is a `body_schema`.
     #[field(optional, default = ["application/json"],
@@ -181,11 +183,13 @@ pub struct ParameterConfig {
     /// Whether each element of a list and each field of an object is separate, as in OpenAPI.
     explode: Option<bool>,
     /// JSON Schema (draft 4) of the value. Unset: any value is valid.
+    #[field(multiline)]
     schema: Option<String>,
 }
 
 impl Plugin for RequestValidator {
     const NAME: &'static str = "request-validator";
+    const LISTING: Listing = Listing::TrafficControl("Validate parameters and bodies");
     const PRIORITY: i32 = 999;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

@@ -62,6 +62,7 @@ pub struct ResponseRenames {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct ResponseReplacements {
     /// Replaces the whole body.
+    #[field(multiline)]
     pub body: Option<String>,
     /// JSON fields, as `name:value`.
     #[field(optional, default = [], elements(pair), separated_before(is_pair))]
@@ -106,7 +107,7 @@ pub struct AllowedResponseFields {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct ResponseFunctions {
     /// Lua code that returns a function.
-    #[field(optional, default = [], elements(|e| e.check("lua", check_code)))]
+    #[field(multiline, optional, default = [], elements(|e| e.check("lua", check_code)))]
     pub functions: Vec<String>,
     /// Status codes for which this applies. Empty: all.
     #[field(optional, default = [], elements(status))]

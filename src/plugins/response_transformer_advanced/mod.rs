@@ -99,6 +99,7 @@ use crate::kit::transform::json::{self, JsonPath};
 use crate::kit::transform::json_response::{JsonResponses, json_coding};
 use crate::kit::transform::{ChangeLists, FieldChange, FieldValue, split_pair};
 use crate::lua::body_functions::BodyFunctions;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
 use config::{Config, Statuses};
 use header_removal::HeaderRemoval;
@@ -142,6 +143,7 @@ impl OperationChanges {
 
 impl Plugin for ResponseTransformerAdvanced {
     const NAME: &'static str = "response-transformer-advanced";
+    const LISTING: Listing = Listing::Transformation("Change responses by status code");
     /// Kong's is 800, like that of `response-transformer`.
     const PRIORITY: i32 = 799;
     const PHASES: Phases = Phases::ACCESS

@@ -28,6 +28,7 @@ use crate::kit::session::{CookieScope, CookieSettings, SessionTimeouts};
     }),
     expand(old("cookie_persistent", FieldKind::Boolean), |value| renamed("remember", value)),
 )]
+#[record(important(&["secret", "storage", "cookie_name"]))]
 pub struct Config {
     /// Encrypts sessions. Plugins with the same secret, audience and cookie name share sessions.
     /// If it is removed, sessions are only valid on the same node until it stops.

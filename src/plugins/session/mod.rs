@@ -70,6 +70,7 @@ use crate::kit::form::FormBody;
 use crate::kit::session::{CookieSettings, SessionKey, SessionTimeouts, SessionTimes, may_start};
 use crate::model::Consumer;
 use crate::plugin::exchange::{Credential, CredentialLocation};
+use crate::plugin::listing::Listing;
 use crate::plugin::{
     ALL_PROTOCOLS, Env, Exchange, HTTP_PROTOCOLS, PhaseResult, Phases, Plugin, Reply, RequestState,
     Scopes, Services,
@@ -128,6 +129,7 @@ enum SessionState {
 
 impl Plugin for Session {
     const NAME: &'static str = "session";
+    const LISTING: Listing = Listing::Authentication("Browser sessions with a cookie");
     const PRIORITY: i32 = 1900;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;

@@ -74,6 +74,7 @@ use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::logs::statsd::{
     ConsumerIdentifier, StatType, StatsdServer, check_sample_rate, default_metric,
 };
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
 use lines::{MetricName, ServiceIdentifier, StatsdLines, WorkspaceIdentifier};
@@ -89,6 +90,7 @@ pub struct Statsd {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["host", "port", "prefix"]))]
 pub struct Config {
     /// Host name or IP address of the server.
     #[field(optional, default = "localhost")]
@@ -172,6 +174,7 @@ fn by_name(metric: Field) -> Field {
 
 impl Plugin for Statsd {
     const NAME: &'static str = "statsd";
+    const LISTING: Listing = Listing::Observability("Metrics for StatsD");
     const PRIORITY: i32 = 11;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;

@@ -61,6 +61,7 @@ use crate::http::Headers;
 use crate::kit::form;
 use crate::kit::media_type::MediaType;
 use crate::kit::threats::ThreatResponse;
+use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 /// Larger bodies are checked on another thread, in bytes.
@@ -91,6 +92,7 @@ const LARGE: usize = 64 * 1024;
         Condition::Required
     ))
 )]
+#[record(important(&["max_depth", "document", "allow_dtd"]))]
 pub struct Config {
     /// Types of bodies that are checked.
     #[field(default = ["application/xml"], comma_separated, elements(|media_type| media_type
@@ -178,6 +180,7 @@ pub struct XmlThreatProtection {
 
 impl Plugin for XmlThreatProtection {
     const NAME: &'static str = "xml-threat-protection";
+    const LISTING: Listing = Listing::Security("Limit the size and depth of XML");
     const PRIORITY: i32 = 1008;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {

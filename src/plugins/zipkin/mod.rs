@@ -70,6 +70,7 @@ use crate::kit::logs::record::host;
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
 use crate::services::delivery::Outbox;
 
@@ -83,6 +84,7 @@ pub struct Zipkin {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["http_endpoint", "sample_ratio"]))]
 pub struct Config {
     /// Name of this gateway in traces.
     #[field(default = "kong")]
@@ -188,6 +190,7 @@ struct ZipkinTrace {
 
 impl Plugin for Zipkin {
     const NAME: &'static str = "zipkin";
+    const LISTING: Listing = Listing::Observability("Traces for Zipkin");
     const PRIORITY: i32 = 100_000;
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)

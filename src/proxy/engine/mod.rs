@@ -13,6 +13,7 @@
 //! | [`real_ip`] | the client's address behind trusted proxies |
 //! | [`rejected`] | logs and counts rejected requests and connections |
 //! | [`recorder`] | records failed and rejected requests |
+//! | [`sampler`] | measures how long plugins take |
 //! | [`traffic`] | counts requests |
 //! | [`usage`] | reports which credentials are used |
 //! | [`attempts`] | attempts and retries |
@@ -26,6 +27,7 @@ pub mod rejected;
 pub mod request_headers;
 pub mod response_headers;
 mod response_phase;
+mod sampler;
 mod traffic;
 mod usage;
 
@@ -57,12 +59,13 @@ use crate::services::redact::Redactor;
 use crate::services::traffic::TrafficHistory;
 use crate::services::usage::UsageLog;
 use crate::settings::AmbiguousPaths;
-use crate::snapshot::{PluginPlan, Protocols, RouteEntry, Snapshot, UpstreamTls};
+use crate::snapshot::{Protocols, RouteEntry, Snapshot, UpstreamTls};
 use error_body::{ErrorBodyTemplates, ErrorFormat, FallbackFormat};
 use real_ip::RealIp;
 use recorder::RequestRecorder;
 use rejected::Rejections;
 use response_headers::AddedHeaders;
+use sampler::PluginSampler;
 use traffic::TrafficRecorder;
 use usage::UsageRecorder;
 
@@ -107,6 +110,7 @@ pub struct ProxyEngine {
     recorder: RequestRecorder,
     usage: UsageRecorder,
     traffic: TrafficRecorder,
+    sampler: PluginSampler,
     /// Referenced by unused exchanges, so that they do not keep an old configuration alive.
     empty_config: Arc<dyn ConfigView>,
 }
@@ -166,6 +170,7 @@ impl ProxyEngine {
             recorder,
             usage,
             traffic,
+            sampler: PluginSampler::default(),
             empty_config: Arc::new(EmptyConfig),
         }
     }
@@ -184,6 +189,7 @@ impl ProxyEngine {
     /// Adds the requests so far to the node's traffic. Called every second.
     pub fn send_traffic(&self) {
         self.traffic.send();
+        self.sampler.tick();
     }
 
     /// Runs all phases until there is a response. `Err` is a response of the gateway.
@@ -238,7 +244,7 @@ impl ProxyEngine {
             entry.plan.add_remaining_plugins(x, 0);
             return Err(reply);
         }
-        self.access(x, &entry.plan).await?;
+        self.access(x, entry).await?;
         let Some(service) = &entry.service else {
             return Err(Reply::error(503, "no Service found with those values").into());
         };
@@ -262,7 +268,9 @@ impl ProxyEngine {
         Ok(())
     }
 
-    async fn access(&self, x: &mut Exchange, plan: &PluginPlan) -> Result<(), ErrorReply> {
+    async fn access(&self, x: &mut Exchange, entry: &RouteEntry) -> Result<(), ErrorReply> {
+        let plan = &*entry.plan;
+        let mut stopwatch = self.sampler.start(entry);
         for (at, slot) in plan.plugins.iter().enumerate() {
             let Some(instance) = slot.pick(
                 x.authenticated.consumer.as_ref().map(|c| c.id),
@@ -272,12 +280,23 @@ impl ProxyEngine {
             };
             let instance = plan.prepare(instance);
             x.plugins.push(instance.clone());
-            if slot.phases.has(Phases::ACCESS)
-                && let Err(reply) = instance.access(x).await
-            {
+            if !slot.phases.has(Phases::ACCESS) {
+                continue;
+            }
+            if let Err(reply) = instance.access(x).await {
+                if let Some(stopwatch) = &mut stopwatch {
+                    stopwatch.lap(slot.name);
+                    stopwatch.stop(entry);
+                }
                 plan.add_remaining_plugins(x, at + 1);
                 return Err(ErrorReply::of_plugin(reply, &instance));
             }
+            if let Some(stopwatch) = &mut stopwatch {
+                stopwatch.lap(slot.name);
+            }
+        }
+        if let Some(stopwatch) = stopwatch {
+            stopwatch.stop(entry);
         }
         Ok(())
     }

@@ -6,9 +6,11 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`clients`] | the requests of each consumer to each route |
 //! | [`counts`] | what is counted |
 //! | [`series`] | counts over time |
 
+pub mod clients;
 pub mod counts;
 pub mod series;
 
@@ -26,6 +28,7 @@ use uuid::Uuid;
 use crate::clock;
 use crate::metrics::{MemoryTable, Metrics};
 use crate::services::tasks::Tasks;
+use clients::ClientTraffic;
 use counts::TrafficCounts;
 use series::TrafficSeries;
 
@@ -68,6 +71,7 @@ pub struct TrafficHistory {
 struct AllSeries {
     arriving: mpsc::Receiver<Vec<CountedRequests>>,
     series: AHashMap<TrafficKey, TrafficSeries>,
+    clients: ClientTraffic,
 }
 
 impl Default for TrafficHistory {
@@ -92,6 +96,7 @@ impl TrafficHistory {
             all: Mutex::new(AllSeries {
                 arriving,
                 series: AHashMap::new(),
+                clients: ClientTraffic::default(),
             }),
         }
     }
@@ -144,6 +149,13 @@ impl TrafficHistory {
         }
     }
 
+    /// Calls `visit` with the requests of all consumers. Nobody waits for it but other readers.
+    pub fn visit_clients(&self, visit: impl FnOnce(&ClientTraffic)) {
+        let mut all = self.all.lock();
+        all.merge(now());
+        visit(&all.clients);
+    }
+
     /// Calls `visit` for these series, or for all of them. Nobody waits for it but other readers.
     pub fn visit(
         &self,
@@ -175,6 +187,7 @@ impl AllSeries {
             // first by series, as several entries of a batch can belong to the same one
             let mut sums = AHashMap::<TrafficKey, TrafficCounts>::new();
             for counted in batch {
+                self.clients.add(&counted, now);
                 for key in counted.keys {
                     sums.entry(key).or_default().add(&counted.counts);
                 }
@@ -186,12 +199,14 @@ impl AllSeries {
     }
 
     fn size(&self) -> usize {
-        self.series.values().map(TrafficSeries::size).sum()
+        let series = self.series.values().map(TrafficSeries::size);
+        series.sum::<usize>() + self.clients.size()
     }
 
     /// Drops old counts, and the series with the fewest requests if there are too many. Those of
     /// consumers are dropped first, as there can be thousands.
     fn sweep(&mut self, now: u64, limit: usize) {
+        self.clients.sweep(now, limit / 4);
         self.series.retain(|_, series| {
             series.advance(now);
             series.requests() > 0

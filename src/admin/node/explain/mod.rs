@@ -1,6 +1,7 @@
 //! `POST /explain` says what would happen to a request, and `GET /routes/{route}/effective` which
 //! plugins run on a route. Both use what requests use. Nothing is sent or counted.
 
+mod access;
 mod curl;
 mod request;
 mod shown;
@@ -38,6 +39,11 @@ static EXPLANATIONS: Semaphore = Semaphore::const_new(2);
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/explain", "POST", handler(explain));
     table.set("/routes/{routes}/effective", "GET", handler(effective));
+    table.set(
+        "/consumers/{consumers}/access",
+        "GET",
+        handler(access::list),
+    );
 }
 
 /// Fails if the user may not read all entities that explanations are about.
@@ -298,12 +304,19 @@ async fn effective(call: AdminRequest) -> AdminResult {
         };
         let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
         let service = entry.service.as_ref();
+        let mut listed = shown::plugins(snapshot, &plugins);
+        for plugin in &mut listed {
+            let name = plugin["name"].as_str().unwrap_or_default();
+            let latency = entry.latencies.median(name);
+            let milliseconds = latency.map(|time| time.as_nanos() as f64 / 1e6);
+            plugin["latency"] = milliseconds.into();
+        }
         let mut effective = json!({
             "route": shown::route(snapshot, &entry.route),
             "service": service.map(|service| {
                 shown::reference(snapshot, "services", service.service.id)
             }),
-            "plugins": shown::plugins(snapshot, &plugins),
+            "plugins": listed,
             "disabled_plugins": shown::all(snapshot, &plugins.disabled),
         });
         add_access(&mut effective, snapshot, Some(entry), &plugins);

@@ -6,11 +6,13 @@ mod counting;
 mod tests;
 
 use rand::RngExt;
+use schema::check::at;
 use schema::{Check, Object, Violations};
 use serde_json::Value;
 
 use crate::http::Headers;
 use crate::kit::redis_options::RedisOptions;
+use crate::plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use crate::plugin::{Env, Reply};
 use crate::services::counters::{Moment, Period};
 use counting::LimitCounters;
@@ -49,6 +51,28 @@ pub fn summary(config: &Object) -> Option<String> {
         .map(|(limit, window)| format!("{limit} in {window} s"))
         .collect();
     (!texts.is_empty()).then(|| texts.join(", "))
+}
+
+/// The limits of a valid configuration.
+pub fn request_limits(config: &Object, per: LimitedClient) -> RequestLimits {
+    let [limits, sizes] = ["limit", "window_size"].map(|field| {
+        let numbers = at(config, field).as_array().into_iter().flatten();
+        numbers.filter_map(Value::as_f64)
+    });
+    let windows = limits.zip(sizes).map(|(requests, seconds)| WindowLimit {
+        requests,
+        seconds: seconds as u64,
+    });
+    let is_sliding = at(config, "window_type") != "fixed";
+    let is_synced = at(config, "sync_rate").as_f64() >= Some(0.0);
+    RequestLimits {
+        windows: windows.collect(),
+        per,
+        is_shared: at(config, "strategy") != "local" && is_synced,
+        is_sliding,
+        has_penalty: is_sliding && at(config, "disable_penalty") != true,
+        throttles: at(config, "throttling.enabled") == true,
+    }
 }
 
 /// What is left of a limit after a request.

@@ -22,6 +22,7 @@ impl FieldType for ConsumerField {
 type ClaimPath = Vec<String>;
 
 #[derive(Deserialize, Record)]
+#[record(section("Access"))]
 pub struct AccessOptions {
     /// Scopes that tokens need. Each element is an alternative. `read write` requires both.
     #[field(comma_separated)]

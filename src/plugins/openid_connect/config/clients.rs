@@ -44,6 +44,7 @@ impl FieldType for ClientAuthentication {
 }
 
 #[derive(Deserialize, Record)]
+#[record(section("Clients"))]
 pub struct ClientOptions {
     /// ID with which the plugin is registered at the provider. Without it, only JSON Web Tokens and
     /// client credentials are accepted. With several IDs, the other `client_*` lists have an

@@ -22,6 +22,7 @@ impl FieldType for CredentialPlace {
 }
 
 #[derive(Deserialize, Record)]
+#[record(section("Credentials"))]
 pub struct CredentialOptions {
     /// How clients can authenticate. Only enable what you need.
     #[field(optional, default = ["password", "client_credentials", "authorization_code", "bearer",

@@ -4,6 +4,7 @@ use schema::Record;
 use serde::Deserialize;
 
 #[derive(Deserialize, Record)]
+#[record(section("Headers"))]
 pub struct HeaderOptions {
     /// Claims to send to the upstream, each in a header of `upstream_headers_names`.
     #[field(comma_separated)]

@@ -56,6 +56,7 @@ impl FieldType for LoginToken {
         renamed("authorization_cookie_http_only", value)
     }),
 )]
+#[record(section("Login"))]
 pub struct LoginOptions {
     /// How the provider returns the authorization code: in the `query`, or with `form_post` in a
     /// form, so that it is in no log.

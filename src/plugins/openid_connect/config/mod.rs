@@ -62,6 +62,13 @@ impl RecordType for Config {
                 RequestOptions::record(),
             ]);
             record.fields.extend(other::fields());
+            let record = record.important(&[
+                "issuer",
+                "client_id",
+                "client_secret",
+                "auth_methods",
+                "scopes",
+            ]);
             record.check(Check::mutually_exclusive(&[
                 "consumer_claim",
                 "consumer_groups_claim",

@@ -12,6 +12,7 @@ use crate::plugins::openid_connect::proxies::ProviderProxies;
 use crate::services::tunnel::HttpProxy;
 
 #[derive(Deserialize, Record)]
+#[record(section("Identity provider"))]
 pub struct ProviderOptions {
     /// URL of the identity provider, or of its discovery document.
     pub issuer: Url,

@@ -4,6 +4,7 @@ use schema::Record;
 use serde::Deserialize;
 
 #[derive(Deserialize, Record)]
+#[record(section("Requests to the provider"))]
 pub struct RequestOptions {
     /// Scopes to request. Without `openid`, there is no ID token.
     #[field(default = ["openid"], comma_separated, elements(|scope| scope.referenceable()))]

@@ -47,6 +47,7 @@ impl FieldType for SessionBinding {
     expand(old("session_compressor", FieldKind::String), |_| Object::new()),
     aliases(old_redis_options()),
 )]
+#[record(section("Sessions"))]
 pub struct SessionOptions {
     /// Encrypts sessions. Plugins with the same secret, issuer, clients, audience and cookie name
     /// share sessions.

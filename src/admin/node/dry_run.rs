@@ -1,0 +1,297 @@
+//! `POST /plugins/dry-run`: the requests that a limit would have rejected in the last hour.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+
+use actix_web::rt::task::spawn_blocking;
+use schema::EntityType;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::admin::all_nodes::{self, NodeQuery, NodeResponses};
+use crate::admin::changes::times;
+use crate::admin::context::AdminContext;
+use crate::admin::entities::input;
+use crate::admin::node::{explain, series};
+use crate::admin::request::{self, AdminRequest};
+use crate::admin::response::{AdminResponse, AdminResult};
+use crate::admin::table::{EndpointTable, handler};
+use crate::catalog::{Catalog, Change, RowKey, WriteError};
+use crate::model::PluginRow;
+use crate::plugin::limits::{LimitedClient, RequestLimits, RequestsByMinute};
+use crate::plugin::{Purpose, summary};
+use crate::plugins::plugin;
+use crate::services::traffic;
+use crate::snapshot::reach::{self, PluginReach, PluginScope};
+use crate::snapshot::{RouteEntry, Snapshot};
+
+/// The number of minutes in the response. The last one is the current minute.
+const MINUTES: u32 = 60;
+/// Maximum number of clients that a node returns: those with the most requests.
+const MAX_CLIENTS: usize = 2_000;
+/// Maximum number of clients in the response: those with the most rejections.
+const MAX_LISTED: usize = 10;
+
+pub fn endpoints(table: &mut EndpointTable) {
+    table.set("/plugins/dry-run", "POST", handler(dry_run));
+}
+
+/// Asks nodes for the requests that a plugin would have counted.
+#[derive(Serialize, Deserialize)]
+pub struct LimitQuery {
+    name: String,
+    id: Uuid,
+    scope: PluginScope,
+    per: LimitedClient,
+}
+
+/// The requests that a plugin would have counted on a node.
+#[derive(Default, Serialize, Deserialize)]
+pub struct LimitedRequests {
+    /// By consumer or service.
+    clients: Vec<(Uuid, RequestsByMinute)>,
+    /// Requests whose client isn't known.
+    unknown: RequestsByMinute,
+    /// Whether clients with few requests are missing.
+    is_partial: bool,
+}
+
+impl NodeQuery for LimitQuery {
+    const NAME: &'static str = "limited requests";
+    type Response = LimitedRequests;
+
+    fn respond(self, context: &AdminContext) -> LimitedRequests {
+        let mut found = LimitedRequests::default();
+        let configuration = context.services.configuration.load();
+        let (Some(configuration), Some(descriptor)) = (configuration.as_ref(), plugin(&self.name))
+        else {
+            return found;
+        };
+        let Some(snapshot) = configuration.as_any().downcast_ref::<Snapshot>() else {
+            return found;
+        };
+        let reach = PluginReach::new(snapshot, descriptor, self.id, self.scope);
+        let routes = snapshot.served_routes();
+        let routes: HashMap<_, _> = routes.map(|entry| (entry.route.id, entry)).collect();
+        let mut clients = HashMap::<Uuid, RequestsByMinute>::new();
+        context.services.traffic.visit_clients(|traffic| {
+            found.is_partial = !traffic.is_complete();
+            for ((route, consumer), minutes) in &traffic.minutes {
+                let groups = consumer.map(|id| configuration.groups_of(id));
+                let groups = groups.unwrap_or_default();
+                let entry = routes.get(route);
+                let Some(entry) = entry.filter(|entry| reach.includes(entry, *consumer, &groups))
+                else {
+                    continue;
+                };
+                let client = match self.per {
+                    LimitedClient::Consumer | LimitedClient::Credential => *consumer,
+                    LimitedClient::Service => entry.route.service.map(|key| key.id),
+                    LimitedClient::Other => None,
+                };
+                let sums = match client {
+                    Some(id) => clients.entry(id).or_default(),
+                    None => &mut found.unknown,
+                };
+                // requests without a valid credential don't get as far as a limit
+                let is_anonymous = consumer.is_none() && authenticates(entry);
+                for each in minutes {
+                    let stopped = if is_anonymous { each.rejected } else { 0 };
+                    let requests = each.requests.saturating_sub(stopped);
+                    *sums.entry(each.minute).or_default() += u64::from(requests);
+                }
+            }
+        });
+        found.clients = clients.into_iter().collect();
+        let clients = &mut found.clients;
+        clients.sort_by_cached_key(|(_, minutes)| Reverse(minutes.values().sum::<u64>()));
+        found.is_partial |= clients.len() > MAX_CLIENTS;
+        clients.truncate(MAX_CLIENTS);
+        found
+    }
+}
+
+fn authenticates(entry: &RouteEntry) -> bool {
+    let plugins = entry.plan.plugins.iter();
+    plugins
+        .filter_map(|planned| planned.pick(None, &[]))
+        .any(|instance| matches!(instance.descriptor.purpose, Purpose::Authentication(_)))
+}
+
+async fn dry_run(mut call: AdminRequest) -> AdminResult {
+    series::require_counts(&call)?;
+    explain::may_explain(&call)?;
+    let row = planned(&mut call).await?;
+    let found = plugin(&row.name).and_then(|descriptor| {
+        let config = row.config.as_object()?;
+        Some((descriptor.limits?(config), summary::of(descriptor, config)))
+    });
+    let Some((limits, summary)) = found else {
+        let plugins = call.context.plugins.iter().filter(|p| p.limits.is_some());
+        let names: Vec<&str> = plugins.map(|plugin| plugin.name).collect();
+        let message = format!("name: expected one of {}", names.join(", "));
+        return Err(AdminResponse::message(400, message));
+    };
+    let query = LimitQuery {
+        name: row.name.clone(),
+        id: row.id,
+        scope: reach::scope_of(&row),
+        per: limits.per,
+    };
+    let _turn = all_nodes::turn().await?;
+    let all = all_nodes::ask(&call.context, query).await;
+    let catalog = call.catalog.clone();
+    let replayed = spawn_blocking(move || response(&catalog, &limits, &all));
+    let mut body = replayed.await.map_err(|_| AdminResponse::unexpected())?;
+    body["summary"] = summary.into();
+    Ok(AdminResponse::ok(&body))
+}
+
+/// The plugin as it would be saved. With `id`, the body contains changes to this plugin.
+async fn planned(call: &mut AdminRequest) -> Result<PluginRow, AdminResponse> {
+    let entity = PluginRow::entity();
+    let id = match call.body_field("id") {
+        None => None,
+        Some(id) => {
+            let id = id.as_str().and_then(request::uuid);
+            Some(id.ok_or_else(WriteError::invalid_primary_key)?)
+        }
+    };
+    let stored = id.and_then(|id| call.catalog.get(entity.name, &id).cloned());
+    let input = input::take(call, entity, stored.as_deref());
+    let change = match id {
+        None => Change::Create { entity, input },
+        Some(id) => Change::Update {
+            entity,
+            key: RowKey::Id(id),
+            scope: None,
+            input,
+        },
+    };
+    let written = call
+        .context
+        .validate(move |catalog, context| Ok(catalog.plan(change, context)?.written()));
+    let row = written.await?.shown.unwrap_or_default();
+    serde_json::from_value(row.into()).map_err(|_| AdminResponse::unexpected())
+}
+
+fn response(
+    catalog: &Catalog,
+    limits: &RequestLimits,
+    all: &NodeResponses<LimitedRequests>,
+) -> Value {
+    let last = (traffic::now() / 60) as u32;
+    let first = last.saturating_sub(MINUTES - 1);
+    let total = |minutes: &RequestsByMinute| {
+        let counts = minutes.range(first..=last);
+        counts.fold(0, |sum: u64, (_, count)| sum.saturating_add(*count))
+    };
+    let [mut requests, mut rejected, mut unknown] = [(); 3].map(|()| RequestsByMinute::new());
+    // by client, and by node if each one counts by itself
+    let mut counters = HashMap::<(Uuid, usize), RequestsByMinute>::new();
+    for (at, (_, found)) in all.responses.iter().enumerate() {
+        add(&mut unknown, &found.unknown);
+        add(&mut requests, &found.unknown);
+        for (client, minutes) in &found.clients {
+            let node = if limits.is_shared { 0 } else { at };
+            add(counters.entry((*client, node)).or_default(), minutes);
+            add(&mut requests, minutes);
+        }
+    }
+    let mut by_client = HashMap::<Uuid, u64>::new();
+    for ((client, _), minutes) in &counters {
+        let own = limits.replay(minutes);
+        *by_client.entry(*client).or_default() += total(&own);
+        add(&mut rejected, &own);
+    }
+    let mut clients: Vec<_> = by_client.into_iter().filter(|(_, n)| *n > 0).collect();
+    clients.sort_by_key(|(id, count)| (Reverse(*count), *id));
+    let entity = match limits.per {
+        LimitedClient::Service => "services",
+        _ => "consumers",
+    };
+    let listed = clients.iter().take(MAX_LISTED).map(|(id, count)| {
+        let name = catalog.get(entity, id).and_then(|row| row.name());
+        json!({"entity": entity, "id": id, "name": name, "rejected": count})
+    });
+    let [request_points, rejected_points] = [&requests, &rejected].map(|minutes| {
+        let points = (first..=last).map(|minute| minutes.get(&minute).copied().unwrap_or(0));
+        points.collect::<Vec<u64>>()
+    });
+    let (accuracy, notes) = accuracy(limits, all, total(&unknown));
+    json!({
+        "from": times::format(u64::from(first) * 60_000),
+        "step": 60,
+        "requests": total(&requests),
+        "rejected": total(&rejected),
+        "unknown": total(&unknown),
+        "points": {"requests": request_points, "rejected": rejected_points},
+        "clients": listed.collect::<Vec<_>>(),
+        "accuracy": accuracy,
+        "notes": notes,
+        "missing_nodes": all.missing,
+    })
+}
+
+fn add(sums: &mut RequestsByMinute, minutes: &RequestsByMinute) {
+    for (minute, count) in minutes {
+        let sum = sums.entry(*minute).or_default();
+        // other nodes can send any number
+        *sum = sum.saturating_add(*count);
+    }
+}
+
+/// How exact the number of rejections is, and why.
+fn accuracy(
+    limits: &RequestLimits,
+    all: &NodeResponses<LimitedRequests>,
+    unknown: u64,
+) -> (&'static str, Vec<&'static str>) {
+    let lengths = || limits.windows.iter().map(|window| window.seconds.max(1));
+    let too_low = [
+        (
+            unknown > 0,
+            "Past requests are only known by consumer and service, not by IP address, header or \
+             path.",
+        ),
+        (
+            lengths().any(|seconds| seconds < 60),
+            "Requests are counted by the minute, so shorter bursts are missing.",
+        ),
+        (
+            lengths().any(|seconds| seconds > 3_600),
+            "Only the requests of the last two hours are known.",
+        ),
+        (
+            all.responses.iter().any(|(_, found)| found.is_partial),
+            "Clients with few requests are missing.",
+        ),
+        (!all.missing.is_empty(), "Some nodes did not respond."),
+    ];
+    let is_uneven = lengths().any(|length| !length.is_multiple_of(60) && 60 % length != 0);
+    let estimated = [
+        (
+            limits.is_sliding || is_uneven,
+            "The requests of each minute are assumed to be spread evenly.",
+        ),
+        (
+            limits.per == LimitedClient::Credential,
+            "All credentials of a consumer are counted together.",
+        ),
+        (
+            limits.throttles,
+            "Requests that would wait are counted as rejected.",
+        ),
+    ];
+    let [too_low, estimated] = [&too_low[..], &estimated[..]].map(|reasons| {
+        let reasons = reasons.iter().filter(|(applies, _)| *applies);
+        reasons.map(|(_, note)| *note).collect::<Vec<_>>()
+    });
+    let accuracy = match (estimated.is_empty(), too_low.is_empty()) {
+        (false, _) => "estimate",
+        (true, false) => "at_least",
+        (true, true) => "exact",
+    };
+    (accuracy, [too_low, estimated].concat())
+}

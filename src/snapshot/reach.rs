@@ -1,0 +1,66 @@
+//! Which requests a plugin would run on, if it was saved.
+
+use uuid::Uuid;
+
+use crate::model::PluginRow;
+use crate::plugin::Descriptor;
+use crate::snapshot::plan::{InstancesByScope, ScopedInstance};
+use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
+
+/// The scope of a plugin: route, service, consumer and consumer group.
+pub type PluginScope = [Option<Uuid>; 4];
+
+/// A plugin that isn't saved yet, among the other configurations with its name.
+pub struct PluginReach {
+    id: Uuid,
+    descriptor: &'static Descriptor,
+    all: InstancesByScope,
+}
+
+pub fn scope_of(row: &PluginRow) -> PluginScope {
+    [row.route, row.service, row.consumer, row.consumer_group].map(|key| Some(key?.id))
+}
+
+impl PluginReach {
+    /// The plugin replaces the one with its ID. It must be one that can reject requests.
+    pub fn new(
+        snapshot: &Snapshot,
+        descriptor: &'static Descriptor,
+        id: Uuid,
+        scope: PluginScope,
+    ) -> Self {
+        let rows = snapshot.catalog.rows("plugins");
+        let others = rows
+            .filter_map(|row| row.typed::<PluginRow>())
+            .filter(|row| row.name == descriptor.name && row.enabled && row.id != id)
+            .map(|row| (row.id, scope_of(&row)));
+        let mut all = InstancesByScope::default();
+        for (id, [route, service, consumer, group]) in others.chain([(id, scope)]) {
+            // a placeholder, as real instances would connect to Redis
+            if let Some(instance) = descriptor.unusable(descriptor.name, id) {
+                all.insert(&ScopedInstance {
+                    route,
+                    service,
+                    consumer,
+                    group,
+                    instance,
+                });
+            }
+        }
+        Self {
+            id,
+            descriptor,
+            all,
+        }
+    }
+
+    /// Whether it runs for a consumer on a route, rather than a more specific configuration.
+    pub fn includes(&self, entry: &RouteEntry, consumer: Option<Uuid>, groups: &[Uuid]) -> bool {
+        let service = entry.service.as_ref().map(|service| service.service.id);
+        let plugins = [(self.descriptor, &self.all)].into_iter();
+        let plan = PluginPlan::new(plugins, Some(entry.route.id), service);
+        let picked = plan.plugins.first();
+        let picked = picked.and_then(|planned| planned.pick(consumer, groups));
+        picked.is_some_and(|instance| instance.id == self.id)
+    }
+}
