@@ -137,6 +137,9 @@ fn the_configuration_of_an_earlier_time_can_be_imported() {
     ]);
     let keys = other.admin.get("/key-auths").expect(200);
     assert_eq!(keys["data"][0]["key"], "s3cret-key");
+    let hidden = node.admin.get(&format!("/config?at={then}&hide_secrets=1"));
+    let text = hidden.text();
+    assert!(text.contains("anna") && !text.contains("s3cret"), "{text}");
     node.admin.get("/config?at=400d").expect(404);
     node.admin.get("/config?at=9999999999").expect(400);
     node.admin.get("/config").expect(400);

@@ -1,10 +1,12 @@
 //! `GET /config?at=TIME`: the configuration at an earlier time, as a file that can be imported.
+//! With `hide_secrets=1`, it is only for reading.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::shown::public;
 use super::{read, times};
 use crate::admin::access::permissions::AdminAction;
 use crate::admin::request::AdminRequest;
@@ -39,6 +41,8 @@ async fn config_at(call: &AdminRequest, at: u64) -> AdminResult {
         .collect();
     // Changes that are saved after this are undone as well, so that the result is consistent.
     let catalog = Arc::clone(&call.catalog);
+    let hides_secrets = call.query.is_on("hide_secrets");
+    let schemas = call.context.schemas.clone();
     let found = read(call, move |history| {
         let since = history.since()?;
         if at < since {
@@ -46,6 +50,12 @@ async fn config_at(call: &AdminRequest, at: u64) -> AdminResult {
         }
         let mut rows = rows_at(&catalog, history.rows_at(at)?, at);
         rows.retain(|row| !hidden.contains(&row.schema.name));
+        if hides_secrets {
+            let context = schemas.context();
+            for row in &mut rows {
+                *row = Arc::new(Row::new(row.schema, row.id, &public(row, &context)));
+            }
+        }
         Ok(Ok(declarative::export(&rows)))
     });
     match found.await? {

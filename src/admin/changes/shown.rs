@@ -66,7 +66,7 @@ pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
 }
 
 /// A row without its secrets.
-fn public(row: &Row, context: &ValidationContext) -> Object {
+pub fn public(row: &Row, context: &ValidationContext) -> Object {
     let mut body = row.object();
     hide_secrets(row.schema, &mut body, context);
     body
