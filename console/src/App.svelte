@@ -9,6 +9,7 @@
     health,
     isCurrent,
     loadHealth,
+    otherConsole,
     ownName,
     startClock,
   } from "./live.svelte";
@@ -187,6 +188,8 @@
                 <Status {is} label={failing ? `${failing} failing` : `${size} to check`} />
               {/if}
               {#if counted && node.counts[counted]}{number(node.counts[counted])}
+              {:else if path === "changes"}{node.changesToday}
+              {:else if path === "cluster" && health.nodes.length}{health.nodes.length}
               {:else if !path && size}{failing || size}{/if}
             </span>
           </a>
@@ -217,6 +220,8 @@
           {timeOfDay(connection.respondedAt / 1000)}<span aria-hidden="true">
             ({elapsed(clock.now - connection.respondedAt / 1000)} ago)
           </span>. Your edits are kept.
+          {const other = $derived(otherConsole())}
+          {#if other}<a class="btn" href={other.address}>Switch to {other.name}</a>{/if}
         </p>
       {/if}
       <Pending />

@@ -13,7 +13,7 @@ const MAX_ROWS = 20_000;
 /** Options of lists that the address of the next page may lack. */
 const EXTRAS = ["details=1", "health=1", "usage=1"];
 /** POST requests that change nothing. */
-const READING = ["/explain", "/reachability", "/search"];
+const READING = ["/explain", "/plugins/dry-run", "/reachability", "/search"];
 
 /** An entity, with the fields of its schema. */
 export type Row = Record<string, any>;
@@ -84,7 +84,7 @@ export async function request(
   headers: Record<string, string> = {},
 ): Promise<[Row, Response]> {
   const reads = method === "GET" || READING.includes(path) || path.includes("dry_run=1");
-  const diverted = reads ? null : writes.divert?.(method, path, body);
+  const diverted = reads || path === "/status/ready" ? null : writes.divert?.(method, path, body);
   if (diverted) return diverted;
   const options: RequestInit = { method, headers: { ...sessionHeader(), ...headers } };
   if (body !== undefined) {

@@ -112,6 +112,25 @@ function folded(lines: DiffLine[]): DiffLine[] {
   return result;
 }
 
+/** The entities of an exported file as texts, by their collection and first line. */
+function entitiesOf(file: string): Map<string, string> {
+  const entities = new Map<string, string>();
+  for (const section of file.split(/^(?=\w)/m)) {
+    const [heading, ...texts] = section.split(/^(?=- )/m);
+    for (const text of texts) entities.set(heading + text.split("\n", 1)[0], heading + text);
+  }
+  return entities;
+}
+
+/** The entities that differ in two exported files. */
+export function differences(before: string, after: string): { before: string; after: string }[] {
+  const [old, own] = [before, after].map(entitiesOf);
+  const keys = [...new Set([...old.keys(), ...own.keys()])];
+  return keys
+    .map((key) => ({ before: old.get(key) ?? "", after: own.get(key) ?? "" }))
+    .filter((pair) => pair.before !== pair.after);
+}
+
 /** In single quotes, as shells need it. */
 function quoted(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;

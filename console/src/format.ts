@@ -10,8 +10,13 @@ const minutes = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const weekdays = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric" });
 const days = new Intl.DateTimeFormat("en-GB", { weekday: "long", day: "numeric", month: "long" });
 
+/** By the number of decimals. Creating them for each number would slow down long lists. */
+const decimals = [0, 1, 2].map(
+  (maximumFractionDigits) => new Intl.NumberFormat("en-US", { maximumFractionDigits }),
+);
+
 export function number(value: number): string {
-  return value.toLocaleString("en-US", { maximumFractionDigits: value < 10 ? 1 : 0 });
+  return decimals[value < 10 ? 1 : 0].format(value);
 }
 
 /** `1 route`, `4 routes` */
@@ -31,6 +36,12 @@ export function ago(time: number | string): string {
   if (passed < 3600) return `${Math.floor(passed / 60)} min ago`;
   if (passed < DAY) return `${Math.floor(passed / 3600)} h ago`;
   return date(at);
+}
+
+/** For times that are only known to the hour. */
+export function hoursAgo(time: number | null): string {
+  if (!time) return "Not seen";
+  return Date.now() / 1000 - time < 3600 ? "This hour" : ago(time);
 }
 
 export function date(time: number): string {
@@ -81,7 +92,7 @@ export function elapsed(seconds: number): string {
 export function percent(part: number, whole: number): string {
   const value = whole ? (100 * part) / whole : 0;
   if (value > 0 && value < 0.005) return "<0.01";
-  return value.toLocaleString("en-US", { maximumFractionDigits: value < 1 ? 2 : 1 });
+  return decimals[value < 1 ? 2 : 1].format(value);
 }
 
 /** Requests per second. */
@@ -90,7 +101,7 @@ export function rate(value: number): string {
 }
 
 /** The values of an axis. Only the largest has its unit. */
-export function axisValues(values: number[], unit: "/s" | "ms"): string[] {
+export function axisValues(values: number[], unit: "/s" | "/min" | "ms"): string[] {
   const max = values.at(-1) ?? 0;
   const isLong = unit === "ms" && max >= 1000;
   return values.map((value) => {
@@ -98,24 +109,8 @@ export function axisValues(values: number[], unit: "/s" | "ms"): string[] {
       maximumFractionDigits: 3,
     });
     if (value !== max) return text;
-    return unit === "/s" ? `${text}/s` : `${text} ${isLong ? "s" : "ms"}`;
+    return unit !== "ms" ? text + unit : `${text} ${isLong ? "s" : "ms"}`;
   });
-}
-
-const ABBREVIATIONS = new Set(
-  "API AWS CA DNS HTTP HTTPS ID IP JSON JWK JWT LDAP PEM SNI SSL TLS TTL URI URL"
-    .toLowerCase()
-    .split(" "),
-);
-
-/** `read_timeout` as `Read timeout`, and `ssl_verify` as `SSL verify`. */
-export function title(field: string): string {
-  const words = field.split("_").map((word) => {
-    if (ABBREVIATIONS.has(word)) return word.toUpperCase();
-    const isPlural = word.endsWith("s") && ABBREVIATIONS.has(word.slice(0, -1));
-    return isPlural ? `${word.slice(0, -1).toUpperCase()}s` : word;
-  });
-  return capitalized(words.join(" "));
 }
 
 export function capitalized(text: string): string {

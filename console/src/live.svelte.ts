@@ -63,6 +63,7 @@ export async function loadHealth(): Promise<void> {
   const nodes: Row[] = cluster.nodes ?? [];
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
+  node.lost = lost.map((member) => member.name ?? member.id);
   // for lost nodes, there is an alert only later
   const others = ((alerts.data ?? []) as Row[]).filter(
     (alert) => alert.rule !== "lag" || !lost.some((member) => member.id === alert.entity.id),
@@ -136,6 +137,18 @@ function ofPlugin(plugin: Row): Problem {
 /** The node that this page is connected to. */
 export function ownName(): string {
   return health.nodes.find((member) => member.self)?.name ?? node.info?.hostname ?? "";
+}
+
+/** The console of another node, if consoles listen on all addresses. */
+export function otherConsole(): { name: string; address: string } | undefined {
+  const listen: string[] = node.info?.configuration.admin_gui_listen ?? [];
+  const port = listen[0]?.match(/^(?:0\.0\.0\.0|\[::\]):(\d+)/)?.[1];
+  const other = health.nodes.find((member) => member.alive && !member.self && member.address);
+  if (!port || !other) return undefined;
+  const scheme = listen[0].includes("ssl") ? "https" : "http";
+  const host = other.address.replace(/:\d+$/, "");
+  const address = `${scheme}://${host}:${port}${location.pathname}${location.search}`;
+  return { name: other.name ?? other.id, address };
 }
 
 /** The worst problem of an entity. */

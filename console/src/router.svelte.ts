@@ -35,7 +35,10 @@ function read(): void {
   shown = location.href;
   const path = location.pathname.slice(base.length);
   place.segments = path.split("/").filter(Boolean).map(decodeURIComponent);
-  place.query = Object.fromEntries(new URLSearchParams(location.search));
+  // value by value, so that a filter doesn't reload what depends on the time range
+  const query = Object.fromEntries(new URLSearchParams(location.search));
+  for (const name of Object.keys(place.query)) if (!(name in query)) delete place.query[name];
+  Object.assign(place.query, query);
 }
 
 /** The address of a view. Values are escaped. */

@@ -1,4 +1,4 @@
-// Kong's schemas, which describe the fields of all entities and plugins.
+// Kong's schemas, which describe the fields of all entities and plugins, with Troop's details.
 
 import { get, type Row } from "./api.svelte";
 import { duration } from "./format";
@@ -22,18 +22,24 @@ export interface Field {
   fields?: Field[];
   /** Of a list, and the values of a map. */
   elements?: Field;
-  /** Whether the text has several lines. */
-  isLong?: boolean;
+  title: string;
+  /** The title of fields that belong together. */
+  group?: string;
+  unit?: string;
+  /** The position among the fields that people need most. */
+  order?: number;
+  multiline?: boolean;
   /** Whether one of several fields like this is needed. */
   isAlternative?: boolean;
+  /** Whether a rule for several fields is about it. */
+  isChecked?: boolean;
 }
 
-/** Texts that have several lines. */
-const LONG = new Set([
-  ...["cert", "cert_alt", "key_alt", "jwk", "pem", "rsa_public_key", "private_key", "public_key"],
-  ...["query", "body", "body_schema", "schema", "api_specification", "template", "jq_program"],
-  ...["program", "filter", "access", "rewrite", "header_filter", "functions"],
-]);
+/** The dotted paths of the fields that checks are about. */
+interface Checked {
+  all: string[];
+  alternatives: string[];
+}
 
 const FIXED = ["id", "created_at", "updated_at", "cert_digest"];
 
@@ -42,31 +48,44 @@ function isFixed(name: string, definition: Row): boolean {
   return FIXED.includes(name) || "eq" in definition || name.endsWith("_ident");
 }
 
-function read(name: string, definition: Row, alternatives: string[], path: string): Field {
+function read(name: string, definition: Row, checked: Checked, path: string): Field {
   const own = path + name;
   const below = `${own}.`;
+  const { elements = definition.values, multiline, unit } = definition;
   return {
+    title: name,
     ...definition,
     name,
     type: definition.type ?? "any",
-    fields: definition.fields && fieldsOf(definition, alternatives, below),
-    elements: (definition.elements ?? definition.values) && {
-      ...read("", definition.elements ?? definition.values, alternatives, below),
-    },
-    isLong: LONG.has(name),
-    isAlternative: alternatives.includes(own),
+    fields: definition.fields && fieldsOf(definition, checked, below),
+    elements: elements && read("", { multiline, unit, ...elements }, checked, below),
+    isAlternative: checked.alternatives.includes(own),
+    isChecked: checked.all.includes(own),
   };
 }
 
-function fieldsOf(record: Row, inherited: string[] = [], path = ""): Field[] {
+function fieldsOf(record: Row, above: Checked = { all: [], alternatives: [] }, path = ""): Field[] {
   const checks: Row[] = record.entity_checks ?? [];
-  const own = checks.flatMap((check) => check.at_least_one_of ?? check.only_one_of ?? []);
-  const alternatives = [...inherited, ...own.map((name: string) => path + name)];
+  const paths = (some: Row[]) => some.flatMap((check) => check.fields).map((name) => path + name);
+  const choices = checks.filter((check) => check.at_least_one_of ?? check.only_one_of);
+  const checked = {
+    all: [...above.all, ...paths(checks)],
+    alternatives: [...above.alternatives, ...paths(choices)],
+  };
   return record.fields.flatMap((entry: Row) =>
     Object.entries(entry)
       .filter(([name, definition]) => !isFixed(name, definition as Row))
-      .map(([name, definition]) => read(name, definition as Row, alternatives, path)),
+      .map(([name, definition]) => read(name, definition as Row, checked, path)),
   );
+}
+
+let plugins: Promise<Row[]> | undefined;
+
+/** The available plugins with their groups and titles, in the order of the groups. */
+export function availablePlugins(): Promise<Row[]> {
+  plugins ??= get("/plugins/enabled?details=1").then((found) => found.data);
+  plugins.catch(() => (plugins = undefined));
+  return plugins;
 }
 
 const loaded = new Map<string, Promise<Field[]>>();
@@ -84,10 +103,9 @@ export function schemaOf(entity: string, plugin?: string): Promise<Field[]> {
 }
 
 async function load(entity: string, plugin?: string): Promise<Field[]> {
-  const fields = fieldsOf(await get(`/schemas/${entity}`));
-  for (const field of fields) field.isLong ||= entity === "certificates" && field.name === "key";
+  const fields = fieldsOf(await get(`/schemas/${entity}?details=1`));
   if (!plugin) return fields;
-  const own = await get(`/schemas/${entity}/${encodeURIComponent(plugin)}`);
+  const own = await get(`/schemas/${entity}/${encodeURIComponent(plugin)}?details=1`);
   const hidden = own.fields.flatMap((entry: Row) =>
     Object.entries(entry).filter(([, definition]) => "eq" in (definition as Row)),
   );
@@ -215,7 +233,9 @@ const MAX_LENGTH = 200;
 /** A value as people read it, without secrets. */
 export function readable(field: Field, value: unknown): string {
   if (field.encrypted) return "••••••••";
-  if (field.name.endsWith("_timeout")) return duration(value as number);
+  if (typeof value === "number" && field.unit) {
+    return field.unit === "ms" ? duration(value) : `${value} ${field.unit}`.replace(" %", "%");
+  }
   const plain = shown(value);
   return plain.length > MAX_LENGTH ? `${plain.slice(0, MAX_LENGTH)}…` : plain;
 }
@@ -230,33 +250,86 @@ export function settings(record: Field, value: Row, path = ""): string[] {
   });
 }
 
+/** The paths of the fields that checks are about, those of nested records last. */
+function checkedPaths(fields: Field[]): string[] {
+  const own = fields.filter((field) => field.isChecked && !field.fields).map(({ name }) => name);
+  const nested = fields.flatMap(({ name, fields: inner }) =>
+    checkedPaths(inner ?? []).map((path) => `${name}.${path}`),
+  );
+  return [...own, ...nested];
+}
+
+/** Adds a message to the field at a dotted path. `true` only marks it. */
+function mark(errors: Row, path: string, message: string | true): void {
+  const names = path.split(".");
+  const last = names.pop()!;
+  const record = names.reduce((above, name) => (above[name] ??= {}), errors);
+  record[last] = record[last] ? [record[last], message].flat() : message;
+}
+
 /**
- * Puts messages about several fields at the first field that they name, as `config: The limit for
- * hour(500.0) cannot be lower` belongs to `hour`. Others stay in `@entity`.
+ * Puts the message of a check at the first of its fields that it names, as `config: The limit for
+ * hour(500.0) cannot be lower` belongs to `hour`. Other fields that it quotes are marked. Messages
+ * that name none stay in `@entity`.
  */
 export function placed(fields: Field[], errors: unknown): Row {
   if (typeof errors === "string" || Array.isArray(errors)) errors = { "@entity": errors };
+  const { "@entity": ofChecks = [], ...own } = (errors ?? {}) as Row;
   const result: Row = {};
-  for (const [name, error] of Object.entries((errors ?? {}) as Row)) {
+  const general: string[] = [];
+  for (const [name, error] of Object.entries(own)) {
     const field = fields.find((each) => each.name === name);
-    if (field?.type === "record" && field.fields && error) {
-      result[name] = placed(field.fields, error);
-    } else if (field) {
-      result[name] = error;
-    } else {
-      for (const message of [error].flat()) {
-        const words = String(message).split(/[^\w]+/);
-        const named = words
-          .map((word) => fields.find((each) => each.name === word))
-          .find((each) => each && each.type !== "record" && !result[each.name]);
-        if (named) result[named.name] = message;
-        else
-          result["@entity"] = [
-            ...(result["@entity"] ?? []),
-            name[0] === "@" ? message : `${name}: ${message}`,
-          ];
-      }
+    if (!field) general.push(`${name}: ${shown(error)}`);
+    else result[name] = field.fields && error ? placed(field.fields, error) : error;
+  }
+  const paths = checkedPaths(fields);
+  const named = (words: string[] | null) =>
+    (words ?? []).flatMap((word) => paths.find((path) => `.${path}`.endsWith(`.${word}`)) ?? []);
+  for (const message of [ofChecks].flat() as string[]) {
+    const quoted = named(message.match(/(?<=')[\w.]+(?=')/g));
+    const [first, ...others] = quoted.length ? quoted : named(message.match(/\w+/g)).slice(0, 1);
+    if (first) mark(result, first, message);
+    else general.push(message);
+    for (const other of others) mark(result, other, true);
+  }
+  return general.length ? { ...result, "@entity": general } : result;
+}
+
+/** The messages in a tree of errors. */
+export function messagesOf(errors: unknown): string[] {
+  if (typeof errors === "string") return [errors];
+  return errors && typeof errors === "object" ? Object.values(errors).flatMap(messagesOf) : [];
+}
+
+/** Whether one of these values belongs to a field for secrets. */
+export function hasSecrets(fields: Field[], value: Row): boolean {
+  return fields.some((field) => {
+    const { encrypted, referenceable, fields: inner } = { ...field.elements, ...field };
+    const nested = inner ?? field.elements?.fields;
+    if (value[field.name] == null) return false;
+    if (encrypted || referenceable) return true;
+    return !!nested && [value[field.name]].flat().some((each) => hasSecrets(nested, each ?? {}));
+  });
+}
+
+/** The dotted paths of the fields that two PATCH requests set to different values. */
+export function overlap(fields: Field[], a: Row, b: Row): string[] {
+  return fields.flatMap((field) => {
+    const { name, fields: inner } = field;
+    if (!(name in a && name in b)) return [];
+    if (inner && a[name] && b[name]) {
+      return overlap(inner, a[name], b[name]).map((path) => `${name}.${path}`);
     }
+    return same(field, a[name], b[name]) ? [] : [name];
+  });
+}
+
+/** A document with the changes of a PATCH request. */
+export function patched(fields: Field[], value: Row, patch: Row): Row {
+  const result = { ...value };
+  for (const { name, fields: inner } of fields.filter((field) => field.name in patch)) {
+    const isRecord = inner && value[name] && patch[name];
+    result[name] = isRecord ? patched(inner, value[name], patch[name]) : patch[name];
   }
   return result;
 }

@@ -2,7 +2,14 @@
 
 import { allowed, connection, get, post, writes, type Row } from "./api.svelte";
 
-export const node = $state({ info: null as Row | null, counts: {} as Record<string, number> });
+export const node = $state({
+  info: null as Row | null,
+  counts: {} as Record<string, number>,
+  /** `17 today` */
+  changesToday: "",
+  /** The names of the nodes that don't respond. */
+  lost: [] as string[],
+});
 
 export async function loadNode(): Promise<void> {
   node.info = await get("/");
@@ -17,6 +24,9 @@ export async function loadCounts(): Promise<void> {
       node.counts[path] = page.total;
     }),
   );
+  const midnight = new Date().setHours(0, 0, 0, 0) / 1000;
+  const today = await allowed(get(`/changes?size=100&after=${midnight}`), { data: [] });
+  node.changesToday = today.data.length ? `${today.data.length}${today.next ? "+" : ""} today` : "";
 }
 
 export interface Message {
@@ -46,7 +56,8 @@ export async function saySaved(what: string, id: string, response?: Response): P
   if (writes.divert) return say({ text: `${what}, but not applied yet` });
   asked.clear(); // the name of the row may have changed
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
-  const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes` : what;
+  const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
+  const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   const changes = await allowed(get(`/changes?size=1&id=${id}`), { data: [] });
   const last = changes.data[0];
   say({ text, undo: last && (() => post(`/changes/${last.id}/revert`, {})) });

@@ -30,13 +30,14 @@ export interface Traffic {
 /** `of` is `all`, `route`, `service`, `node`, `target` or `consumer`. */
 export async function loadTraffic(
   of: string,
-  options: Record<string, string> = {},
+  options: Record<string, string> | string[][] = {},
   range: TimeRange = timeRange(),
 ): Promise<Traffic> {
   const times: Record<string, string> = range.isLive
     ? { from: range.id }
     : { from: String(Math.floor(range.from)), until: String(Math.ceil(range.until)) };
-  const found = await get(`/series?${new URLSearchParams({ of, ...times, ...options })}`);
+  const query = [{ of, ...times }, options].map((part) => new URLSearchParams(part));
+  const found = await get(`/series?${query.join("&")}`);
   return {
     from: seconds(found.from),
     until: seconds(found.until),
@@ -87,6 +88,11 @@ const LIST_SIZE = "900";
 export function loadOverview(of: string): Promise<Traffic> {
   const step = LIST_STEPS[timeRange().id];
   return loadTraffic(of, { size: LIST_SIZE, ...(step && { step, measure: "requests,failed" }) });
+}
+
+/** Whether `loadOverview` has returned everything that has had requests. */
+export function isWholeList({ data, missing }: Traffic): boolean {
+  return data.length < Number(LIST_SIZE) && !missing.length;
 }
 
 /** The last minutes, in which intervals are short. */

@@ -6,6 +6,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { close, freePort, launch, open, problems, start, upstream } from "./support.js";
 
 let browser;
@@ -134,5 +135,71 @@ test("without a database, changes are applied together or downloaded as a file",
   assert.equal((await own.get("/services/shop")).path, "/v2");
   assert.deepEqual((await own.get("/routes/checkout")).paths, ["/checkout"]);
   own.stop();
+  await close(page);
+});
+
+test("a limit shows what it would have rejected, and its edit can be shared", async () => {
+  await node.add("/services", { name: "stock", url: `http://127.0.0.1:${service.address().port}` });
+  await node.add("/services/stock/routes", { name: "stock", paths: ["/stock"] });
+  await node.add("/routes/stock/plugins", { name: "key-auth" });
+  const limit = { name: "rate-limiting", config: { year: 100 } };
+  const { id } = await node.add("/routes/stock/plugins", limit);
+  await node.add("/consumers", { username: "importer" });
+  await node.add("/consumers/importer/key-auth", { key: "importer" });
+  for (let sent = 0; sent < 5; sent++) await fetch(`${node.proxy}/stock?apikey=importer`);
+  while ((await node.add("/plugins/dry-run", { id })).requests < 5) await setTimeout(100);
+
+  const page = await open(browser, node, `/plugins/${id}`);
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByRole("spinbutton", { name: "year" }).fill("2");
+  await page.getByText(/3 of 5 requests\s+\(60%\), instead of\s+0\.\s+All .* importer/).waitFor();
+  assert.deepEqual(await problems(page), []);
+  await page.getByRole("button", { name: "Copy as link" }).click();
+  const link = await page.evaluate(() => navigator.clipboard.readText());
+  await page.getByRole("button", { name: "Discard" }).click();
+  await page.locator(".flow li", { hasText: /key-auth\s*<?[\d.]+ ms/ }).waitFor();
+  await page.goto(link);
+  await page.locator(".diff .a", { hasText: "year: 2" }).waitFor();
+  await page.getByRole("button", { name: "Discard" }).click();
+
+  await page.goto(`${node.console}/consumers/importer`);
+  await page.getByRole("row", { name: "stock API key 100/year per consumer Allowed" }).waitFor();
+  await page.keyboard.press("Escape");
+  await page.getByRole("link", { name: "No credentials" }).click();
+  await page.getByText("No such consumers").waitFor();
+  await close(page);
+});
+
+test("errors of checks appear at their fields, and a taken name links to its owner", async () => {
+  const page = await open(browser, node, "/create/plugins/rate-limiting");
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  const limits = page.getByRole("group", { name: "Maximum requests" });
+  await limits.getByText("at least one of these fields").waitFor();
+  assert.equal(await limits.locator("[aria-invalid=true]").count(), 6);
+
+  await node.add("/upstreams", { name: "taken" });
+  await page.goto(`${node.console}/create/upstreams`);
+  await page.getByRole("textbox", { name: "Name" }).fill("taken");
+  await page.getByRole("button", { name: "Create upstream" }).click();
+  await page.getByRole("link", { name: "taken" }).waitFor();
+  await close(page);
+});
+
+test("the past configuration is compared, and a node is drained", async () => {
+  await node.add("/consumer_groups", { name: "latecomers" });
+  const page = await open(browser, node, "/changes");
+  await page.getByRole("button", { name: "View the configuration before this" }).click();
+  await page.locator("dialog .diff .a", { hasText: "latecomers" }).waitFor();
+  await page.getByRole("button", { name: "Whole file" }).click();
+  assert.doesNotMatch(await page.locator("dialog pre").innerText(), /PRIVATE KEY/);
+  assert.deepEqual(await problems(page), []);
+
+  await page.goto(`${node.console}/cluster`);
+  await page.getByRole("combobox", { name: "Log level" }).selectOption("error");
+  await page.getByText("Log level error for 10 minutes").waitFor();
+  page.once("dialog", (dialog) => dialog.accept());
+  await page.getByRole("button", { name: "Drain" }).click();
+  await page.getByRole("button", { name: "Stop draining" }).click();
+  await page.getByRole("heading", { name: "is ready" }).waitFor();
   await close(page);
 });

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { createServer } from "node:http";
 import { after, before, test } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
 import { close, freePort, launch, open, problems, start } from "./support.js";
 
 /** How long the service takes, in milliseconds, and a timeout that is too short for it. */
@@ -111,8 +112,9 @@ test("on call: the overview names the change that broke one of 500 routes, and r
   }
 });
 
-test("a killed node is named within 5 seconds, and nothing old is shown as current", async (t) => {
-  const ports = [await freePort(), await freePort(), await freePort()];
+async function cluster(t, size) {
+  const ports = [];
+  while (ports.length < size) ports.push(await freePort());
   const nodes = await Promise.all(
     ports.map((port, at) =>
       start({
@@ -120,11 +122,17 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
         KONG_CLUSTER_SECRET: "a-secret-of-more-than-32-characters",
         KONG_CLUSTER_LISTEN: `127.0.0.1:${port}`,
         KONG_CLUSTER_SEEDS: ports.map((each) => `127.0.0.1:${each}`).join(","),
+        KONG_CLUSTER_SIZE_HINT: String(size),
         KONG_NODE_NAME: `gw-${at + 1}`,
       }),
     ),
   );
   t.after(() => nodes.forEach((node) => node.stop()));
+  return nodes;
+}
+
+test("a killed node is named within 5 seconds, and nothing old is shown as current", async (t) => {
+  const nodes = await cluster(t, 3);
   const page = await open(browser, nodes[0], "/");
   const answer = page.locator("h2.big");
   const healthy = answer.filter({ hasText: "All healthy" });
@@ -144,5 +152,38 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   await nodes[0].restart();
   await page.getByText("The gateway doesn't respond.").waitFor({ state: "hidden" });
   await healthy.waitFor();
+  await close(page);
+});
+
+async function ready(node) {
+  while (!(await fetch(`${node.admin}/status/ready`)).ok) await pause(100);
+}
+
+test("a conflict is resolved with the version that has lost", async (t) => {
+  const [first, second] = await cluster(t, 2);
+  const page = await open(browser, first, "/cluster");
+  await page.getByText("All 2 nodes in sync").waitFor();
+  await page.getByRole("button", { name: "Add node" }).click();
+  await page.getByText(/TROOP_CLUSTER_SEEDS=127.*\s+TROOP_CLUSTER_SECRET/).waitFor();
+  await page.keyboard.press("Escape");
+  await ready(first);
+  await first.add("/services", { name: "shop", url: "http://shop.test" });
+  await first.add("/cluster/barrier", {});
+  await ready(second);
+
+  second.kill();
+  await first.send("PATCH", "/services/shop", { retries: 1 });
+  first.kill();
+  await second.restart();
+  await ready(second);
+  await second.send("PATCH", "/services/shop", { retries: 2 });
+  await first.restart();
+
+  const keep = page.getByRole("button", { name: "Keep gw-1 version" });
+  await keep.waitFor();
+  assert.deepEqual(await problems(page), []);
+  await keep.click();
+  await page.getByText("No conflicts").waitFor();
+  assert.equal((await first.get("/services/shop")).retries, 1);
   await close(page);
 });

@@ -5,7 +5,7 @@ import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 import { promisify } from "node:util";
-import { close, isSlow, launch, open, start, stopwatch, upstream } from "./support.js";
+import { close, isSlow, launch, open, settle, start, stopwatch, upstream } from "./support.js";
 
 const ROUTES = 500;
 const CONSUMERS = 10_000;
@@ -71,7 +71,11 @@ test("filters respond within 100 ms", async () => {
   assert.ok(work < 100, `${work} ms for routes, which the page filters`);
   await page.goto(`${node.console}/consumers`);
   await page.getByText("10,000 consumers").first().waitFor();
+  await settle(page);
+  const asked = [];
+  page.on("request", (request) => asked.push(request.url()));
   const time = await filter(page, "client-987", "11 consumers");
+  assert.ok(!asked.some((url) => url.includes("/series")), "traffic isn't loaded again");
   assert.ok(time < SEARCH_TIME, `${time} ms for consumers, which the gateway searches`);
   await close(page);
 });

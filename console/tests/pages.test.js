@@ -143,10 +143,12 @@ test("errors appear at their field, and a saved change can be undone", async () 
   await page.getByText("The limit for hour(5.0) cannot be lower").waitFor();
   assert.equal(await hour.getAttribute("aria-invalid"), "true");
   await hour.fill("5000");
+  await gateway.send("PATCH", `/plugins/${gateway.limit}`, { config: { second: 50 } });
   await page.getByRole("button", { name: "Save changes" }).click();
   await page.getByText("Saved").waitFor();
   const read = async () => (await fetch(`${gateway.admin}/plugins/${gateway.limit}`)).json();
-  assert.equal((await read()).config.hour, 5000);
+  const { config } = await read();
+  assert.deepEqual([config.second, config.hour], [50, 5000], "the other change is kept");
   await page.getByRole("button", { name: "Undo" }).click();
   await page.getByText("Reverted").waitFor();
   assert.equal((await read()).config.hour, null);

@@ -1,6 +1,6 @@
 <script lang="ts">
-  import { get, post, request, type ApiError, type Row } from "../api.svelte";
-  import { download, plain } from "../document";
+  import { get, post, type ApiError, type Row } from "../api.svelte";
+  import { csv, download, plain } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy } from "../live.svelte";
@@ -8,10 +8,11 @@
   import Diff from "../parts/Diff.svelte";
   import Icon from "../parts/Icon.svelte";
   import Impact from "../parts/Impact.svelte";
+  import PastConfig from "../parts/PastConfig.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, to, withQuery } from "../router.svelte";
-  import { keepFresh, say, sayError } from "../state.svelte";
+  import { keepFresh, say } from "../state.svelte";
 
   const SIZE = 100;
   /** The newest change is shown until another one is chosen. */
@@ -112,20 +113,21 @@
     }
   }
 
-  async function save(at: string) {
-    try {
-      const earlier = new Date(Date.parse(at) - 1).toISOString();
-      const [file] = await request("GET", `/config?at=${encodeURIComponent(earlier)}`);
-      download(`configuration-${earlier.slice(0, 19).replaceAll(":", "-")}.yaml`, file.text);
-    } catch (failure) {
-      sayError(failure);
-    }
+  function exportCsv() {
+    const rows = changes.map((each) => [utc(each.at), summary(each), author(each), each.id]);
+    download("changes.csv", csv(["Time", "Change", "By", "ID"], rows));
   }
 
+  let past: ReturnType<typeof PastConfig>;
   const first = $derived(shown?.changes.at(-1));
 </script>
 
-<Top title="Changes" />
+<Top title="Changes">
+  <button type="button" class="btn plain wide" disabled={!changes.length} onclick={exportCsv}>
+    <Icon name="download" />Export CSV
+  </button>
+</Top>
+<PastConfig bind:this={past} />
 <div class={["cols wide-left fill", { selected: place.segments[1] }]}>
   <div class="master">
     <div class="bar">
@@ -147,6 +149,13 @@
           By {author({ user: place.query.user, source: place.query.source })}<Icon name="cross" />
         </a>
       {/if}
+      <button
+        type="button"
+        class="btn end"
+        onclick={() => past.open(Math.max(Date.now() - 3_600_000, Date.parse(since) || 0))}
+      >
+        <Icon name="changes" />View past config
+      </button>
     </div>
     <table class="fixed">
       <caption class="hidden">Changes, newest first</caption>
@@ -222,8 +231,12 @@
           </div>
         {/if}
         <p>
-          <button type="button" class="link small" onclick={() => save(first.at)}>
-            Download the configuration before this
+          <button
+            type="button"
+            class="link small"
+            onclick={() => past.open(Date.parse(first.at) - 1)}
+          >
+            View the configuration before this
           </button>
         </p>
       </section>

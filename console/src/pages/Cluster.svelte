@@ -1,15 +1,18 @@
 <script lang="ts">
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
-  import { count, duration, number, rate } from "../format";
-  import { kindOf, noun } from "../kinds";
+  import { capitalized, count, duration, number, rate } from "../format";
   import { ownName } from "../live.svelte";
+  import AddNode from "../parts/AddNode.svelte";
+  import Conflict from "../parts/Conflict.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
-  import { to } from "../router.svelte";
   import { keepFresh, node, say, sayError } from "../state.svelte";
   import { loadByNode } from "../traffic";
 
   const SECONDS = 5;
+  const LOG_LEVELS = ["debug", "info", "notice", "warn", "error", "crit"];
+  /** How long another log level applies, in minutes. */
+  const LOG_MINUTES = 10;
   const STORES: Record<string, string> = {
     embedded: "A database on this node",
     postgres: "PostgreSQL",
@@ -44,6 +47,12 @@
     );
   }, SECONDS);
 
+  let logLevel = $state("");
+  keepFresh(async () => {
+    const found = await allowed(get("/debug/node/log-level"), { message: "" });
+    logLevel = found.message.replace("log level: ", "");
+  }, 30);
+
   let loads: Record<string, number | null> = $state.raw({});
   keepFresh(async () => (loads = await loadByNode()), SECONDS);
 
@@ -64,6 +73,26 @@
               : `All ${count(nodes.length, "node")} in sync`,
   );
 
+  async function change(method: string, path: string, body: Row, done: string) {
+    try {
+      await request(method, path, body);
+      say({ text: done });
+    } catch (failure) {
+      sayError(failure);
+    }
+  }
+
+  function drain() {
+    if (!isReady) return change("POST", "/status/ready", { status: "ready" }, "No longer drained");
+    if (!confirm(`Tell load balancers to stop sending requests to ${ownName()}?`)) return;
+    return change("POST", "/status/ready", { status: "draining" }, `Draining ${ownName()}`);
+  }
+
+  function setLogLevel(level: string) {
+    const done = `Log level ${level} for ${LOG_MINUTES} minutes`;
+    return change("PUT", `/debug/node/log-level/${level}`, { timeout: LOG_MINUTES * 60 }, done);
+  }
+
   async function forget(member: Row) {
     if (!confirm(`Remove ${member.name ?? member.id} from the cluster?`)) return;
     try {
@@ -78,7 +107,10 @@
 <Top title={isClustered ? "Cluster" : "Node"} />
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 <div class="pad">
-  <div role="status"><h2 class="big">{answer}</h2></div>
+  <div class="row between">
+    <div role="status"><h2 class="big">{answer}</h2></div>
+    {#if cluster}<AddNode {nodes} />{/if}
+  </div>
   <dl class="figures">
     {#if cluster}
       <div class="figure">
@@ -159,11 +191,18 @@
 {/if}
 <div class="cols rule fill">
   <section class="region">
-    <div class="head"><h2>This node</h2></div>
+    <div class="head">
+      <h2>This node</h2>
+      {#if isReady || /drain/i.test(readiness)}
+        <button type="button" class="btn end" onclick={drain}>
+          {isReady ? "Drain" : "Stop draining"}
+        </button>
+      {/if}
+    </div>
     {#if node.info}
       <dl class="facts">
         <dt>State</dt>
-        <dd>{readiness}</dd>
+        <dd>{capitalized(readiness)}</dd>
         <dt>Version</dt>
         <dd>Troop {node.info.troop_version}, Kong {node.info.version} API</dd>
         <dt>Proxy</dt>
@@ -174,6 +213,22 @@
         <dd>
           {STORES[node.info.configuration.troop_store] ?? node.info.configuration.troop_store}
         </dd>
+        {#if logLevel}
+          <dt>Log level</dt>
+          <dd>
+            {#if node.info.configuration.troop_store === "off"}{logLevel}
+            {:else}
+              <select
+                class="btn"
+                aria-label="Log level"
+                value={logLevel}
+                onchange={(event) => setLogLevel(event.currentTarget.value)}
+              >
+                {#each new Set([...LOG_LEVELS, logLevel]) as level}<option>{level}</option>{/each}
+              </select>
+            {/if}
+          </dd>
+        {/if}
         <dt>ID</dt>
         <dd><code class="dim">{node.info.node_id}</code></dd>
       </dl>
@@ -182,16 +237,8 @@
   <section class="region">
     {#if cluster}
       <div class="head"><h2>Conflicts</h2></div>
-      {#each conflicts as conflict}
-        <div class="line">
-          <Status is="warn" label="conflict" />
-          {#if kindOf(conflict.kind)}<a class="m" href={to(conflict.kind, conflict.id)}>
-              {noun(conflict.kind)}
-              {conflict.id.slice(0, 8)}
-            </a>
-          {:else}<span>{conflict.kind} {conflict.id}</span>{/if}
-          <span class="dim small">{conflict.reason}</span>
-        </div>
+      {#each conflicts as conflict (conflict.id + conflict.stamp + conflict.reason)}
+        <Conflict {conflict} />
       {:else}<p class="dim">No conflicts</p>{/each}
     {:else}
       <div class="head"><h2>Cluster</h2></div>

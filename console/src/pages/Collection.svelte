@@ -1,7 +1,7 @@
 <script lang="ts">
-  import { all, type Row } from "../api.svelte";
+  import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, date, expiry, nameOf, utc } from "../format";
+  import { count, date, expiry, hoursAgo, nameOf, percent, rate, utc } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
   import { EXPORTED, exportSelected } from "../parts/export";
@@ -9,6 +9,7 @@
   import Icon from "../parts/Icon.svelte";
   import List, { type Column } from "../parts/List.svelte";
   import NodeHealth from "../parts/NodeHealth.svelte";
+  import Range from "../parts/Range.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
@@ -16,6 +17,7 @@
   import Top from "../parts/Top.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
+  import { average, loadOverview, type Series, type Traffic } from "../traffic";
 
   /** The list of a kind of entity. Related kinds are tabs. */
   let { kind }: { kind: Kind } = $props();
@@ -27,30 +29,72 @@
   const isConsumers = $derived(kind.path === "consumers");
   const isCertificates = $derived(kind.path.endsWith("certificates"));
   const query = $derived(
-    { upstreams: "&details=1&health=1", consumers: "&usage=1" }[kind.path] ?? "&details=1",
+    { upstreams: "&details=1&health=1", consumers: "&details=1&usage=1" }[kind.path] ??
+      "&details=1",
   );
 
-  /** Certificates are sorted by their expiry date, which isn't one of their fields. */
-  let certificates: Row[] | null = $state.raw(null);
+  const YEAR = 365;
+  const INACTIVE = 90 * 86_400;
+  /** Views of consumers. `since` is when the gateway began to record uses. */
+  const VIEWS: Record<string, [string, (row: Row, since: number) => boolean]> = {
+    inactive: [
+      "Inactive for 90 days",
+      (row, since) =>
+        (row.last_seen ?? Math.max(row.created_at, since)) < Date.now() / 1000 - INACTIVE,
+    ],
+    locked: ["No credentials", (row) => !Object.keys(row.details.credentials).length],
+  };
+  const view = $derived(isConsumers ? VIEWS[place.query.view] : undefined);
+
+  /** Whether the page sorts and filters all rows, by something that isn't one of their fields. */
+  const isOwn = $derived(isCertificates || kind.path === "upstreams" || !!view);
+  const firstSort = $derived(
+    isCertificates ? "expires" : kind.path === "upstreams" ? "health" : (kind.key ?? ""),
+  );
+  let loaded: Row[] | null = $state.raw(null);
+  let since = $state(0);
   keepFresh(async () => {
-    if (isCertificates) certificates = await all(`/${kind.path}?details=1`);
+    if (!isOwn) return;
+    if (isConsumers) since = (await get("/consumers?size=1&usage=1")).usage_since;
+    loaded = await all(`/${kind.path}?${query.slice(1)}`);
   });
   const SORTS: Record<string, (row: Row) => string | number> = {
     name: nameOf,
     expires: (row) => row.details?.not_after ?? Infinity,
+    health: ({ details }) => (details?.targets ? details.available_targets / details.targets : 1),
   };
   const own = $derived.by(() => {
+    if (!isOwn) return undefined;
     const words = (place.query.q ?? "").toLowerCase().split(/\s+/).filter(Boolean);
-    const sort = place.query.sort ?? "expires";
-    const by = SORTS[sort.replace("-", "")] ?? SORTS.expires;
-    const found = certificates?.filter((row) => {
+    const sort = place.query.sort ?? firstSort;
+    const field = sort.replace("-", "");
+    const by = SORTS[field] ?? ((row: Row) => row[field] ?? "");
+    const found = loaded?.filter((row) => {
       const { names, issuer, subject, fingerprint } = row.details ?? {};
-      const text = [row.snis, row.tags, names, issuer, subject, fingerprint, row.id].join(" ");
-      return words.every((word) => text.toLowerCase().includes(word));
+      const texts = [nameOf(row), row.custom_id, row.snis, row.tags, row.id];
+      const text = [...texts, names, issuer, subject, fingerprint].join(" ").toLowerCase();
+      const isFound = words.every((word) => text.includes(word.replace(/^tag:/, "")));
+      return isFound && (!view || view[1](row, since));
     });
-    const sorted = found?.sort((a, b) => (by(a) < by(b) ? -1 : by(a) > by(b) ? 1 : 0));
-    return sort.startsWith("-") ? sorted?.reverse() : sorted;
+    const sorted = found?.sort((a, b) =>
+      by(a) < by(b) ? -1 : by(a) > by(b) ? 1 : nameOf(a) < nameOf(b) ? -1 : 1,
+    );
+    return (sort.startsWith("-") ? sorted?.reverse() : sorted) ?? null;
   });
+
+  let traffic = $state.raw<Traffic | null>(null);
+  const loads: Map<string, Series> = $derived(
+    new Map(traffic?.data.map((each) => [each.id, each])),
+  );
+  keepFresh(async () => {
+    if (isConsumers) traffic = await allowed(loadOverview("consumer"), null);
+  }, 30);
+
+  /** `2 key-auth, jwt` */
+  function credentialsOf(row: Row): string {
+    const counts = Object.entries<number>(row.details?.credentials ?? {});
+    return counts.map(([name, size]) => (size > 1 ? `${size} ${name}` : name)).join(", ");
+  }
 
   /** A pasted text that nobody has as a key, but that may be one. */
   let unknown = $state("");
@@ -93,23 +137,26 @@
           {
             title: "Custom ID",
             field: "custom_id",
-            class: "w5 c1",
+            class: "w4 c1",
             cell: customId,
             text: (row) => row.custom_id,
           },
-          tagged,
+          { title: "Groups", class: "w4 c1", cell: groups, text: (row) => row.details?.groups },
+          { title: "Credentials", class: "w3 c1", cell: credentials, text: credentialsOf },
+          { ...tagged, class: "w4 c2" },
           {
             title: "Last seen",
             class: "w3",
             cell: seen,
             text: (row) => row.last_seen && utc(row.last_seen),
           },
-          { ...changed, title: "Created", field: "created_at", cell: created },
+          { title: "Requests/s", class: "num w2 c1", cell: requests },
+          { title: "Rejected", class: "num w3 c2", cell: rejected },
         ];
       case "upstreams":
         return [
           { ...named, title: "Upstream" },
-          { title: "Targets", class: "w5", cell: health },
+          { title: "Targets", field: "health", class: "w5", cell: health },
           { title: "Nodes", class: "w5 c1", cell: nodes },
           { title: "Algorithm", class: "w5 c1", field: "algorithm", cell: algorithm },
           tagged,
@@ -125,13 +172,16 @@
           },
           { title: "Issuer", class: "w5 c1", cell: issuer, text: (row) => row.details?.issuer },
           { title: "Key", class: "w4 c2", cell: key, text: (row) => row.details?.key },
-          { title: "Expires in", field: "expires", class: "w4", cell: remaining },
+          { title: "Expires in", field: "expires", class: "w5", cell: remaining },
           {
             title: "Expires on",
             class: "w4 c1",
             cell: expires,
             text: (row) => row.details && utc(row.details.not_after),
           },
+          ...(kind.path === "certificates"
+            ? [{ title: "Routes", class: "num w2 c2", cell: routes }]
+            : []),
         ];
       default:
         return [named, tagged, changed];
@@ -148,8 +198,25 @@
   {:else}<span class="dim">–</span>{/each}
 {/snippet}
 {#snippet time(row: Row)}<span class="dim"><Time at={row.updated_at} /></span>{/snippet}
-{#snippet created(row: Row)}<span class="dim"><Time at={row.created_at} /></span>{/snippet}
-{#snippet seen(row: Row)}<span class="dim"><Time at={row.last_seen} /></span>{/snippet}
+{#snippet seen(row: Row)}<span class="dim">{hoursAgo(row.last_seen)}</span>{/snippet}
+{#snippet groups(row: Row)}
+  {#each row.details?.groups ?? [] as group}<span class="chip">{group}</span>
+  {:else}<span class="dim">–</span>{/each}
+{/snippet}
+{#snippet credentials(row: Row)}
+  {#if credentialsOf(row)}{credentialsOf(row)}{:else}<span class="dim">None</span>{/if}
+{/snippet}
+{#snippet requests(row: Row)}
+  {const load = $derived(loads.get(row.id))}
+  {#if load && traffic}{rate(average(traffic, load))}{:else}<span class="dim">–</span>{/if}
+{/snippet}
+{#snippet rejected(row: Row)}
+  {const total = $derived(loads.get(row.id)?.total)}
+  <span class={total?.rejected > total?.requests / 20 ? "warn m" : "dim"}>
+    {total ? `${percent(total.rejected, total.requests)}%` : "–"}
+  </span>
+{/snippet}
+{#snippet routes(row: Row)}{row.details?.routes ?? "–"}{/snippet}
 {#snippet customId(row: Row)}<span class="dim">{row.custom_id ?? "–"}</span>{/snippet}
 {#snippet algorithm(row: Row)}<span class="dim">{row.algorithm}</span>{/snippet}
 {#snippet health(row: Row)}
@@ -178,30 +245,47 @@
   {#if validity.is === "off"}<span class="dim">–</span>
   {:else if validity.is === "bad"}<span class="bad m">Expired</span>
   {:else}
-    <span class={{ warn: validity.is === "warn" }}>{count(validity.days, "day")}</span>
+    <span class={["row", { warn: validity.is === "warn" }]}>
+      <span class="meter wide">
+        <i style:width="{Math.min(100, (100 * validity.days) / YEAR)}%"></i>
+      </span>
+      {count(validity.days, "day")}
+    </span>
   {/if}
 {/snippet}
 {#snippet expires(row: Row)}
   <span class="dim">{row.details ? date(row.details.not_after) : "–"}</span>
 {/snippet}
 {#snippet empty()}
-  <h2>No {kind.many.toLowerCase().replace("ca ", "CA ")} yet</h2>
-  <p><a class="btn solid" href={to("create", kind.path)}>Create {kind.one}</a></p>
+  {#if view}
+    <h2>No such consumers</h2>
+    {#if view === VIEWS.inactive}<p class="mid">Uses are recorded since {date(since)}.</p>{/if}
+  {:else}
+    <h2>No {kind.many.toLowerCase().replace("ca ", "CA ")} yet</h2>
+    <p><a class="btn solid" href={to("create", kind.path)}>Create {kind.one}</a></p>
+  {/if}
 {/snippet}
 
 <Top title={kind.many}>
+  {#if isConsumers}<Range />{/if}
   <a class="btn solid" href={to("create", kind.path)}>
     <Icon name="plus" />New<span class="wide">{kind.one}</span>
   </a>
 </Top>
 <Tabs
   label="Kinds"
-  tabs={related.map((other) => ({
-    name: other.many,
-    href: to(other.path),
-    isCurrent: other === kind,
-    count: other === kind && total >= 0 ? total : undefined,
-  }))}
+  tabs={[
+    ...related.map((other) => ({
+      name: other.many,
+      href: to(other.path),
+      isCurrent: other === kind && !view,
+    })),
+    ...Object.entries(kind.section === "consumers" ? VIEWS : {}).map(([key, own]) => ({
+      name: own[0],
+      href: `${to("consumers")}?view=${key}`,
+      isCurrent: own === view,
+    })),
+  ].map((tab) => ({ ...tab, count: tab.isCurrent && total >= 0 ? total : undefined }))}
 >
   <SavedViews />
 </Tabs>
@@ -234,14 +318,16 @@
     </button>
   </p>
 {/if}
-<List
-  path="/{kind.path}"
-  {query}
-  own={isCertificates ? (own ?? null) : undefined}
-  exportRows={EXPORTED.includes(kind.path) ? exportSelected : undefined}
-  {columns}
-  one={kind.one}
-  sort={isCertificates ? "expires" : (kind.key ?? "")}
-  {empty}
-  bind:total
-/>
+{#key view}
+  <List
+    path="/{kind.path}"
+    {query}
+    {own}
+    exportRows={EXPORTED.includes(kind.path) ? exportSelected : undefined}
+    {columns}
+    one={kind.one}
+    sort={firstSort}
+    {empty}
+    bind:total
+  />
+{/key}

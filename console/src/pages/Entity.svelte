@@ -3,7 +3,9 @@
   import { nameOf, timeOfDay } from "../format";
   import { kindOf, pageOf, type Kind } from "../kinds";
   import { problemOf } from "../live.svelte";
+  import Access from "../parts/Access.svelte";
   import Activity from "../parts/Activity.svelte";
+  import Balancing from "../parts/Balancing.svelte";
   import Credentials from "../parts/Credentials.svelte";
   import Delete from "../parts/Delete.svelte";
   import Facts from "../parts/Facts.svelte";
@@ -87,7 +89,7 @@
 </script>
 
 <Top title={isEdited && !isPlugin ? "Edit" : name} path={crumbs}>
-  {#if hasTraffic}<Range />{/if}
+  {#if hasTraffic || (kind.path === "upstreams" && !isEdited)}<Range />{/if}
 </Top>
 {#if error}
   <div class="void">
@@ -158,7 +160,8 @@
     <div class="cols wide-left rule fill">
       <div>
         {#if kind.path === "services"}<Routes service={row} />{/if}
-        {#if kind.path === "consumers"}<Credentials consumer={row} />{/if}
+        {#if kind.path === "consumers"}<Credentials consumer={row} /><Access consumer={row} />{/if}
+        {#if kind.path === "upstreams"}<Balancing upstream={row} />{/if}
         {#if kind.path === "consumer_groups"}<Members group={row} />{/if}
         {#if SCOPES[kind.path]}
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />

@@ -3,9 +3,10 @@
   import { capitalized, duration, nameOf } from "../format";
   import { pageOf } from "../kinds";
   import Icon from "../parts/Icon.svelte";
+  import { scopeOf } from "../parts/scopes";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
-  import { place, replace, to, withQuery } from "../router.svelte";
+  import { go, place, replace, to, withQuery } from "../router.svelte";
   import { METHODS } from "../schema";
 
   const asked = place.query.url ?? "";
@@ -38,6 +39,7 @@
   async function explain(event?: Event) {
     event?.preventDefault();
     error = "";
+    if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
     const isCurl = url.trim().startsWith("curl ");
     const named = headers.filter((header) => header.name);
     const body: Row = isCurl ? { curl: url } : { url: url.trim(), method };
@@ -58,12 +60,6 @@
   const fails = $derived(
     !!found && (!!found.response || !!found.service?.problem || running.some((p) => p.problem)),
   );
-
-  function scope(plugin: Row): string {
-    const scopes = Object.entries(plugin.scope as Record<string, Row>);
-    const names = scopes.map(([kind, row]) => `${kind.replace("consumer_", "")} ${nameOf(row)}`);
-    return capitalized(names.join(", ")) || "Global";
-  }
 </script>
 
 {#snippet step(at: number, title: string, more: string, isBad: boolean)}
@@ -83,7 +79,7 @@
     <input
       class="input code grow"
       aria-label="URL or curl command"
-      placeholder="https://shop.example.com/checkout, or a curl command"
+      placeholder="https://shop.example.com/checkout, a curl command, or a request ID"
       spellcheck="false"
       required
       autofocus={!asked}
@@ -193,7 +189,7 @@
                 {#each running as plugin (plugin.id)}
                   <tr>
                     <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
-                    <td class="c1 dim">{scope(plugin)}</td>
+                    <td class="c1 dim">{scopeOf(plugin, found.route?.id)}</td>
                     <td class={["flex", { bad: plugin.problem }]}>
                       {plugin.problem ?? plugin.summary ?? ""}
                     </td>

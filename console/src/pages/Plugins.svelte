@@ -1,6 +1,5 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
-  import { GROUPS, PURPOSES } from "../catalogue";
   import { nameOf } from "../format";
   import { kindOf } from "../kinds";
   import Filter from "../parts/Filter.svelte";
@@ -12,8 +11,9 @@
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
   import { place, to, withQuery } from "../router.svelte";
+  import { availablePlugins } from "../schema";
   import { counted, selection } from "../selection.svelte";
-  import { keepFresh, nameBy, node } from "../state.svelte";
+  import { keepFresh, nameBy } from "../state.svelte";
 
   const SCOPES = ["route", "service", "consumer", "consumer_group"];
   /** What a new plugin applies to, if the page was opened from there. */
@@ -27,22 +27,20 @@
   );
 
   let used: Row[] = $state.raw([]);
+  let available: Row[] = $state.raw([]);
   keepFresh(async () => {
+    available = await availablePlugins();
     used = await all("/plugins");
   });
   const uses = $derived(Map.groupBy(used, (plugin) => plugin.name));
 
   const q = $derived((place.query.q ?? "").toLowerCase());
-  const available = $derived(Object.keys(node.info?.plugins.available_on_server ?? {}).sort());
-  const shelves = $derived(
-    GROUPS.map((group) => ({
-      group,
-      names: available.filter((name) => {
-        const [own, purpose] = PURPOSES[name] ?? ["Other", ""];
-        return own === group && `${name} ${purpose} ${group}`.toLowerCase().includes(q);
-      }),
-    })).filter(({ names }) => names.length),
+  const found = $derived(
+    available.filter(({ name, title, group }) =>
+      `${name} ${title} ${group}`.toLowerCase().includes(q),
+    ),
   );
+  const shelves = $derived([...Map.groupBy(found, (plugin) => plugin.group)]);
 
   const columns: Column[] = [
     { title: "Plugin", field: "name", cell: name },
@@ -121,17 +119,17 @@
 </div>
 {#if isList}
   <List path="/plugins" {columns} one="plugin" sort="name" {empty} />
-{:else}
-  {#each shelves as { group, names }}
+{:else if available.length}
+  {#each shelves as [group, plugins]}
     <section class="shelf">
       <h2>{group}</h2>
       <div class="plugs">
-        {#each names as name}
+        {#each plugins.toSorted((a, b) => a.name.localeCompare(b.name)) as { name, title }}
           {const number = $derived(uses.get(name)?.length)}
           <a class="plug" data-row href={to("create", "plugins", name) + query}>
             <b class="m">{name}</b>
             {#if number}<span class="n">{number} in use</span>{/if}
-            <span class="w">{PURPOSES[name]?.[1] ?? "Your own plugin"}</span>
+            <span class="w">{title}</span>
           </a>
         {/each}
       </div>

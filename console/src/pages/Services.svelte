@@ -24,13 +24,16 @@
   import { place, to, withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh, sayError } from "../state.svelte";
-  import { average, loadOverview, rates, type Series, type Traffic } from "../traffic";
+  import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
 
+  const WEEK = 7 * 86_400;
   const VIEWS: [string, string, (route: Row) => boolean][] = [
     ["", "All", () => true],
     ["failing", "Failing", (route) => problemOf(route.id)?.is === "bad"],
     ["public", "Public", (route) => route.details?.access.public],
     ["unlimited", "No rate limit", (route) => route.details && !route.details.rate_limit],
+    ["idle", "No traffic", (route) => route.details && isIdle(route)],
+    ["changed", "Changed this week", (route) => route.updated_at > Date.now() / 1000 - WEEK],
     ["disabled", "Disabled", (route) => !route.details],
   ];
 
@@ -72,6 +75,11 @@
     traffic = found;
   }, 10);
 
+  /** Whether a route has had no requests in the time range, as far as this is certain. */
+  function isIdle(route: Row): boolean {
+    return !!traffic && isWholeList(traffic) && !loads.has(route.id);
+  }
+
   const byId = $derived(new Map(services.map((service) => [service.id, service])));
   const q = $derived((place.query.q ?? "").trim());
   const isUrl = $derived(/^https?:\/\//.test(q));
@@ -89,26 +97,26 @@
     );
   });
 
-  /** Everything that the search looks at, by word: `tag:shop`, `plugin:cors`, `host:a` or any. */
+  /** Everything that the search looks at, by route and by the prefix of a word. */
+  const searched = $derived(new Map(routes.map((route) => [route.id, textsOf(route)])));
+
+  function textsOf(route: Row): Record<string, string> {
+    const service = byId.get(route.service?.id);
+    const [tag, plugin, host, other] = [
+      [route.tags, service?.tags],
+      [route.details?.plugins],
+      [route.hosts, service?.host],
+      [route.name, route.id, route.paths, route.expression, service?.name],
+    ].map((texts) => texts.flat().join(" ").toLowerCase());
+    return { tag, plugin, host, any: [tag, plugin, host, other].join(" ") };
+  }
+
+  /** Words are like `tag:shop`, `plugin:cors`, `host:a`, or have no prefix. */
   function matches(route: Row, words: string[]): boolean {
     if (isUrl) return route.id === matched;
-    const service = byId.get(route.service?.id);
-    const parts: Record<string, unknown[]> = {
-      tag: [route.tags, service?.tags].flat(),
-      plugin: route.details?.plugins ?? [],
-      host: [route.hosts, service?.host].flat(),
-      other: [route.name, route.id, route.paths, route.expression, service?.name].flat(),
-    };
     return words.every((word) => {
-      const [, kind, text] = word.match(/^(tag|plugin|host):(.*)$/) ?? [];
-      const texts = kind ? parts[kind] : Object.values(parts).flat();
-      return texts.some(
-        (each) =>
-          each &&
-          String(each)
-            .toLowerCase()
-            .includes(text ?? word),
-      );
+      const [, kind = "any", text = word] = word.match(/^(tag|plugin|host):(.*)$/) ?? [];
+      return searched.get(route.id)![kind].includes(text);
     });
   }
 

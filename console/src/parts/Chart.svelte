@@ -30,7 +30,7 @@
   function text(value: number | null | undefined): string {
     if (value === null || value === undefined) return "–";
     if (drawing.unit === "ms" && value >= 1000) return axisValues([value], "ms")[0];
-    return `${number(value)}${drawing.unit === "ms" ? " ms" : "/s"}`;
+    return `${number(value)}${drawing.unit === "ms" ? " ms" : drawing.unit}`;
   }
 
   const every = $derived(Math.max(1, Math.ceil(drawing.times.length / ROWS)));

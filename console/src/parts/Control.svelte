@@ -1,5 +1,6 @@
 <script lang="ts">
   import { tick } from "svelte";
+  import { allowed, get } from "../api.svelte";
   import { initial, isNeeded, MAX_BUTTONS, METHODS, optionsOf, shown, type Field } from "../schema";
   import Control from "./Control.svelte";
   import Fields from "./Fields.svelte";
@@ -27,15 +28,7 @@
       : field.elements?.one_of,
   );
   const placeholder = $derived(field.auto ? "Generated" : isNeeded(field) ? "Required" : "");
-  const unit = $derived(
-    /milliseconds/i.test(field.description ?? "")
-      ? "ms"
-      : /\b(in )?seconds\b/i.test(field.description ?? "")
-        ? "s"
-        : /\b(in )?bytes\b/i.test(field.description ?? "")
-          ? "bytes"
-          : "",
-  );
+  const isReference = $derived(String(value).startsWith("{vault://"));
   let isShown = $state(false);
   let json = $state("");
 
@@ -48,6 +41,16 @@
     value = [...(value ?? []), initial({ ...field.elements!, required: true }) ?? ""];
     await tick();
     document.getElementById(`${id}-${value.length - 1}`)?.focus();
+  }
+
+  /** Starts a reference with the first vault, and selects the part that is left to type. */
+  async function refer() {
+    const [vault] = (await allowed(get("/vaults?size=1"), { data: [] })).data;
+    value = `{vault://${vault?.prefix ?? "env"}/name}`;
+    await tick();
+    const input = document.getElementById(id) as HTMLInputElement;
+    input.focus();
+    input.setSelectionRange(value.lastIndexOf("/") + 1, value.length - 1);
   }
 
   function readJson() {
@@ -77,7 +80,7 @@
     </button>
   {/if}
 {:else if choices && choices.length <= MAX_BUTTONS}
-  <div class="opts" role="radiogroup" aria-label={label}>
+  <div class="opts" role="radiogroup" aria-label={label} aria-invalid={isWrong} tabindex="-1">
     {#each isOptional ? [null, ...choices] : choices as choice}
       <label class="opt">
         <input
@@ -107,7 +110,7 @@
       aria-label={label}
       placeholder={placeholder || "–"}
       bind:value={() => value, (next) => (value = next ?? null)}
-    />{#if unit}<span class="dim small">{unit}</span>{/if}
+    />{#if field.unit}<span class="dim small">{field.unit}</span>{/if}
   </span>
 {:else if field.type === "foreign"}
   <Reference {id} reference={field.reference!} {isWrong} bind:value />
@@ -132,7 +135,7 @@
       <div class="pair">
         <div class="grow">
           <Control
-            field={field.elements ?? { name: "", type: "string" }}
+            field={field.elements ?? { name: "", title: "", type: "string" }}
             id="{id}-{at}"
             label="{label} {at + 1}"
             errors={(errors as unknown[])?.[at]}
@@ -150,12 +153,12 @@
       </div>
     {/each}
     <p>
-      <button type="button" class="btn" {id} onclick={add}>
+      <button type="button" class="btn" {id} data-invalid={isWrong || undefined} onclick={add}>
         <Icon name="plus" />Add<span class="hidden"> {label}</span>
       </button>
     </p>
   </div>
-{:else if field.type === "string" && (field.isLong || String(value ?? "").includes("\n"))}
+{:else if field.type === "string" && (field.multiline || String(value ?? "").includes("\n"))}
   <textarea
     class="input code"
     rows="6"
@@ -167,7 +170,7 @@
 {:else if field.type === "string"}
   <span class="with-unit">
     <input
-      type={field.encrypted && !isShown ? "password" : "text"}
+      type={field.encrypted && !isShown && !isReference ? "password" : "text"}
       class="input"
       {placeholder}
       autocomplete={field.encrypted ? "new-password" : "off"}
@@ -177,7 +180,11 @@
       aria-label={label}
       bind:value={() => value ?? "", (next) => (value = next || null)}
     />
-    {#if field.encrypted}
+    {#if field.referenceable && !value}
+      <button type="button" class="link small" onclick={refer}>
+        From a vault<span class="hidden">: {label}</span>
+      </button>
+    {:else if field.encrypted && !isReference}
       <button type="button" class="link small" onclick={() => (isShown = !isShown)}>
         {isShown ? "Hide" : "Show"}<span class="hidden"> {label}</span>
       </button>

@@ -1,12 +1,11 @@
 <script lang="ts">
   import { all, allowed, get, request, type Row } from "../api.svelte";
-  import { elapsed, masked } from "../format";
+  import { elapsed, hoursAgo, masked } from "../format";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import Copy from "./Copy.svelte";
   import Delete from "./Delete.svelte";
   import Rotate from "./Rotate.svelte";
-  import Time from "./Time.svelte";
 
   /** The credentials and groups of a consumer. The kinds come from the gateway. */
   let { consumer }: { consumer: Row } = $props();
@@ -96,7 +95,7 @@
           <tr>
             <td>{kind}</td>
             <td class="flex"><code>{isSecret ? masked(text) : text}</code></td>
-            <td class="c1 dim"><Time at={row.last_used} /></td>
+            <td class="c1 dim">{hoursAgo(row.last_used)}</td>
             <td class={["c1", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON }]}>
               {row.ttl ? `in ${elapsed(row.ttl)}` : "Never"}
             </td>

@@ -1,9 +1,10 @@
 <script lang="ts">
   import { all, allowed, request, type Row } from "../api.svelte";
-  import { count, nameOf } from "../format";
+  import { count, nameOf, rate } from "../format";
   import { noun } from "../kinds";
   import { release } from "../router.svelte";
   import { saySaved } from "../state.svelte";
+  import { loadTraffic, RECENT } from "../traffic";
 
   /** A button that deletes an entity, after saying what else is deleted. */
   interface Props {
@@ -21,6 +22,8 @@
   let affected: Row[] = $state.raw([]);
   /** The services that send their requests to this upstream. */
   let users: Row[] = $state.raw([]);
+  /** Requests per second in the last minutes. */
+  let load = $state(0);
   let error = $state("");
   let isReady = $state(false);
 
@@ -32,9 +35,16 @@
     return [...counts].map(([entity, number]) => count(number, noun(entity)));
   });
 
+  async function loadRate() {
+    if (!["service", "route", "consumer"].includes(one)) return;
+    const { data, from, until } = await loadTraffic(one, { id: row.id }, RECENT);
+    load = (data[0]?.total.requests ?? 0) / (until - from);
+  }
+
   async function open() {
     [affected, users, error, isReady] = [[], [], "", false];
     dialog.showModal();
+    void loadRate().catch(() => (load = 0));
     try {
       // routes aren't deleted together with their service
       const routes = path.startsWith("/services/") ? await allowed(all(`${path}/routes`), []) : [];
@@ -75,6 +85,9 @@
   {#if error}<p class="note bad" role="alert">{error}</p>
   {:else if others.length}<p class="mid">This also deletes {others.join(" and ")}.</p>
   {:else if isReady}<p class="mid">Nothing else is deleted.</p>{/if}
+  {#if load}<p class="note warn">
+      This {one} has had {rate(load)} requests/s in the last 5 minutes.
+    </p>{/if}
   {#if users.length}
     <p class="note warn">
       {count(users.length, "service")} still {users.length === 1 ? "uses" : "use"} it:

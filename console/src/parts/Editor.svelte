@@ -1,17 +1,20 @@
 <script lang="ts">
   import { onMount, tick } from "svelte";
-  import { ApiError, connection, request, type Row } from "../api.svelte";
+  import { ApiError, connection, get, request, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { curl, deck, parse, yaml } from "../document";
   import { count, nameOf } from "../format";
-  import { kindOf, type Kind } from "../kinds";
-  import { PLUGIN_FIELDS } from "../catalogue";
+  import { kindOf, pageOf, type Kind } from "../kinds";
   import { protect, release } from "../router.svelte";
   import {
+    availablePlugins,
     changes,
     compact,
     complete,
-    isGroup,
+    hasSecrets,
+    messagesOf,
+    overlap,
+    patched,
     placed,
     schemaOf,
     unknown,
@@ -22,6 +25,8 @@
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
   import Fields from "./Fields.svelte";
+  import LimitImpact from "./LimitImpact.svelte";
+  import OtherScopes from "./OtherScopes.svelte";
   import Status from "./Status.svelte";
 
   /** Creates or edits an entity: as a form made from its schema, as YAML or as JSON. */
@@ -54,28 +59,9 @@
   }: Props = $props();
 
   const SCOPE = ["route", "service", "consumer", "consumer_group"];
-  /** The fields of entities that people need most, in this order. */
-  const IMPORTANT = [
-    ...[
-      "name",
-      "username",
-      "password",
-      "custom_id",
-      "key",
-      "secret",
-      "group",
-      "protocol",
-      "host",
-      "port",
-      "path",
-      "methods",
-      "hosts",
-    ],
-    ...["paths", "target", "weight", "algorithm", ...SCOPE, "enabled", "instance_name", "tags"],
-  ];
-
-  /** Plugins with more fields than this only show the most important ones. */
-  const MANY = 30;
+  /** Edits of these can be shared as a link. Others have keys, which must not be in addresses. */
+  const SHARED = ["services", "routes", "upstreams", "plugins"];
+  const EDIT = "#edit=";
 
   let fields: Field[] = $state.raw([]);
   let before: Row = $state.raw({});
@@ -91,10 +77,16 @@
   let problem: { message: string; hint?: string } | null = $state(null);
   /** The fields that somebody else has changed since the form was opened. */
   let conflict: string[] = $state([]);
+  /** The entity that already has a unique value. */
+  let holder = $state.raw<Row | null>(null);
+  let id = $state<string>();
+  /** Whether a link has filled in the form. */
+  let isShared = $state(false);
+  let hasDryRun = $state(false);
   let version = "";
 
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
-  const former = $derived(isReady && !isNew ? yaml(compact(fields, before)) : "");
+  const former = $derived(isReady && !isNew ? yaml(named(compact(fields, before))) : "");
   const current = $derived(yaml(snapshot));
   const body = $derived(
     isNew
@@ -120,7 +112,10 @@
     Object.keys(body.config ? { ...body, ...body.config } : body).length - (body.config ? 1 : 0),
   );
   const isEdited = $derived(isReady && (current !== opened || !!textError));
-  const invalid = $derived(Object.keys(errors).length);
+  const invalid = $derived(messagesOf(errors).length);
+  const canShare = $derived(
+    !isNew && changed > 0 && SHARED.includes(kind.path) && !hasSecrets(fields, body),
+  );
 
   /** What the form shows together. A plugin's own fields come first. */
   const sections = $derived.by(() => {
@@ -142,7 +137,7 @@
 
   async function open() {
     const schema = await schemaOf(kind.schema, plugin);
-    const [row, response] = isNew ? [{}, null] : await request("GET", path);
+    const [row, response] = isNew ? [{} as Row, null] : await request("GET", path);
     version = response?.headers.get("ETag") ?? "";
     // the name of a plugin and the parent in the path can't be changed
     fields = schema.filter(
@@ -154,7 +149,26 @@
     before = complete(fields, row);
     doc = complete(fields, { ...row, ...preset });
     opened = yaml(compact(fields, $state.snapshot(doc)));
+    id = row.id;
+    if (location.hash.startsWith(EDIT)) readLink();
     isReady = true;
+    const available = plugin ? await availablePlugins().catch(() => []) : [];
+    hasDryRun = available.some((each) => each.name === plugin && each.dry_run);
+  }
+
+  /** Fills in the edits that somebody has shared. */
+  function readLink() {
+    try {
+      const edits = JSON.parse(decodeURIComponent(location.hash.slice(EDIT.length)));
+      doc = patched(fields, $state.snapshot(doc), edits);
+      isShared = true;
+    } catch {
+      problem = { message: "The edit in this link is incomplete" };
+    }
+  }
+
+  function link(): string {
+    return location.href.split("#")[0] + EDIT + encodeURIComponent(JSON.stringify(body));
   }
 
   function show(next: typeof format) {
@@ -179,7 +193,7 @@
     if (isSaving || textError) return;
     if (!isNew && !changed) return discard();
     isSaving = true;
-    [errors, problem, conflict] = [{}, null, []];
+    [errors, problem, conflict, holder] = [{}, null, [], null];
     try {
       const headers: Record<string, string> = version ? { "If-Match": version } : {};
       const [row, response] = isNew
@@ -199,13 +213,11 @@
   async function merge() {
     const [row, response] = await request("GET", path);
     const theirs = changes(fields, before, complete(fields, row));
-    const mine = Object.keys(body);
+    const mine = $state.snapshot(body);
     version = response.headers.get("ETag") ?? "";
-    conflict = mine.filter((name) => name in theirs);
-    const merged = { ...complete(fields, row) };
-    for (const name of mine) merged[name] = $state.snapshot(doc)[name];
+    conflict = overlap(fields, mine, theirs);
     before = complete(fields, row);
-    doc = merged;
+    doc = patched(fields, structuredClone(before), mine);
     if (!conflict.length) {
       isSaving = false;
       await save();
@@ -213,7 +225,9 @@
   }
 
   async function explain(error: ApiError) {
-    const { fields: wrong, hint } = error.body ?? {};
+    const isForbidden = error.status === 403 && canShare;
+    const suggestion = "To suggest this change, copy it as a link for somebody who may make it.";
+    const { fields: wrong, hint = isForbidden ? suggestion : undefined } = error.body ?? {};
     const isUnique = error.body?.code === 5 && wrong;
     errors = isUnique
       ? Object.fromEntries(Object.keys(wrong).map((name) => [name, error.message]))
@@ -222,15 +236,17 @@
     errors = own;
     const message = general?.join(". ") ?? (Object.keys(own).length ? "" : error.message);
     problem = message || hint ? { message, hint } : null;
+    if (isUnique) void findHolder(wrong);
     await tick();
-    const first = document.querySelector<HTMLElement>(".editor [aria-invalid=true]");
+    const first = document.querySelector<HTMLElement>(
+      ".editor :is([aria-invalid=true], [data-invalid])",
+    );
     (first ?? document.querySelector<HTMLElement>(".editor .note.bad"))?.focus();
   }
 
-  /** The fields of a plugin that decide how it works. */
-  function choices(own: Field[]): string[] {
-    if (own.length > MANY) return [];
-    return own.filter((field) => isGroup(field) && field.one_of).map((field) => field.name);
+  async function findHolder(values: Row) {
+    const name = values[kindOf(kind.path)?.key ?? ""];
+    if (name) holder = await get(`/${kind.path}/${encodeURIComponent(name)}`).catch(() => null);
   }
 
   function discard() {
@@ -238,15 +254,20 @@
     cancel();
   }
 
-  function forDeck(): string {
-    const entity: Row = { ...(plugin && { name: plugin }), ...snapshot };
+  /** With the names of other entities instead of their IDs. */
+  function named(own: Row): Row {
+    const entity = { ...own };
     for (const field of fields) {
       const other = entity[field.name]?.id;
       if (field.type !== "foreign" || !other) continue;
       const target = kindOf(field.reference!);
       entity[field.name] = nameBy(target?.path ?? field.reference!, other, target?.key) || other;
     }
-    return deck(kind.path, entity, parent);
+    return entity;
+  }
+
+  function forDeck(): string {
+    return deck(kind.path, named({ ...(plugin && { name: plugin }), ...snapshot }), parent);
   }
 
   function forCurl(): string {
@@ -273,6 +294,14 @@
         {#if problem.hint}<p class="mid">{problem.hint}</p>{/if}
       </div>
     {/if}
+    {#if isShared}
+      <p class="note warn">The pending changes come from a link. Review them before you save.</p>
+    {/if}
+    {#if holder}
+      <p class="note">
+        The {kind.one} <a class="link" href={pageOf(kind.path, holder)}>{nameOf(holder)}</a> already exists.
+      </p>
+    {/if}
     {#if conflict.length}
       <div class="note warn" role="alert">
         <p class="m">Somebody else has also changed {conflict.join(", ")}</p>
@@ -297,10 +326,19 @@
             fields={own}
             bind:value={doc.config}
             errors={errors.config}
-            important={[...PLUGIN_FIELDS, ...choices(own)]}
+            saved={isNew ? undefined : before.config}
           />
+          {#if doc.route?.id}
+            {#key doc.route.id}<OtherScopes route={doc.route.id} name={plugin!} {id} />{/key}
+          {/if}
         {:else}
-          <Fields id="entity" fields={own} bind:value={doc} {errors} important={IMPORTANT} />
+          <Fields
+            id="entity"
+            fields={own}
+            bind:value={doc}
+            {errors}
+            saved={isNew ? undefined : before}
+          />
         {/if}
       {/each}
     {:else}
@@ -315,26 +353,36 @@
       <p class="hint">Fields that are missing here have their defaults.</p>
     {/if}
   </section>
-  <section class="region" aria-label="Pending changes">
-    <div class="head">
-      <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>
-      {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
-      <div class="end">
-        <Copy label="Copy as curl" text={forCurl} /><Copy label="Copy for decK" text={forDeck} />
-      </div>
+  <div>
+    <div class="beside">
+      <section class="region" aria-label="Pending changes">
+        <div class="head">
+          <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>
+          {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
+          <div class="end">
+            <Copy label="Copy as curl" text={forCurl} /><Copy
+              label="Copy for decK"
+              text={forDeck}
+            />
+          </div>
+        </div>
+        {#if targets.length}
+          <p class="mid added-to">
+            {count(targets.length, "copy", "copies")}, for
+            {targets
+              .slice(0, 10)
+              .map(({ row }) => nameOf(row))
+              .join(", ")}{targets.length > 10 ? " and others" : ""}
+          </p>
+        {/if}
+        {#if isNew ? current : changed}<Diff before={former} after={yaml(named(snapshot))} />
+        {:else}<p class="dim">{isNew ? "Only defaults so far" : "Nothing has changed yet"}</p>{/if}
+      </section>
+      {#if hasDryRun && !targets.length}
+        <LimitImpact {id} {body} />
+      {/if}
     </div>
-    {#if targets.length}
-      <p class="mid added-to">
-        {count(targets.length, "copy", "copies")}, for
-        {targets
-          .slice(0, 10)
-          .map(({ row }) => nameOf(row))
-          .join(", ")}{targets.length > 10 ? " and others" : ""}
-      </p>
-    {/if}
-    {#if isNew ? current : changed}<Diff before={former} after={current} />
-    {:else}<p class="dim">{isNew ? "Only defaults so far" : "Nothing has changed yet"}</p>{/if}
-  </section>
+  </div>
 </div>
 <div class="savebar">
   {#if invalid}
@@ -343,6 +391,7 @@
     </span>
   {/if}
   <span class="grow"></span>
+  {#if canShare}<Copy label="Copy as link" text={link} />{/if}
   <button type="button" class="btn plain" onclick={discard}>
     {isEdited ? "Discard" : "Cancel"}
   </button>

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
-  import { count, date, expiry, title } from "../format";
+  import { count, date, expiry } from "../format";
   import { kindOf } from "../kinds";
   import { to } from "../router.svelte";
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
@@ -15,13 +15,15 @@
   $effect(() => void schemaOf(schema).then((found) => (fields = found)));
 
   const set = $derived(
-    fields.filter(
-      (field) =>
-        !BESIDE.includes(field.name) &&
-        !(field.isLong && field.type === "string") &&
-        (row[field.name] ?? null) !== null &&
-        !same(field, row[field.name], initial(field)),
-    ),
+    fields
+      .filter(
+        (field) =>
+          !BESIDE.includes(field.name) &&
+          !(field.multiline && field.type === "string") &&
+          (row[field.name] ?? null) !== null &&
+          !same(field, row[field.name], initial(field)),
+      )
+      .sort((a, b) => (a.order ?? fields.length) - (b.order ?? fields.length)),
   );
 </script>
 
@@ -44,7 +46,7 @@
   {/if}
   {#each set as field}
     {const value = $derived(row[field.name])}
-    <dt>{title(field.name)}</dt>
+    <dt>{field.title}</dt>
     <dd>
       {#if field.type === "foreign"}
         {const kind = $derived(kindOf(field.reference!))}

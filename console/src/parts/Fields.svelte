@@ -1,8 +1,8 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import type { Row } from "../api.svelte";
-  import { capitalized, title } from "../format";
-  import { initial, isGroup, isNeeded, same, shown, type Field } from "../schema";
+  import { capitalized } from "../format";
+  import { initial, isGroup, isNeeded, messagesOf, same, shown, type Field } from "../schema";
   import Control from "./Control.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
@@ -13,10 +13,10 @@
     fields: Field[];
     value: Row;
     errors?: Row;
-    /** Fields that aren't folded. */
-    important?: string[];
+    /** The values that are saved, to mark the edited ones. */
+    saved?: Row;
   }
-  let { id, fields, value = $bindable(), errors = {}, important = [] }: Props = $props();
+  let { id, fields, value = $bindable(), errors = {}, saved }: Props = $props();
 
   /** Records with fewer fields than this aren't folded. */
   const FEW = 8;
@@ -25,44 +25,35 @@
   const chosen = untrack(() =>
     fields.filter((field) => {
       const isSet = !same(field, value[field.name], initial(field));
-      const isListed = field.isAlternative || important.includes(field.name);
+      const isListed = field.isAlternative || field.order !== undefined;
       return fields.length <= FEW || isSet || isNeeded(field) || isListed;
     }),
   );
-  /** Numbers of which one is needed, such as limits for several periods. */
-  const numbers = untrack(() => {
-    const found = chosen.filter((field) => field.isAlternative && field.type === "number");
-    return found.length > 2 ? found : [];
-  });
-  const first = untrack(() => {
-    const rank = new Map(important.map((name, at) => [name, at]));
-    const position = new Map(
-      chosen.map((field) => [field, rank.get(field.name) ?? (isNeeded(field) ? -1 : Infinity)]),
-    );
-    return chosen
-      .filter((field) => !numbers.includes(field))
-      .sort((a, b) => position.get(a)! - position.get(b)! || 0);
-  });
-  const rest = $derived(fields.filter((field) => !chosen.includes(field)));
-  let isOpen = $state(untrack(() => important.length > 0 && !chosen.length));
+  /** Groups of numbers share a row, such as limits for several periods. */
+  const numbers = untrack(() =>
+    [...Map.groupBy(fields, (field) => field.group)].filter(
+      ([group, own]) => group && own.every((field) => ["number", "integer"].includes(field.type)),
+    ),
+  );
+  const others = untrack(() =>
+    fields.filter((field) => !numbers.some(([group]) => group === field.group)),
+  );
+  const position = (field: Field) => field.order ?? (isNeeded(field) ? -1 : Infinity);
+  const first = others
+    .filter((field) => chosen.includes(field))
+    .sort((a, b) => position(a) - position(b) || 0);
+  const rest = others.filter((field) => !chosen.includes(field));
+  let isOpen = $state(untrack(() => id === "config" && !chosen.length));
   const isWrong = $derived(rest.some((field) => errors?.[field.name]));
   const defaults = $derived(
     rest
-      .filter((field) => field.type !== "record")
+      .filter((field) => field.type !== "record" && shown(initial(field)) !== "none")
       .map((field) => `${field.name} ${shown(initial(field))}`)
       .join(" · "),
   );
 
-  /** What several descriptions begin with: `Maximum requests per second` and `... minute`. */
-  function common(several: Field[]): string {
-    const texts = several.map((field) => (field.description ?? "").split(" "));
-    const end = texts[0].findIndex((word, at) => texts.some((other) => other[at] !== word));
-    return (
-      texts[0]
-        .slice(0, end)
-        .join(" ")
-        .replace(/ (per|in|for)$/, "") || "Limits"
-    );
+  function isEdited(field: Field): boolean {
+    return !!saved && !field.fields && !same(field, value[field.name], saved[field.name]);
   }
 
   /** Descriptions of Kong's schemas, without what the form shows anyway. */
@@ -78,18 +69,20 @@
 </script>
 
 {#snippet name(field: Field)}
-  {title(field.name)}
+  {field.title}
   <code>
     {#each field.name.split(/(?<=_)/) as part}{part}<wbr />{/each}
   </code>
 {/snippet}
+{#snippet wrong(texts: string[])}
+  {#each texts as text}<p class="err">
+      <Status is="bad" label="Error" /><span>{text}</span>
+    </p>{/each}
+{/snippet}
 {#snippet row(field: Field)}
   {const problem = $derived(errors?.[field.name])}
   {const texts = $derived([problem].flat().filter((text) => typeof text === "string"))}
-  {const own = $derived(
-    typeof problem === "object" && !Array.isArray(problem) ? problem?.["@entity"] : null,
-  )}
-  <div class="field">
+  <div class={["field", { edited: isEdited(field) }]}>
     {#if isGroup(field)}
       <span class="label">{@render name(field)}</span>
     {:else}
@@ -99,27 +92,26 @@
       <Control
         {field}
         id="{id}.{field.name}"
-        label={title(field.name)}
+        label={field.title}
         errors={problem}
         bind:value={value[field.name]}
       />
-      {#each [...texts, ...(own ?? [])] as text}
-        <p class="err"><Status is="bad" label="Error" /><span>{text}</span></p>
-      {/each}
+      {@render wrong(texts)}
       {#if hint(field)}<p class="hint">{hint(field)}</p>{/if}
     </div>
   </div>
 {/snippet}
 
-{#if numbers.length}
-  <div class="field" role="group" aria-label={common(numbers)}>
-    <span class="label">
-      {common(numbers)}<code>{numbers[0].name} … {numbers.at(-1)!.name}</code>
-    </span>
+{#if errors?.["@entity"]}
+  <p class="note bad" role="alert" tabindex="-1">{errors["@entity"].join(". ")}</p>
+{/if}
+{#each numbers as [group, own]}
+  <div class="field" role="group" aria-label={group}>
+    <span class="label">{group}<code>{own[0].name} … {own.at(-1)!.name}</code></span>
     <div>
       <div class="periods">
-        {#each numbers as field (field.name)}
-          <label>
+        {#each own as field (field.name)}
+          <label class={{ edited: isEdited(field) }}>
             <input
               type="number"
               class="input"
@@ -131,19 +123,24 @@
           </label>
         {/each}
       </div>
-      {#each numbers.filter((field) => errors?.[field.name]) as field}
-        <p class="err"><Status is="bad" label="Error" /><span>{errors[field.name]}</span></p>
-      {/each}
+      {@render wrong(messagesOf(own.map((field) => errors?.[field.name])))}
     </div>
   </div>
-{/if}
+{/each}
 {#each first as field (field.name)}{@render row(field)}{/each}
 {#if rest.length}
   <details class="more" bind:open={() => isOpen || isWrong, (next) => (isOpen = next)}>
     <summary>
       <Icon name="right" /><span>{rest.length} more {rest.length === 1 ? "field" : "fields"}</span>
-      <span class="dim cut">{defaults}</span>
+      <span class="dim cut">{defaults && `Defaults: ${defaults}`}</span>
     </summary>
-    {#if isOpen || isWrong}{#each rest as field (field.name)}{@render row(field)}{/each}{/if}
+    {#if isOpen || isWrong}
+      {#each rest as field, at (field.name)}
+        {#if field.group !== rest[at - 1]?.group}<h2 class="part">
+            {field.group ?? "Others"}
+          </h2>{/if}
+        {@render row(field)}
+      {/each}
+    {/if}
   </details>
 {/if}

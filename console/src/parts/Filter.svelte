@@ -9,9 +9,6 @@
     takePasted?: (text: string) => Promise<boolean>;
   }
   let { label, takePasted }: Props = $props();
-  /** Shorter than between two keys of people who type fast, in milliseconds. */
-  const PAUSE = 30;
-  let timer = 0;
 
   async function paste(event: ClipboardEvent & { currentTarget: HTMLInputElement }) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
@@ -24,9 +21,7 @@
   }
 
   function search(event: Event & { currentTarget: HTMLInputElement }) {
-    const q = event.currentTarget.value;
-    clearTimeout(timer);
-    timer = window.setTimeout(() => replace(withQuery({ q })), PAUSE);
+    replace(withQuery({ q: event.currentTarget.value }));
   }
 </script>
 

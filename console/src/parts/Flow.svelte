@@ -58,6 +58,12 @@
       : null;
   }, 15);
 
+  /** `0.02 ms`: most plugins take microseconds. */
+  function latency(milliseconds: number): string {
+    if (milliseconds < 0.005) return "<0.01 ms";
+    return `${milliseconds < 1 ? milliseconds.toFixed(2) : number(milliseconds)} ms`;
+  }
+
   const total = $derived(traffic.data[0]?.total);
 
   /** The requests that left at a plugin, or at the upstream. What is known of the latest stands for
@@ -77,7 +83,7 @@
   const steps: Step[] = $derived.by(() => {
     const known = plugins.map((plugin) => ({
       name: plugin.name,
-      text: plugin.summary ?? "",
+      text: plugin.latency === null ? (plugin.summary ?? "") : latency(plugin.latency),
       address: to("plugins", plugin.id),
       losses: lossesAt(plugin.name),
     }));
@@ -162,7 +168,7 @@
             {#each losses as { share, status, reason, isFailure }}
               <span title={reason}>
                 <b class={["m", { bad: isFailure }]}>{percent(share, 1)}%</b>
-                {status || ""}
+                {status ? `${status} ·` : ""}
                 {reason}
               </span>
             {/each}

@@ -13,7 +13,7 @@
   }
   let { id, field, value = $bindable() }: Props = $props();
 
-  const values: Field = $derived(field.elements ?? { name: "", type: "string" });
+  const values: Field = $derived(field.elements ?? { name: "", title: "", type: "string" });
   let pairs = $state(
     untrack(() => Object.entries(value ?? {}).map(([name, of]) => ({ name, of }))),
   );

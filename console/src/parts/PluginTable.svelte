@@ -1,9 +1,9 @@
 <script lang="ts">
   import { allowed, all, get, request, type Row } from "../api.svelte";
-  import { capitalized, nameOf } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import Icon from "./Icon.svelte";
+  import { scopeOf } from "./scopes";
   import Settings from "./Settings.svelte";
 
   /** The plugins of an entity. For a route, those of all scopes, in the order in which they run. */
@@ -38,16 +38,6 @@
         note: "Disabled",
       })),
     ];
-  }
-
-  function scopeOf(plugin: Row): string {
-    const scopes = Object.entries((plugin.scope ?? {}) as Record<string, Row>);
-    if (!plugin.scope) return "";
-    if (!scopes.length) return "Global";
-    const names = scopes.map(([kind, row]) =>
-      row.id === id ? `this ${kind}` : `${kind.replace("consumer_", "")} ${nameOf(row)}`,
-    );
-    return capitalized(names.join(", "));
   }
 
   async function enable(plugin: Row, enabled: boolean) {
@@ -86,7 +76,7 @@
             <td class={["flex", { bad: plugin.problem }]}>
               {#if plugin.problem || note}{plugin.problem || note}{:else}<Settings {plugin} />{/if}
             </td>
-            {#if scope === "route"}<td class="c1 dim">{scopeOf(plugin)}</td>{/if}
+            {#if scope === "route"}<td class="c1 dim">{scopeOf(plugin, id)}</td>{/if}
             <td>
               <input
                 type="checkbox"

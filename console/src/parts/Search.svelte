@@ -3,8 +3,10 @@
   import { capitalized, nameOf } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kindOf, noun, pageOf } from "../kinds";
+  import { problemOf } from "../live.svelte";
   import { go, to } from "../router.svelte";
   import Icon, { type IconName } from "./Icon.svelte";
+  import Status from "./Status.svelte";
 
   interface Hit {
     group: string;
@@ -12,6 +14,8 @@
     text: string;
     address: string;
     icon: IconName;
+    /** Of an entity. */
+    id?: string;
   }
 
   const ICONS: Record<string, IconName> = {
@@ -67,8 +71,25 @@
         ]
       : []),
     ...found,
+    ...actionsFor(found[0]),
     ...places,
   ]);
+
+  /** What people do next with the best match, if it is a route. */
+  function actionsFor(best?: Hit): Hit[] {
+    if (best?.group !== "Routes") return [];
+    const actions: [string, string, IconName][] = [
+      ["Explain a request to", "explain", "explain"],
+      ["Add a plugin to", "plugins", "plus"],
+    ];
+    return actions.map(([verb, page, icon]) => ({
+      group: "Actions",
+      name: `${verb} ${best.name}`,
+      text: "",
+      address: `${to(page)}?route=${best.id}`,
+      icon,
+    }));
+  }
 
   export function open() {
     [q, found, chosen, similar, note] = ["", [], 0, "", ""];
@@ -103,6 +124,7 @@
       return {
         group: kind.path === "services" ? "Services" : kind.many,
         name: nameOf(row),
+        id: row.id,
         text,
         address: pageOf(row.entity, { id: row.id }),
         icon: ICONS[kind.section] ?? "search",
@@ -215,6 +237,13 @@
           {before}{#if match}<mark>{match}</mark>{/if}{after}
         </span>
         <span class="dim cut">{each.text}</span>
+        {const problem = $derived(each.id ? problemOf(each.id) : undefined)}
+        {#if problem}
+          <span class="end small {problem.is}">
+            <Status is={problem.is} label="problem" />
+            {problem.is === "bad" ? "Failing" : "Warning"}
+          </span>
+        {/if}
       </div>
     {/each}
   </div>

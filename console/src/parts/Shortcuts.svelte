@@ -24,7 +24,7 @@
     ["Enter", "Open the row"],
     ["X", "Select the row"],
     ["A", "Actions for the selected rows"],
-    ["Esc", "Clear the selection"],
+    ["Esc", "Clear the selection, or go back"],
     ["Ctrl Enter", "Save"],
     ["Z", "Undo the last change"],
     ["T", "Time range"],
@@ -51,6 +51,11 @@
     next?.scrollIntoView({ block: "nearest" });
   }
 
+  function back() {
+    const above = [...document.querySelectorAll<HTMLElement>(".crumbs a")].at(-1);
+    (document.querySelector<HTMLElement>("[data-clear]") ?? above)?.click();
+  }
+
   function keys(event: KeyboardEvent) {
     const key = event.key.toLowerCase();
     if ((event.ctrlKey || event.metaKey) && key === "k") {
@@ -60,6 +65,8 @@
     const target = event.target as HTMLElement;
     const isTyping = target.closest?.("input:not([data-pick]), textarea, select, dialog[open]");
     if (!isOn || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
+    // Esc closes menus first
+    if (key === "escape" && document.querySelector(":popover-open")) return;
     const section = goesTo ? SECTIONS[key] : undefined;
     goesTo = key === "g";
     const actions: Record<string, () => void> = {
@@ -70,7 +77,7 @@
       z: () => void undoLast(),
       x: () => row()?.querySelector<HTMLElement>("[data-pick]")?.click(),
       a: () => document.querySelector<HTMLElement>("[data-first]")?.focus(),
-      escape: () => document.querySelector<HTMLElement>("[data-clear]")?.click(),
+      escape: back,
       t: () => document.querySelector<HTMLElement>("[data-range]")?.click(),
       "?": () => dialog.showModal(),
       "/": () => document.querySelector<HTMLElement>("[data-filter]")?.focus(),

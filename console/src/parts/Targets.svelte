@@ -8,6 +8,7 @@
   import Delete from "./Delete.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
+  import TargetTraffic from "./TargetTraffic.svelte";
 
   /** The targets of an upstream, their health on all nodes, and their requests. */
   let { upstream }: { upstream: Row } = $props();
@@ -43,12 +44,19 @@
     return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
   }
 
-  /** The requests to all addresses of a target. */
-  function loadOf({ target, nodes }: Row): { requests: number; failed: number } {
+  /** The IP addresses and ports of a target, on all nodes. */
+  function addressesOf({ target, nodes }: Row): string[] {
     const found = nodes.flatMap((each: Row) => each.addresses ?? []) as Row[];
     const addresses = found.map(({ ip, port }) => `${ip.includes(":") ? `[${ip}]` : ip}:${port}`);
+    return [...new Set([target, ...addresses])].filter((each) =>
+      /^(\[.*\]|[\d.]+):\d+$/.test(each),
+    );
+  }
+
+  /** The requests to all addresses of a target. */
+  function loadOf(target: Row): { requests: number; failed: number } {
     const load = { requests: 0, failed: 0 };
-    for (const address of new Set([target, ...addresses])) {
+    for (const address of addressesOf(target)) {
       load.requests += loads.get(address)?.total.requests ?? 0;
       load.failed += loads.get(address)?.total.failed ?? 0;
     }
@@ -61,6 +69,9 @@
     const last = checked.sort((a, b) => b.checked_at - a.checked_at)[0];
     return last ? `${last.check}, ${elapsed(clock.now - last.checked_at)} ago` : "–";
   }
+
+  const addresses = $derived(targets.flatMap(addressesOf));
+  const unhealthy = $derived(targets.filter((target) => stateOf(target)[0] === "bad"));
 
   async function run(target: Row, method: string, action: string, body?: Row) {
     try {
@@ -159,3 +170,4 @@
     <p class="dim">No targets. Services that use this upstream respond with 503.</p>
   {/if}
 </section>
+{#if addresses.length}<TargetTraffic {addresses} unhealthy={unhealthy.flatMap(addressesOf)} />{/if}

@@ -9,7 +9,7 @@ const STEP = 10;
 
 export class RowWindow {
   first = $state(0);
-  last = $state(60);
+  last = $state(40);
 
   /** Follows the position of a table on the screen. */
   watch = (table: HTMLElement) => {
@@ -17,7 +17,7 @@ export class RowWindow {
       const above = -table.getBoundingClientRect().top;
       const first = Math.floor((above / ROW - MARGIN) / STEP) * STEP;
       this.first = Math.max(0, first);
-      this.last = this.first + Math.ceil(innerHeight / ROW) + 2 * MARGIN + STEP;
+      this.last = Math.max(STEP, Math.ceil(((above + innerHeight) / ROW + MARGIN) / STEP) * STEP);
     };
     update();
     addEventListener("scroll", update, { passive: true });

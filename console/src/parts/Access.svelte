@@ -1,0 +1,85 @@
+<script lang="ts">
+  import { allowed, get, type Row } from "../api.svelte";
+  import { csv, download } from "../document";
+  import { capitalized, count, nameOf, number } from "../format";
+  import { pageOf } from "../kinds";
+  import { keepFresh } from "../state.svelte";
+
+  /** The routes that a consumer can call, and how often. */
+  let { consumer }: { consumer: Row } = $props();
+
+  const FEW = 8;
+  const RESULTS: Record<string, string> = {
+    allowed: "Allowed",
+    conditional: "Depends on the request",
+    denied: "No access",
+  };
+
+  let routes: Row[] = $state.raw([]);
+  let isOpen = $state(false);
+
+  /** What the consumer's credentials open comes first. */
+  function rank({ result, access }: Row): number {
+    return result === "denied" ? 2 : access.public ? 1 : 0;
+  }
+
+  keepFresh(async () => {
+    const found: Row[] = (await allowed(get(`/consumers/${consumer.id}/access`), { data: [] }))
+      .data;
+    routes = found.sort(
+      (a, b) => rank(a) - rank(b) || nameOf(a.route).localeCompare(nameOf(b.route)),
+    );
+  });
+
+  function exportCsv() {
+    const rows = routes.map(({ route, result, access, rate_limit: limit }) => [
+      nameOf(route),
+      RESULTS[result],
+      access.summary,
+      limit,
+    ]);
+    download(
+      `access-${nameOf(consumer)}.csv`,
+      csv(["Route", "Result", "Access", "Rate limit"], rows),
+    );
+  }
+</script>
+
+{#if routes.length}
+  <section class="region">
+    <div class="head">
+      <h2>Access</h2>
+      <span class="dim small">
+        {number(routes.filter(({ result }) => result !== "denied").length)} of
+        {count(routes.length, "route")}
+      </span>
+      <div class="end">
+        {#if routes.length > FEW}
+          <button type="button" class="link small" onclick={() => (isOpen = !isOpen)}>
+            {isOpen ? "Fewer routes" : "All routes"}
+          </button>
+        {/if}
+        <button type="button" class="link small" onclick={exportCsv}>Export CSV</button>
+      </div>
+    </div>
+    <table class="inset">
+      <caption class="hidden">Access to routes</caption>
+      <thead>
+        <tr>
+          <th scope="col">Route</th><th scope="col" class="flex c1">Access</th>
+          <th scope="col" class="c1">Rate limit</th><th scope="col">Result</th>
+        </tr>
+      </thead>
+      <tbody>
+        {#each isOpen ? routes : routes.slice(0, FEW) as each (each.route.id)}
+          <tr class={{ dim: each.result === "denied" }} data-row>
+            <td><a class="m" href={pageOf("routes", each.route)}>{nameOf(each.route)}</a></td>
+            <td class="flex c1">{capitalized(each.access.summary)}</td>
+            <td class="c1">{each.result === "denied" ? "–" : (each.rate_limit ?? "None")}</td>
+            <td>{each.reason ? capitalized(each.reason) : RESULTS[each.result]}</td>
+          </tr>
+        {/each}
+      </tbody>
+    </table>
+  </section>
+{/if}

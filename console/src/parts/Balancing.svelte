@@ -1,0 +1,56 @@
+<script lang="ts">
+  import { all, allowed, type Row } from "../api.svelte";
+  import { capitalized, count, nameOf } from "../format";
+  import { pageOf } from "../kinds";
+  import { keepFresh } from "../state.svelte";
+
+  /** How an upstream chooses and checks its targets, and which services use it. */
+  let { upstream }: { upstream: Row } = $props();
+
+  let services: Row[] = $state.raw([]);
+  keepFresh(async () => {
+    const where = encodeURIComponent(`host=${upstream.name}`);
+    services = await allowed(all(`/services?where=${where}&sort=name`), []);
+  });
+
+  /** `unhealthy after 3 HTTP failures or 2 timeouts` */
+  function thresholds({ unhealthy }: Row): string {
+    const counts: [number, string][] = [
+      [unhealthy.http_failures, "HTTP failure"],
+      [unhealthy.tcp_failures, "TCP failure"],
+      [unhealthy.timeouts, "timeout"],
+    ];
+    const texts = counts.filter(([most]) => most).map(([most, one]) => count(most, one));
+    return texts.length ? `unhealthy after ${texts.join(" or ")}` : "";
+  }
+
+  const active = $derived(upstream.healthchecks.active);
+  const interval = $derived(active.healthy.interval || active.unhealthy.interval);
+</script>
+
+<section class="region">
+  <div class="head"><h2>Load balancing</h2></div>
+  <dl class="facts">
+    <dt>Algorithm</dt>
+    <dd>
+      {capitalized(upstream.algorithm)}
+      {#if upstream.hash_on !== "none"}by {upstream.hash_on}{/if}
+    </dd>
+    <dt>Active checks</dt>
+    <dd>
+      {#if !interval}None
+      {:else}
+        <code>{active.type.startsWith("http") ? `GET ${active.http_path}` : active.type}</code>
+        {[`every ${interval} s`, thresholds(active)].filter(Boolean).join(" · ")}
+      {/if}
+    </dd>
+    <dt>Passive checks</dt>
+    <dd>{capitalized(thresholds(upstream.healthchecks.passive)) || "None"}</dd>
+    <dt>Used by</dt>
+    <dd>
+      {#each services as service, at (service.id)}
+        {at ? ", " : ""}<a class="m" href={pageOf("services", service)}>{nameOf(service)}</a>
+      {:else}<span class="dim">No service</span>{/each}
+    </dd>
+  </dl>
+</section>

@@ -1,0 +1,78 @@
+<script lang="ts">
+  import { allowed, get, request, type Row } from "../api.svelte";
+  import { plain } from "../document";
+  import { capitalized, nameOf } from "../format";
+  import { kindOf, noun } from "../kinds";
+  import { health } from "../live.svelte";
+  import { to } from "../router.svelte";
+  import { sayError, saySaved } from "../state.svelte";
+  import Delete from "./Delete.svelte";
+  import Diff from "./Diff.svelte";
+  import Status from "./Status.svelte";
+
+  /** An entry of `/cluster/conflicts`, with a button for each way to resolve it. */
+  let { conflict }: { conflict: Row } = $props();
+
+  const path = $derived(`/${conflict.kind}/${conflict.id}`);
+  let current = $state.raw<Row | null>(null);
+  $effect(() => {
+    allowed(get(`/cluster/history${path}`), { versions: [] }).then(
+      ({ versions }) => (current = versions.find((version: Row) => version.current) ?? null),
+      () => {},
+    );
+  });
+
+  /** Whether another version has won. Otherwise, the entity clashes with another entity. */
+  const isReplaced = $derived(!!current?.body && current.stamp !== conflict.stamp);
+  /** The fields that differ. */
+  const lost = $derived(
+    Object.entries((conflict.body ?? {}) as Row).filter(
+      ([name, value]) =>
+        !name.endsWith("_at") && JSON.stringify(value) !== JSON.stringify(current?.body?.[name]),
+    ),
+  );
+  /** The gateway hides secrets, so a version with some can't be restored from here. */
+  const isComplete = $derived(!!conflict.body && !JSON.stringify(conflict.body).includes("******"));
+
+  function nodeOf({ node }: Row): string {
+    return health.nodes.find((member) => member.id === node)?.name ?? node.slice(0, 8);
+  }
+
+  async function keep(fields: Row) {
+    try {
+      const [, response] = await request("PATCH", path, fields);
+      await saySaved("Resolved", conflict.id, response);
+    } catch (failure) {
+      sayError(failure);
+    }
+  }
+</script>
+
+<div class="panel conflict stack">
+  <p>
+    <Status is="warn" label="conflict" />
+    <b class="m">{capitalized(noun(conflict.kind))} {nameOf(conflict.body ?? conflict)}</b>
+    <span class="dim">{capitalized(conflict.reason)}</span>
+  </p>
+  {#if current && isReplaced}
+    <p class="dim small">How the version of {nodeOf(conflict)} differs from the active one:</p>
+    <Diff before={plain(current.body)} after={plain(conflict.body)} />
+    <div class="row wrap">
+      <button type="button" class="btn" onclick={() => keep({})}>
+        Keep {nodeOf(current)} version
+      </button>
+      {#if isComplete}
+        <button type="button" class="btn" onclick={() => keep(Object.fromEntries(lost))}>
+          Keep {nodeOf(conflict)} version
+        </button>
+      {/if}
+    </div>
+  {:else if current?.body}
+    <div class="row wrap">
+      {#if kindOf(conflict.kind)}
+        <a class="btn" href={to(conflict.kind, conflict.id, "edit")}>Edit and keep both</a>
+      {/if}
+      <Delete {path} one={noun(conflict.kind)} row={current.body} done={() => {}} />
+    </div>
+  {/if}
+</div>

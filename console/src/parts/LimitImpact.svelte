@@ -1,0 +1,87 @@
+<script lang="ts">
+  import { ApiError, post, type Row } from "../api.svelte";
+  import type { Drawing } from "../chart";
+  import { count, nameOf, number, percent, seconds } from "../format";
+  import { pageOf } from "../kinds";
+  import Chart from "./Chart.svelte";
+
+  /** What a limit would have rejected in the last hour, next to the one that is saved. */
+  let { id, body }: { id?: string; body: Row } = $props();
+
+  /** How long people may pause while they type, in milliseconds. */
+  const PAUSE = 300;
+  const WORDS: Record<string, string> = { at_least: "at least ", estimate: "about " };
+
+  let saved = $state.raw<Row | null>(null);
+  let edited = $state.raw<Row | null>(null);
+  let isInvalid = $state(false);
+  const wanted = $derived(JSON.stringify(body));
+
+  $effect(() => {
+    const sent = wanted;
+    const timer = setTimeout(async () => {
+      try {
+        // both at the same time, so that they are about the same requests
+        const [after, before] = await Promise.all([
+          post("/plugins/dry-run", { id, ...JSON.parse(sent) }),
+          id && sent !== "{}" ? post("/plugins/dry-run", { id }) : null,
+        ]);
+        if (sent === wanted) [edited, saved, isInvalid] = [after, before, false];
+      } catch (error) {
+        if (sent !== wanted) return;
+        [edited, isInvalid] = [null, error instanceof ApiError && error.status === 400];
+      }
+    }, PAUSE);
+    return () => clearTimeout(timer);
+  });
+
+  function drawing(after: Row): Drawing {
+    const lines = [
+      ...(saved ? [{ label: "Saved", values: saved.points.rejected, color: "--c-p50" }] : []),
+      { label: saved ? "Edited" : "Rejected", values: after.points.rejected, color: "--accent" },
+    ];
+    const times = lines[0].values.map((_: number, at: number) => seconds(after.from) + at * 60);
+    return { times, lines, unit: "/min", height: 130, parts: 2, hasTimes: true };
+  }
+</script>
+
+{#if edited || isInvalid}
+  <section class="region stack" aria-labelledby="impact">
+    <div class="row">
+      <h2 id="impact">Impact preview</h2>
+      <span class="dim small">Based on the last hour</span>
+    </div>
+    <p class="mid" role="status">
+      {#if !edited}Enter a valid limit to see what it would have rejected.
+      {:else if !edited.requests}This limit would not have applied to any request.
+      {:else if edited.unknown === edited.requests}
+        It is unknown how many of {count(edited.requests, "request")} would have been rejected.
+      {:else}
+        Would have rejected {WORDS[edited.accuracy] ?? ""}<b class="m">
+          {number(edited.rejected)} of {count(edited.requests, "request")}
+        </b>
+        ({percent(edited.rejected, edited.requests)}%){#if saved}, instead of
+          {number(saved.rejected)}{/if}.
+        {#if edited.clients.length}
+          {const [first] = $derived(edited.clients)}
+          {first.rejected === edited.rejected ? "All" : number(first.rejected)} of them came from
+          <a class="m" href={pageOf(first.entity, { id: first.id })}>{nameOf(first)}</a>.
+        {/if}
+      {/if}
+    </p>
+    {#if edited && (edited.rejected || saved?.rejected)}
+      {const shown = $derived(drawing(edited))}
+      <Chart label="Rejected requests per minute" drawing={shown} />
+      <ul class="keys">
+        {#each shown.lines as { label, color }}
+          <li>
+            <i style:background="var({color})"></i>{(label === "Saved" ? saved : edited)?.summary}
+          </li>
+        {/each}
+      </ul>
+    {/if}
+    {#if edited?.requests && edited.notes.length}
+      <p class="dim small">{edited.notes.join(" ")}</p>
+    {/if}
+  </section>
+{/if}

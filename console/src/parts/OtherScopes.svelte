@@ -1,0 +1,48 @@
+<script lang="ts">
+  import { allowed, get, type Row } from "../api.svelte";
+  import { to } from "../router.svelte";
+  import { keepFresh } from "../state.svelte";
+  import { scopeOf } from "./scopes";
+
+  /** The configurations of a plugin that compete for the requests of a route. */
+  let { route, name, id }: { route: string; name: string; id?: string } = $props();
+
+  let lines: { plugin: Row; applies: string }[] = $state.raw([]);
+  keepFresh(async () => {
+    const found = await allowed(get(`/routes/${route}/effective`), { plugins: [] });
+    const own = found.plugins.find((plugin: Row) => plugin.name === name);
+    lines = [
+      ...(own?.exceptions ?? []).map((plugin: Row) => ({
+        plugin,
+        applies: plugin.scope.consumer ? "This consumer" : "Members of the group",
+      })),
+      ...(own?.id ? [{ plugin: own, applies: own.exceptions.length ? "All others" : "All" }] : []),
+      ...(own?.overrides ?? []).map((plugin: Row) => ({ plugin, applies: "" })),
+    ];
+  });
+</script>
+
+{#if lines.some(({ plugin }) => plugin.id !== id)}
+  <div class="row part">
+    <h2>On this route</h2>
+    <span class="dim small">The most specific scope wins</span>
+  </div>
+  <table class="inset">
+    <caption class="hidden">Configurations of {name} on this route</caption>
+    <thead>
+      <tr>
+        <th scope="col">Scope</th><th scope="col" class="flex">Configuration</th>
+        <th scope="col" class="c1">Applies to</th>
+      </tr>
+    </thead>
+    <tbody>
+      {#each lines as { plugin, applies } (plugin.id)}
+        <tr class={{ dim: !applies, m: plugin.id === id }}>
+          <td><a href={to("plugins", plugin.id)}>{scopeOf(plugin, route)}</a></td>
+          <td class="flex">{plugin.summary}</td>
+          <td class="c1">{applies || "Overridden"}</td>
+        </tr>
+      {/each}
+    </tbody>
+  </table>
+{/if}

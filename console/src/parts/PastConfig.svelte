@@ -1,0 +1,98 @@
+<script lang="ts">
+  import { get } from "../api.svelte";
+  import { differences, download } from "../document";
+  import { count } from "../format";
+  import Diff from "./Diff.svelte";
+
+  /** The whole configuration at an earlier time, to read, compare or download. */
+
+  /** Of a longer file, the page only shows the beginning. */
+  const MAX_SHOWN = 200_000;
+  const MAX_COMPARED = 50;
+
+  let dialog: HTMLDialogElement;
+  /** Local time, as the input has it. */
+  let time = $state("");
+  let past = $state("");
+  let current = $state("");
+  let error = $state("");
+  let isCompared = $state(true);
+  /** In milliseconds since the Unix epoch. */
+  let shownAt = 0;
+
+  export function open(at: number) {
+    const local = at - new Date(at).getTimezoneOffset() * 60_000;
+    [time, past] = [new Date(local).toISOString().slice(0, 19), ""];
+    dialog.showModal();
+    void load(at);
+  }
+
+  async function load(at: number) {
+    if (Number.isNaN(at)) return;
+    shownAt = at;
+    try {
+      const times = [new Date(at).toISOString(), "0s"];
+      const files = await Promise.all(
+        times.map((each) => get(`/config?at=${each}&hide_secrets=1`)),
+      );
+      if (at === shownAt) [past, current, error] = [files[0].text, files[1].text, ""];
+    } catch (failure) {
+      if (at === shownAt) [past, error] = ["", (failure as Error).message];
+    }
+  }
+
+  async function save() {
+    const at = new Date(shownAt).toISOString();
+    try {
+      const file = await get(`/config?at=${at}`);
+      download(`configuration-${at.slice(0, 19).replaceAll(":", "-")}.yaml`, file.text);
+    } catch (failure) {
+      error = (failure as Error).message;
+    }
+  }
+
+  const changed = $derived(differences(past, current));
+</script>
+
+<dialog class="large" bind:this={dialog} aria-label="Past configuration">
+  <div class="row wrap between">
+    <h2>Past configuration</h2>
+    <div class="row">
+      <button type="button" class="btn" disabled={!past} onclick={save}>
+        Download with secrets
+      </button>
+      <button type="button" class="btn plain" onclick={() => dialog.close()}>Close</button>
+    </div>
+  </div>
+  <div class="row wrap between">
+    <input
+      type="datetime-local"
+      class="input fit"
+      step="1"
+      aria-label="Time"
+      bind:value={time}
+      onchange={() => load(Date.parse(time))}
+    />
+    <div class="seg" role="group" aria-label="View">
+      <button type="button" aria-pressed={isCompared} onclick={() => (isCompared = true)}>
+        Changes since then
+      </button>
+      <button type="button" aria-pressed={!isCompared} onclick={() => (isCompared = false)}>
+        Whole file
+      </button>
+    </div>
+  </div>
+  {#if error}<p class="note bad" role="alert">{error}</p>
+  {:else if !past}<p class="sk"></p>
+  {:else if isCompared}
+    <p class="dim small">
+      {count(changed.length, "entity differs", "entities differ")} now, apart from secrets.
+      {#if changed.length > MAX_COMPARED}These are the first {MAX_COMPARED}.{/if}
+    </p>
+    {#each changed.slice(0, MAX_COMPARED) as { before, after }}<Diff {before} {after} />{/each}
+  {:else}
+    <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
+    <pre class="diff" tabindex="0">{past.slice(0, MAX_SHOWN)}</pre>
+    {#if past.length > MAX_SHOWN}<p class="dim small">Download the file to read the rest.</p>{/if}
+  {/if}
+</dialog>

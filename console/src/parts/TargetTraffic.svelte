@@ -1,0 +1,52 @@
+<script lang="ts">
+  import type { Line } from "../chart";
+  import { keepFresh } from "../state.svelte";
+  import { ends, loadTraffic, rates, type Points, type Traffic } from "../traffic";
+  import Chart from "./Chart.svelte";
+  import Stale from "./Stale.svelte";
+
+  /** The requests to each address of an upstream, stacked. `unhealthy` are drawn in amber. */
+  let { addresses, unhealthy }: { addresses: string[]; unhealthy: string[] } = $props();
+
+  /** More can't be told apart. */
+  const MAX_LINES = 12;
+  const COLORS = ["--c-2xx-line", "--c-2xx"];
+
+  let traffic = $state.raw<Traffic | null>(null);
+  const ids = $derived(addresses.join(" "));
+  keepFresh(async () => {
+    const options = ids.split(" ").map((id) => ["id", id]);
+    traffic = await loadTraffic("target", [
+      ...options,
+      ["measure", "requests"],
+      ["size", String(MAX_LINES)],
+    ]);
+  }, 10);
+
+  const lines: Line[] = $derived.by(() => {
+    let sum: Points = [];
+    const sorted = traffic?.data.toSorted((a, b) => a.id.localeCompare(b.id)) ?? [];
+    const stacked = sorted.map(({ id, points }, at) => {
+      const shown = rates(traffic!, points.requests);
+      sum = shown.map((value, step) => (value === null ? null : value + (sum[step] ?? 0)));
+      const color = unhealthy.includes(id) ? "--warn-fill" : COLORS[at % COLORS.length];
+      return { label: id, values: sum, shown, color, fill: color };
+    });
+    return stacked.reverse();
+  });
+</script>
+
+{#if traffic && lines.length}
+  {const times = $derived(ends(traffic, lines[0].values.length))}
+  <section class="region">
+    <div class="head">
+      <h2>Requests by target</h2>
+      {#if lines.length === MAX_LINES}<span class="dim small">The {MAX_LINES} busiest</span>{/if}
+    </div>
+    <Chart
+      label="Requests by target"
+      drawing={{ times, lines, unit: "/s", height: 150, parts: 3, hasTimes: true }}
+    />
+    <Stale {traffic} />
+  </section>
+{/if}

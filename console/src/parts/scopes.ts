@@ -1,0 +1,13 @@
+// The scopes of effective plugins.
+
+import type { Row } from "../api.svelte";
+import { capitalized, nameOf } from "../format";
+
+/** `Global`, `Service payments`, or `This route` for the entity with this ID. */
+export function scopeOf(plugin: Row, id: string): string {
+  if (!plugin.scope) return "";
+  const names = Object.entries(plugin.scope as Record<string, Row>).map(([kind, row]) =>
+    row.id === id ? `this ${kind}` : `${kind.replace("consumer_", "")} ${nameOf(row)}`,
+  );
+  return capitalized(names.join(", ")) || "Global";
+}
