@@ -44,6 +44,7 @@ use schema::{Reach, Record, Violations};
 use serde::Deserialize;
 
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
+use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::files::LogFile;
 
@@ -77,6 +78,7 @@ fn path_reach(path: &schema::Value) -> Option<Reach> {
 
 impl Plugin for FileLog {
     const NAME: &'static str = "file-log";
+    const LISTING: Listing = Listing::Observability("Log requests to a file");
     const PRIORITY: i32 = 9;
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
