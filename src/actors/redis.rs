@@ -170,7 +170,7 @@ impl RedisClients for RedisConnections {
         let (key, mut is_new) = ((servers.clone(), period), false);
         let synced_counters = find_or_add(&self.shared.synced_counters, &key, || {
             is_new = true;
-            SyncedCounters::new(self.client(servers))
+            SyncedCounters::new(self.client(servers), period)
         });
         if is_new {
             let weak = Arc::downgrade(&synced_counters);

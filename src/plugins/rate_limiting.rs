@@ -61,12 +61,14 @@
 //!
 //! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally and
 //! sync at that interval. Between syncs, a node can exceed the limit by one request, plus whatever
-//! other nodes let through.
+//! other nodes let through. A client's first request in a window waits for Redis, and so does the
+//! first one after a pause, for at most 100 ms.
 //!
 //! With `redis`, if Redis rejects the password or doesn't respond within `redis.timeout`, requests
-//! pass without a limit. With `cluster`, if the node that owns the counter doesn't respond within
-//! 500 ms, each node counts by itself and allows its proportion of the limit. Set `fault_tolerant`
-//! to `false` to return 500 instead.
+//! pass without a limit. With `sync_rate`, each node instead continues from the last counts that it
+//! knows. With `cluster`, if the node that owns the counter doesn't respond within 500 ms, each
+//! node counts by itself and allows its proportion of the limit. Set `fault_tolerant` to `false` to
+//! return 500 instead.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Instances on the same route and service
@@ -321,6 +323,10 @@ impl RateLimiting {
             }
             CounterStore::Cluster(services) => {
                 self.take_from_cluster(services, identifier, now).await
+            }
+            CounterStore::Batches(synced_counters) if self.config.fault_tolerant => {
+                let windows = self.windows(identifier, now);
+                Ok(synced_counters.spend(&windows, &self.limits, 1).await)
             }
             CounterStore::Batches(synced_counters) => synced_counters
                 .take(&self.windows(identifier, now), &self.limits)

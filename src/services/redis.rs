@@ -271,8 +271,8 @@ impl RedisClients for NoRedis {
         Arc::new(Self)
     }
 
-    fn synced_counters(&self, _: &RedisServers, _: Duration) -> Arc<SyncedCounters> {
-        Arc::new(SyncedCounters::new(Arc::new(Self)))
+    fn synced_counters(&self, _: &RedisServers, period: Duration) -> Arc<SyncedCounters> {
+        Arc::new(SyncedCounters::new(Arc::new(Self), period))
     }
 
     fn failures(&self) -> u64 {

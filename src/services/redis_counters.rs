@@ -5,18 +5,20 @@
 //! Counters of several windows are updated in one round trip, but with separate commands, so that
 //! it works with clusters.
 //!
-//! [`SyncedCounters`] are faster, but less exact: they read a counter once, count locally, and send
-//! the changes periodically.
+//! [`SyncedCounters`] are faster, but less exact: they count locally, and exchange the changes
+//! periodically.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use ::redis::{Cmd, Pipeline, Value, cmd, from_redis_value};
 use ahash::RandomState;
+use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use crate::services::counters::{Moment, Period, Periods, TakeResult};
 use crate::services::redis::{RedisClient, RedisError};
@@ -164,35 +166,103 @@ pub fn taken(
 /// Counters that are synchronized with Redis periodically.
 ///
 /// The first request of a window reads the counter from Redis and increments it there. Later ones
-/// are counted locally until the next synchronization, after which the counter is read again. As in
-/// Kong, the first request is not included in the local count, so a limit can be exceeded by one,
-/// in addition to concurrent requests on other nodes.
+/// are counted locally, and each synchronization sends them and reads the counter again. As in
+/// Kong, the first request is not included in the local count until then, so a limit can be
+/// exceeded by one, in addition to concurrent requests on other nodes. While Redis doesn't respond,
+/// counting continues from the last known values.
 pub struct SyncedCounters {
     client: Arc<dyn RedisClient>,
-    counters: Mutex<HashMap<String, LocalCount, RandomState>>,
-    /// Notified when there are changes, or when the batches are no longer used.
+    /// The time between synchronizations.
+    period: Duration,
+    local: Mutex<LocalCounters>,
+    /// Notified when there are changes, or when the counters are no longer used.
     changed: Arc<Notify>,
 }
 
-/// A counter between two synchronizations.
-struct LocalCount {
-    counter: RedisCounter,
-    /// The count in Redis; unknown if the last synchronization failed.
-    known: Option<i64>,
-    /// Changes that were not sent to Redis yet.
-    delta: i64,
+struct LocalCounters {
+    counts: LruCache<String, LocalCount, RandomState>,
+    /// The counters that were used since the last synchronization.
+    used: HashMap<String, UsedCounter, RandomState>,
 }
 
-/// Maximum number of local counters. Additional ones are only counted in Redis.
-const MAX_LOCAL_COUNTERS: usize = 10_000;
+/// What this node knows about a counter.
+struct LocalCount {
+    /// Includes changes that were not sent yet.
+    count: i64,
+    /// When Redis was last asked, and whether it failed to respond.
+    asked_at: Instant,
+    has_failed: bool,
+}
+
+struct UsedCounter {
+    counter: RedisCounter,
+    /// Changes that were not sent to Redis yet.
+    unsent: i64,
+}
+
+/// What a request does if Redis doesn't respond.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WithoutRedis {
+    Fail,
+    CountLocally,
+}
+
+/// Maximum number of counters per synchronization. Changes of others are sent immediately.
+const MAX_USED_COUNTERS: usize = 10_000;
+/// Maximum number of counts that are remembered.
+const MAX_LOCAL_COUNTS: NonZeroUsize = NonZeroUsize::new(2 * MAX_USED_COUNTERS).unwrap();
 /// Maximum number of counters per round trip.
 const BATCH_SIZE: usize = 1000;
+/// How long a request waits for Redis if there is an older count that it can use instead.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
+
+impl LocalCounters {
+    fn unsent(&self, key: &str) -> i64 {
+        self.used.get(key).map_or(0, |used| used.unsent)
+    }
+
+    fn count(&mut self, key: &str) -> i64 {
+        self.counts.get(key).map_or(0, |local| local.count)
+    }
+
+    /// Records the count in Redis, or that Redis didn't respond.
+    fn update(&mut self, key: &str, found: Option<i64>) {
+        let unsent = self.unsent(key);
+        let count = match found {
+            Some(found) => found + unsent,
+            None => self.counts.peek(key).map_or(unsent, |local| local.count),
+        };
+        let local = LocalCount {
+            count,
+            asked_at: Instant::now(),
+            has_failed: found.is_none(),
+        };
+        self.counts.put(key.to_owned(), local);
+    }
+
+    /// Adds a change to the next synchronization. Returns false if that has too many counters.
+    fn schedule(&mut self, counter: &RedisCounter, unsent: i64) -> bool {
+        if let Some(used) = self.used.get_mut(&counter.key) {
+            used.unsent += unsent;
+        } else if self.used.len() < MAX_USED_COUNTERS {
+            let (key, counter) = (counter.key.clone(), counter.clone());
+            self.used.insert(key, UsedCounter { counter, unsent });
+        } else {
+            return false;
+        }
+        true
+    }
+}
 
 impl SyncedCounters {
-    pub fn new(client: Arc<dyn RedisClient>) -> Self {
+    pub fn new(client: Arc<dyn RedisClient>, period: Duration) -> Self {
         Self {
             client,
-            counters: Mutex::default(),
+            period,
+            local: Mutex::new(LocalCounters {
+                counts: LruCache::with_hasher(MAX_LOCAL_COUNTS, RandomState::new()),
+                used: HashMap::default(),
+            }),
             changed: Arc::default(),
         }
     }
@@ -202,195 +272,229 @@ impl SyncedCounters {
         self.changed.clone()
     }
 
-    /// Counts a request in all of these windows, or in none if a limit is reached. Only waits for
-    /// Redis if one of the counts is unknown.
+    /// Counts a request in all of these windows, or in none if a limit is reached. Fails if Redis
+    /// doesn't respond, or didn't for the last synchronization.
     pub async fn take(
         &self,
         windows: &[RedisCounter],
         limits: &Periods<Option<f64>>,
     ) -> Result<TakeResult, RedisError> {
-        self.spend(windows, limits, 1).await
+        let unknown = self.refresh(windows, WithoutRedis::Fail).await?;
+        let first = self.count_first(&unknown).await?;
+        Ok(self.decide(windows, &first, limits, 1))
     }
 
-    /// Like [`SyncedCounters::take`], for a request that counts as `cost` requests.
+    /// Like [`SyncedCounters::take`], for a request that counts as `cost` requests. Counts locally
+    /// if Redis doesn't respond.
     pub async fn spend(
         &self,
         windows: &[RedisCounter],
         limits: &Periods<Option<f64>>,
         cost: i64,
-    ) -> Result<TakeResult, RedisError> {
-        // the last unit of the cost must be below the limit
-        let limits = limits.map(|limit| limit.map(|limit| limit - (cost - 1) as f64));
-        let mut counts: Vec<Option<i64>> = vec![None; windows.len()];
-        loop {
-            let unknown = match self.try_take(windows, &counts, &limits, cost) {
-                Ok(taken) => return Ok(taken),
-                Err(unknown) => unknown,
-            };
-            let asked = windows
-                .iter()
-                .enumerate()
-                .filter(|(n, _)| unknown.contains(n))
-                .map(|(_, window)| window);
-            for (n, response) in unknown.iter().zip(count(&*self.client, asked, 1).await?) {
-                counts[*n] = Some(response);
+    ) -> TakeResult {
+        let unknown = self.refresh(windows, WithoutRedis::CountLocally).await;
+        let first = self.count_first(&unknown.unwrap_or_default()).await;
+        self.decide(windows, &first.unwrap_or_default(), limits, cost)
+    }
+
+    /// The counts of these windows, or the last known ones if Redis doesn't respond.
+    pub async fn read(&self, windows: &[RedisCounter]) -> Vec<i64> {
+        if windows.is_empty() {
+            return Vec::new();
+        }
+        let unknown = self.refresh(windows, WithoutRedis::CountLocally).await;
+        let unknown = unknown.unwrap_or_default();
+        if !unknown.is_empty() {
+            let found = read(&*self.client, unknown.iter().copied()).await;
+            self.update(unknown.into_iter(), found.ok().as_deref());
+        }
+        let mut local = self.local.lock();
+        let counts = windows.iter().map(|window| {
+            local.schedule(window, 0);
+            local.count(&window.key)
+        });
+        counts.collect()
+    }
+
+    /// Reads the counters again that were not used recently, as other nodes may have changed them.
+    /// Returns those that this node doesn't know at all.
+    async fn refresh<'a>(
+        &self,
+        windows: &'a [RedisCounter],
+        without_redis: WithoutRedis,
+    ) -> Result<Vec<&'a RedisCounter>, RedisError> {
+        let is_strict = without_redis == WithoutRedis::Fail;
+        let (mut unknown, mut outdated) = (Vec::new(), Vec::new());
+        {
+            let local = self.local.lock();
+            for window in windows {
+                let Some(known) = local.counts.peek(&window.key) else {
+                    unknown.push(window);
+                    continue;
+                };
+                let is_recent =
+                    local.used.contains_key(&window.key) || known.asked_at.elapsed() < self.period;
+                if !is_recent || is_strict && known.has_failed {
+                    outdated.push(window);
+                }
             }
         }
-    }
-
-    /// The counts of these windows. Only asks Redis for those that are unknown.
-    pub async fn read(&self, windows: &[RedisCounter]) -> Result<Vec<i64>, RedisError> {
-        let mut counts = Vec::with_capacity(windows.len());
-        for window in windows {
-            let known = self.known(&window.key);
-            counts.push(match known {
-                Some(count) => count,
-                None => {
-                    let found = read(&*self.client, std::iter::once(window)).await?;
-                    let found = found.first().copied().unwrap_or_default();
-                    self.remember(window, found);
-                    found
-                }
-            });
+        if !outdated.is_empty() {
+            let reading = read(&*self.client, outdated.iter().copied());
+            let found = if is_strict {
+                Some(reading.await?)
+            } else {
+                let found = timeout(REFRESH_TIMEOUT, reading).await;
+                found.ok().and_then(Result::ok)
+            };
+            self.update(outdated.into_iter(), found.as_deref());
         }
-        Ok(counts)
+        Ok(unknown)
     }
 
-    fn known(&self, key: &str) -> Option<i64> {
-        let counters = self.counters.lock();
-        let local = counters.get(key)?;
-        Some(local.known? + local.delta)
+    /// Counts the first request of these windows in Redis. Returns their previous counts.
+    async fn count_first<'a>(
+        &self,
+        windows: &[&'a RedisCounter],
+    ) -> Result<Vec<(&'a RedisCounter, i64)>, RedisError> {
+        if windows.is_empty() {
+            return Ok(Vec::new());
+        }
+        let before = count(&*self.client, windows.iter().copied(), 1).await;
+        if before.is_err() {
+            self.update(windows.iter().copied(), None);
+        }
+        Ok(windows.iter().copied().zip(before?).collect())
     }
 
-    /// Keeps a count until the next synchronization.
-    fn remember(&self, window: &RedisCounter, count: i64) {
-        let mut counters = self.counters.lock();
-        if counters.len() < MAX_LOCAL_COUNTERS {
-            counters
-                .entry(window.key.clone())
-                .or_insert_with(|| LocalCount {
-                    counter: window.clone(),
-                    known: Some(count),
-                    delta: 0,
-                });
+    /// Records the counts in Redis, or that Redis didn't respond.
+    fn update<'a>(&self, windows: impl Iterator<Item = &'a RedisCounter>, found: Option<&[i64]>) {
+        let mut local = self.local.lock();
+        for (n, window) in windows.enumerate() {
+            local.update(&window.key, found.and_then(|found| found.get(n).copied()));
         }
     }
 
-    /// Counts the request if the counts of all windows are known, either from `counts`, where Redis
-    /// has already counted it, or from earlier requests. Otherwise returns the indexes of unknown
-    /// windows.
-    fn try_take(
+    /// Counts the request unless a limit is reached. In the windows of `first`, Redis has already
+    /// counted it once.
+    fn decide(
         &self,
         windows: &[RedisCounter],
-        counts: &[Option<i64>],
+        first: &[(&RedisCounter, i64)],
         limits: &Periods<Option<f64>>,
         cost: i64,
-    ) -> Result<TakeResult, Vec<usize>> {
-        let mut local = self.counters.lock();
-        let mut unknown = Vec::new();
-        for (index, window) in windows.iter().enumerate() {
-            let is_known = counts[index].is_some()
-                || local
-                    .get(&window.key)
-                    .is_some_and(|local| local.known.is_some());
-            if !is_known {
-                unknown.push(index);
-            }
-        }
-        if !unknown.is_empty() {
-            return Err(unknown);
-        }
+    ) -> TakeResult {
+        let found = |window: &RedisCounter| {
+            let found = first.iter().find(|(first, _)| *first == window);
+            found.map(|(_, before)| *before)
+        };
+        let mut local = self.local.lock();
         let mut before = Vec::with_capacity(windows.len());
-        for (window, counts) in windows.iter().zip(counts) {
-            before.push(match (*counts, local.get_mut(&window.key)) {
-                (None, local) => {
-                    local.map_or(0, |local| local.known.unwrap_or_default() + local.delta)
+        for window in windows {
+            let known = local.count(&window.key);
+            before.push(found(window).map_or(known, |found| {
+                let before = found + local.unsent(&window.key);
+                // concurrent first requests get their responses in any order
+                if before >= known {
+                    local.update(&window.key, Some(found));
                 }
-                (Some(counts), Some(local)) => {
-                    let before = counts + local.delta;
-                    local.known.get_or_insert(counts);
-                    local.delta -= 1;
-                    before
-                }
-                (Some(counts), None) => {
-                    if local.len() < MAX_LOCAL_COUNTERS {
-                        local.insert(
-                            window.key.clone(),
-                            LocalCount {
-                                counter: window.clone(),
-                                known: Some(counts),
-                                delta: -1,
-                            },
-                        );
-                    }
-                    counts
-                }
-            });
+                before
+            }));
         }
-        let taken = taken(windows, &before, limits);
-        if taken.counted {
-            for window in windows {
-                if let Some(local) = local.get_mut(&window.key) {
-                    local.delta += cost;
-                }
+        // the last unit of the cost must be below the limit
+        let limits = limits.map(|limit| limit.map(|limit| limit - (cost - 1) as f64));
+        let taken = taken(windows, &before, &limits);
+        let mut overflow = Vec::new();
+        for window in windows {
+            let amount = if taken.counted { cost } else { 0 } - i64::from(found(window).is_some());
+            if let Some(known) = local.counts.peek_mut(&window.key) {
+                known.count += amount.max(0);
+            }
+            if !local.schedule(window, amount) && amount != 0 {
+                overflow.push(window.increment_command(amount));
             }
         }
+        drop(local);
+        self.enqueue(overflow);
         self.changed.notify_one();
-        Ok(taken)
+        taken
     }
 
-    /// Sends the changes and discards the known counts. Changes that Redis has certainly not
-    /// received are kept for the next time; others are dropped, so that nothing is counted twice.
+    fn enqueue(&self, increments: Vec<Cmd>) {
+        if increments.is_empty() {
+            return;
+        }
+        let mut commands = Pipeline::with_capacity(increments.len());
+        for increment in increments {
+            commands.add_command(increment);
+        }
+        self.client.enqueue(commands);
+    }
+
+    /// Sends the changes and reads the counters that were used. Changes that Redis has certainly
+    /// not received are kept for the next time; others are not, so that nothing is counted twice.
     pub async fn sync(&self) {
-        let due = self.take_changed();
+        let due = self.take_used();
         for (n, together) in due.chunks(BATCH_SIZE).enumerate() {
             let mut commands = Pipeline::with_capacity(together.len());
-            for local in together {
-                commands.add_command(local.counter.increment_command(local.delta));
+            for UsedCounter { counter, unsent } in together {
+                if *unsent == 0 {
+                    commands.cmd("GET").arg(&counter.key);
+                } else {
+                    commands.add_command(counter.increment_command(*unsent));
+                }
             }
-            if let Err(error) = self.client.execute(commands).await {
-                let arrived = n + usize::from(!error.unsent());
-                return self.restore(due.into_iter().skip(arrived * BATCH_SIZE));
+            let responses = self.client.execute(commands).await;
+            match responses.and_then(|responses| numbers(together.len(), responses)) {
+                Ok(before) => {
+                    let mut local = self.local.lock();
+                    for (used, before) in together.iter().zip(before) {
+                        local.update(&used.counter.key, Some(before + used.unsent));
+                    }
+                }
+                Err(error) => {
+                    let sent = if error.unsent() { 0 } else { together.len() };
+                    return self.restore(&due[n * BATCH_SIZE..], sent);
+                }
             }
         }
     }
 
-    /// Removes all counters and returns those with changes.
-    fn take_changed(&self) -> Vec<LocalCount> {
-        let now = Moment::from(SystemTime::now());
-        let all = std::mem::take(&mut *self.counters.lock());
-        all.into_values()
-            .filter(|local| local.delta != 0 && !local.counter.has_ended(now))
-            .collect()
-    }
-
-    fn restore(&self, unsent: impl Iterator<Item = LocalCount>) {
-        let mut all = self.counters.lock();
-        for local in unsent {
-            let many = all.len() >= MAX_LOCAL_COUNTERS;
-            match all.entry(local.counter.key.clone()) {
-                Entry::Occupied(mut now) => now.get_mut().delta += local.delta,
-                Entry::Vacant(place) if !many => drop(place.insert(LocalCount {
-                    known: None,
-                    ..local
-                })),
-                Entry::Vacant(_) => {}
+    /// The counters that were used, without changes of windows that have ended.
+    fn take_used(&self) -> Vec<UsedCounter> {
+        let (now, asked_at) = (Moment::from(SystemTime::now()), Instant::now());
+        let mut local = self.local.lock();
+        let mut due: Vec<UsedCounter> = std::mem::take(&mut local.used).into_values().collect();
+        for used in &mut due {
+            if used.counter.has_ended(now) {
+                used.unsent = 0;
+            }
+            if let Some(known) = local.counts.peek_mut(&used.counter.key) {
+                known.asked_at = asked_at;
             }
         }
-        drop(all);
+        due
+    }
+
+    /// Handles counters whose synchronization failed. Redis may have received the first `sent`.
+    fn restore(&self, failed: &[UsedCounter], sent: usize) {
+        let mut local = self.local.lock();
+        for (n, used) in failed.iter().enumerate() {
+            if n >= sent && used.unsent != 0 {
+                local.schedule(&used.counter, used.unsent);
+            }
+            local.update(&used.counter.key, None);
+        }
+        drop(local);
         self.changed.notify_one();
     }
 }
 
 impl Drop for SyncedCounters {
     fn drop(&mut self) {
-        let mut commands = Pipeline::new();
-        for local in self.take_changed() {
-            commands.add_command(local.counter.increment_command(local.delta));
-        }
-        if !commands.is_empty() {
-            self.client.enqueue(commands);
-        }
+        let changed = self.take_used().into_iter().filter(|used| used.unsent != 0);
+        let increments = changed.map(|used| used.counter.increment_command(used.unsent));
+        self.enqueue(increments.collect());
         self.changed.notify_one();
     }
 }
@@ -404,6 +508,8 @@ mod tests {
     use super::*;
     use crate::plugin::testing::run;
     use crate::services::redis::RedisFuture;
+
+    const PERIOD: Duration = Duration::from_secs(1000);
 
     /// Counts as a server would, and how often it was asked.
     #[derive(Default)]
@@ -525,7 +631,7 @@ mod tests {
     #[test]
     fn batches_ask_once_and_count_as_kong_does() {
         let fake = Arc::new(FakeRedis::default());
-        let batches = SyncedCounters::new(fake.clone());
+        let batches = SyncedCounters::new(fake.clone(), PERIOD);
         let (counters, limits) = (counters(&[Period::Day, Period::Year]), limits(5.0, 100.0));
         let told: Vec<_> = (0..8).map(|_| take(&batches, &counters, &limits)).collect();
         assert_eq!(
@@ -551,19 +657,15 @@ mod tests {
         );
         assert_eq!(take(&batches, &counters, &limits), (6, false));
         run(batches.sync());
-        assert_eq!(
-            fake.value(&counters[0]),
-            6,
-            "the question that was refused is taken back"
-        );
+        assert_eq!(fake.value(&counters[0]), 6, "rejected requests don't count");
         run(batches.sync());
-        assert_eq!(fake.asked.load(Ordering::Relaxed), 4, "nothing to bring");
+        assert_eq!(fake.asked.load(Ordering::Relaxed), 3, "nothing to bring");
     }
 
     #[test]
     fn what_did_not_arrive_is_brought_later_and_nothing_is_known_meanwhile() {
         let fake = Arc::new(FakeRedis::default());
-        let batches = SyncedCounters::new(fake.clone());
+        let batches = SyncedCounters::new(fake.clone(), PERIOD);
         let (counters, limits) = (counters(&[Period::Day]), limits(50.0, 50.0));
         for _ in 0..4 {
             take(&batches, &counters, &limits);
@@ -584,7 +686,7 @@ mod tests {
     #[test]
     fn windows_that_are_over_are_not_brought() {
         let fake = Arc::new(FakeRedis::default());
-        let batches = SyncedCounters::new(fake.clone());
+        let batches = SyncedCounters::new(fake.clone(), PERIOD);
         let old = RedisCounter::all(
             "w",
             None,
@@ -601,27 +703,27 @@ mod tests {
     #[test]
     fn counters_that_are_kept_are_bounded_and_none_is_lost() {
         let fake = Arc::new(FakeRedis::default());
-        let batches = SyncedCounters::new(fake.clone());
+        let batches = SyncedCounters::new(fake.clone(), PERIOD);
         let limits = limits(50.0, 50.0);
-        for n in 0..MAX_LOCAL_COUNTERS + 5 {
+        for n in 0..MAX_USED_COUNTERS + 5 {
             let counters =
                 RedisCounter::all(&n.to_string(), None, [Period::Day].into_iter(), now());
             take(&batches, &counters, &limits);
             take(&batches, &counters, &limits);
         }
-        assert_eq!(batches.counters.lock().len(), MAX_LOCAL_COUNTERS);
+        assert_eq!(batches.local.lock().used.len(), MAX_USED_COUNTERS);
         drop(batches);
         let values = fake.values.lock();
         assert_eq!(
             (values.len(), values.values().all(|value| *value == 2)),
-            (MAX_LOCAL_COUNTERS + 5, true)
+            (MAX_USED_COUNTERS + 5, true)
         );
     }
 
     #[test]
     fn threads_count_each_request_once() {
         let fake = Arc::new(FakeRedis::default());
-        let batches = SyncedCounters::new(fake.clone());
+        let batches = SyncedCounters::new(fake.clone(), PERIOD);
         let (counters, limits) = (counters(&[Period::Day]), limits(1e9, 1e9));
         std::thread::scope(|threads| {
             for _ in 0..4 {

@@ -246,6 +246,46 @@ fn nodes_count_by_themselves_while_redis_is_down() {
 }
 
 #[test]
+fn synced_counters_continue_from_their_last_values_while_redis_hangs() {
+    let year = json!({"limit": [100], "window_size": [31_536_000], "strategy": "redis"});
+    for (plugin, mut config) in [
+        ("rate-limiting", json!({"year": 100, "policy": "redis"})),
+        ("rate-limiting-advanced", year),
+    ] {
+        let (server, upstream) = (RedisServer::start(), Upstream::start("ok"));
+        let node = Node::with_route_to(&upstream, &[]);
+        config["redis"] = json!({"host": "127.0.0.1", "port": server.port, "timeout": 3000});
+        config["sync_rate"] = json!(0.05);
+        node.add_plugin(plugin, config);
+        for _ in 0..5 {
+            assert_eq!(node.proxy.get("/").status, 200);
+        }
+        wait_for("the requests are counted in Redis", || {
+            let keys = server.keys();
+            (keys.first()).is_some_and(|key| server.run::<u32>("GET", key) == 5)
+        });
+        let remaining = || {
+            let (started, response) = (Instant::now(), node.proxy.get("/"));
+            assert!(started.elapsed() < Duration::from_secs(2), "{plugin}");
+            let remaining = response.header("RateLimit-Remaining");
+            remaining.and_then(|remaining| remaining.parse::<u32>().ok())
+        };
+        wait_for("the node has read the count", || {
+            remaining() == Some(100 - upstream.requests().len() as u32)
+        });
+        server.signal(Signal::SIGSTOP);
+        for left in (0..100 - upstream.requests().len() as u32).rev() {
+            assert_eq!(remaining(), Some(left), "{plugin}");
+        }
+        wait_for("the sync has failed", || {
+            assert_eq!(node.proxy.get("/").status, 429, "{plugin}");
+            node.log().contains("no response within")
+        });
+        assert_eq!(node.proxy.get("/").status, 429, "{plugin}");
+    }
+}
+
+#[test]
 fn requests_fail_while_a_server_that_they_need_is_away() {
     let upstream = Upstream::start("ok");
     let node = Node::with_route_to(&upstream, &[]);

@@ -50,6 +50,10 @@
 //! locally and sync after that many seconds. With -1, all counters are local, whatever the strategy
 //! is. If Redis or the cluster's owner of a counter doesn't respond, the node counts by itself.
 //!
+//! With a `sync_rate` above 0, a client's first request in a window waits for Redis, and so does
+//! the first one after a pause, for at most 100 ms. Without Redis, the node continues from the last
+//! counts that it knows. With 0, it knows none and starts again.
+//!
 //! With `cluster` and sliding windows, quota that other nodes have reserved but not used counts as
 //! used in the previous window. So a client that is close to its limit can be rejected a little too
 //! early.

@@ -93,7 +93,7 @@ impl LimitCounters {
                 let counted = self.take_from_redis(&**redis, client, cost, now);
                 counted.await.ok()
             }
-            WindowStore::Synced(synced) => self.take_synced(synced, client, cost, now).await.ok(),
+            WindowStore::Synced(synced) => Some(self.take_synced(synced, client, cost, now).await),
         };
         let (counts, is_counted) = match counted {
             Some(counted) => counted,
@@ -239,9 +239,9 @@ impl LimitCounters {
         client: &str,
         cost: i64,
         now: Moment,
-    ) -> Result<(Vec<WindowCounts>, bool), RedisError> {
+    ) -> (Vec<WindowCounts>, bool) {
         let [windows, previous] = self.redis_counters(client, now);
-        let previous = synced.read(&previous).await?;
+        let previous = synced.read(&previous).await;
         let mut limits = [None; 6];
         for (at, limit) in self.limits.iter().enumerate() {
             let counts = WindowCounts {
@@ -250,13 +250,13 @@ impl LimitCounters {
             };
             limits[at] = Some(self.room(*limit, counts, now));
         }
-        let taken = synced.spend(&windows, &limits, cost).await?;
+        let taken = synced.spend(&windows, &limits, cost).await;
         if !taken.counted && self.has_penalty {
             let unlimited = limits.map(|limit| limit.map(|_| f64::INFINITY));
-            synced.spend(&windows, &unlimited, cost).await?;
+            synced.spend(&windows, &unlimited, cost).await;
         }
         let current = &taken.before[..windows.len()];
-        Ok((together(current, &previous), taken.counted))
+        (together(current, &previous), taken.counted)
     }
 
     fn all_have_room(&self, counts: &[WindowCounts], cost: i64, now: Moment) -> bool {
