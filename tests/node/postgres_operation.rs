@@ -100,3 +100,20 @@ fn a_database_that_refuses_changes_is_the_reason_for_503() {
         wait_for("changes are accepted again", || add().status == 201);
     }
 }
+
+#[test]
+fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
+    let server = PostgresServer::start();
+    let node = server.node(&[]);
+    server.standby().kill();
+    let admin = node.admin;
+    let added = std::thread::scope(|threads| {
+        let adding = threads.spawn(|| admin.post("/consumers", json!({"username": "anna"})));
+        let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+            WHERE wait_event = 'SyncRep'";
+        wait_for("the commit waits", || !server.query(end).is_empty());
+        adding.join().expect("a response")
+    });
+    assert_eq!(added.status, 503, "{}", added.text());
+    assert!(added.text().contains("may have stored it"));
+}

@@ -343,6 +343,11 @@ impl PostgresStore {
             // waits until an earlier attempt has ended
             let state = log::state(server, connection, true).await?;
             if *is_sent && log::is_committed(server, connection, commit).await? {
+                // The server has the changes, but a synchronous standby may not. A later commit is
+                // only confirmed when the standby has everything before it.
+                let confirm = sqlx::raw_sql("UPDATE troop_state SET version = version; COMMIT");
+                server.within(confirm.execute(connection)).await?;
+                *locked = false;
                 return Ok(Position {
                     version: last.version + changes.len() as i64,
                     commit,
