@@ -5,6 +5,7 @@ mod driver;
 mod leases;
 mod queries;
 mod quota_log;
+mod replacements;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -113,6 +113,8 @@ pub struct Engine {
     absent: BTreeMap<NodeId, u64>,
     /// Members that have stopped normally.
     stopped: BTreeSet<NodeId>,
+    /// Nodes whose address another node has taken.
+    replaced: BTreeSet<NodeId>,
     members_checked_at: u64,
     /// The node has left the cluster.
     left: bool,
@@ -182,6 +184,7 @@ impl Engine {
             member_asked_at: None,
             absent: BTreeMap::new(),
             stopped: BTreeSet::new(),
+            replaced: BTreeSet::new(),
             members_checked_at: 0,
             left: false,
             removed: false,
@@ -228,6 +231,7 @@ impl Engine {
             Event::PeerUp(node) => self.peer_up(node),
             Event::PeerDown(node) => self.peer_down(node, now),
             Event::Stopping(node) => drop(self.stopped.insert(node)),
+            Event::Replaced(nodes) => self.replaced = nodes,
             Event::PeerState { node, state } => self.peer_state(node, state, now),
             Event::ClockOffset { node, millis } => self.set_clock_offset(node, millis),
             Event::Barrier { ticket, timeout } => self.barrier(ticket, None, timeout, now),

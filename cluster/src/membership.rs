@@ -211,6 +211,23 @@ impl Membership {
             .await
     }
 
+    /// The last advertised addresses of all nodes, including this one and dead ones. Gossip also
+    /// tells new nodes about those that died before they joined.
+    pub async fn addresses(&self) -> BTreeMap<NodeId, String> {
+        self.handle
+            .with_chitchat(|chitchat| {
+                let mut states: Vec<_> = chitchat.node_states().iter().collect();
+                // later starts replace earlier ones
+                states.sort_by_key(|(id, _)| id.generation_id);
+                let addresses = states.into_iter().filter_map(|(id, state)| {
+                    let node = node_at(id.gossip_advertise_addr)?;
+                    Some((node, text_of(state, "advertise")))
+                });
+                addresses.collect()
+            })
+            .await
+    }
+
     /// Waits until gossip has stopped, which only happens after an error.
     pub async fn ended(&self) -> String {
         match self.handle.termination_watcher().await {

@@ -378,14 +378,33 @@ impl MeshState {
         tracing::warn!(who, reason, others, "cluster connection rejected");
     }
 
-    /// Connects to an address and exchanges the first frames.
+    /// Connects to a node. If another one has its address, that one is only probed: it would take
+    /// the connection for a replacement of the one that it has from this node.
+    async fn dial_node(
+        &self,
+        node: NodeId,
+        address: SocketAddr,
+    ) -> Result<Box<dyn MeshStream>, DialError> {
+        // without a certificate, only a probe tells who is there
+        if self.own().is_some() || self.dial(address, None).await?.1.node == node {
+            let (stream, hello) = self.dial(address, Some(node)).await?;
+            if hello.node == node {
+                return Ok(stream);
+            }
+        }
+        Err(DialError::Rejected("another node responds at its address"))
+    }
+
+    /// Connects to an address and exchanges the first frames. It is a probe unless the `wanted`
+    /// node is there.
     async fn dial(
         &self,
         address: SocketAddr,
-        probe: bool,
+        wanted: Option<NodeId>,
     ) -> Result<(Box<dyn MeshStream>, Hello), DialError> {
         let own = self.own();
         let (mut stream, certified) = self.open(address).await?;
+        let probe = wanted.is_none_or(|node| certified.is_some_and(|found| found.node != node));
         frame::write(&mut stream, &Frame::Hello(self.hello(probe))).await?;
         tokio::io::AsyncWriteExt::flush(&mut stream)
             .await

@@ -447,7 +447,8 @@ settings! {
     /// Turns off TLS between nodes, for testing on one machine. Only allowed on loopback addresses.
     cluster_insecure: bool = "off";
     /// Removes nodes from the cluster that have been unreachable for this long. They join again
-    /// when they return. Requires that a majority of the nodes is connected. 0: never.
+    /// when they return. Requires that a majority of the nodes is connected. Nodes whose address
+    /// another one has taken are removed within a minute. 0: never.
     cluster_forget_after: TimeSpan = "1h";
     /// Whether the node leaves the cluster when it stops. For nodes without a persistent disk, such
     /// as those of an autoscaling group.

@@ -14,6 +14,7 @@ const NEW: &str = "a new secret with enough characters!";
 fn node(secret: &str, listen: SocketAddr, seeds: &str) -> Node {
     Node::start(&[
         ("cluster", "on"),
+        ("cluster_forget_after", "10s"),
         ("cluster_secret", secret),
         ("cluster_ephemeral", "on"),
         ("cluster_listen", &listen.to_string()),
@@ -95,4 +96,28 @@ fn the_secret_is_replaced_while_the_nodes_run() {
         .admin
         .add("/consumers", json!({"username": "anna"}));
     wait_for("changes are replicated", || has(&cluster[1], "anna"));
+}
+
+#[test]
+fn nodes_that_are_replaced_at_their_addresses_are_removed() {
+    let (listens, mut cluster) = cluster::<2>();
+    meet(&cluster);
+    for number in 0..2 {
+        wait_for("the node is a member", || {
+            cluster[1 - number].metric("troop_cluster_members") >= 2.0
+        });
+        cluster[number].kill();
+        cluster[number] = node(OLD, listens[number], &listens[1 - number].to_string());
+        let id = cluster[number].id();
+        wait_for("the new node has joined", || {
+            let known = nodes(&cluster[1 - number]);
+            (known.iter()).any(|node| node["id"] == id.as_str() && node["member"] == true)
+        });
+    }
+    meet(&cluster);
+    // attempts to reach the former nodes don't replace the connections of the new ones
+    for node in &cluster {
+        let accepted = node.metric("troop_cluster_connections_accepted_total");
+        assert!(accepted <= 4.0, "{accepted}");
+    }
 }

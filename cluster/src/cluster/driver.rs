@@ -10,6 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 
 use super::conflict_log::ConflictLogWriter;
 use super::quota_log::QuotaWriter;
+use super::replacements::Replacements;
 use super::{
     Call, ClusterConfig, ClusterStartError, LeaseHandle, NetworkStats, Overview, QueryHandle,
     Storage,
@@ -27,7 +28,7 @@ use crate::replica::{Conflicts, RecordChange};
 use crate::wire::Message;
 
 const TICK: Duration = Duration::from_millis(20);
-/// How often to drop nodes that are neither reachable nor members.
+/// How often to drop nodes that are neither reachable nor members, and to look for replaced ones.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// How often to log that changes cannot be stored.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -68,6 +69,7 @@ pub(super) struct Driver {
     connected: BTreeMap<NodeId, Instant>,
     alive: BTreeMap<NodeId, Member>,
     live: BTreeSet<NodeId>,
+    replacements: Replacements,
     /// Nodes considered live for rate limits.
     quota_nodes: BTreeSet<NodeId>,
     published: Option<NodeState>,
@@ -168,6 +170,7 @@ impl Driver {
             connected: BTreeMap::new(),
             alive: BTreeMap::new(),
             live: BTreeSet::new(),
+            replacements: Replacements::default(),
             quota_nodes: BTreeSet::new(),
             published: None,
             member_commit: None,
@@ -227,7 +230,10 @@ impl Driver {
                     self.leases.tick();
                 }
                 _ = gossip.tick() => self.update_alive().await,
-                _ = dropping.tick() => self.disconnect_removed(),
+                _ = dropping.tick() => {
+                    self.disconnect_removed();
+                    self.find_replaced().await;
+                }
                 reason = gossip_ended(&self.membership,
                     self.no_gossip_until) => self.restart_gossip(&reason).await,
             }
@@ -622,6 +628,14 @@ impl Driver {
                 || self.alive.contains_key(node)
                 || self.connected.contains_key(node)
         });
+    }
+
+    /// Tells the engine which nodes were replaced by others at the same address.
+    async fn find_replaced(&mut self) {
+        let addresses = self.membership.addresses().await;
+        let is_live = |node: &NodeId| *node == self.config.mesh.node || self.live.contains(node);
+        let replaced = self.replacements.find(&addresses, is_live);
+        self.handle_event(Event::Replaced(replaced)).await;
     }
 
     /// Restarts gossip. If this fails, it is tried again later, as nothing else depends on it.

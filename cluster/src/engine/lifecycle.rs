@@ -18,6 +18,9 @@ const HORIZON_EVERY: u64 = 60_000;
 const REJOIN_INTERVAL: u64 = 5_000;
 /// How often to look for members that are unreachable, in milliseconds.
 const MEMBERS_EVERY: u64 = 5_000;
+/// How long a member whose address another node has taken can be unreachable, in milliseconds. It
+/// may be restarting with another address.
+const REMOVE_REPLACED_AFTER: u64 = 30_000;
 /// How long to wait until other nodes know that a node was removed, in milliseconds.
 const REMOVAL_KNOWN_AFTER: u64 = 500;
 
@@ -127,21 +130,24 @@ impl Engine {
             .map(|member| (*member, *self.absent.get(member).unwrap_or(&now.mono)))
             .collect();
         self.stopped.retain(|node| members.contains(node));
-        let running = members.len() - self.stopped.len();
-        let lost = self
-            .absent
-            .keys()
-            .filter(|node| !self.stopped.contains(node));
+        let may_run =
+            |node: &&NodeId| !self.stopped.contains(node) && !self.replaced.contains(node);
+        let running = members.iter().filter(may_run).count();
+        let lost = self.absent.keys().filter(may_run);
         // without a majority, this node may be the one that is cut off
         let majority = lost.count() * 2 < running;
         let first = self.live().all(|peer| peer > self.config.node);
         if !majority || !first || self.rejection().is_some() {
             return;
         }
+        let limit_of = |member: &NodeId| match self.replaced.contains(member) {
+            true => limit.min(REMOVE_REPLACED_AFTER),
+            false => limit,
+        };
         let gone: Vec<Draft> = self
             .absent
             .iter()
-            .filter(|(_, since)| **since + limit <= now.mono)
+            .filter(|(member, since)| **since + limit_of(member) <= now.mono)
             .map(|(member, _)| Draft::deletion(RecordKey::new(MEMBER, member.to_string())))
             .collect();
         if !gone.is_empty() {

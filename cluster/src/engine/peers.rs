@@ -69,6 +69,7 @@ impl Engine {
         if self.has_room_for(node) {
             self.peers.entry(node).or_default().live = true;
             self.stopped.remove(&node);
+            self.replaced.remove(&node);
         }
     }
 

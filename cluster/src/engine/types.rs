@@ -251,6 +251,8 @@ pub enum Event {
     PeerDown(NodeId),
     /// A node is about to stop normally.
     Stopping(NodeId),
+    /// All nodes that aren't live and whose address a live node has.
+    Replaced(BTreeSet<NodeId>),
     PeerState {
         node: NodeId,
         state: NodeState,

@@ -152,16 +152,16 @@ async fn dial(shared: &MeshState, node: NodeId) -> Result<Box<dyn MeshStream>, S
     let Some(found) = found else {
         return Err(error);
     };
-    match timeout(HANDSHAKE, shared.dial(found, false))
+    match timeout(HANDSHAKE, shared.dial_node(node, found))
         .await
         .map_err(DialError::from)
         .flatten()
     {
-        Ok((stream, hello)) if hello.node == node => {
+        Ok(stream) => {
             peers::note_reachability(shared, node, Some((error, Some(found.to_string()))));
             Ok(stream)
         }
-        _ => Err(error),
+        Err(_) => Err(error),
     }
 }
 
@@ -176,9 +176,8 @@ async fn dial_advertised(
         .collect();
     let mut last = DialError::Closed;
     for address in addresses {
-        match shared.dial(address, false).await {
-            Ok((stream, hello)) if hello.node == node => return Ok(stream),
-            Ok(_) => last = DialError::Rejected("another node responds at its address"),
+        match shared.dial_node(node, address).await {
+            Ok(stream) => return Ok(stream),
             Err(error) => last = error,
         }
     }

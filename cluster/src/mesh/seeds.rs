@@ -50,7 +50,7 @@ pub(super) async fn find_nodes(shared: Arc<MeshState>) {
                     found.iter_mut().for_each(|found| found.extend([*node]));
                     continue;
                 }
-                match timeout(HANDSHAKE, shared.dial(address, true)).await {
+                match timeout(HANDSHAKE, shared.dial(address, None)).await {
                     Ok(Ok((_, hello))) => {
                         known.insert(address, hello.node);
                         learn_contacted(&shared, hello.node, &hello.advertise, Some(address));
