@@ -204,7 +204,7 @@ async fn respond(
         .ok_or_else(AdminResponse::method_not_allowed)?;
     let mut catalog = draft.context.catalog.load_full();
     if let Some(user) = &call.user {
-        user.authorize(&method, endpoint, &params, &catalog)?;
+        user.authorize(&method, &endpoint.pattern, &params, &catalog)?;
         catalog = user.visible(&catalog).await?;
     }
     let query = QueryParams::parse(query)

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern, WriteReceipt};
 use crate::admin::access::AdminUser;
+use crate::admin::access::admission::Admission;
 use crate::admin::body::DecodedBody;
 use crate::admin::context::AdminContext;
 use crate::admin::events::EventSubscription;
@@ -56,6 +57,8 @@ pub struct WriteOptions {
     pub command: Option<Uuid>,
     /// Only for cluster nodes.
     pub concern: WriteConcern,
+    /// What permitted the request. `None` on the control socket, and for the parts of a batch.
+    pub admission: Option<Arc<Admission>>,
     /// Of the last change, on a cluster node.
     pub receipt: Mutex<Option<WriteReceipt>>,
 }
@@ -103,7 +106,10 @@ impl AdminRequest {
     pub fn origin(&self) -> ChangeOrigin {
         let mut origin = ChangeOrigin::new(ChangeSource::AdminApi, self.client);
         origin.user = self.user.as_ref().map(|user| user.name.clone());
-        origin.guard = self.user.clone().map(|user| user as Arc<_>);
+        origin.guard = match &self.write_options.admission {
+            Some(admission) => Some(Arc::clone(admission) as Arc<_>),
+            None => self.user.clone().map(|user| user as Arc<_>),
+        };
         origin
     }
 

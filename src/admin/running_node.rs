@@ -65,6 +65,11 @@ pub trait RunningNode: Send + Sync {
 
     fn readiness(&self) -> Readiness;
 
+    /// Why the node may lack changes that other nodes have made, such as those of users.
+    fn outdated(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Starts draining, so that the node isn't ready and load balancers stop sending requests, or
     /// ends it.
     fn drain(&self, draining: bool);

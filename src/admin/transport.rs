@@ -18,6 +18,7 @@ use futures_util::{FutureExt, StreamExt};
 
 use crate::actors::authority::WriteConcern;
 use crate::admin::access::AdminUser;
+use crate::admin::access::admission::{Admission, require_current_users};
 use crate::admin::access_log::{self, AccessLog, AccessLogEntry};
 use crate::admin::audit::AuditedRequest;
 use crate::admin::body::DecodedBody;
@@ -33,6 +34,7 @@ use crate::admin::query::QueryParams;
 use crate::admin::request::{AdminRequest, WriteOptions};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{Endpoint, EndpointTable, PathParams};
+use crate::catalog::Catalog;
 use crate::catalog::condition::{EntityTags, Precondition};
 
 /// Size in bytes from which a body is decoded on another thread, so that other requests don't wait.
@@ -97,24 +99,12 @@ pub async fn serve(
         Some((endpoint, _)) if request.method() == Method::OPTIONS => {
             (AdminResponse::empty(204), Some(endpoint.allow()))
         }
-        found => (
-            match authenticate(&request, &service).await {
-                Ok(authenticated) => {
-                    user.clone_from(&authenticated);
-                    let response = api_response(
-                        &request,
-                        &mut payload,
-                        &service,
-                        found,
-                        authenticated,
-                        audited.as_mut(),
-                    );
-                    response.await.unwrap_or_else(|rejection| rejection)
-                }
-                Err(rejection) => rejection,
-            },
-            None,
-        ),
+        found => {
+            let audited = audited.as_mut();
+            let response =
+                api_response(&request, &mut payload, &service, found, &mut user, audited);
+            (response.await.unwrap_or_else(|rejection| rejection), None)
+        }
     };
     let took = start.elapsed().as_millis();
     if let Some(log) = &service.log {
@@ -183,32 +173,38 @@ impl MessageBody for HoldRequestBody {
     }
 }
 
-/// The user who has sent the request. `None` if it needs no token.
+/// The user who has sent the request, or `None` if it needs no token, and the configuration that
+/// says so.
 async fn authenticate(
     request: &HttpRequest,
     service: &AdminService,
-) -> Result<Option<Arc<AdminUser>>, AdminResponse> {
+) -> Result<(Option<Arc<AdminUser>>, Arc<Catalog>), AdminResponse> {
     let context = &service.context;
+    if service.has_users {
+        require_current_users(request, context).await?;
+    }
     let (access, catalog) = (&context.options.access, context.catalog.load_full());
     if !service.has_users || !access.is_enforced(&catalog) {
-        return Ok(None);
+        return Ok((None, catalog));
     }
     let token = request.headers().get(access.options.header.as_str());
     let token = token.and_then(|token| token.to_str().ok());
     let client = request.peer_addr().map(|client| client.ip());
     let counters = &context.services.counters;
     let user = access.authenticate(token, client, &catalog, counters);
-    Ok(Some(user.await?))
+    Ok((Some(user.await?), catalog))
 }
 
+/// Sets `sender` to the user who has sent the request, for the logs.
 async fn api_response(
     request: &HttpRequest,
     payload: &mut web::Payload,
     service: &AdminService,
     found: Option<(&Endpoint, PathParams)>,
-    user: Option<Arc<AdminUser>>,
+    sender: &mut Option<Arc<AdminUser>>,
     audited: Option<&mut AuditedRequest>,
 ) -> AdminResult {
+    (*sender, _) = authenticate(request, service).await?;
     let Some((endpoint, params)) = found else {
         let path = workspaces::without_prefix(request.path());
         if let Some(meant) = service.table.similar_path(path) {
@@ -220,9 +216,9 @@ async fn api_response(
     let Some(handler) = endpoint.handler(request.method()) else {
         return Err(AdminResponse::method_not_allowed());
     };
-    if let Some(user) = &user {
+    if let Some(user) = sender {
         let catalog = service.context.catalog.load();
-        user.authorize(request.method(), endpoint, &params, &catalog)?;
+        user.authorize(request.method(), &endpoint.pattern, &params, &catalog)?;
     }
     let query = QueryParams::parse(request.query_string())
         .map_err(|e| AdminResponse::message(400, e.to_string()))?;
@@ -260,18 +256,32 @@ async fn api_response(
         Some(cluster) => consistency::before(cluster, request).await?,
         None => WriteConcern::default(),
     };
-    let command = header_text(request, HeaderName::from_static(COMMAND_HEADER));
-    let writing = Arc::new(WriteOptions {
-        command: command.and_then(|id| id.parse().ok()),
-        concern,
-        ..WriteOptions::default()
-    });
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     if !reads && endpoint.is_transactional {
         // another node may have created what the path refers to
         service.context.authority.catch_up().await;
     }
-    let before = service.context.catalog.load_full();
+    // the client decides how long its body takes, and the users may have changed since its headers
+    let (user, before) = authenticate(request, service).await?;
+    sender.clone_from(&user);
+    if let Some(user) = &user {
+        user.authorize(request.method(), &endpoint.pattern, &params, &before)?;
+    }
+    let admission = service.has_users.then(|| Admission {
+        access: Arc::clone(&service.context.options.access),
+        user: user.clone(),
+        catalog: Arc::clone(&before),
+        method: request.method().clone(),
+        pattern: endpoint.pattern.clone(),
+        params: params.clone(),
+    });
+    let command = header_text(request, HeaderName::from_static(COMMAND_HEADER));
+    let writing = Arc::new(WriteOptions {
+        command: command.and_then(|id| id.parse().ok()),
+        concern,
+        admission: admission.map(Arc::new),
+        ..WriteOptions::default()
+    });
     let catalog = match &user {
         Some(user) => user.visible(&before).await?,
         None => Arc::clone(&before),

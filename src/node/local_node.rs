@@ -39,6 +39,22 @@ pub struct LocalNode {
     pub metrics: Option<Arc<Metrics>>,
 }
 
+impl LocalNode {
+    /// Why the node isn't synchronized with its cluster, unless it is or has none.
+    fn out_of_sync(&self) -> Option<Readiness> {
+        let replication = self.replication.as_ref();
+        let replication = replication.filter(|replication| !replication.is_ready())?;
+        let overview = replication.overview();
+        Some(
+            match overview.and_then(|overview| overview.status.unready) {
+                Some(Unready::Removed) => Readiness::Removed,
+                Some(Unready::NotStored) => Readiness::NotStored,
+                _ => Readiness::Joining,
+            },
+        )
+    }
+}
+
 impl RunningNode for LocalNode {
     fn connections(&self) -> ConnectionCounts {
         let totals = self.counters.totals();
@@ -60,19 +76,8 @@ impl RunningNode for LocalNode {
             Readiness::NoStore
         } else if self.dbless && !self.catalog.load().is_configured() {
             Readiness::NoConfiguration
-        } else if let Some(replication) = self
-            .replication
-            .as_ref()
-            .filter(|replication| !replication.is_ready())
-        {
-            match replication
-                .overview()
-                .and_then(|overview| overview.status.unready)
-            {
-                Some(Unready::Removed) => Readiness::Removed,
-                Some(Unready::NotStored) => Readiness::NotStored,
-                _ => Readiness::Joining,
-            }
+        } else if let Some(readiness) = self.out_of_sync() {
+            readiness
         } else if self
             .plugin_problems()
             .values()
@@ -81,6 +86,14 @@ impl RunningNode for LocalNode {
             Readiness::RejectsAll
         } else {
             Readiness::Ready
+        }
+    }
+
+    fn outdated(&self) -> Option<&'static str> {
+        match &self.postgres {
+            Some(postgres) => (!postgres.has_caught_up())
+                .then_some("it could not read PostgreSQL since its start; the log has the reason"),
+            None => self.out_of_sync().map(Readiness::message),
         }
     }
 

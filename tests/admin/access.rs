@@ -115,6 +115,39 @@ fn the_first_user_with_a_role_closes_the_api() {
     }
 }
 
+/// Sends a request except for its last byte, and that one after `meanwhile`. Returns the status.
+fn held_back(node: &InMemoryNode, method: &str, token: &str, meanwhile: impl FnOnce()) -> u16 {
+    let headers = [JSON[0], ("Kong-Admin-Token", token)];
+    let request = (node.admin).request(method, "/consumers", &headers, br#"{"username": "a"}"#);
+    let (start, end) = request.split_at(request.len() - 1);
+    let mut connection = node.admin.connect();
+    connection.send(start);
+    // requests are handled in order, on one thread
+    node.admin.send("GET", "/", &headers, "").expect(200);
+    meanwhile();
+    connection.send(end);
+    connection.response().status
+}
+
+#[test]
+fn permissions_are_checked_when_the_body_has_arrived() {
+    for method in ["GET", "POST"] {
+        let node = InMemoryNode::start();
+        let mut root = None;
+        let close = || root = Some(add_user(&node, None, "root", "super-admin"));
+        assert_eq!(held_back(&node, method, "none", close), 401, "{method}");
+        let root = root.expect("a user");
+        for (path, body, status) in [
+            ("/rbac/users/ben", Value::Null, 401),
+            ("/rbac/users/ben/roles", json!({"roles": "admin"}), 403),
+        ] {
+            let ben = add_user(&node, Some(&root), "ben", "admin");
+            let revoke = || assert_eq!(root.send("DELETE", path, body).status, 204);
+            assert_eq!(held_back(&node, method, &ben.token, revoke), status);
+        }
+    }
+}
+
 #[test]
 fn tokens_are_shown_once_and_can_be_replaced() {
     let node = InMemoryNode::start();

@@ -539,7 +539,7 @@ fn a_node_of_another_authority_is_rejected() {
     wait_for("the node is rejected", || {
         cluster.nodes[0].metric("troop_cluster_connections_refused_total") > 0.0
     });
-    assert_eq!(stranger.admin.get("/consumers/own").status, 404);
+    assert!(!ready(&stranger));
     assert_eq!(nodes(&cluster.nodes[0]).len(), 1);
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::{agree, nodes};
+use super::{agree, nodes, ready};
 use crate::support::{Node, free_ports, wait_for};
 
 const OLD: &str = "an old secret with enough characters";
@@ -120,4 +120,42 @@ fn nodes_that_are_replaced_at_their_addresses_are_removed() {
         let accepted = node.metric("troop_cluster_connections_accepted_total");
         assert!(accepted <= 4.0, "{accepted}");
     }
+}
+
+/// Creates a user of the Admin API and returns the token.
+fn create_user(node: &Node, name: &str) -> String {
+    let created = node.run(&["admin", "create", name, "--role", "super-admin"]);
+    assert!(created.success, "{created:?}");
+    created.stdout.trim().to_owned()
+}
+
+#[test]
+fn the_admin_api_is_closed_until_a_node_knows_the_users() {
+    let (listens, cluster) = cluster::<1>();
+    meet(&cluster);
+    let first = &cluster[0];
+    create_user(first, "anna");
+    let token = create_user(first, "ben");
+    let as_ben = |node: &Node| {
+        let headers = [("Kong-Admin-Token", token.as_str())];
+        node.admin.send("GET", "/key-auths", &headers, "").status
+    };
+    first.signal(Signal::SIGSTOP);
+    let [listen] = free_ports();
+    let mut new = node(OLD, listen, &listens[0].to_string());
+    let rejected = new
+        .admin
+        .post("/rbac/users?dry_run=1", json!({"name": "eve"}));
+    assert_eq!(rejected.status, 503, "{}", rejected.text());
+    // operators can still find out what is wrong
+    assert_eq!(new.admin.get("/cluster/status").status, 200);
+    assert!(new.run(&["admin", "list"]).success);
+    first.signal(Signal::SIGCONT);
+    wait_for("the new node is ready", || ready(&new));
+    assert_eq!((new.admin.get("/").status, as_ben(&new)), (401, 200));
+
+    new.kill();
+    assert!(first.run(&["admin", "delete", "ben"]).success);
+    let status = as_ben(&new.restart());
+    assert!(matches!(status, 401 | 503), "{status}");
 }

@@ -96,13 +96,10 @@ fn a_node_starts_without_the_database_and_catches_up() {
     assert_eq!(node.metric("kong_datastore_reachable"), 0.0);
     let rejected = node.admin.post("/consumers", json!({"username": "ben"}));
     assert_eq!(rejected.status, 503);
-    assert!(
-        rejected
-            .text()
-            .contains("cannot use PostgreSQL at 127.0.0.1:"),
-        "{}",
-        rejected.text()
-    );
+    assert!(rejected.text().contains("could not read PostgreSQL"));
+    // users may have been created or deleted while it was down
+    assert_eq!(node.admin.get("/services").status, 503);
+    assert!(node.run(&["admin", "list"]).success);
 
     server.restart();
     wait_for("the node has what it missed", || {

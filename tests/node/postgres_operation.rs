@@ -102,6 +102,17 @@ fn a_database_that_refuses_changes_is_the_reason_for_503() {
 }
 
 #[test]
+fn the_admin_api_opens_when_the_database_returns_without_changes() {
+    let mut server = PostgresServer::start();
+    let node = server.node(&[]);
+    server.kill();
+    let node = node.restart();
+    assert_eq!(node.admin.get("/services").status, 503);
+    server.restart();
+    wait_for("the Admin API responds", || node.admin.is_ok("/services"));
+}
+
+#[test]
 fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
     let server = PostgresServer::start();
     let node = server.node(&[]);

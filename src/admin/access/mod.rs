@@ -6,12 +6,14 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`admission`] | when requests are checked, and nodes whose users may be outdated |
 //! | [`endpoints`] | `/rbac` |
 //! | [`known_names`] | rejects permissions for endpoints and entities that don't exist |
 //! | [`permissions`] | what a user may read and change |
 //! | [`roles`] | the built-in roles, and the permissions of a user's roles |
 //! | [`shared_names`] | names that connect entities of different users |
 
+pub mod admission;
 pub mod endpoints;
 pub mod known_names;
 pub mod permissions;
@@ -37,7 +39,7 @@ use crate::actors::authority::ChangeGuard;
 use crate::admin::access::permissions::{AdminAction, AdminPermissions, NamedSegment, names};
 use crate::admin::request;
 use crate::admin::response::AdminResponse;
-use crate::admin::table::{Endpoint, PathParams};
+use crate::admin::table::PathParams;
 use crate::catalog::{Catalog, Plan, Row, WriteError, is_access_control};
 use crate::entities;
 use crate::model::{RbacUser, RbacUserRole, token_ident};
@@ -212,12 +214,9 @@ impl AccessControl {
         let Some(user) = user else {
             return !self.is_enforced(catalog);
         };
-        let mut entities = entities::ENTITIES.iter();
-        let is_same = entities
-            .all(|entity| !is_access_control(entity) || catalog.same_rows(then, entity.name));
         let row = catalog.get(RbacUser::entity().name, &user.id);
         let row = row.and_then(|row| row.typed::<RbacUser>());
-        is_same && row.is_some_and(|row| row.is_active(now()))
+        has_same_access(then, catalog) && row.is_some_and(|row| row.is_active(now()))
     }
 
     async fn find(
@@ -272,21 +271,11 @@ impl AccessControl {
         known: Option<KnownUser>,
     ) -> Arc<AdminUser> {
         if let Some(known) = known
-            && entities::ENTITIES
-                .iter()
-                .filter(|entity| is_access_control(entity))
-                .all(|entity| catalog.same_rows(&known.catalog, entity.name))
+            && has_same_access(&known.catalog, catalog)
         {
             return known.user;
         }
-        let permissions = roles::permissions(catalog, roles::roles_of(catalog, row.id));
-        let user = Arc::new(AdminUser {
-            id: row.id,
-            name: row.name.to_string(),
-            hidden: permissions.hidden(),
-            permissions,
-            visible: Mutex::default(),
-        });
+        let user = Arc::new(AdminUser::new(row, catalog));
         let known = KnownUser {
             user: Arc::clone(&user),
             user_token: row.user_token.clone(),
@@ -298,20 +287,31 @@ impl AccessControl {
 }
 
 impl AdminUser {
-    /// Fails if the user may not send a request to this endpoint.
+    fn new(row: &RbacUser, catalog: &Catalog) -> Self {
+        let permissions = roles::permissions(catalog, roles::roles_of(catalog, row.id));
+        Self {
+            id: row.id,
+            name: row.name.to_string(),
+            hidden: permissions.hidden(),
+            permissions,
+            visible: Mutex::default(),
+        }
+    }
+
+    /// Fails if the user may not send a request to the endpoint with this pattern.
     pub fn authorize(
         &self,
         method: &Method,
-        endpoint: &Endpoint,
+        pattern: &str,
         params: &PathParams,
         catalog: &Catalog,
     ) -> Result<(), AdminResponse> {
         let action = AdminAction::of(method);
-        let path = named_path(&endpoint.pattern, params, catalog);
+        let path = named_path(pattern, params, catalog);
         if !self.permissions.permits(action, &path) {
             return Err(AdminResponse::message(403, self.denial(action)));
         }
-        if is_about_entities(action, &endpoint.pattern) {
+        if is_about_entities(action, pattern) {
             Ok(())
         } else {
             self.require_all_rows(action)
@@ -441,6 +441,12 @@ fn is_about_entities(action: AdminAction, pattern: &str) -> bool {
             let rest = path.strip_prefix(known);
             rest.is_some_and(|rest| rest.is_empty() || !known.is_empty() && rest.starts_with('/'))
         })
+}
+
+/// Whether two configurations certainly have the same users, roles and permissions.
+fn has_same_access(then: &Catalog, catalog: &Catalog) -> bool {
+    let mut entities = entities::ENTITIES.iter();
+    entities.all(|entity| !is_access_control(entity) || catalog.same_rows(then, entity.name))
 }
 
 /// Whether a user has a role.

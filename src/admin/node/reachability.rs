@@ -46,7 +46,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 
 async fn check(mut call: AdminRequest, services: Endpoint) -> AdminResult {
     if let Some(user) = &call.user {
-        user.authorize(&Method::POST, &services, &Vec::new(), &call.catalog)?;
+        user.authorize(&Method::POST, &services.pattern, &Vec::new(), &call.catalog)?;
     }
     let create = services
         .handler(&Method::POST)

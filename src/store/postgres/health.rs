@@ -15,6 +15,7 @@ pub struct PostgresHealth {
     position: Mutex<Option<Position>>,
     /// Whether a task notices when PostgreSQL is available again.
     is_watched: AtomicBool,
+    has_caught_up: AtomicBool,
 }
 
 struct Outage {
@@ -27,6 +28,16 @@ struct Outage {
 impl PostgresHealth {
     pub fn is_available(&self) -> bool {
         self.outage.lock().is_none()
+    }
+
+    /// Whether the node has had the database's configuration since its start, not only its copy.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
+    }
+
+    /// The database's configuration is in effect on this node.
+    pub(super) fn caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Release);
     }
 
     /// The version that is in effect on this node.

@@ -389,6 +389,7 @@ impl PostgresStore {
     fn advance(&self, session: &mut DatabaseSession, new: &NewChanges) {
         session.position = Some(new.position);
         self.health.set_position(session.position);
+        self.health.caught_up();
         if let Some(copy) = &mut session.copy {
             let partial = !new.unusable.is_empty();
             copy.save(&new.changes, new.complete, partial, new.position);

@@ -95,10 +95,14 @@ async fn check(
     let asked = unix_millis();
     let state = log::state(server, connection, false).await?;
     let answered = unix_millis();
+    let has_changed = health.position() != Some(state.position);
+    if !has_changed {
+        health.caught_up();
+    }
     health.reached();
     let behind = state.now - (asked + answered) / 2;
     Ok(DatabaseCheck {
-        has_changed: health.position() != Some(state.position),
+        has_changed,
         clock_behind: match behind.abs() > CLOCK_TOLERANCE + (answered - asked) {
             true => behind,
             false => 0,

@@ -117,7 +117,10 @@ fn a_node_with_a_full_disk_rejects_writes_and_keeps_serving() {
     a.admin
         .patch("/routes/small", json!({"paths": ["/small", "/meanwhile"]}))
         .expect(200);
-    assert_eq!(small.admin.get("/services/small").status, 200);
+    // it may have missed that a user was deleted
+    wait_for("its Admin API is closed", || {
+        small.admin.responds_with(503, "/services/small")
+    });
     assert!(proxies(small, "/small"));
 
     disk.free();

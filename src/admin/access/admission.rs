@@ -1,0 +1,116 @@
+//! Decides whether a request may be handled, and whether its changes may still be made.
+//!
+//! Much time can pass between a request's headers, its body and its changes. So a request is
+//! checked at each of these points, against the users that exist then. A node that may lack changes
+//! of other nodes doesn't know who the users are, or whether there are any.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use actix_web::HttpRequest;
+use actix_web::http::Method;
+use schema::EntityType;
+
+use super::{AccessControl, AdminUser, has_same_access, now};
+use crate::actors::authority::ChangeGuard;
+use crate::admin::context::AdminContext;
+use crate::admin::response::AdminResponse;
+use crate::admin::running_node::Readiness;
+use crate::admin::table::PathParams;
+use crate::admin::transport::is_local_request;
+use crate::catalog::{Catalog, Plan, WriteError};
+use crate::model::RbacUser;
+use crate::settings::value::RbacEnforcement;
+
+/// How long reads wait for a node that is joining its cluster. A restart usually takes less.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often they check whether it has joined.
+const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Fails while the node's users may be outdated, unless the request only asks for its status.
+pub async fn require_current_users(
+    request: &HttpRequest,
+    context: &AdminContext,
+) -> Result<(), AdminResponse> {
+    let (running, started) = (&context.running, Instant::now());
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    while let Some(reason) = running.outdated() {
+        let is_off = context.options.access.options.enforcement == Some(RbacEnforcement::Off);
+        if is_off || reads && is_about_status(request, context) {
+            break;
+        }
+        let waits = reads && running.readiness() == Readiness::Joining;
+        if !waits || started.elapsed() >= JOIN_TIMEOUT {
+            let message = format!("the node may not have the current configuration: {reason}");
+            let hint = "use another node, or `troop` commands on this node's machine";
+            let rejection = AdminResponse::message(503, message).hint(hint);
+            return Err(rejection.header("Retry-After", "1"));
+        }
+        tokio::time::sleep(JOIN_CHECK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn is_about_status(request: &HttpRequest, context: &AdminContext) -> bool {
+    match request.path() {
+        "/status" | "/status/ready" => true,
+        // it has the addresses of all nodes, so other machines need a token
+        "/cluster/status" => {
+            is_local_request(request) || context.options.access.is_enforced(&context.catalog.load())
+        }
+        _ => false,
+    }
+}
+
+/// A request that was permitted. Its changes are only made if it still would be.
+pub struct Admission {
+    pub access: Arc<AccessControl>,
+    /// `None` if it needed no token.
+    pub user: Option<Arc<AdminUser>>,
+    /// The configuration that permitted it.
+    pub catalog: Arc<Catalog>,
+    pub method: Method,
+    /// The path of its endpoint.
+    pub pattern: String,
+    pub params: PathParams,
+}
+
+impl std::fmt::Debug for Admission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Admission").field(&self.user).finish()
+    }
+}
+
+impl Admission {
+    /// The user with the permissions in this configuration, if the request is still permitted.
+    fn current_user(&self, user: &AdminUser, catalog: &Catalog) -> Option<AdminUser> {
+        let [then, row] = [&*self.catalog, catalog].map(|catalog| {
+            let row = catalog.get(RbacUser::entity().name, &user.id);
+            row.and_then(|row| row.typed::<RbacUser>())
+        });
+        let (then, row) = (then?, row?);
+        let user = AdminUser::new(&row, catalog);
+        let permitted = user.authorize(&self.method, &self.pattern, &self.params, catalog);
+        (permitted.is_ok() && row.is_active(now()) && row.user_token == then.user_token)
+            .then_some(user)
+    }
+}
+
+impl ChangeGuard for Admission {
+    fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
+        let revoked = || {
+            WriteError::forbidden(
+                "the users of the Admin API have changed, and this request is no longer permitted",
+            )
+        };
+        match &self.user {
+            None if self.access.is_enforced(before) => Err(revoked()),
+            None => Ok(()),
+            Some(user) if has_same_access(&self.catalog, before) => user.check(before, plan),
+            Some(user) => {
+                let user = self.current_user(user, before).ok_or_else(revoked)?;
+                user.check(before, plan)
+            }
+        }
+    }
+}
