@@ -101,3 +101,31 @@ fn a_database_that_refuses_changes_is_the_reason_for_503() {
         wait_for("changes are accepted again", || add().status == 201);
     }
 }
+
+#[test]
+fn the_admin_api_opens_when_the_database_returns_without_changes() {
+    let mut server = PostgresServer::start();
+    let node = server.node(&[]);
+    server.kill();
+    let node = node.restart();
+    assert_eq!(node.admin.get("/services").status, 503);
+    server.restart();
+    wait_for("the Admin API responds", || node.admin.is_ok("/services"));
+}
+
+#[test]
+fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
+    let server = PostgresServer::start();
+    let node = server.node(&[]);
+    server.standby().kill();
+    let admin = node.admin;
+    let added = std::thread::scope(|threads| {
+        let adding = threads.spawn(|| admin.post("/consumers", json!({"username": "anna"})));
+        let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+            WHERE wait_event = 'SyncRep'";
+        wait_for("the commit waits", || !server.query(end).is_empty());
+        adding.join().expect("a response")
+    });
+    assert_eq!(added.status, 503, "{}", added.text());
+    assert!(added.text().contains("may have stored it"));
+}

@@ -360,6 +360,11 @@ impl PostgresStore {
             // waits until an earlier attempt has ended
             let state = log::state(server, connection, true).await?;
             if *is_sent && log::is_committed(server, connection, commit).await? {
+                // The server has the changes, but a synchronous standby may not. A later commit is
+                // only confirmed when the standby has everything before it.
+                let confirm = sqlx::raw_sql("UPDATE troop_state SET version = version; COMMIT");
+                server.within(confirm.execute(connection)).await?;
+                *locked = false;
                 return Ok(Position {
                     version: last.version + changes.len() as i64,
                     commit,
@@ -405,6 +410,7 @@ impl PostgresStore {
     fn advance(&self, session: &mut DatabaseSession, new: &NewChanges) {
         session.position = Some(new.position);
         self.health.set_position(session.position);
+        self.health.caught_up();
         if let Some(copy) = &mut session.copy {
             copy.save(new);
         }
