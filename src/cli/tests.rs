@@ -92,7 +92,7 @@ fn what_is_imported_comes_out_again() {
     );
     run(ConfigCommand::Parse {
         file: folder.join("in.yml"),
-        missing: MissingPlugins::default(),
+        left_out: Default::default(),
         location: location.clone(),
     })
     .expect("the example is good");
@@ -121,7 +121,7 @@ fn what_is_imported_comes_out_again() {
     }
     run(ConfigCommand::Parse {
         file: folder.join("out.yml"),
-        missing: MissingPlugins::default(),
+        left_out: Default::default(),
         location: location.clone(),
     })
     .expect("an export is good");
@@ -132,7 +132,7 @@ fn what_is_imported_comes_out_again() {
     .expect("written");
     let bad = run(ConfigCommand::Parse {
         file: folder.join("bad.yml"),
-        missing: MissingPlugins::default(),
+        left_out: Default::default(),
         location,
     })
     .expect_err("no host")

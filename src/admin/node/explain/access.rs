@@ -17,7 +17,7 @@ use crate::snapshot::{RouteEntry, Snapshot};
 
 /// Whether a consumer gets past a plugin. The most restrictive comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Admission {
+enum ConsumerAdmission {
     Denied,
     /// Another server, the certificate or the request decides.
     Conditional,
@@ -73,29 +73,29 @@ fn of_route(
     let plugins = snapshot.effective_plugins(Some(entry), client);
     let access = snapshot.access(Some(entry), &plugins);
     let mut admission = match access.is_public {
-        true => Admission::Allowed,
+        true => ConsumerAdmission::Allowed,
         false => authentication(snapshot, &plugins, client, may_read),
     };
-    let mut reason = (admission == Admission::Denied).then(|| "no credential".to_owned());
+    let mut reason = (admission == ConsumerAdmission::Denied).then(|| "no credential".to_owned());
     // restrictions with entities are about the consumer, all others about the request
     let is_decidable = |plugin: &Descriptor| !plugin.entities.is_empty() && may_read(plugin);
     let mut running = plugins.descriptors();
     if running.any(|(_, plugin)| plugin.purpose == Purpose::Restriction && !is_decidable(plugin)) {
-        admission = admission.min(Admission::Conditional);
+        admission = admission.min(ConsumerAdmission::Conditional);
     }
     let trial = snapshot.try_plugins(x, entry, |plugin| {
         plugin.purpose == Purpose::Restriction && is_decidable(plugin)
     });
     if let Some(rejection) = trial.reply {
-        admission = Admission::Denied;
+        admission = ConsumerAdmission::Denied;
         reason.get_or_insert_with(|| format!("rejected by {}", rejection.plugin));
     }
     json!({
         "route": shown::reference(snapshot, "routes", entry.route.id),
         "result": match admission {
-            Admission::Denied => "denied",
-            Admission::Conditional => "conditional",
-            Admission::Allowed => "allowed",
+            ConsumerAdmission::Denied => "denied",
+            ConsumerAdmission::Conditional => "conditional",
+            ConsumerAdmission::Allowed => "allowed",
         },
         "reason": reason,
         "access": {"public": access.is_public, "summary": access.summary},
@@ -109,23 +109,23 @@ fn authentication(
     plugins: &EffectivePlugins,
     client: ClientScope<'_>,
     may_read: &dyn Fn(&Descriptor) -> bool,
-) -> Admission {
+) -> ConsumerAdmission {
     let admits = |row: &PluginRow, plugin: &Descriptor| {
         let mut entities = plugin.entities.iter();
         let consumer = client.consumer.unwrap_or_default();
         if !may_read(plugin) {
-            Admission::Conditional
+            ConsumerAdmission::Conditional
         } else if entities.any(|entity| {
             let mut own = snapshot
                 .catalog
                 .children(entity().name, "consumer", consumer);
             own.next().is_some()
         }) {
-            Admission::Allowed
+            ConsumerAdmission::Allowed
         } else if plugin.entities.is_empty() || row.config.get("consumer_by").is_some() {
-            Admission::Conditional
+            ConsumerAdmission::Conditional
         } else {
-            Admission::Denied
+            ConsumerAdmission::Denied
         }
     };
     let (mut required, mut optional) = (Vec::new(), Vec::new());
@@ -138,5 +138,5 @@ fn authentication(
         }
     }
     let decisive = required.into_iter().min().or(optional.into_iter().max());
-    decisive.unwrap_or(Admission::Allowed)
+    decisive.unwrap_or(ConsumerAdmission::Allowed)
 }
