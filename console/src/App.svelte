@@ -1,7 +1,7 @@
 <script lang="ts">
   import { onMount } from "svelte";
   import { checkSession, connection, signOut, ApiError } from "./api.svelte";
-  import { elapsed, number, timeOfDay } from "./format";
+  import { capitalized, elapsed, number, timeOfDay } from "./format";
   import { kindOf, kinds } from "./kinds";
   import {
     clock,
@@ -10,6 +10,7 @@
     isCurrent,
     loadHealth,
     otherConsole,
+    outage,
     ownName,
     startClock,
   } from "./live.svelte";
@@ -28,11 +29,15 @@
   import Search from "./parts/Search.svelte";
   import Shortcuts from "./parts/Shortcuts.svelte";
   import Status from "./parts/Status.svelte";
+  import Verbatim from "./parts/Verbatim.svelte";
   import { place, startRouter, to } from "./router.svelte";
   import { keepFresh, loadCounts, loadNode, node, sayError } from "./state.svelte";
 
   startRouter();
 
+  /** How soon a node is asked again if it isn't ready, in milliseconds. */
+  const RETRY = 2_000;
+  let retry = 0;
   let isReady = $state(false);
   let problem: { message: string; hint?: string } | null = $state(null);
   let search: ReturnType<typeof Search> | undefined = $state();
@@ -58,23 +63,28 @@
     return (parent ?? kindOf(place.segments[1]))?.section;
   });
   const isList = $derived(place.segments.length === 1);
+  /** What is built anew when it changes. Tabs and the chosen change are parts of a page. */
+  const page = $derived(
+    place.segments.slice(0, first === "changes" ? 1 : kindOf(first) ? 2 : undefined).join("/"),
+  );
 
   onMount(start);
 
   async function start() {
-    problem = null;
+    clearTimeout(retry);
     try {
       await checkSession();
       if (!connection.needsToken) await loadNode();
-      isReady = true;
+      [isReady, problem] = [true, null];
     } catch (error) {
       const { message, body } = error as ApiError;
       problem = { message, hint: body?.hint };
+      if (connection.lostAt) retry = window.setTimeout(start, RETRY);
     }
   }
 
   $effect(() => {
-    if (isReady && !connection.needsToken && !node.info) void loadNode();
+    if (isReady && !connection.needsToken && !node.info) void start();
   });
   keepFresh(async () => {
     if (node.info && !connection.needsToken) await loadCounts();
@@ -151,8 +161,11 @@
 {#if problem}
   <main class="alone">
     <div class="brand">{@render brand()}</div>
-    <h1>{problem.message}</h1>
-    {#if problem.hint}<p class="mid">{problem.hint}</p>{/if}
+    {#if connection.closedFor}
+      <h1>This node isn't ready</h1>
+      <p role="status">{capitalized(connection.closedFor)}. The console opens as soon as it can.</p>
+    {:else}<h1>{problem.message}</h1>{/if}
+    {#if problem.hint}<p class="mid"><Verbatim text={capitalized(problem.hint)} /></p>{/if}
     <p><button type="button" class="btn" onclick={start}>Try again</button></p>
   </main>
 {:else if isReady && connection.needsToken && !node.info}
@@ -216,7 +229,8 @@
     <main id="main" tabindex="-1">
       {#if connection.lostAt}
         <p class="note bad lost" role="alert">
-          <b>The gateway doesn't respond.</b> This page is from
+          <b>The gateway {outage()}.</b>
+          {#if connection.closedFor}{capitalized(connection.closedFor)}.{/if} This page is from
           {timeOfDay(connection.respondedAt / 1000)}<span aria-hidden="true">
             ({elapsed(clock.now - connection.respondedAt / 1000)} ago)
           </span>. Your edits are kept.
@@ -225,7 +239,7 @@
         </p>
       {/if}
       <Pending />
-      {#key first === "changes" ? first : place.segments.join("/")}
+      {#key page}
         {#if first === ""}<Overview />
         {:else if first === "services" && isList}<Services />
         {:else if first === "plugins" && isList}<Plugins />
@@ -262,4 +276,9 @@
   <Search bind:this={search} />
   <Shortcuts search={() => search?.open()} />
   <Messages />
+{:else}
+  <main class="alone slow">
+    <div class="brand">{@render brand()}</div>
+    <p class="dim" role="status">Waiting for the gateway</p>
+  </main>
 {/if}

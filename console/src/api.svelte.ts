@@ -5,8 +5,14 @@ export const base = new URL(document.baseURI).pathname;
 
 const SESSION = "troop-session";
 const TIMEOUT = 30_000;
-/** The same for what is asked every few seconds, so that it shows soon that the gateway is gone. */
-const POLL_TIMEOUT = 5_000;
+/**
+ * The same for what is asked every few seconds, so that it shows soon that the gateway is gone. A
+ * node that is joining its cluster waits for 5 seconds before it says so.
+ */
+const POLL_TIMEOUT = 7_000;
+/** How a node says that its Admin API is closed, and what it responds to even then. */
+const OUTDATED = "the node may not have the current configuration: ";
+const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
 /** The largest page of a list, and how many rows are read at most. */
 const PAGE_SIZE = 1_000;
 const MAX_ROWS = 20_000;
@@ -19,8 +25,10 @@ const READING = ["/explain", "/plugins/dry-run", "/reachability", "/search"];
 export type Row = Record<string, any>;
 
 export const connection = $state({
-  /** When the gateway stopped responding. */
+  /** When the gateway stopped responding, or closed its Admin API. */
   lostAt: 0,
+  /** Why it has closed it, for example because it is joining its cluster. */
+  closedFor: "",
   respondedAt: 0,
   /** Whether the sign-in page is needed. */
   needsToken: false,
@@ -52,14 +60,19 @@ async function exchange(url: string, options: RequestInit): Promise<[Row, Respon
   try {
     response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT), ...options });
     text = await response.text();
-  } catch {
+  } catch (error) {
     connection.lostAt ||= Date.now();
+    if ((error as Error).name !== "TimeoutError") connection.closedFor = "";
     throw new ApiError(0, { message: "The gateway doesn't respond" });
   }
-  connection.lostAt = 0;
-  connection.respondedAt = Date.now();
   const isJson = response.headers.get("content-type")?.startsWith("application/json");
   let body: Row = isJson ? JSON.parse(text) : { text };
+  if (response.status === 503 && body.message?.startsWith(OUTDATED)) {
+    connection.lostAt ||= Date.now();
+    connection.closedFor = body.message.slice(OUTDATED.length);
+  } else if (!ALWAYS_OPEN.test(url)) {
+    [connection.lostAt, connection.closedFor, connection.respondedAt] = [0, "", Date.now()];
+  }
   // Kong returns a group together with its members
   if (!body.id && body.consumer_group?.id) body = body.consumer_group;
   if (!response.ok) {

@@ -139,6 +139,11 @@ export function ownName(): string {
   return health.nodes.find((member) => member.self)?.name ?? node.info?.hostname ?? "";
 }
 
+/** `doesn't respond`, or `isn't ready` if the node has closed its Admin API. */
+export function outage(): string {
+  return connection.closedFor ? "isn't ready" : "doesn't respond";
+}
+
 /** The console of another node, if consoles listen on all addresses. */
 export function otherConsole(): { name: string; address: string } | undefined {
   const listen: string[] = node.info?.configuration.admin_gui_listen ?? [];

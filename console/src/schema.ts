@@ -312,16 +312,41 @@ export function hasSecrets(fields: Field[], value: Row): boolean {
   });
 }
 
-/** The dotted paths of the fields that two PATCH requests set to different values. */
-export function overlap(fields: Field[], a: Row, b: Row): string[] {
-  return fields.flatMap((field) => {
+/** The fields that two PATCH requests set to different values, with their dotted paths. */
+export function overlap(fields: Field[], a: Row, b: Row, above = ""): [string, Field][] {
+  return fields.flatMap((field): [string, Field][] => {
     const { name, fields: inner } = field;
     if (!(name in a && name in b)) return [];
-    if (inner && a[name] && b[name]) {
-      return overlap(inner, a[name], b[name]).map((path) => `${name}.${path}`);
-    }
-    return same(field, a[name], b[name]) ? [] : [name];
+    if (inner && a[name] && b[name]) return overlap(inner, a[name], b[name], `${above}${name}.`);
+    return same(field, a[name], b[name]) ? [] : [[above + name, field]];
   });
+}
+
+/** The value at a dotted path. */
+export function valueAt(row: Row, path: string): unknown {
+  return path.split(".").reduce((above, name) => above?.[name], row) ?? null;
+}
+
+export function setAt(row: Row, path: string, value: unknown): void {
+  const names = path.split(".");
+  const last = names.pop()!;
+  names.reduce((above, name) => (above[name] ??= {}), row)[last] = value;
+}
+
+/** A message at the field that a user may not set: `bob, config.path gives access to ...`. */
+export function errorOfField(fields: Field[], message: string): Row | undefined {
+  const names = message.match(/, ([\w.]+) /)?.[1].split(".") ?? [];
+  const found: string[] = [];
+  for (const name of names) {
+    const field = fields.find((each) => each.name === name);
+    if (!field) break;
+    found.push(name);
+    fields = field.fields ?? [];
+  }
+  if (!found.length) return undefined;
+  const errors = {};
+  setAt(errors, found.join("."), message);
+  return errors;
 }
 
 /** A document with the changes of a PATCH request. */

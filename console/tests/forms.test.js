@@ -203,3 +203,57 @@ test("the past configuration is compared, and a node is drained", async () => {
   await page.getByRole("heading", { name: "is ready" }).waitFor();
   await close(page);
 });
+
+test("a secret comes from a vault, and a nested record is filled in", async () => {
+  await node.add("/vaults", { name: "env", prefix: "secrets" });
+  const page = await open(browser, node, "/create/plugins/opentelemetry");
+  await page
+    .getByText(/more fields/)
+    .first()
+    .click();
+  const metrics = page
+    .locator(".field", { has: page.locator("[id='config.metrics.endpoint']") })
+    .first();
+  await metrics.getByRole("button", { name: "From a vault" }).click();
+  await page.locator("[id='config.metrics.endpoint']:focus").waitFor();
+  await page.keyboard.type("collector");
+  await page.locator("[id='config.metrics.enable_request_metrics']").check();
+  assert.deepEqual(await problems(page), []);
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByText("Added opentelemetry").waitFor();
+  const [{ id, config }] = (await node.get("/plugins?q=opentelemetry")).data;
+  assert.equal(config.metrics.endpoint, "{vault://secrets/collector}");
+  assert.equal(config.metrics.enable_request_metrics, true);
+  await node.send("DELETE", `/plugins/${id}`);
+  await close(page);
+});
+
+// the last test, because the gateway needs a token afterwards
+test("a value that a team may not set is marked at its field", async () => {
+  const tags = ["team-a"];
+  await node.add("/services", { name: "own", url: "http://own.test", tags });
+  const { id } = await node.add("/services/own/plugins", {
+    name: "file-log",
+    config: { path: "/dev/stdout" },
+    tags,
+  });
+  await node.add("/rbac/roles", { name: "team-a" });
+  await node.add("/rbac/roles/team-a/endpoints", { endpoint: "*", actions: "*" });
+  await node.add("/rbac/roles/team-a/entities", {
+    entity_type: "tags",
+    entity_id: "team-a",
+    actions: "*",
+  });
+  await node.add("/rbac/users", { name: "bob", user_token: "the-token-of-bob-for-tests" });
+  await node.add("/rbac/users/bob/roles", { roles: "team-a" });
+  const page = await open(browser, node, `/plugins/${id}`);
+  await page.getByLabel("Token").fill("the-token-of-bob-for-tests");
+  await page.keyboard.press("Enter");
+  const path = page.locator("[id='config.path']");
+  await path.fill("/var/log/own.log");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.locator(".err", { hasText: "ask an admin to set it" }).waitFor();
+  assert.equal(await path.getAttribute("aria-invalid"), "true");
+  await page.getByText("To suggest this change").waitFor();
+  await close(page);
+});

@@ -112,28 +112,42 @@ test("on call: the overview names the change that broke one of 500 routes, and r
   }
 });
 
+/** For each node of a cluster, a function that starts it. */
 async function cluster(t, size) {
   const ports = [];
   while (ports.length < size) ports.push(await freePort());
-  const nodes = await Promise.all(
-    ports.map((port, at) =>
-      start({
-        KONG_CLUSTER: "on",
-        KONG_CLUSTER_SECRET: "a-secret-of-more-than-32-characters",
-        KONG_CLUSTER_LISTEN: `127.0.0.1:${port}`,
-        KONG_CLUSTER_SEEDS: ports.map((each) => `127.0.0.1:${each}`).join(","),
-        KONG_CLUSTER_SIZE_HINT: String(size),
-        KONG_NODE_NAME: `gw-${at + 1}`,
-      }),
-    ),
-  );
-  t.after(() => nodes.forEach((node) => node.stop()));
-  return nodes;
+  return ports.map((port, at) => async () => {
+    const node = await start({
+      KONG_CLUSTER: "on",
+      KONG_CLUSTER_SECRET: "a-secret-of-more-than-32-characters",
+      KONG_CLUSTER_LISTEN: `127.0.0.1:${port}`,
+      KONG_CLUSTER_SEEDS: ports.map((each) => `127.0.0.1:${each}`).join(","),
+      KONG_CLUSTER_SIZE_HINT: String(size),
+      KONG_NODE_NAME: `gw-${at + 1}`,
+    });
+    t.after(() => node.stop());
+    return node;
+  });
+}
+
+/**
+ * Makes the page believe that consoles listen on all addresses, at the port of another node. In
+ * tests, nodes differ in their ports instead of their addresses.
+ */
+function shareConsolePort(page, other) {
+  return page.route(/\/api\/$/, async (route) => {
+    const json = await (await route.fetch()).json();
+    json.configuration.admin_gui_listen = [`0.0.0.0:${new URL(other.console).port}`];
+    await route.fulfill({ json });
+  });
 }
 
 test("a killed node is named within 5 seconds, and nothing old is shown as current", async (t) => {
-  const nodes = await cluster(t, 3);
+  const nodes = await Promise.all((await cluster(t, 3)).map((begin) => begin()));
+  await Promise.all(nodes.map(ready));
   const page = await open(browser, nodes[0], "/");
+  await shareConsolePort(page, nodes[1]);
+  await page.reload();
   const answer = page.locator("h2.big");
   const healthy = answer.filter({ hasText: "All healthy" });
   await page.locator(".nodes").getByText("gw-3").waitFor();
@@ -152,6 +166,12 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   await nodes[0].restart();
   await page.getByText("The gateway doesn't respond.").waitFor({ state: "hidden" });
   await healthy.waitFor();
+
+  await page.getByRole("link", { name: "Changes" }).first().click();
+  nodes[0].kill();
+  await page.getByRole("link", { name: "Switch to gw-2" }).click();
+  await page.getByText("Connected to gw-2").waitFor();
+  assert.equal(page.url(), `${nodes[1].console}/changes`);
   await close(page);
 });
 
@@ -159,9 +179,13 @@ async function ready(node) {
   while (!(await fetch(`${node.admin}/status/ready`)).ok) await pause(100);
 }
 
-test("a conflict is resolved with the version that has lost", async (t) => {
-  const [first, second] = await cluster(t, 2);
+test("the console waits for a node to join, and resolves a conflict", async (t) => {
+  const [startFirst, startSecond] = await cluster(t, 2);
+  const first = await startFirst();
   const page = await open(browser, first, "/cluster");
+  await page.getByRole("heading", { name: "This node isn't ready" }).waitFor();
+  await page.getByText("Waiting for the configuration of the cluster.").waitFor();
+  const second = await startSecond();
   await page.getByText("All 2 nodes in sync").waitFor();
   await page.getByRole("button", { name: "Add node" }).click();
   await page.getByText(/TROOP_CLUSTER_SEEDS=127.*\s+TROOP_CLUSTER_SECRET/).waitFor();

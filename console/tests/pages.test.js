@@ -171,6 +171,81 @@ test("a form sends only what was edited, and merges changes of others", async ()
   await close(page);
 });
 
+test("changes of the same field appear side by side", async () => {
+  await gateway.add("/services", { name: "shared", url: "http://shared.test/a" });
+  const page = await open("/services/shared/edit");
+  await page.getByRole("textbox", { name: "Host" }).fill("mine.test");
+  await page.getByRole("textbox", { name: "Path" }).fill("/mine");
+  const theirs = { host: "theirs.test", path: "/theirs", retries: 1 };
+  await gateway.send("PATCH", "/services/shared", theirs);
+  await page.getByRole("button", { name: "Save changes" }).click();
+  assert.ok(await page.getByRole("radio", { name: "Your change /mine" }).isChecked());
+  await page.getByRole("radio", { name: "Their change theirs.test" }).check();
+  assert.equal(await page.getByRole("textbox", { name: "Host" }).inputValue(), "theirs.test");
+  assert.deepEqual(await problems(page), []);
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("Saved").waitFor();
+  const { host, path, retries } = await gateway.get("/services/shared");
+  assert.deepEqual({ host, path, retries }, { ...theirs, path: "/mine" });
+  await close(page);
+});
+
+test("a service is edited in place, and a route has tabs", async () => {
+  const page = await open("/services/payments");
+  await page.getByRole("button", { name: "Edit Retries" }).click();
+  const retries = page.getByRole("spinbutton", { name: "Retries" });
+  await retries.fill("-1");
+  await page.keyboard.press("Enter");
+  await page.getByText("value should be between").waitFor();
+  assert.deepEqual(await problems(page), []);
+  await retries.fill("9");
+  await page.keyboard.press("Enter");
+  await page.getByText("Saved").waitFor();
+  assert.equal((await gateway.get("/services/payments")).retries, 9);
+  // the focus is on the button again
+  await page.keyboard.press("Enter");
+  await retries.fill("1");
+  await page.keyboard.press("Escape");
+  await retries.waitFor({ state: "hidden" });
+
+  await fetch(`${gateway.proxy}/checkout?apikey=a-long-secret-key`);
+  await page.getByRole("link", { name: "checkout", exact: true }).first().click();
+  const tabs = page.getByRole("navigation", { name: "Parts of this page" });
+  for (const [name, text] of [
+    ["Plugins 2", "In execution order"],
+    ["Changes", /retries \d → 9/],
+    ["YAML", "minute: 600"],
+    ["Consumers", "client-7"],
+  ]) {
+    await tabs.getByRole("link", { name }).click();
+    await page.getByText(text).waitFor();
+  }
+  assert.deepEqual(await problems(page), []);
+  await close(page);
+});
+
+test("changes are found by text, entity and person", async () => {
+  await gateway.send("PATCH", "/upstreams/pool", { slots: 77 });
+  await gateway.add("/consumers", { username: "latest" });
+  const page = await open("/changes");
+  await page.getByRole("searchbox").fill("POOL slots");
+  await page.getByRole("link", { name: /pool slots \d+ → 77/ }).waitFor();
+  assert.equal(await page.locator("[data-row]").count(), 1);
+  await page.getByRole("combobox", { name: "Person" }).selectOption({ label: "Admin API" });
+  await page.getByRole("combobox", { name: "Kind of entity" }).selectOption("routes");
+  await page.getByText("No such changes").waitFor();
+  assert.match(page.url(), /q=POOL\+slots&source=admin_api&entity=routes/);
+  await close(page);
+});
+
+test("an explanation shows how the request changes on its way", async () => {
+  const page = await open("/explain?url=http%3A%2F%2Flocalhost%2Fcheckout%2Fcart");
+  await page.locator(".diff .d", { hasText: "GET /checkout/cart" }).waitFor();
+  await page.locator(".diff .a", { hasText: /GET (\/v3)?\/cart/ }).waitFor();
+  await page.getByText(/aren't tried.*rate-limiting/).waitFor();
+  await close(page);
+});
+
 test("people are asked before their edits are lost", async () => {
   const page = await open("/services/payments");
   await page.getByRole("link", { name: "Edit" }).click();

@@ -1,20 +1,33 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { get, post, type ApiError, type Row } from "../api.svelte";
   import { csv, download, plain } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy } from "../live.svelte";
-  import { author, summary } from "../parts/changes";
+  import { author, matches, summary } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
+  import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
   import Impact from "../parts/Impact.svelte";
   import PastConfig from "../parts/PastConfig.svelte";
   import Status from "../parts/Status.svelte";
+  import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, say } from "../state.svelte";
 
-  const SIZE = 100;
+  /** How many changes are loaded at once: to be listed, and to be searched. */
+  const [SIZE, SEARCHED] = [100, 1_000];
+  const VIEWS: [view: string, name: string, has: (change: Row) => boolean][] = [
+    ["", "All", () => true],
+    [
+      "problems",
+      "Before a problem",
+      (change) => !!causedBy([change.id, change.group ?? change.id]),
+    ],
+    ["reverts", "Reverts", (change) => !!change.reverts],
+  ];
   /** The newest change is shown until another one is chosen. */
   let newest = $state("");
   const id = $derived(place.segments[1] ?? newest);
@@ -41,13 +54,34 @@
 
   const FILTERS = ["entity", "user", "source"];
   const filter = $derived(FILTERS.filter((name) => place.query[name]));
+  /** The gateway applies filters, but searches and views are only about what is loaded. */
+  const isSearch = $derived(!!(place.query.q || place.query.view));
+  const isFiltered = $derived(isSearch || filter.length > 0);
   const address = $derived(
     `/changes?${new URLSearchParams([
-      ["size", String(SIZE)],
+      ["size", String(isSearch ? SEARCHED : SIZE)],
       ...filter.map((name) => [name, place.query[name]]),
     ])}`,
   );
-  let source = "";
+  /** The address that the changes are from. */
+  let source = $state("");
+  /** The users and sources that have been seen, as `user=anna`, with their names. */
+  const authors: Record<string, string> = $state({});
+  const chosenAuthor = $derived(place.query.user || place.query.source ? keyOf(place.query) : "");
+
+  function keyOf({ user, source }: Row): string {
+    return user ? `user=${user}` : `source=${source}`;
+  }
+
+  function chooseAuthor(key: string) {
+    const [, name, value] = key.match(/^(\w+)=(.*)/) ?? [];
+    go(withQuery({ user: "", source: "", ...(name && { [name]: value }) }), true);
+  }
+
+  $effect(() => {
+    for (const change of changes) authors[keyOf(change)] = author(change);
+    if (chosenAuthor) authors[chosenAuthor] = author(place.query);
+  });
 
   keepFresh(async () => {
     const from = address;
@@ -55,7 +89,6 @@
     if (from !== address) return;
     changes = page.data;
     [next, since, isLoaded] = [page.next ?? "", page.since, true];
-    if (source !== from) newest = changes[0]?.group ?? changes[0]?.id ?? "";
     source = from;
   });
   keepFresh(async () => {
@@ -79,15 +112,28 @@
     next = page.next ?? "";
   }
 
+  const searched = $derived(changes.filter((change) => matches(change, place.query.q ?? "")));
+  const view = $derived(VIEWS.find(([name]) => name === place.query.view) ?? VIEWS[0]);
+  const found = $derived(searched.filter(view[2]));
+  const tabs = $derived(
+    VIEWS.map(([name, title, has]) => ({
+      name: title,
+      href: withQuery({ view: name }, to("changes")),
+      isCurrent: name === view[0],
+      count: name && !next ? searched.filter(has).length : undefined,
+    })),
+  );
+  $effect(() => {
+    void [source, place.query.q, view];
+    newest = untrack(() => entries[0]?.id ?? "");
+  });
+
   const entries = $derived.by(() => {
+    const groups = Map.groupBy(changes, (change) => change.group ?? change.id);
     const result: Entry[] = [];
-    for (const change of changes) {
-      const last = result.at(-1);
+    for (const change of found) {
       const group = change.group ?? change.id;
-      if (last && last.id === group) {
-        last.size++;
-        continue;
-      }
+      if (result.at(-1)?.id === group) continue;
       result.push({
         id: group,
         at: change.at,
@@ -95,7 +141,7 @@
         text: summary(change),
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
-        size: 1,
+        size: groups.get(group)!.length,
       });
     }
     return result;
@@ -114,7 +160,7 @@
   }
 
   function exportCsv() {
-    const rows = changes.map((each) => [utc(each.at), summary(each), author(each), each.id]);
+    const rows = found.map((each) => [utc(each.at), summary(each), author(each), each.id]);
     download("changes.csv", csv(["Time", "Change", "By", "ID"], rows));
   }
 
@@ -123,39 +169,47 @@
 </script>
 
 <Top title="Changes">
-  <button type="button" class="btn plain wide" disabled={!changes.length} onclick={exportCsv}>
+  <button
+    type="button"
+    class="btn"
+    onclick={() => past.open(Math.max(Date.now() - 3_600_000, Date.parse(since) || 0))}
+  >
+    <Icon name="changes" />View past config
+  </button>
+  <button type="button" class="btn plain wide" disabled={!found.length} onclick={exportCsv}>
     <Icon name="download" />Export CSV
   </button>
 </Top>
 <PastConfig bind:this={past} />
+<Tabs {tabs} label="Views" />
 <div class={["cols wide-left fill", { selected: place.segments[1] }]}>
   <div class="master">
     <div class="bar">
+      <Filter label="Search by name, field or person" />
       <select
         class="btn"
         aria-label="Kind of entity"
         value={place.query.entity ?? ""}
         onchange={(event) => go(withQuery({ entity: event.currentTarget.value }), true)}
       >
-        <option value="">Everything</option>
+        <option value="">All entities</option>
         {#each kinds as { path, schema, one }}
           <option value={schema}>
             {path === "services" ? "Services" : capitalized(`${one}s`)}
           </option>
         {/each}
       </select>
-      {#if place.query.user || place.query.source}
-        <a class="btn" data-stay href={withQuery({ user: "", source: "" })}>
-          By {author({ user: place.query.user, source: place.query.source })}<Icon name="cross" />
-        </a>
-      {/if}
-      <button
-        type="button"
-        class="btn end"
-        onclick={() => past.open(Math.max(Date.now() - 3_600_000, Date.parse(since) || 0))}
+      <select
+        class="btn"
+        aria-label="Person"
+        value={chosenAuthor}
+        onchange={(event) => chooseAuthor(event.currentTarget.value)}
       >
-        <Icon name="changes" />View past config
-      </button>
+        <option value="">Everybody</option>
+        {#each Object.entries(authors).sort() as [key, name] (key)}<option value={key}>
+            {name}
+          </option>{/each}
+      </select>
     </div>
     <table class="fixed">
       <caption class="hidden">Changes, newest first</caption>
@@ -188,20 +242,21 @@
     </table>
     {#if isLoaded && !entries.length}
       <div class="void">
-        <h2>{filter.length ? "No such changes" : "No changes yet"}</h2>
-        {#if filter.length}
+        <h2>{isFiltered ? "No such changes" : "No changes yet"}</h2>
+        {#if isFiltered}
           <p><a class="btn" href={to("changes")}>Show all changes</a></p>
         {/if}
       </div>
     {/if}
     <p class="bar dim small">
       {#if next}<button type="button" class="btn" onclick={more}>Earlier changes</button>
+        {#if isSearch}Searched the latest {count(changes.length, "change")}{/if}
       {:else if since}This node knows all changes since {utc(since)}{/if}
     </p>
   </div>
   <div class="detail">
     {#if error}<p class="note bad" role="alert">{error}</p>{/if}
-    {#if shown && first}
+    {#if id && shown && first}
       <section class="region stack">
         <div class="row between">
           <h2 class="big cut">

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { capitalized, count, duration, number, rate } from "../format";
-  import { ownName } from "../live.svelte";
+  import { outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflict from "../parts/Conflict.svelte";
   import Status from "../parts/Status.svelte";
@@ -38,7 +38,7 @@
       error = "";
     } catch (failure) {
       // the page already says that the gateway doesn't respond
-      error = (failure as ApiError).status ? (failure as ApiError).message : "";
+      error = connection.lostAt ? "" : (failure as ApiError).message;
       return;
     }
     [isReady, readiness] = await get("/status/ready").then(
@@ -65,7 +65,7 @@
       : !cluster
         ? "Cluster"
         : connection.lostAt
-          ? `${ownName()} doesn't respond`
+          ? `${ownName()} ${outage()}`
           : lost
             ? `${lost} of ${count(nodes.length, "node")} ${lost === 1 ? "doesn't" : "don't"} respond`
             : behind

@@ -6,8 +6,11 @@
   import Access from "../parts/Access.svelte";
   import Activity from "../parts/Activity.svelte";
   import Balancing from "../parts/Balancing.svelte";
+  import Callers from "../parts/Callers.svelte";
   import Credentials from "../parts/Credentials.svelte";
+  import Declared from "../parts/Declared.svelte";
   import Delete from "../parts/Delete.svelte";
+  import EntityTabs from "../parts/EntityTabs.svelte";
   import Facts from "../parts/Facts.svelte";
   import Failures from "../parts/Failures.svelte";
   import History from "../parts/History.svelte";
@@ -34,9 +37,13 @@
   };
   /** Whose requests are counted. */
   const COUNTED = ["routes", "services", "consumers"];
-  const [, key, action] = place.segments;
+  const [, key] = place.segments;
+  const action = $derived(place.segments[2]);
+  const hasTabs = $derived(["routes", "services"].includes(kind.path));
   const isPlugin = $derived(kind.path === "plugins");
   const isEdited = $derived(isPlugin || action === "edit");
+  /** Whether the form is a page of its own, below that of the entity. */
+  const isBelow = $derived(isEdited && !isPlugin && !hasTabs);
   const path = $derived(`/${kind.path}/${encodeURIComponent(key)}`);
 
   let row = $state.raw<Row | null>(null);
@@ -67,10 +74,12 @@
     ...(owner
       ? [[nameBy(owner[0], row![owner[1]].id, kindOf(owner[0])?.key), back] as [string, string]]
       : []),
-    ...(isEdited && !isPlugin ? [[name, to(kind.path, key)] as [string, string]] : []),
+    ...(isBelow ? [[name, to(kind.path, key)] as [string, string]] : []),
   ]);
 
-  const hasTraffic = $derived(COUNTED.includes(kind.path) && !isEdited);
+  const hasTraffic = $derived(COUNTED.includes(kind.path) && !action);
+  /** A route is also affected by the changes of its service. */
+  const ids = $derived([row?.id, row?.service?.id].filter(Boolean));
   const problem = $derived(row ? problemOf(row.id) : undefined);
 
   function saved(changed: Row, response: Response) {
@@ -88,7 +97,7 @@
   }
 </script>
 
-<Top title={isEdited && !isPlugin ? "Edit" : name} path={crumbs}>
+<Top title={isBelow ? "Edit" : name} path={crumbs}>
   {#if hasTraffic || (kind.path === "upstreams" && !isEdited)}<Range />{/if}
 </Top>
 {#if error}
@@ -142,6 +151,7 @@
       <Delete path="/{kind.path}/{row.id}" one={kind.one} {row} done={() => go(back)} />
     </div>
   </div>
+  {#if hasTabs}<EntityTabs path={kind.path} {row} />{/if}
   {#if isEdited}
     {#await import("../forms") then { Editor }}
       <Editor
@@ -152,6 +162,11 @@
         cancel={() => go(isPlugin ? back : to(kind.path, key))}
       />
     {/await}
+  {:else if hasTabs && action === "plugins"}
+    <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
+  {:else if hasTabs && action === "consumers"}<Callers scope={SCOPES[kind.path]} id={row.id} />
+  {:else if hasTabs && action === "changes"}<History {ids} size={100} isAlone />
+  {:else if hasTabs && action === "yaml"}<Declared path={kind.path} {row} />
   {:else}
     {#if hasTraffic}
       <div class="rule"><Activity scope={SCOPES[kind.path]} {row} /></div>
@@ -167,11 +182,11 @@
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
         {/if}
         {#if hasTraffic}<Failures scope={SCOPES[kind.path]} id={row.id} />{/if}
-        <History ids={[row.id, row.service?.id].filter(Boolean)} />
+        <History {ids} />
       </div>
       <section class="region">
         <div class="head"><h2>Configuration</h2></div>
-        <Facts schema={kind.schema} {row} />
+        <Facts schema={kind.schema} {row} isEditable={hasTabs} />
       </section>
     </div>
   {/if}

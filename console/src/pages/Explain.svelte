@@ -2,6 +2,8 @@
   import { get, post, type ApiError, type Row } from "../api.svelte";
   import { capitalized, duration, nameOf } from "../format";
   import { pageOf } from "../kinds";
+  import Diff from "../parts/Diff.svelte";
+  import Failures from "../parts/Failures.svelte";
   import Icon from "../parts/Icon.svelte";
   import { scopeOf } from "../parts/scopes";
   import Status from "../parts/Status.svelte";
@@ -54,6 +56,12 @@
       const { message, body } = failure as ApiError;
       [found, error] = [null, [message, body.hint].filter(Boolean).join(". ")];
     }
+  }
+
+  /** Where a request goes, and what it asks for. */
+  function lines(address: string): string {
+    const [, origin, target] = address.match(/^(\w+:\/\/[^/]*)(.*)/) ?? [];
+    return `${origin}\n${found!.request.method} ${target || "/"}`;
   }
 
   const running: Row[] = $derived(found?.plugins.filter((plugin: Row) => plugin.id) ?? []);
@@ -221,21 +229,34 @@
         </li>
       </ol>
     </section>
-    <section class="region">
+    <div>
       {#if found.service}
-        <div class="head"><h2>Upstream request</h2></div>
-        <div class="diff"><div>{found.request.method} {found.service.url}</div></div>
-        <dl class="facts spaced">
-          <dt>Connect timeout</dt>
-          <dd>{duration(found.service.timeouts.connect)}</dd>
-          <dt>Read timeout</dt>
-          <dd>{duration(found.service.timeouts.read)}</dd>
-          <dt>Retries</dt>
-          <dd>{found.service.retries}</dd>
-          <dt>Rate limit</dt>
-          <dd>{found.rate_limit ?? "None"}</dd>
-        </dl>
+        <section class="region">
+          <div class="head"><h2>Upstream request</h2></div>
+          <Diff before={lines(found.request.url)} after={lines(found.service.url)} />
+          <dl class="facts spaced">
+            <dt>Connect timeout</dt>
+            <dd>{duration(found.service.timeouts.connect)}</dd>
+            <dt>Read timeout</dt>
+            <dd>{duration(found.service.timeouts.read)}</dd>
+            <dt>Retries</dt>
+            <dd>{found.service.retries}</dd>
+            <dt>Rate limit</dt>
+            <dd>{found.rate_limit ?? "None"}</dd>
+          </dl>
+        </section>
       {/if}
-    </section>
+      {#if found.assumptions.length}
+        <section class="region">
+          <div class="head"><h2>Assumptions</h2></div>
+          <ul class="stack">
+            {#each found.assumptions as text}<li>{text}</li>{/each}
+          </ul>
+        </section>
+      {/if}
+      {#if found.route}
+        {#key found.route.id}<Failures scope="route" id={found.route.id} isNarrow />{/key}
+      {/if}
+    </div>
   </div>
 {/if}

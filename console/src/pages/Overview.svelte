@@ -2,7 +2,7 @@
   import { allowed, connection } from "../api.svelte";
   import { count } from "../format";
   import { noun } from "../kinds";
-  import { health, isCurrent, ownName } from "../live.svelte";
+  import { health, isCurrent, outage, ownName } from "../live.svelte";
   import History from "../parts/History.svelte";
   import Review from "../parts/Review.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -31,7 +31,7 @@
 
   /** `1 route failing, 3 warnings` */
   const answer = $derived.by(() => {
-    if (connection.lostAt) return `${ownName()} doesn't respond`;
+    if (connection.lostAt) return `${ownName()} ${outage()}`;
     if (!isCurrent()) return "Overview";
     const failing = new Map<string, number>();
     for (const { is, kind } of health.problems) {

@@ -11,23 +11,28 @@
     changes,
     compact,
     complete,
+    errorOfField,
     hasSecrets,
     messagesOf,
     overlap,
     patched,
     placed,
     schemaOf,
+    setAt,
     unknown,
+    valueAt,
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
   import { adminUrl, nameBy } from "../state.svelte";
+  import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
   import Fields from "./Fields.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import OtherScopes from "./OtherScopes.svelte";
   import Status from "./Status.svelte";
+  import Verbatim from "./Verbatim.svelte";
 
   /** Creates or edits an entity: as a form made from its schema, as YAML or as JSON. */
   interface Props {
@@ -43,6 +48,8 @@
     parent?: { path: string; key: string; name: string };
     /** The entities that a new plugin is added to, with all or none of them. */
     targets?: Selected[];
+    /** The only field, for a small form within a page. */
+    only?: string;
     done: (row: Row, response: Response) => void;
     cancel: () => void;
   }
@@ -54,6 +61,7 @@
     plugin,
     parent,
     targets = [],
+    only,
     done,
     cancel,
   }: Props = $props();
@@ -76,13 +84,14 @@
   let errors: Row = $state({});
   let problem: { message: string; hint?: string } | null = $state(null);
   /** The fields that somebody else has changed since the form was opened. */
-  let conflict: string[] = $state([]);
+  let clashes: Clash[] = $state.raw([]);
   /** The entity that already has a unique value. */
   let holder = $state.raw<Row | null>(null);
   let id = $state<string>();
   /** Whether a link has filled in the form. */
   let isShared = $state(false);
   let hasDryRun = $state(false);
+  let small: HTMLElement | undefined = $state();
   let version = "";
 
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
@@ -142,6 +151,7 @@
     // the name of a plugin and the parent in the path can't be changed
     fields = schema.filter(
       (field) =>
+        (!only || field.name === only) &&
         !(plugin && field.name === "name") &&
         !(targets.length && SCOPE.includes(field.name)) &&
         !(parent && field.reference && kindOf(field.reference)?.path === parent.path),
@@ -152,6 +162,8 @@
     id = row.id;
     if (location.hash.startsWith(EDIT)) readLink();
     isReady = true;
+    await tick();
+    small?.querySelector<HTMLElement>("input, select, textarea, button")?.focus();
     const available = plugin ? await availablePlugins().catch(() => []) : [];
     hasDryRun = available.some((each) => each.name === plugin && each.dry_run);
   }
@@ -193,7 +205,7 @@
     if (isSaving || textError) return;
     if (!isNew && !changed) return discard();
     isSaving = true;
-    [errors, problem, conflict, holder] = [{}, null, [], null];
+    [errors, problem, clashes, holder] = [{}, null, [], null];
     try {
       const headers: Record<string, string> = version ? { "If-Match": version } : {};
       const [row, response] = isNew
@@ -202,7 +214,7 @@
       release();
       done(row.results?.[0].body ?? row, response);
     } catch (error) {
-      if (error instanceof ApiError && error.status === 412) await merge();
+      if (error instanceof ApiError && error.status === 412) await merge().catch(explain);
       else await explain(rejection(error));
     } finally {
       isSaving = false;
@@ -212,26 +224,40 @@
   /** Changes to different fields are merged. Others are for people to decide. */
   async function merge() {
     const [row, response] = await request("GET", path);
-    const theirs = changes(fields, before, complete(fields, row));
-    const mine = $state.snapshot(body);
+    const [theirs, yours] = [complete(fields, row), $state.snapshot(doc)];
+    const edits = $state.snapshot(body);
     version = response.headers.get("ETag") ?? "";
-    conflict = overlap(fields, mine, theirs);
-    before = complete(fields, row);
-    doc = patched(fields, structuredClone(before), mine);
-    if (!conflict.length) {
+    clashes = overlap(fields, edits, changes(fields, before, theirs)).map(([path, field]) => ({
+      path,
+      field,
+      theirs: valueAt(theirs, path),
+      yours: valueAt(yours, path),
+    }));
+    before = theirs;
+    opened = yaml(compact(fields, theirs));
+    doc = patched(fields, structuredClone(theirs), edits);
+    for (const clash of clashes) setAt(doc, clash.path, structuredClone(clash.yours));
+    if (!clashes.length) {
+      show(format);
       isSaving = false;
-      await save();
+      return save();
     }
+    // a text wouldn't follow what people choose
+    show("form");
+    await tick();
+    document.querySelector<HTMLElement>(".clashes")?.focus();
   }
 
   async function explain(error: ApiError) {
     const isForbidden = error.status === 403 && canShare;
     const suggestion = "To suggest this change, copy it as a link for somebody who may make it.";
-    const { fields: wrong, hint = isForbidden ? suggestion : undefined } = error.body ?? {};
+    const hint = error.body?.hint ?? (isForbidden ? suggestion : undefined);
+    const denied = error.status === 403 ? errorOfField(fields, error.message) : undefined;
+    const wrong = error.body?.fields;
     const isUnique = error.body?.code === 5 && wrong;
     errors = isUnique
       ? Object.fromEntries(Object.keys(wrong).map((name) => [name, error.message]))
-      : placed(fields, wrong);
+      : (denied ?? placed(fields, wrong));
     const { "@entity": general, ...own } = errors;
     errors = own;
     const message = general?.join(". ") ?? (Object.keys(own).length ? "" : error.message);
@@ -282,121 +308,153 @@
       void save();
     }
   }
+
+  /** A small form is saved with Enter and closed with Esc. */
+  function smallKeys(event: KeyboardEvent) {
+    if (event.defaultPrevented) return;
+    const isInput = (event.target as Element).matches("input:not([role=combobox])");
+    if (event.key === "Escape") discard();
+    else if (event.key === "Enter" && isInput) void save();
+    else return;
+    event.preventDefault();
+    event.stopPropagation();
+  }
 </script>
 
 <svelte:window onkeydown={keys} />
 
-<div class="editor cols wide-left fill rule">
-  <section class="region" aria-label="Configuration">
-    {#if problem}
-      <div class="note bad" role="alert" tabindex="-1">
-        {#if problem.message}<p class="m">{problem.message}</p>{/if}
-        {#if problem.hint}<p class="mid">{problem.hint}</p>{/if}
-      </div>
-    {/if}
-    {#if isShared}
-      <p class="note warn">The pending changes come from a link. Review them before you save.</p>
-    {/if}
-    {#if holder}
-      <p class="note">
-        The {kind.one} <a class="link" href={pageOf(kind.path, holder)}>{nameOf(holder)}</a> already exists.
-      </p>
-    {/if}
-    {#if conflict.length}
-      <div class="note warn" role="alert">
-        <p class="m">Somebody else has also changed {conflict.join(", ")}</p>
-        <p class="mid">Save again to replace their change. The differences are on this page.</p>
-      </div>
-    {/if}
-    <div class="seg" role="group" aria-label="Format">
-      {#each ["form", "yaml", "json"] as const as each}
-        <button type="button" aria-pressed={format === each} onclick={() => show(each)}>
-          {each === "form" ? "Form" : each.toUpperCase()}
-        </button>
-      {/each}
+{#snippet notes()}
+  {#if problem}
+    <div class="note bad" role="alert" tabindex="-1">
+      {#if problem.message}<p class="m"><Verbatim text={problem.message} /></p>{/if}
+      {#if problem.hint}<p class="mid"><Verbatim text={problem.hint} /></p>{/if}
     </div>
-    {#if !isReady}
-      {#if !problem}<p class="sk"></p>{/if}
-    {:else if format === "form"}
-      {#each sections as { title, fields: own, isConfig }}
-        {#if title}<h2 class="part">{title}</h2>{/if}
-        {#if isConfig}
-          <Fields
-            id="config"
-            fields={own}
-            bind:value={doc.config}
-            errors={errors.config}
-            saved={isNew ? undefined : before.config}
-          />
-          {#if doc.route?.id}
-            {#key doc.route.id}<OtherScopes route={doc.route.id} name={plugin!} {id} />{/key}
-          {/if}
-        {:else}
-          <Fields
-            id="entity"
-            fields={own}
-            bind:value={doc}
-            {errors}
-            saved={isNew ? undefined : before}
-          />
-        {/if}
-      {/each}
-    {:else}
-      <textarea
-        class="input code whole"
-        spellcheck="false"
-        aria-label="The {kind.one} as {format.toUpperCase()}"
-        aria-invalid={!!textError}
-        bind:value={text}
-        oninput={readText}></textarea>
-      {#if textError}<p class="err" role="alert">{textError}</p>{/if}
-      <p class="hint">Fields that are missing here have their defaults.</p>
+  {/if}
+  {#if clashes.length && format === "form"}<Clashes {clashes} bind:doc />{/if}
+{/snippet}
+
+{#if only}
+  <!-- svelte-ignore a11y_no_static_element_interactions -->
+  <div class="editor in-place stack" bind:this={small} onkeydown={smallKeys}>
+    {@render notes()}
+    {#if isReady}
+      <Fields id="entity" {fields} bind:value={doc} {errors} saved={before} />
+      {#if changed}<Diff before={former} after={yaml(named(snapshot))} />{/if}
     {/if}
-  </section>
-  <div>
-    <div class="beside">
-      <section class="region" aria-label="Pending changes">
-        <div class="head">
-          <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>
-          {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
-          <div class="end">
-            <Copy label="Copy as curl" text={forCurl} /><Copy
-              label="Copy for decK"
-              text={forDeck}
-            />
-          </div>
-        </div>
-        {#if targets.length}
-          <p class="mid added-to">
-            {count(targets.length, "copy", "copies")}, for
-            {targets
-              .slice(0, 10)
-              .map(({ row }) => nameOf(row))
-              .join(", ")}{targets.length > 10 ? " and others" : ""}
-          </p>
-        {/if}
-        {#if isNew ? current : changed}<Diff before={former} after={yaml(named(snapshot))} />
-        {:else}<p class="dim">{isNew ? "Only defaults so far" : "Nothing has changed yet"}</p>{/if}
-      </section>
-      {#if hasDryRun && !targets.length}
-        <LimitImpact {id} {body} />
-      {/if}
+    <div class="row">
+      <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={save}>
+        Save changes
+      </button>
+      <button type="button" class="btn plain" onclick={discard}>
+        {isEdited ? "Discard" : "Cancel"}
+      </button>
     </div>
   </div>
-</div>
-<div class="savebar">
-  {#if invalid}
-    <span class="row bad" role="status">
-      <Status is="bad" label="Error" />{count(invalid, "invalid field")}
-    </span>
-  {/if}
-  <span class="grow"></span>
-  {#if canShare}<Copy label="Copy as link" text={link} />{/if}
-  <button type="button" class="btn plain" onclick={discard}>
-    {isEdited ? "Discard" : "Cancel"}
-  </button>
-  <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={save}>
-    {!isNew ? "Save changes" : `${plugin || !kindOf(kind.path) ? "Add" : "Create"} ${kind.one}`}
-    <kbd>Ctrl ↵</kbd>
-  </button>
-</div>
+{:else}
+  <div class="editor cols wide-left fill rule">
+    <section class="region" aria-label="Configuration">
+      {@render notes()}
+      {#if isShared}
+        <p class="note warn">The pending changes come from a link. Review them before you save.</p>
+      {/if}
+      {#if holder}
+        <p class="note">
+          The {kind.one} <a class="link" href={pageOf(kind.path, holder)}>{nameOf(holder)}</a> already
+          exists.
+        </p>
+      {/if}
+      <div class="seg" role="group" aria-label="Format">
+        {#each ["form", "yaml", "json"] as const as each}
+          <button type="button" aria-pressed={format === each} onclick={() => show(each)}>
+            {each === "form" ? "Form" : each.toUpperCase()}
+          </button>
+        {/each}
+      </div>
+      {#if !isReady}
+        {#if !problem}<p class="sk"></p>{/if}
+      {:else if format === "form"}
+        {#each sections as { title, fields: own, isConfig }}
+          {#if title}<h2 class="part">{title}</h2>{/if}
+          {#if isConfig}
+            <Fields
+              id="config"
+              fields={own}
+              bind:value={doc.config}
+              errors={errors.config}
+              saved={isNew ? undefined : before.config}
+            />
+            {#if doc.route?.id}
+              {#key doc.route.id}<OtherScopes route={doc.route.id} name={plugin!} {id} />{/key}
+            {/if}
+          {:else}
+            <Fields
+              id="entity"
+              fields={own}
+              bind:value={doc}
+              {errors}
+              saved={isNew ? undefined : before}
+            />
+          {/if}
+        {/each}
+      {:else}
+        <textarea
+          class="input code whole"
+          spellcheck="false"
+          aria-label="The {kind.one} as {format.toUpperCase()}"
+          aria-invalid={!!textError}
+          bind:value={text}
+          oninput={readText}></textarea>
+        {#if textError}<p class="err" role="alert">{textError}</p>{/if}
+        <p class="hint">Fields that are missing here have their defaults.</p>
+      {/if}
+    </section>
+    <div>
+      <div class="beside">
+        <section class="region" aria-label="Pending changes">
+          <div class="head">
+            <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>
+            {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
+            <div class="end">
+              <Copy label="Copy as curl" text={forCurl} /><Copy
+                label="Copy for decK"
+                text={forDeck}
+              />
+            </div>
+          </div>
+          {#if targets.length}
+            <p class="mid added-to">
+              {count(targets.length, "copy", "copies")}, for
+              {targets
+                .slice(0, 10)
+                .map(({ row }) => nameOf(row))
+                .join(", ")}{targets.length > 10 ? " and others" : ""}
+            </p>
+          {/if}
+          {#if isNew ? current : changed}<Diff before={former} after={yaml(named(snapshot))} />
+          {:else}<p class="dim">
+              {isNew ? "Only defaults so far" : "Nothing has changed yet"}
+            </p>{/if}
+        </section>
+        {#if hasDryRun && !targets.length}
+          <LimitImpact {id} {body} />
+        {/if}
+      </div>
+    </div>
+  </div>
+  <div class="savebar">
+    {#if invalid}
+      <span class="row bad" role="status">
+        <Status is="bad" label="Error" />{count(invalid, "invalid field")}
+      </span>
+    {/if}
+    <span class="grow"></span>
+    {#if canShare}<Copy label="Copy as link" text={link} />{/if}
+    <button type="button" class="btn plain" onclick={discard}>
+      {isEdited ? "Discard" : "Cancel"}
+    </button>
+    <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={save}>
+      {!isNew ? "Save changes" : `${plugin || !kindOf(kind.path) ? "Add" : "Create"} ${kind.one}`}
+      <kbd>Ctrl ↵</kbd>
+    </button>
+  </div>
+{/if}

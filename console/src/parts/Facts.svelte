@@ -1,14 +1,31 @@
 <script lang="ts">
+  import { tick } from "svelte";
   import type { Row } from "../api.svelte";
   import { count, date, expiry } from "../format";
   import { kindOf } from "../kinds";
   import { to } from "../router.svelte";
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
-  import { nameBy } from "../state.svelte";
+  import { nameBy, saySaved } from "../state.svelte";
+  import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
 
   /** The fields of an entity that differ from their defaults. */
-  let { schema, row }: { schema: string; row: Row } = $props();
+  interface Props {
+    schema: string;
+    row: Row;
+    /** Whether values are edited in place. Then the most important defaults are listed too. */
+    isEditable?: boolean;
+  }
+  let { schema, row, isEditable = false }: Props = $props();
+  const IMPORTANT = [
+    "protocol",
+    "protocols",
+    "port",
+    "strip_path",
+    "connect_timeout",
+    "read_timeout",
+    "retries",
+  ];
   const BESIDE = ["name", "username", "tags", "enabled"];
 
   let fields: Field[] = $state.raw([]);
@@ -21,13 +38,53 @@
           !BESIDE.includes(field.name) &&
           !(field.multiline && field.type === "string") &&
           (row[field.name] ?? null) !== null &&
-          !same(field, row[field.name], initial(field)),
+          (!same(field, row[field.name], initial(field)) ||
+            (isEditable && IMPORTANT.includes(field.name))),
       )
       .sort((a, b) => (a.order ?? fields.length) - (b.order ?? fields.length)),
   );
+
+  /** The name of the field that is being edited. */
+  let edited = $state("");
+
+  async function close() {
+    const button = `edit-${edited}`;
+    edited = "";
+    await tick();
+    document.getElementById(button)?.focus();
+  }
+
+  function saved(changed: Row, response: Response) {
+    void close();
+    void saySaved("Saved", changed.id, response);
+  }
 </script>
 
-<dl class="facts">
+{#snippet pencil(name: string, title: string)}
+  {#if isEditable}
+    <button
+      type="button"
+      class="icon"
+      id="edit-{name}"
+      aria-label="Edit {title}"
+      disabled={!!edited}
+      onclick={() => (edited = name)}
+    >
+      <Icon name="edit" />
+    </button>
+  {/if}
+{/snippet}
+{#snippet form(title: string)}
+  {const kind = $derived(kindOf(schema)!)}
+  <dt class="hidden">{title}</dt>
+  <dd class="whole">
+    {#await import("../forms") then { Editor }}
+      <Editor {kind} path="/{kind.path}/{row.id}" only={edited} done={saved} cancel={close} />
+    {/await}
+  </dd>
+{/snippet}
+
+<dl class={["facts", { editable: isEditable }]}>
   {#if row.details?.not_after}
     {const { is, label, days } = $derived(expiry(row))}
     <dt>Expires</dt>
@@ -44,26 +101,32 @@
       <dd>{row.details.names.join(", ")}</dd>
     {/if}
   {/if}
-  {#each set as field}
+  {#each set as field (field.name)}
     {const value = $derived(row[field.name])}
-    <dt>{field.title}</dt>
-    <dd>
-      {#if field.type === "foreign"}
-        {const kind = $derived(kindOf(field.reference!))}
-        <a class="m" href={to(kind?.path ?? field.reference!, value.id)}>
-          {nameBy(kind?.path ?? field.reference!, value.id, kind?.key)}
-        </a>
-      {:else if ["hosts", "paths", "methods"].includes(field.name)}
-        {#each value as each}<code>{each}</code>{" "}{/each}
-      {:else if field.fields}
-        {#each settings(field, value) as each}<div>{each}</div>{/each}
-      {:else}{readable(field, value)}{/if}
-    </dd>
+    {#if edited === field.name}{@render form(field.title)}{:else}
+      <dt>{field.title}</dt>
+      <dd>
+        {#if field.type === "foreign"}
+          {const kind = $derived(kindOf(field.reference!))}
+          <a class="m" href={to(kind?.path ?? field.reference!, value.id)}>
+            {nameBy(kind?.path ?? field.reference!, value.id, kind?.key)}
+          </a>
+        {:else if ["hosts", "paths", "methods"].includes(field.name)}
+          {#each value as each}<code>{each}</code>{" "}{/each}
+        {:else if field.fields}
+          {#each settings(field, value) as each}<div>{each}</div>{/each}
+        {:else}{readable(field, value)}{/if}
+        {@render pencil(field.name, field.title)}
+      </dd>{/if}
   {/each}
-  {#if row.tags?.length}
+  {#if edited === "tags"}{@render form("Tags")}
+  {:else if row.tags?.length || isEditable}
     <dt>Tags</dt>
     <dd class="row wrap">
-      {#each row.tags as tag}<span class="chip">{tag}</span>{/each}
+      {#each row.tags ?? [] as tag}<span class="chip">{tag}</span>{:else}<span class="dim">
+          None
+        </span>{/each}
+      {@render pencil("tags", "Tags")}
     </dd>
   {/if}
   {#if row.created_at}<dt>Created</dt>

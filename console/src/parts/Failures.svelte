@@ -5,7 +5,7 @@
   import { keepFresh } from "../state.svelte";
 
   /** The latest requests of a route, service or consumer that failed or were rejected. */
-  let { scope, id }: { scope: string; id: string } = $props();
+  let { scope, id, isNarrow = false }: { scope: string; id: string; isNarrow?: boolean } = $props();
   const SIZE = 10;
   let requests: Row[] = $state.raw([]);
 
@@ -27,8 +27,12 @@
       <thead>
         <tr>
           <th scope="col">Time</th><th scope="col">Status</th>
-          <th scope="col" class="flex">Reason</th><th scope="col" class="c3">Target</th>
-          <th scope="col" class="c1">Consumer</th><th scope="col" class="num c1">Duration</th>
+          <th scope="col" class="flex">Reason</th>{#if !isNarrow}<th scope="col" class="c3">
+              Target
+            </th>
+            <th scope="col" class="c1">Consumer</th>{/if}<th scope="col" class="num c1">
+            Duration
+          </th>
         </tr>
       </thead>
       <tbody>
@@ -41,8 +45,8 @@
             </td>
             <td><b class={request.outcome === "failed" ? "bad" : "warn"}>{request.status}</b></td>
             <td class="flex" title={request.reason}>{capitalized(request.reason ?? "")}</td>
-            <td class="c3"><code>{request.attempts.at(-1)?.target ?? "–"}</code></td>
-            <td class="c1">{request.consumer?.name ?? "–"}</td>
+            {#if !isNarrow}<td class="c3"><code>{request.attempts.at(-1)?.target ?? "–"}</code></td>
+              <td class="c1">{request.consumer?.name ?? "–"}</td>{/if}
             <td class="num c1">{number(request.latency.total)} ms</td>
           </tr>
         {/each}

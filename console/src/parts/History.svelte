@@ -8,7 +8,14 @@
   import Time from "./Time.svelte";
 
   /** The latest changes, of some entities or of all. */
-  let { ids = [], size = 5 }: { ids?: string[]; size?: number } = $props();
+  interface Props {
+    ids?: string[];
+    size?: number;
+    /** Whether the page has nothing else, so that it says if there are none. */
+    isAlone?: boolean;
+  }
+  let { ids = [], size = 5, isAlone = false }: Props = $props();
+  let isLoaded = $state(false);
   let changes: Row[] = $state.raw([]);
 
   keepFresh(async () => {
@@ -20,6 +27,7 @@
       pages.flatMap((page) => page.data as Row[]).map((each) => [each.id, each]),
     );
     changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
+    isLoaded = true;
   }, 15);
 </script>
 
@@ -40,4 +48,6 @@
       </div>
     {/each}
   </section>
+{:else if isAlone && isLoaded}
+  <section class="region"><p class="dim">No recent changes</p></section>
 {/if}

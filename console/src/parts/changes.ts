@@ -26,6 +26,19 @@ export function author(change: Row): string {
   return change.user ?? SOURCES[change.source] ?? String(change.source ?? "").replaceAll("_", " ");
 }
 
+/** Whether each word is in the summary of a change, its author, or one of its first entities. */
+export function matches(change: Row, search: string): boolean {
+  if (!search) return true;
+  const entities = ((change.first ?? []) as Row[]).flatMap((row) => [noun(row.entity), row.name]);
+  const text = [summary(change), author(change), change.client, ...entities]
+    .join(" ")
+    .toLowerCase();
+  return search
+    .toLowerCase()
+    .split(/\s+/)
+    .every((word) => text.includes(word));
+}
+
 export interface Edit {
   /** `read_timeout`, `config.minute` */
   field: string;

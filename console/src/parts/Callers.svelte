@@ -1,0 +1,67 @@
+<script lang="ts">
+  import { get, type ApiError, type Row } from "../api.svelte";
+  import { capitalized } from "../format";
+  import { to } from "../router.svelte";
+  import { keepFresh } from "../state.svelte";
+  import Time from "./Time.svelte";
+
+  /** The consumers in the recent requests of a route or service. */
+  let { scope, id }: { scope: string; id: string } = $props();
+
+  /** The requests of each consumer, the newest first. */
+  let callers: Row[][] | null = $state.raw(null);
+  let error = $state("");
+
+  keepFresh(async () => {
+    try {
+      const found: Row[] = (await get(`/requests?${scope}=${id}&size=1000`)).data;
+      const known = found.filter((each) => each.consumer).sort((a, b) => b.at.localeCompare(a.at));
+      [callers, error] = [[...Map.groupBy(known, (each) => each.consumer.id).values()], ""];
+    } catch (failure) {
+      if (!callers) error = (failure as ApiError).message;
+    }
+  }, 15);
+</script>
+
+<section class="region">
+  <div class="head">
+    <h2>Recent consumers</h2>
+    <span class="dim small">From errors and a sample of other requests</span>
+  </div>
+  {#if error}<p class="dim">{error}</p>
+  {:else if callers?.length}
+    <table class="inset">
+      <caption class="hidden">Recent consumers</caption>
+      <thead>
+        <tr>
+          <th scope="col">Consumer</th><th scope="col" class="flex">Last error</th>
+          <th scope="col" class="num">Last seen</th>
+        </tr>
+      </thead>
+      <tbody>
+        {#each callers as requests (requests[0].consumer.id)}
+          {const { consumer, at } = $derived(requests[0])}
+          {const wrong = $derived(
+            requests.find(({ outcome }) => ["failed", "rejected"].includes(outcome)),
+          )}
+          <tr data-row>
+            <td>
+              <a class="m" href={to("consumers", consumer.id)}>
+                {consumer.name ?? consumer.id.slice(0, 8)}
+              </a>
+            </td>
+            <td class="flex">
+              {#if wrong}
+                <a href={to("requests", wrong.id)}>
+                  <b class={wrong.outcome === "failed" ? "bad" : "warn"}>{wrong.status}</b>
+                  {capitalized(wrong.reason ?? "")}
+                </a>
+              {:else}<span class="dim">None</span>{/if}
+            </td>
+            <td class="num dim"><Time {at} /></td>
+          </tr>
+        {/each}
+      </tbody>
+    </table>
+  {:else if callers}<p class="dim">No recent request has a consumer</p>{/if}
+</section>

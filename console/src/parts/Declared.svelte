@@ -1,0 +1,47 @@
+<script lang="ts">
+  import { all, get, type Row } from "../api.svelte";
+  import { download } from "../document";
+  import { nameOf } from "../format";
+  import { keepFresh } from "../state.svelte";
+  import Copy from "./Copy.svelte";
+  import { exported } from "./export";
+
+  /** A route with its service, or a service with its routes, as a file for decK. */
+  let { path, row }: { path: string; row: Row } = $props();
+  let text = $state("");
+  let error = $state("");
+
+  keepFresh(async () => {
+    try {
+      text =
+        path === "services"
+          ? await exported([row], await all(`/services/${row.id}/routes`))
+          : await exported(row.service ? [await get(`/services/${row.service.id}`)] : [], [row]);
+      error = "";
+    } catch (failure) {
+      if (!text) error = (failure as Error).message;
+    }
+  });
+</script>
+
+<section class="region">
+  {#if error}<p class="note bad" role="alert">{error}</p>
+  {:else if text}
+    <div class="head">
+      <h2>File for decK</h2>
+      <span class="dim small wide">Without defaults, and without plugins of consumers</span>
+      <div class="end">
+        <Copy label="Copy" text={() => text} />
+        <button
+          type="button"
+          class="link small"
+          onclick={() => download(`${nameOf(row)}.yaml`, text)}
+        >
+          Download
+        </button>
+      </div>
+    </div>
+    <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
+    <pre class="diff" role="group" aria-label="YAML" tabindex="0">{text}</pre>
+  {/if}
+</section>
