@@ -232,7 +232,7 @@
           <b>The gateway {outage()}.</b>
           {#if connection.closedFor}{capitalized(connection.closedFor)}.{/if} This page is from
           {timeOfDay(connection.respondedAt / 1000)}<span aria-hidden="true">
-            ({elapsed(clock.now - connection.respondedAt / 1000)} ago)
+            {` (${elapsed(clock.now - connection.respondedAt / 1000)} ago)`}
           </span>. Your edits are kept.
           {const other = $derived(otherConsole())}
           {#if other}<a class="btn" href={other.address}>Switch to {other.name}</a>{/if}

@@ -301,6 +301,18 @@ export function messagesOf(errors: unknown): string[] {
   return errors && typeof errors === "object" ? Object.values(errors).flatMap(messagesOf) : [];
 }
 
+/** The same with their fields: `config.minute: expected a number`. */
+export function located(errors: unknown, path: string[] = []): string[] {
+  if (typeof errors === "string") {
+    const field = path.join(".");
+    return [errors.includes(field) ? errors : `${field}: ${errors}`];
+  }
+  if (!errors || typeof errors !== "object") return [];
+  return Object.entries(errors).flatMap(([name, own]) =>
+    located(own, Array.isArray(errors) || name === "@entity" ? path : [...path, name]),
+  );
+}
+
 /** Whether one of these values belongs to a field for secrets. */
 export function hasSecrets(fields: Field[], value: Row): boolean {
   return fields.some((field) => {

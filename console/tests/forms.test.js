@@ -14,7 +14,8 @@ let node;
 let service;
 
 before(async () => {
-  [browser, node, service] = [await launch(), await start(), await upstream()];
+  [browser, service] = [await launch(), await upstream()];
+  node = await start({ COLLECTOR: `http://127.0.0.1:${service.address().port}` });
 });
 
 after(async () => {
@@ -211,10 +212,9 @@ test("a secret comes from a vault, and a nested record is filled in", async () =
     .getByText(/more fields/)
     .first()
     .click();
-  const metrics = page
-    .locator(".field", { has: page.locator("[id='config.metrics.endpoint']") })
-    .first();
-  await metrics.getByRole("button", { name: "From a vault" }).click();
+  await page.getByText("Which metrics are sent, and where.").waitFor();
+  await page.getByRole("button", { name: "Add Metrics" }).click();
+  await page.getByRole("button", { name: /From a vault ?: Endpoint/ }).click();
   await page.locator("[id='config.metrics.endpoint']:focus").waitFor();
   await page.keyboard.type("collector");
   await page.locator("[id='config.metrics.enable_request_metrics']").check();
@@ -229,7 +229,7 @@ test("a secret comes from a vault, and a nested record is filled in", async () =
 });
 
 // the last test, because the gateway needs a token afterwards
-test("a value that a team may not set is marked at its field", async () => {
+test("a team sees what it may not set or read", async () => {
   const tags = ["team-a"];
   await node.add("/services", { name: "own", url: "http://own.test", tags });
   const { id } = await node.add("/services/own/plugins", {
@@ -237,6 +237,7 @@ test("a value that a team may not set is marked at its field", async () => {
     config: { path: "/dev/stdout" },
     tags,
   });
+  await node.add("/services/own/routes", { name: "own-route", paths: ["/own"], tags });
   await node.add("/rbac/roles", { name: "team-a" });
   await node.add("/rbac/roles/team-a/endpoints", { endpoint: "*", actions: "*" });
   await node.add("/rbac/roles/team-a/entities", {
@@ -255,5 +256,15 @@ test("a value that a team may not set is marked at its field", async () => {
   await page.locator(".err", { hasText: "ask an admin to set it" }).waitFor();
   assert.equal(await path.getAttribute("aria-invalid"), "true");
   await page.getByText("To suggest this change").waitFor();
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.locator(".note", { hasText: "config.path gives access" }).waitFor();
+  await page.getByRole("button", { name: "Discard" }).click();
+
+  await page.goto(`${node.console}/services`);
+  await page.getByRole("link", { name: "own-route" }).waitFor();
+  await page.getByRole("link", { name: /^Disabled\s0/ }).waitFor();
+  assert.equal(await page.getByRole("link", { name: "Public" }).count(), 0, "this is unknown");
+  await page.getByRole("link", { name: "Changes" }).first().click();
+  await page.getByText("Your role doesn't include the history").waitFor();
   await close(page);
 });

@@ -242,6 +242,7 @@ test("an explanation shows how the request changes on its way", async () => {
   const page = await open("/explain?url=http%3A%2F%2Flocalhost%2Fcheckout%2Fcart");
   await page.locator(".diff .d", { hasText: "GET /checkout/cart" }).waitFor();
   await page.locator(".diff .a", { hasText: /GET (\/v3)?\/cart/ }).waitFor();
+  await page.getByRole("row", { name: /key-auth .* 401 No API key found/ }).waitFor();
   await page.getByText(/aren't tried.*rate-limiting/).waitFor();
   await close(page);
 });

@@ -51,6 +51,8 @@
   let shown = $state.raw<Row | null>(null);
   let problem: { message: string; hint?: string; canForce: boolean } | null = $state(null);
   let error = $state("");
+  /** Why the user may not read the history. */
+  let denial = $state("");
 
   const FILTERS = ["entity", "user", "source"];
   const filter = $derived(FILTERS.filter((name) => place.query[name]));
@@ -85,8 +87,12 @@
 
   keepFresh(async () => {
     const from = address;
-    const page = await get(from);
+    const page = await get(from).catch((failure: ApiError) => {
+      if (failure.status === 403) denial = failure.message;
+      throw failure;
+    });
     if (from !== address) return;
+    denial = "";
     changes = page.data;
     [next, since, isLoaded] = [page.next ?? "", page.since, true];
     source = from;
@@ -120,7 +126,7 @@
       name: title,
       href: withQuery({ view: name }, to("changes")),
       isCurrent: name === view[0],
-      count: name && !next ? searched.filter(has).length : undefined,
+      count: name && isLoaded && !next ? searched.filter(has).length : undefined,
     })),
   );
   $effect(() => {
@@ -240,7 +246,12 @@
         {/each}
       </tbody>
     </table>
-    {#if isLoaded && !entries.length}
+    {#if denial}
+      <div class="void">
+        <h2>Your role doesn't include the history</h2>
+        <p class="mid">{denial}</p>
+      </div>
+    {:else if isLoaded && !entries.length}
       <div class="void">
         <h2>{isFiltered ? "No such changes" : "No changes yet"}</h2>
         {#if isFiltered}

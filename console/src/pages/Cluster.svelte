@@ -137,7 +137,7 @@
       </div>
       <div class="figure">
         <dt>Memory</dt>
-        <dd>{status.memory.workers_lua_vms[0].http_allocated_gc}</dd>
+        <dd>{status.memory.workers_lua_vms[0].http_allocated_gc.replace(/\.\d+ MiB/, " MiB")}</dd>
       </div>
     {/if}
   </dl>

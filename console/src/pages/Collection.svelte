@@ -298,8 +298,7 @@
         : "Search by name or tag"}
     takePasted={isConsumers ? findOwner : undefined}
   />
-  <span class="grow"></span>
-  <button type="button" class="btn plain wide" disabled={total < 0} onclick={exportCsv}>
+  <button type="button" class="btn plain wide end" disabled={total < 0} onclick={exportCsv}>
     <Icon name="download" />Export CSV
   </button>
 </div>

@@ -65,6 +65,8 @@
   }
 
   const running: Row[] = $derived(found?.plugins.filter((plugin: Row) => plugin.id) ?? []);
+  /** The plugin that responds instead of the service. */
+  const responder = $derived(found?.response?.plugin);
   const fails = $derived(
     !!found && (!!found.response || !!found.service?.problem || running.some((p) => p.problem)),
   );
@@ -178,7 +180,7 @@
             2,
             "Plugins",
             found.access.summary,
-            running.some((plugin) => plugin.problem),
+            !!responder || running.some((plugin) => plugin.problem),
           )}
           {#if running.length}
             <table class="inset">
@@ -198,8 +200,10 @@
                   <tr>
                     <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
                     <td class="c1 dim">{scopeOf(plugin, found.route?.id)}</td>
-                    <td class={["flex", { bad: plugin.problem }]}>
-                      {plugin.problem ?? plugin.summary ?? ""}
+                    <td class={["flex", { bad: plugin.problem || plugin.name === responder }]}>
+                      {#if !plugin.problem && plugin.name === responder}
+                        <b>{found.response.status}</b> {found.response.reason ?? ""}
+                      {:else}{plugin.problem ?? plugin.summary ?? ""}{/if}
                     </td>
                   </tr>
                 {/each}
@@ -208,8 +212,13 @@
           {:else}<p class="mid">No plugin runs</p>{/if}
         </li>
         <li>
-          {@render step(3, found.service ? "Service" : "Response", "", fails)}
-          {#if found.response}
+          {@render step(
+            3,
+            found.service ? "Service" : "Response",
+            found.service && found.response ? "Not reached" : "",
+            !!found.service?.problem || (!!found.response && !responder),
+          )}
+          {#if found.response && !(responder && found.service)}
             <p class="mid"><b class="bad">{found.response.status}</b> {found.response.reason}</p>
           {/if}
           {#if found.service}

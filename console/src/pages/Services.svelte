@@ -34,8 +34,10 @@
     ["unlimited", "No rate limit", (route) => route.details && !route.details.rate_limit],
     ["idle", "No traffic", (route) => route.details && isIdle(route)],
     ["changed", "Changed this week", (route) => route.updated_at > Date.now() / 1000 - WEEK],
-    ["disabled", "Disabled", (route) => !route.details],
+    ["disabled", "Disabled", isDisabled],
   ];
+  /** These need details, which roles that only include some entities don't get. */
+  const DETAILED = ["public", "unlimited", "idle"];
 
   /** As many as style.css shows. */
   const width = $derived(innerWidth.current ?? 0);
@@ -81,6 +83,12 @@
   }
 
   const byId = $derived(new Map(services.map((service) => [service.id, service])));
+  const hasDetails = $derived(routes.some((route) => route.details) || routes.every(isDisabled));
+
+  function isDisabled(route: Row): boolean {
+    return byId.get(route.service?.id)?.enabled === false;
+  }
+
   const q = $derived((place.query.q ?? "").trim());
   const isUrl = $derived(/^https?:\/\//.test(q));
   const isFlat = $derived(place.query.flat === "1");
@@ -180,7 +188,7 @@
       route.methods,
       route.hosts,
       route.expression ?? route.paths,
-      route.details?.access.summary ?? "disabled",
+      route.details?.access.summary ?? (isDisabled(route) ? "disabled" : ""),
       route.details ? (route.details.rate_limit ?? "none") : "",
       route.details?.plugins,
       route.tags,
@@ -203,12 +211,14 @@
 {:else}
   <Tabs
     label="Views"
-    tabs={VIEWS.map(([view, name, admits]) => ({
-      name,
-      href: withQuery({ view }),
-      isCurrent: chosen[0] === view,
-      count: isLoaded ? found.filter(admits).length : undefined,
-    }))}
+    tabs={VIEWS.filter(([name]) => hasDetails || !DETAILED.includes(name)).map(
+      ([view, name, admits]) => ({
+        name,
+        href: withQuery({ view }),
+        isCurrent: chosen[0] === view,
+        count: isLoaded ? found.filter(admits).length : undefined,
+      }),
+    )}
   >
     <SavedViews />
   </Tabs>
@@ -253,10 +263,13 @@
             <Pick path="routes" row={route} />
             <td class={{ indent: !isFlat }}>
               <span class="row">
-                {#if details && problem}
+                {#if problem && !isDisabled(route)}
                   <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
                 {:else}
-                  <Status is={details ? "ok" : "off"} label={details ? "enabled" : "disabled"} />
+                  <Status
+                    is={isDisabled(route) ? "off" : "ok"}
+                    label={isDisabled(route) ? "disabled" : "enabled"}
+                  />
                 {/if}
                 <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
               </span>

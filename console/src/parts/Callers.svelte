@@ -24,7 +24,7 @@
 </script>
 
 <section class="region">
-  <div class="head">
+  <div class="head wrap">
     <h2>Recent consumers</h2>
     <span class="dim small">From errors and a sample of other requests</span>
   </div>

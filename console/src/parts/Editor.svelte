@@ -13,6 +13,7 @@
     complete,
     errorOfField,
     hasSecrets,
+    located,
     messagesOf,
     overlap,
     patched,
@@ -397,6 +398,11 @@
           {/if}
         {/each}
       {:else}
+        {#if invalid}
+          <div class="note bad spaced" role="alert" tabindex="-1">
+            {#each located(errors) as line}<p>{line}</p>{/each}
+          </div>
+        {/if}
         <textarea
           class="input code whole"
           spellcheck="false"

@@ -15,7 +15,7 @@
       ["failed", "rejected"].map((outcome) => allowed(get(address + outcome), { data: [] })),
     );
     const found: Row[] = [...failed.data, ...rejected.data];
-    requests = found.sort((a, b) => b.at.localeCompare(a.at)).slice(0, SIZE);
+    requests = found.sort((a, b) => b.at.localeCompare(a.at)).slice(0, isNarrow ? SIZE / 2 : SIZE);
   }, 5);
 </script>
 

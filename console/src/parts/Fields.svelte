@@ -64,7 +64,7 @@
       /^An? (unique )?(string|integer|(set|array) of strings) representing (an? )?/,
       "",
     );
-    return capitalized(plain.replaceAll("`", ""));
+    return capitalized(plain.replaceAll("`", "").replace(/\[([^\]]+)\]\([^)]+\)/g, "$1"));
   }
 </script>
 

@@ -15,19 +15,20 @@
     isAlone?: boolean;
   }
   let { ids = [], size = 5, isAlone = false }: Props = $props();
-  let isLoaded = $state(false);
+  /** Why there are no changes. */
+  let none = $state("");
   let changes: Row[] = $state.raw([]);
 
   keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
     const pages = await Promise.all(
-      filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), { data: [] })),
+      filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );
     const found = new Map(
-      pages.flatMap((page) => page.data as Row[]).map((each) => [each.id, each]),
+      pages.flatMap((page) => (page?.data ?? []) as Row[]).map((each) => [each.id, each]),
     );
     changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
-    isLoaded = true;
+    none = pages.includes(null) ? "Your role doesn't include the history" : "No recent changes";
   }, 15);
 </script>
 
@@ -48,6 +49,6 @@
       </div>
     {/each}
   </section>
-{:else if isAlone && isLoaded}
-  <section class="region"><p class="dim">No recent changes</p></section>
+{:else if isAlone && none}
+  <section class="region"><p class="dim">{none}</p></section>
 {/if}

@@ -22,7 +22,8 @@
   );
 </script>
 
-{#if routes?.length}
+<!-- roles that only include some entities get no details -->
+{#if routes?.some(({ details }) => details)}
   <section class="region">
     <div class="head"><h2>Access</h2></div>
     <ul class="stack">

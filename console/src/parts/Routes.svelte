@@ -15,7 +15,8 @@
   let isLoaded = $state(false);
 
   keepFresh(async () => {
-    routes = await all(`/services/${service.id}/routes?details=1`);
+    const found = await all(`/services/${service.id}/routes?details=1`);
+    routes = found.sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
     isLoaded = true;
   });
   let traffic = $state.raw<Traffic | null>(null);
@@ -39,7 +40,7 @@
         <tr>
           <th scope="col">Route</th><th scope="col" class="flex c1">Match</th>
           <th scope="col">Access</th><th scope="col" class="c1">Rate limit</th>
-          <th scope="col" class="num c2">Requests/s</th><th scope="col" class="num">Failed</th>
+          <th scope="col" class="num c3">Requests/s</th><th scope="col" class="num">Failed</th>
         </tr>
       </thead>
       <tbody>
@@ -54,12 +55,14 @@
               </span>
             </td>
             <td class="flex c1">
-              <code>{[route.methods, route.paths].flat().filter(Boolean).join(" ")}</code>
-              <span class="dim small">{(route.hosts ?? []).join(", ")}</span>
+              <code>{route.expression ?? route.paths?.join(", ") ?? ""}</code>
+              <span class="dim small">
+                {[route.methods ?? [], route.hosts ?? []].flat().join(", ")}
+              </span>
             </td>
             <td>{route.details?.access.summary.replace(/^public/, "Public") ?? "–"}</td>
-            <td class="c1">{route.details?.rate_limit ?? "None"}</td>
-            <td class="num c2">
+            <td class="c1">{route.details ? (route.details.rate_limit ?? "None") : "–"}</td>
+            <td class="num c3">
               {load && traffic ? rate(average(traffic, load)) : "–"}
             </td>
             <td class={["num", problem?.is === "bad" ? "bad b" : "dim"]}>

@@ -8,7 +8,11 @@ import { noun } from "../kinds";
 export function summary(change: Row): string {
   // names stay as they are, but not what follows from the kind of entity
   const isSentence = / (created|deleted)\b/.test(change.summary ?? "");
-  if (change.summary) return isSentence ? capitalized(change.summary) : change.summary;
+  // for entities without a name, the gateway only has an ID and the name of their schema
+  const isNameless =
+    isSentence && /^(certificates|consumer_group_consumers)$/.test(change.first?.[0]?.entity);
+  if (change.summary && !isNameless)
+    return isSentence ? capitalized(change.summary) : change.summary;
   const total = Object.values((change.entities ?? {}) as Record<string, Record<string, number>>)
     .flatMap((counts) => Object.values(counts))
     .reduce((sum, count) => sum + count, 0);
@@ -16,7 +20,9 @@ export function summary(change: Row): string {
   if (!first) return `${total} entities changed`;
   // certificates are known by their SNIs
   const sni = first.entity === "certificates" && change.first.find((row: Row) => row.name);
-  const rest = total > 1 ? ` and ${total - 1} more` : "";
+  const others =
+    total - (sni ? change.first.filter((row: Row) => row.entity === "snis").length : 0) - 1;
+  const rest = others > 0 ? ` and ${others} more` : "";
   return capitalized(`${noun(first.entity)} ${nameOf(sni || first)} ${first.action}${rest}`);
 }
 
