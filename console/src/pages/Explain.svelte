@@ -2,6 +2,8 @@
   import { get, post, type ApiError, type Row } from "../api.svelte";
   import { capitalized, duration, nameOf } from "../format";
   import { pageOf } from "../kinds";
+  import Diff from "../parts/Diff.svelte";
+  import Failures from "../parts/Failures.svelte";
   import Icon from "../parts/Icon.svelte";
   import { scopeOf } from "../parts/scopes";
   import Status from "../parts/Status.svelte";
@@ -56,7 +58,15 @@
     }
   }
 
+  /** Where a request goes, and what it asks for. */
+  function lines(address: string): string {
+    const [, origin, target] = address.match(/^(\w+:\/\/[^/]*)(.*)/) ?? [];
+    return `${origin}\n${found!.request.method} ${target || "/"}`;
+  }
+
   const running: Row[] = $derived(found?.plugins.filter((plugin: Row) => plugin.id) ?? []);
+  /** The plugin that responds instead of the service. */
+  const responder = $derived(found?.response?.plugin);
   const fails = $derived(
     !!found && (!!found.response || !!found.service?.problem || running.some((p) => p.problem)),
   );
@@ -170,7 +180,7 @@
             2,
             "Plugins",
             found.access.summary,
-            running.some((plugin) => plugin.problem),
+            !!responder || running.some((plugin) => plugin.problem),
           )}
           {#if running.length}
             <table class="inset">
@@ -190,8 +200,10 @@
                   <tr>
                     <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
                     <td class="c1 dim">{scopeOf(plugin, found.route?.id)}</td>
-                    <td class={["flex", { bad: plugin.problem }]}>
-                      {plugin.problem ?? plugin.summary ?? ""}
+                    <td class={["flex", { bad: plugin.problem || plugin.name === responder }]}>
+                      {#if !plugin.problem && plugin.name === responder}
+                        <b>{found.response.status}</b> {found.response.reason ?? ""}
+                      {:else}{plugin.problem ?? plugin.summary ?? ""}{/if}
                     </td>
                   </tr>
                 {/each}
@@ -200,8 +212,13 @@
           {:else}<p class="mid">No plugin runs</p>{/if}
         </li>
         <li>
-          {@render step(3, found.service ? "Service" : "Response", "", fails)}
-          {#if found.response}
+          {@render step(
+            3,
+            found.service ? "Service" : "Response",
+            found.service && found.response ? "Not reached" : "",
+            !!found.service?.problem || (!!found.response && !responder),
+          )}
+          {#if found.response && !(responder && found.service)}
             <p class="mid"><b class="bad">{found.response.status}</b> {found.response.reason}</p>
           {/if}
           {#if found.service}
@@ -221,21 +238,34 @@
         </li>
       </ol>
     </section>
-    <section class="region">
+    <div>
       {#if found.service}
-        <div class="head"><h2>Upstream request</h2></div>
-        <div class="diff"><div>{found.request.method} {found.service.url}</div></div>
-        <dl class="facts spaced">
-          <dt>Connect timeout</dt>
-          <dd>{duration(found.service.timeouts.connect)}</dd>
-          <dt>Read timeout</dt>
-          <dd>{duration(found.service.timeouts.read)}</dd>
-          <dt>Retries</dt>
-          <dd>{found.service.retries}</dd>
-          <dt>Rate limit</dt>
-          <dd>{found.rate_limit ?? "None"}</dd>
-        </dl>
+        <section class="region">
+          <div class="head"><h2>Upstream request</h2></div>
+          <Diff before={lines(found.request.url)} after={lines(found.service.url)} />
+          <dl class="facts spaced">
+            <dt>Connect timeout</dt>
+            <dd>{duration(found.service.timeouts.connect)}</dd>
+            <dt>Read timeout</dt>
+            <dd>{duration(found.service.timeouts.read)}</dd>
+            <dt>Retries</dt>
+            <dd>{found.service.retries}</dd>
+            <dt>Rate limit</dt>
+            <dd>{found.rate_limit ?? "None"}</dd>
+          </dl>
+        </section>
       {/if}
-    </section>
+      {#if found.assumptions.length}
+        <section class="region">
+          <div class="head"><h2>Assumptions</h2></div>
+          <ul class="stack">
+            {#each found.assumptions as text}<li>{text}</li>{/each}
+          </ul>
+        </section>
+      {/if}
+      {#if found.route}
+        {#key found.route.id}<Failures scope="route" id={found.route.id} isNarrow />{/key}
+      {/if}
+    </div>
   </div>
 {/if}

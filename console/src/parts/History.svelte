@@ -8,18 +8,27 @@
   import Time from "./Time.svelte";
 
   /** The latest changes, of some entities or of all. */
-  let { ids = [], size = 5 }: { ids?: string[]; size?: number } = $props();
+  interface Props {
+    ids?: string[];
+    size?: number;
+    /** Whether the page has nothing else, so that it says if there are none. */
+    isAlone?: boolean;
+  }
+  let { ids = [], size = 5, isAlone = false }: Props = $props();
+  /** Why there are no changes. */
+  let none = $state("");
   let changes: Row[] = $state.raw([]);
 
   keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
     const pages = await Promise.all(
-      filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), { data: [] })),
+      filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );
     const found = new Map(
-      pages.flatMap((page) => page.data as Row[]).map((each) => [each.id, each]),
+      pages.flatMap((page) => (page?.data ?? []) as Row[]).map((each) => [each.id, each]),
     );
     changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
+    none = pages.includes(null) ? "Your role doesn't include the history" : "No recent changes";
   }, 15);
 </script>
 
@@ -40,4 +49,6 @@
       </div>
     {/each}
   </section>
+{:else if isAlone && none}
+  <section class="region"><p class="dim">{none}</p></section>
 {/if}
