@@ -1,6 +1,7 @@
 //! Logins and tokens of an identity provider.
 
 mod access;
+mod certified;
 mod mtls;
 mod provider;
 mod requests;

@@ -1,0 +1,26 @@
+//! The plugin with a real identity provider: oidc-provider, for Node.js.
+
+use std::io::Write;
+use std::process::Command;
+
+use crate::support::{Node, output};
+use crate::tidy::root;
+
+#[test]
+fn all_flows_work_with_a_certified_provider() {
+    let folder = root().join("tests/plugins/openid_connect/certified");
+    if !folder.join("node_modules").exists() {
+        let _ = writeln!(
+            std::io::stderr(),
+            "!! NOT CHECKED: openid-connect with oidc-provider. Run `npm ci` in {}.",
+            folder.display()
+        );
+        return;
+    }
+    let node = Node::start(&[]);
+    let urls = [&node.admin, &node.proxy].map(|address| format!("http://{address}"));
+    let mut command = Command::new("node");
+    let done = output(command.arg("flows.js").args(urls).current_dir(folder));
+    let log = node.log();
+    assert!(done.success, "{}{}\n{log}", done.stdout, done.stderr);
+}
