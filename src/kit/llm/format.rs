@@ -15,8 +15,9 @@ pub enum LlmFormat {
 }
 
 /// What a request asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LlmTask {
+    #[default]
     Chat,
     Completion,
 }

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::format::LlmTask;
 use crate::kit::logs::fields::{self, FieldMode};
 use crate::plugin::Exchange;
 
@@ -12,6 +13,7 @@ pub struct LlmUsage {
     /// ID of the plugin row.
     pub plugin: Uuid,
     pub provider: &'static str,
+    pub task: LlmTask,
     /// The model that was requested, and the one that has responded.
     pub request_model: String,
     pub response_model: Option<String>,

@@ -331,6 +331,7 @@ impl AiProxy {
         let usage = LlmUsage {
             plugin: self.id,
             provider: self.model.provider,
+            task,
             request_model: self.model.shown_name(&name).to_owned(),
             ..LlmUsage::default()
         };

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::http::Method;
+use crate::kit::llm::format::LlmTask;
 use crate::kit::llm::usage::LlmUsage;
 use crate::kit::logs::finished::FinishedRequest;
 use crate::metrics::{Metrics, WantsHealth};
@@ -217,7 +218,12 @@ fn count_latencies(totals: &mut MetricTotals, labels: &SeriesLabels, x: &Finishe
 
 fn count_model(totals: &mut MetricTotals, mut labels: SeriesLabels, usage: &LlmUsage) {
     let model = usage.request_model.chars().take(MAX_MODEL_NAME).collect();
+    let operation = match usage.task {
+        LlmTask::Chat => "chat",
+        LlmTask::Completion => "text_completion",
+    };
     labels.extend([
+        ("gen_ai.operation.name", text(operation)),
         ("gen_ai.provider.name", text(usage.provider)),
         ("gen_ai.request.model", SeriesLabel::Text(model)),
     ]);

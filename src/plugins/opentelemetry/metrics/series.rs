@@ -17,6 +17,11 @@ const SECONDS: &[f64] = &[
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0,
 ];
 const SIZES: &[f64] = &[1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8];
+/// Numbers of tokens, as in OpenTelemetry's conventions for generative AI.
+const COUNTS: &[f64] = &[
+    1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0,
+    16777216.0, 67108864.0,
+];
 
 /// What a metric measures.
 pub struct Instrument {
@@ -36,7 +41,7 @@ pub static RESPONSE_SIZE: Instrument = instrument("http.server.response.size", "
 pub static TOTAL_LATENCY: Instrument = instrument("kong.latency.total", "s", SECONDS);
 pub static OWN_LATENCY: Instrument = instrument("kong.latency.internal", "s", SECONDS);
 pub static UPSTREAM_LATENCY: Instrument = instrument("kong.latency.upstream", "s", SECONDS);
-pub static TOKENS: Instrument = instrument("gen_ai.client.token.usage", "{token}", SIZES);
+pub static TOKENS: Instrument = instrument("gen_ai.client.token.usage", "{token}", COUNTS);
 pub static MODEL_LATENCY: Instrument = instrument("gen_ai.client.operation.duration", "s", SECONDS);
 
 /// The value of an attribute.

@@ -95,6 +95,20 @@ fn requests_are_added_up() {
 }
 
 #[test]
+fn tokens_are_counted_by_operation() {
+    let sent = sent(
+        json!({"enable_ai_metrics": true}),
+        [request("ann")].into_iter(),
+    );
+    let MetricData::Histogram(tokens) = &sent["gen_ai.client.token.usage"] else {
+        panic!("a histogram")
+    };
+    let operation = KeyValue::new("gen_ai.operation.name", "chat");
+    assert!(tokens.points[0].attributes.contains(&operation));
+    assert_eq!(tokens.points[0].bounds[..3], [1.0, 4.0, 16.0]);
+}
+
+#[test]
 fn too_many_consumers_are_counted_together() {
     let options = json!({"enable_request_metrics": true, "enable_consumer_attribute": true});
     let requests = (0..series::MAX_SERIES + 5).map(|number| request(&format!("c{number}")));
