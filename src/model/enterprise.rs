@@ -95,6 +95,11 @@ const fn option(
 
 const FUNCTIONS: &[&str] = &["pre-function", "post-function"];
 const AI_TRANSFORMERS: &[&str] = &["ai-request-transformer", "ai-response-transformer"];
+const OIDC: &[&str] = &["openid-connect"];
+const COHERE: &str = r#"{"embedding_input_type": "classification"}"#;
+const DASHSCOPE: &str = r#"{"international": true}"#;
+const BRUTE_FORCE_PROTECTION: &str = r#"{"strategy": "off", "redis": {"port": 6379,
+    "ssl_verify": true, "timeout": 2000, "cloud_authentication": {"aws_is_serverless": true}}}"#;
 const PRINCIPALS: &str = r#"{"directory": "default", "error_on_miss": true, "match_consumer": true,
     "match_consumer_groups": true}"#;
 const CLOUD_AUTHENTICATION: &str = r#"{"aws_is_serverless": true}"#;
@@ -125,6 +130,24 @@ const OPTIONS: &[EnterpriseOption] = &[
     option(FUNCTIONS, "config.ws_client_frame", "[]"),
     option(FUNCTIONS, "config.ws_upstream_frame", "[]"),
     option(FUNCTIONS, "config.ws_close", "[]"),
+    option(&["ai-proxy"], "config.model.options.cohere", COHERE),
+    option(AI_TRANSFORMERS, "config.llm.model.options.cohere", COHERE),
+    option(&["ai-proxy"], "config.model.options.dashscope", DASHSCOPE),
+    option(
+        AI_TRANSFORMERS,
+        "config.llm.model.options.dashscope",
+        DASHSCOPE,
+    ),
+    option(AI_TRANSFORMERS, "config.llm.weight", "100"),
+    option(
+        &["basic-auth"],
+        "config.brute_force_protection",
+        BRUTE_FORCE_PROTECTION,
+    ),
+    option(OIDC, "config.cluster_cache_items", r#"["introspection"]"#),
+    option(OIDC, "config.session_memcache_host", r#""127.0.0.1""#),
+    option(OIDC, "config.session_memcache_port", "11211"),
+    option(OIDC, "config.session_memcached_ssl_verify", "true"),
     option(
         &["basic-auth", "key-auth", "openid-connect"],
         "config.principals",
@@ -141,7 +164,7 @@ const OPTIONS: &[EnterpriseOption] = &[
         CLOUD_AUTHENTICATION,
     ),
     option(
-        &["openid-connect"],
+        OIDC,
         "config.cluster_cache_redis.cloud_authentication",
         CLOUD_AUTHENTICATION,
     ),
@@ -151,6 +174,46 @@ const OPTIONS: &[EnterpriseOption] = &[
         CLOUD_AUTHENTICATION,
     ),
 ];
+
+/// Options that only Kong Enterprise has, and whose values all turn something on: plugins, the
+/// record with the options, and their paths in it.
+#[rustfmt::skip] // several a line
+const FEATURES: &[(&[&str], &str, &[&str])] = &[
+    (&["ai-proxy"], "config", MODEL_FEATURES),
+    (AI_TRANSFORMERS, "config.llm", MODEL_FEATURES),
+    (AI_TRANSFORMERS, "config.llm", &["description", "metadata"]),
+    (&["datadog"], "config", &["route_name_tag"]),
+    (&["http-log"], "config", &["client_certificate", "ssl_verify"]),
+    (&["mtls-auth"], "config", &["san_dirname_matcher"]),
+    (&["oas-validation"], "config", &[
+        "collect_all_errors", "max_structured_errors", "structured_errors",
+    ]),
+    (OIDC, "config", &[
+        "bearer_token_header_name", "consumer_claims", "downstream_headers", "jwks_endpoint",
+        "proof_of_possession_mtls_from_header", "session_memcache_prefix",
+        "session_memcache_socket", "session_memcached_ssl", "token_exchange", "upstream_headers",
+    ]),
+    (&["opentelemetry"], "config", &["access_logs", "access_logs_endpoint"]),
+    (&["rate-limiting-advanced"], "config", &["counter_key"]),
+    (&["session"], "config", &["bind"]),
+    (&["tcp-log"], "config", &["ssl_verify"]),
+];
+
+#[rustfmt::skip] // several a line
+const MODEL_FEATURES: &[&str] = &[
+    "auth.azure_client_id", "auth.azure_client_secret", "auth.azure_tenant_id",
+    "auth.gcp_metadata_url", "auth.gcp_oauth_token_url", "model.model_alias",
+    "model.options.bedrock.aws_assume_role_arn", "model.options.bedrock.aws_role_session_name",
+    "model.options.bedrock.aws_sts_endpoint_url", "model.options.bedrock.batch_bucket_prefix",
+    "model.options.bedrock.batch_role_arn", "model.options.bedrock.embeddings_normalize",
+    "model.options.bedrock.performance_config_latency", "model.options.bedrock.video_output_s3_uri",
+    "model.options.cache_read_cost", "model.options.cache_write_cost",
+    "model.options.cache_write_cost_list", "model.options.context_window_factor",
+    "model.options.databricks", "model.options.embeddings_dimensions",
+    "model.options.gemini.endpoint_id", "model.options.service_tier_factor",
+];
+
+const UNSUPPORTED_OPTION: &str = "not supported: only Kong Enterprise has this option; remove it";
 
 /// Removes the fields that an entity only has in Kong Enterprise. Returns the names of those whose
 /// value was ignored, and errors for values that would have an effect.
@@ -174,34 +237,44 @@ pub fn remove_enterprise_fields(
         }
     }
     if entity.name == "plugins" {
-        remove_options(input, &mut ignored);
+        remove_options(input, &mut ignored, &mut errors);
         remove_websocket(input);
     }
     (ignored, errors)
 }
 
-/// Removes what the configuration of a plugin only has in Kong Enterprise, if it has no effect.
-fn remove_options(plugin: &mut Object, ignored: &mut Vec<&'static str>) {
+/// Removes the field at a dotted path. Returns its value if it has one.
+fn take(record: &mut Object, path: &str) -> Option<Value> {
+    match path.split_once('.') {
+        Some((first, rest)) => take(record.get_mut(first)?.as_object_mut()?, rest),
+        None => record.remove(path).filter(|value| !is_unset(value)),
+    }
+}
+
+/// Removes what the configuration of a plugin only has in Kong Enterprise.
+fn remove_options(plugin: &mut Object, ignored: &mut Vec<&'static str>, errors: &mut Violations) {
     let name = plugin.get("name").and_then(Value::as_str);
     let name = name.unwrap_or_default().to_owned();
     for option in OPTIONS {
-        let Some((parents, last)) = option.path.rsplit_once('.') else {
-            continue;
-        };
-        let is_for_plugin = option.plugins.is_empty() || option.plugins.contains(&&*name);
-        let record = parents.split('.').try_fold(&mut *plugin, |record, name| {
-            record.get_mut(name)?.as_object_mut()
-        });
-        let Some(record) = record.filter(|_| is_for_plugin) else {
-            continue;
-        };
-        let default: Value = serde_json::from_str(option.default).unwrap_or_default();
-        match record.get(last) {
-            Some(value) if is_unset(value) => {}
-            Some(value) if is_default(value, &default) => ignored.push(option.path),
-            _ => continue,
+        if (option.plugins.is_empty() || option.plugins.contains(&&*name))
+            && let Some(value) = take(plugin, option.path)
+        {
+            let default: Value = serde_json::from_str(option.default).unwrap_or_default();
+            match is_default(&value, &default) {
+                true => ignored.push(option.path),
+                false => errors.set(option.path, UNSUPPORTED_OPTION.into()),
+            }
         }
-        record.remove(last);
+    }
+    for (plugins, record, paths) in FEATURES {
+        if !plugins.contains(&&*name) {
+            continue;
+        }
+        for path in paths.iter().map(|path| format!("{record}.{path}")) {
+            if take(plugin, &path).is_some() {
+                errors.set(&path, UNSUPPORTED_OPTION.into());
+            }
+        }
     }
     let config = plugin.get_mut("config");
     let metrics = config.and_then(|config| config.get_mut("metrics"));
@@ -353,18 +426,23 @@ mod tests {
     }
 
     #[test]
-    fn other_options_of_plugins_are_kept() {
+    fn other_values_of_these_options_are_errors() {
         for plugin in [
-            json!({"name": "key-auth", "protocols": ["wss"],
+            json!({"name": "key-auth",
                 "config": {"identity_realms": [{"scope": "realm", "id": "a"}]}}),
             json!({"name": "pre-function", "config": {"ws_close": ["a"]}}),
             json!({"name": "x", "config": {"redis": {"cloud_authentication":
                 {"auth_provider": "aws"}}}}),
-            json!({"name": "cors", "config": {"ws_close": []}}),
         ] {
-            let mut left = plugin.as_object().cloned().expect("an object");
-            remove_enterprise_fields(entity("plugins").expect("an entity"), &mut left);
-            assert_eq!(Value::Object(left), plugin);
+            assert_eq!(removed("plugins", plugin).1, ["config"]);
         }
+    }
+
+    #[test]
+    fn other_options_of_plugins_are_kept() {
+        let plugin = json!({"name": "cors", "protocols": ["wss"], "config": {"ws_close": []}});
+        let mut left = plugin.as_object().cloned().expect("an object");
+        remove_enterprise_fields(entity("plugins").expect("an entity"), &mut left);
+        assert_eq!(Value::Object(left), plugin);
     }
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustls::sign::CertifiedKey;
-use schema::{Check, EntitySchema, Field, Object, RecordSchema, RecordType, Subschema, Violations};
+use schema::{
+    Check, EntitySchema, Field, FieldKind, Object, RecordSchema, RecordType, Subschema, Violations,
+};
 use serde_json::Value;
 
 use crate::plugin::limits::RequestLimits;
@@ -171,7 +173,29 @@ impl Descriptor {
     }
 }
 
+/// The paths of the options that aren't at their default, although their description says that
+/// they have no effect. `is_ignored` is whether that of the whole record says so.
+fn ignored_options(record: &RecordSchema, values: &Value, is_ignored: bool) -> Vec<String> {
+    let mut paths = Vec::new();
+    for field in &record.fields {
+        let Some(value) = values.get(field.name).filter(|value| !value.is_null()) else {
+            continue;
+        };
+        let is_ignored = is_ignored || field.doc.trim_start().starts_with("Without effect");
+        if let FieldKind::Record(inner) = &field.kind {
+            let inner = ignored_options(inner, value, is_ignored);
+            paths.extend(inner.iter().map(|path| format!("{}.{path}", field.name)));
+        } else if is_ignored && field.default.as_ref() != Some(value) {
+            paths.push(field.name.to_owned());
+        }
+    }
+    paths
+}
+
 fn build<P: Plugin>(config: Value, env: &Env) -> Result<Arc<dyn Hooks>, Violations> {
+    for option in ignored_options(<P::Config as RecordType>::record(), &config, false) {
+        tracing::warn!(plugin = P::NAME, id = %env.id, option, "an option has no effect");
+    }
     let config = schema::read(<P::Config as RecordType>::record(), config)
         .map_err(|e| Violations::entity(e.to_string()))?;
     Ok(Arc::new(P::new(config, env)?))

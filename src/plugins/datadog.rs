@@ -118,6 +118,7 @@ pub struct Config {
     #[field(optional, default = "consumer")]
     consumer_tag: String,
     /// Without effect. Use `queue.max_retry_time`.
+    #[expect(dead_code, reason = "without effect")]
     retry_count: Option<i64>,
     /// Old name of `queue.max_batch_size`.
     queue_size: Option<i64>,
@@ -185,14 +186,13 @@ impl Plugin for Datadog {
         let server = StatsdServer::udp(&env.services.network, &host, port, 0);
         let server = Arc::new(server);
         let old = OldQueueSettings {
-            retry_count: config.retry_count,
             queue_size: config.queue_size,
             flush_timeout: config.flush_timeout,
         };
         let outbox = env.services.deliveries.outbox(
             Self::NAME,
             &format!("{host}:{port}"),
-            config.queue.options_with(Self::NAME, old),
+            config.queue.options_with(old),
             &env.services.metrics,
             move |requests: Arc<[Bytes]>| {
                 let server = Arc::clone(&server);

@@ -75,6 +75,7 @@ pub struct Config {
     #[field(default = 60_000)]
     keepalive: Option<f64>,
     /// Without effect. Use `queue.max_retry_time`.
+    #[expect(dead_code, reason = "without effect")]
     retry_count: Option<i64>,
     /// Old name of `queue.max_batch_size`.
     queue_size: Option<i64>,
@@ -117,11 +118,10 @@ impl Plugin for HttpLog {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let recorder = Recorder::new(Self::NAME, config.custom_fields_by_lua.as_ref(), env);
         let old = OldQueueSettings {
-            retry_count: config.retry_count,
             queue_size: config.queue_size,
             flush_timeout: config.flush_timeout,
         };
-        let options = config.queue.options_with(Self::NAME, old);
+        let options = config.queue.options_with(old);
         let request = config.request();
         let server = request.url.clone();
         let as_list = options.max_batch_size > 1;

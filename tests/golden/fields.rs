@@ -1,8 +1,10 @@
 //! Each field of each plugin's configuration is tested, so that none is accepted and then ignored.
 
 use schema::{Field, FieldKind, RecordSchema};
-use troop::plugins::PLUGINS;
+use serde_json::json;
+use troop::plugins::{PLUGINS, plugin};
 
+use crate::support::{InMemoryNode, Node, wait_for};
 use crate::tidy::{files, following};
 
 /// Starts of descriptions: of fields without an effect on purpose, and of those that are rejected.
@@ -135,4 +137,68 @@ fn every_field_of_a_plugin_is_tested() {
         }
     }
     assert!(untested.is_empty(), "no test mentions these: {untested:#?}");
+}
+
+/// The path of the first field on this path that the record doesn't have.
+fn missing_part<'a>(record: &RecordSchema, path: &'a [&'a str]) -> Option<&'a [&'a str]> {
+    let mut record = record;
+    for (at, name) in path.iter().enumerate() {
+        let shorthands = record.shorthands.iter().map(|shorthand| &shorthand.field);
+        let mut fields = record.fields.iter().chain(shorthands);
+        let Some(field) = fields.find(|field| field.name == *name) else {
+            return Some(&path[..=at]);
+        };
+        let inner = match &field.kind {
+            FieldKind::Array(of) | FieldKind::Set(of) => &of.kind,
+            FieldKind::Map { values, .. } => &values.kind,
+            kind => kind,
+        };
+        match inner {
+            FieldKind::Record(inner) => record = *inner,
+            FieldKind::Any | FieldKind::Foreign { .. } => return None,
+            _ => return path.get(..at + 2),
+        }
+    }
+    None
+}
+
+#[test]
+fn every_field_of_kong_is_known_or_rejected_as_not_supported() {
+    let node = InMemoryNode::start();
+    let mut unknown = Vec::new();
+    let lines = include_str!("plugin-fields.txt").lines();
+    for line in lines.filter(|line| !line.starts_with('#')) {
+        let words: Vec<&str> = line.split(' ').collect();
+        let (name, record) = (words[0], words[1]);
+        let schema = (plugin(name).expect("a plugin").config)();
+        for field in &words[2..] {
+            let path: Vec<&str> = record.split('.').skip(1).chain([*field]).collect();
+            let Some(missing) = missing_part(schema, &path) else {
+                continue;
+            };
+            let parts = missing.iter().rev();
+            let config = parts.fold(json!("a value"), |value, name| json!({*name: value}));
+            let body = json!({"name": name, "config": config});
+            let errors = node.admin.post("/schemas/plugins/validate", body).json();
+            let pointer = format!("/fields/config/{}", missing.join("/"));
+            let error = errors.pointer(&pointer).and_then(|error| error.as_str());
+            if !error.is_some_and(|error| error.starts_with("not supported")) {
+                unknown.push(format!("{name}: {record}.{field}: {error:?}"));
+            }
+        }
+    }
+    assert!(unknown.is_empty(), "{unknown:#?}");
+}
+
+#[test]
+fn options_without_an_effect_are_logged_unless_they_have_their_default() {
+    let node = Node::start(&[]);
+    let config = json!({"limit": [1], "window_size": [60], "redis": {"keepalive_backlog": 5}});
+    node.add_plugin("rate-limiting-advanced", config);
+    node.add_plugin("session", json!({"store_metadata": true}));
+    wait_for("both are logged", || {
+        let log = node.log();
+        log.contains("redis.keepalive_backlog") && log.contains("store_metadata")
+    });
+    assert_eq!(node.log().matches("an option has no effect").count(), 2);
 }

@@ -50,13 +50,7 @@ impl QueueConfig {
     }
 
     /// The same with the values of old settings, which have precedence.
-    pub fn options_with(&self, plugin: &'static str, old: OldQueueSettings) -> DeliveryOptions {
-        if old.retry_count.is_some() {
-            tracing::warn!(
-                plugin,
-                "retry_count has no effect; use queue.max_retry_time instead"
-            );
-        }
+    pub fn options_with(&self, old: OldQueueSettings) -> DeliveryOptions {
         let mut options = self.options();
         if let Some(size) = old.queue_size.and_then(|size| usize::try_from(size).ok()) {
             options.max_batch_size = size.max(1);
@@ -70,7 +64,6 @@ impl QueueConfig {
 
 /// Settings from the time before `queue`.
 pub struct OldQueueSettings {
-    pub retry_count: Option<i64>,
     pub queue_size: Option<i64>,
     pub flush_timeout: Option<f64>,
 }
@@ -93,11 +86,10 @@ mod tests {
         let queue = json!({"max_batch_size": 5, "max_coalescing_delay": 3});
         let queue: QueueConfig = schema::read(record, queue).expect("a valid queue");
         let old = OldQueueSettings {
-            retry_count: None,
             queue_size: Some(20),
             flush_timeout: Some(0.5),
         };
-        let options = queue.options_with("test", old);
+        let options = queue.options_with(old);
         assert_eq!(options.max_batch_size, 20);
         assert_eq!(options.max_coalescing_delay, Duration::from_millis(500));
     }

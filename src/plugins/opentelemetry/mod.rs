@@ -416,11 +416,10 @@ impl Config {
             timeouts: [self.connect_timeout, self.send_timeout, self.read_timeout],
         };
         let old = OldQueueSettings {
-            retry_count: None,
             queue_size: self.batch_span_count,
             flush_timeout: self.batch_flush_delay.map(|seconds| seconds as f64),
         };
-        let options = self.queue.options_with(OpenTelemetry::NAME, old);
+        let options = self.queue.options_with(old);
         collector.outbox(
             OpenTelemetry::NAME,
             options,

@@ -128,6 +128,7 @@ pub struct Config {
     #[field(default = "workspace_id")]
     workspace_identifier_default: WorkspaceIdentifier,
     /// Without effect. Use `queue.max_retry_time`.
+    #[expect(dead_code, reason = "without effect")]
     retry_count: Option<i64>,
     /// Old name of `queue.max_batch_size`.
     queue_size: Option<i64>,
@@ -196,14 +197,13 @@ impl Plugin for Statsd {
             tables: TableUsage::new(&config, &env.services),
         });
         let old = OldQueueSettings {
-            retry_count: config.retry_count,
             queue_size: config.queue_size,
             flush_timeout: config.flush_timeout,
         };
         let outbox = env.services.deliveries.outbox(
             Self::NAME,
             &format!("{}:{}", &*config.host, config.port),
-            config.queue.options_with(Self::NAME, old),
+            config.queue.options_with(old),
             &env.services.metrics,
             move |requests: Arc<[Bytes]>| {
                 let sender = Arc::clone(&sender);
