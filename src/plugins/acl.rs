@@ -10,6 +10,22 @@
 //! curl http://localhost:8000/demo/status -H 'apikey: my-key'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: key-auth
+//!   service: demo
+//! - name: acl
+//!   service: demo
+//!   config:
+//!     allow: [staff]
+//! consumers:
+//! - username: anna
+//!   keyauth_credentials:
+//!   - key: my-key
+//!   acls:
+//!   - group: staff
+//! ```
+//!
 //! The plugin requires an authentication plugin, which identifies the consumer. With `allow`, the
 //! consumer needs at least one of these groups. With `deny`, it must not have any of them.
 //!

@@ -8,6 +8,17 @@
 //! curl http://localhost:8000/demo/status -u anna:my-password
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: basic-auth
+//!   service: demo
+//! consumers:
+//! - username: anna
+//!   basicauth_credentials:
+//!   - username: anna
+//!     password: my-password
+//! ```
+//!
 //! Clients can send credentials in `Authorization` or `Proxy-Authorization`. Passwords are stored
 //! as hashes.
 //!

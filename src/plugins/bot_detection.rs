@@ -5,6 +5,14 @@
 //!   -d 'config.allow[]=Googlebot'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: bot-detection
+//!   service: demo
+//!   config:
+//!     allow: [Googlebot]
+//! ```
+//!
 //! Add regular expressions to `allow` and `deny` to change what is blocked. `allow` takes
 //! precedence over `deny`, and both over the built-in list:
 //!

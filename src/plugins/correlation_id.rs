@@ -5,6 +5,14 @@
 //!   -d config.header_name=X-Request-ID -d config.echo_downstream=true
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: correlation-id
+//!   config:
+//!     header_name: X-Request-ID
+//!     echo_downstream: true
+//! ```
+//!
 //! If the client already sent an ID in this header, it is kept.
 //!
 //! | `generator` | Format |

@@ -5,6 +5,15 @@
 //!   -d 'config.origins[]=https://app.example.com' -d config.credentials=true
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: cors
+//!   service: demo
+//!   config:
+//!     origins: [https://app.example.com]
+//!     credentials: true
+//! ```
+//!
 //! The plugin answers preflight requests and adds CORS headers to responses. Without `origins`, all
 //! websites are allowed. Each entry can be:
 //!

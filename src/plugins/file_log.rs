@@ -4,6 +4,13 @@
 //! curl http://localhost:8001/plugins -d name=file-log -d config.path=/var/log/troop.json
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: file-log
+//!   config:
+//!     path: /dev/stdout
+//! ```
+//!
 //! The directory must exist, and Troop must be able to write to it. In Troop's data directory, only
 //! `logs` is allowed. After rotating the file, run `troop reload`, or set `reopen` to `true`.
 //!

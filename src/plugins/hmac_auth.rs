@@ -13,6 +13,17 @@
 //!   -H "Authorization: hmac $parameters, signature=\"$signature\""
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: hmac-auth
+//!   service: demo
+//! consumers:
+//! - username: anna
+//!   hmacauth_credentials:
+//!   - username: anna
+//!     secret: my-secret
+//! ```
+//!
 //! `headers` lists what is signed. The signed text has one line for each entry:
 //!
 //! | Entry | Line |

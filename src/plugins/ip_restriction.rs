@@ -5,6 +5,14 @@
 //!   -d 'config.allow[]=10.0.0.0/8'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: ip-restriction
+//!   service: demo
+//!   config:
+//!     allow: [10.0.0.0/8]
+//! ```
+//!
 //! With `allow`, all other addresses are blocked. `deny` takes precedence over `allow`. Both accept
 //! IPv4 and IPv6 addresses and networks.
 //!

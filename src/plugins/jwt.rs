@@ -6,6 +6,19 @@
 //! curl http://localhost:8001/consumers/anna/jwt -d key=my-app -d secret=my-secret
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: jwt
+//!   service: demo
+//!   config:
+//!     claims_to_verify: [exp]
+//! consumers:
+//! - username: anna
+//!   jwt_secrets:
+//!   - key: my-app
+//!     secret: my-secret
+//! ```
+//!
 //! Clients then send tokens that are signed with `my-secret` and contain the claim
 //! `"iss": "my-app"`:
 //!

@@ -8,6 +8,16 @@
 //! curl http://localhost:8000/demo/status -H 'apikey: my-key'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: key-auth
+//!   service: demo
+//! consumers:
+//! - username: anna
+//!   keyauth_credentials:
+//!   - key: my-key
+//! ```
+//!
 //! Clients can send the key in a header or in the query string. With `key_in_body`, they can also
 //! send it in a form or JSON body. All requests with such a body are then rejected if the body is
 //! larger than 1 MiB, malformed or compressed, even if the key is in a header.

@@ -5,6 +5,14 @@
 //!   -d config.location=https://example.com/new
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: redirect
+//!   service: demo
+//!   config:
+//!     location: https://example.com/new
+//! ```
+//!
 //! With `keep_incoming_path`, clients are redirected to the same path and query on the new host.
 //!
 //! # Scope

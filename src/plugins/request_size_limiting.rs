@@ -5,6 +5,14 @@
 //!   -d config.allowed_payload_size=10
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: request-size-limiting
+//!   service: demo
+//!   config:
+//!     allowed_payload_size: 10
+//! ```
+//!
 //! Requests with a `Content-Length` are rejected before the body is read. Other bodies are counted
 //! while they are received; limits of up to 1 MiB are checked before the upstream gets anything.
 //!

@@ -6,6 +6,15 @@
 //!   -d config.status_code=503 -d 'config.message=Back at noon'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: request-termination
+//!   service: demo
+//!   config:
+//!     status_code: 503
+//!     message: Back at noon
+//! ```
+//!
 //! With `trigger`, it only responds to requests with that header or query argument. With `echo`,
 //! the response describes the request, the route and the service.
 //!

@@ -6,6 +6,15 @@
 //!   -d config.limits.video.day=10
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: response-ratelimiting
+//!   service: demo
+//!   config:
+//!     limits:
+//!       video: {day: 10}
+//! ```
+//!
 //! The upstream sends the cost in a response header, which is removed before the client gets the
 //! response:
 //!

@@ -5,6 +5,17 @@
 //!   -d 'config.remove.headers[]=X-Powered-By' -d 'config.add.json[]=source:troop'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: response-transformer
+//!   service: demo
+//!   config:
+//!     remove:
+//!       headers: [X-Powered-By]
+//!     add:
+//!       json: ["source:troop"]
+//! ```
+//!
 //! The operations run in this order:
 //!
 //! | Operation | Format | Effect |

@@ -1,11 +1,12 @@
 //! Runs the commands of the guide in a network namespace.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
 use troop::plugins::PLUGINS;
 
-use crate::support::{Node, output, program};
+use crate::support::{Folder, Node, output, program, troop};
 
 #[test]
 fn the_commands_of_the_guide_work() {
@@ -98,6 +99,49 @@ fn the_examples_of_each_plugin_work_after_the_quick_start() {
         let done = output(command.args(["-c", &script]).current_dir(certificates));
         if !done.success {
             failed.push(format!("{}: {}", plugin.name, done.stdout));
+        }
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+/// A YAML example as a whole file, with the services, routes and consumers that it refers to.
+fn complete(example: &str) -> String {
+    let mut file = format!("_format_version: '3.0'\n{example}");
+    for (field, list, rest) in [
+        ("service: ", "services:", "name: NAME, host: example.test"),
+        ("route: ", "routes:", "name: NAME, paths: [/NAME]"),
+        ("consumer: ", "consumers:", "username: NAME"),
+    ] {
+        let lines = example.lines();
+        let lines = lines.map(|line| line.trim_start_matches([' ', '-']));
+        let names: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix(field)).collect();
+        if !names.is_empty() && !example.contains(list) {
+            file.push_str(&format!("{list}\n"));
+            for name in names {
+                file.push_str(&format!("- {{{}}}\n", rest.replace("NAME", name)));
+            }
+        }
+    }
+    file
+}
+
+#[test]
+fn each_plugin_has_valid_yaml_examples() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folder = Folder::create();
+    let mut failed = Vec::new();
+    for plugin in PLUGINS.iter() {
+        let page = std::fs::read_to_string(root.join(format!("docs/plugins/{}.md", plugin.name)))
+            .expect("a page");
+        assert!(page.contains("```yaml\n"), "{} has none", plugin.name);
+        for rest in page.split("```yaml\n").skip(1) {
+            let (example, _) = rest.split_once("```").expect("the end of the example");
+            let file = folder.write("example.yml", complete(example));
+            // also creates the plugins
+            let done = troop(&["config", "lint", &file], &[]);
+            if !done.success {
+                failed.push(format!("{}: {}{}", plugin.name, done.stdout, done.stderr));
+            }
         }
     }
     assert!(failed.is_empty(), "{failed:#?}");

@@ -8,6 +8,16 @@
 //! curl http://localhost:8007/metrics
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: prometheus
+//!   config:
+//!     status_code_metrics: true
+//!     latency_metrics: true
+//!     bandwidth_metrics: true
+//!     upstream_health_metrics: true
+//! ```
+//!
 //! Without these options, the metrics cover all services together. [Metrics](../metrics.md)
 //! describes all of them. Requests that don't match a service aren't counted.
 //!

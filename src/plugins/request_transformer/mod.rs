@@ -5,6 +5,17 @@
 //!   -d 'config.add.headers[]=X-Source:troop' -d 'config.remove.querystring[]=debug'
 //! ```
 //!
+//! ```yaml
+//! plugins:
+//! - name: request-transformer
+//!   service: demo
+//!   config:
+//!     add:
+//!       headers: ["X-Source:troop"]
+//!     remove:
+//!       querystring: [debug]
+//! ```
+//!
 //! The operations run in this order:
 //!
 //! | Operation | Format | Effect |

@@ -62,14 +62,17 @@
 //! draft 4:
 //!
 //! ```yaml
-//! config:
-//!   parameter_schema:
-//!     - in: query
-//!       name: page
-//!       required: false
-//!       schema: '{"type": "integer", "minimum": 1}'
-//!       style: form
-//!       explode: false
+//! plugins:
+//!   - name: request-validator
+//!     route: search
+//!     config:
+//!       parameter_schema:
+//!         - in: query
+//!           name: page
+//!           required: false
+//!           schema: '{"type": "integer", "minimum": 1}'
+//!           style: form
+//!           explode: false
 //! ```
 //!
 //! Parameters in the path are named groups of the route's regular expression, such as `status` in
