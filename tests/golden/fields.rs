@@ -200,5 +200,7 @@ fn options_without_an_effect_are_logged_unless_they_have_their_default() {
         let log = node.log();
         log.contains("redis.keepalive_backlog") && log.contains("store_metadata")
     });
-    assert_eq!(node.log().matches("an option has no effect").count(), 2);
+    let log = node.log();
+    assert!(!log.contains("keepalive_pool_size"), "{log}");
+    assert!(!log.contains("hash_subject"), "{log}");
 }
