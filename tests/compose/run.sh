@@ -1,0 +1,81 @@
+#!/usr/bin/env bash
+# Builds the image with this program, starts the guide's Compose file and docker-compose.cluster.yml, and sends requests through them.
+# Needs a Docker engine on this machine, and Compose 2.24.4 or later. Only the published ports differ: they are free ones of 127.0.0.1.
+#   tests/compose/run.sh target/debug/troop
+set -euo pipefail
+program=$(realpath "$1")
+cd "$(dirname "$0")/../.."
+
+name=troop-test-$$
+work=$(mktemp -d)
+options=()
+compose() { docker compose "${options[@]}" "$@"; }
+down() { [ ${#options[@]} = 0 ] || compose down --volumes --timeout 1; options=(); }
+finish() {
+    [ $? = 0 ] || [ ${#options[@]} = 0 ] || compose logs --tail 40 >&2
+    rm -rf "$work/running"
+    wait
+    down
+    docker image rm "$name" "$name:first" > /dev/null || true
+    rm -rf "$work"
+}
+trap finish EXIT
+fail() { echo "$*" >&2; exit 1; }
+request() { curl --silent --show-error --fail-with-body --max-time 10 "$@"; }
+
+BUILDKIT_PROGRESS=quiet ./release --image "$name" "$program"
+docker tag "$name" "$name:first"
+if [[ $(docker run --rm "$name" troop version 2>&1) == *GLIBC_* ]]; then
+    echo "!! NOT CHECKED: the image and Compose files. $program needs a newer C library than the image has: use a static one from ./release."
+    exit
+fi
+
+echo "the guide's Compose file"
+sed "s|kong/kong-gateway:3.5|$name|" tests/compose/guide.yml > "$work/guide.yml"
+cat > "$work/ports.yml" <<END
+services:
+  kong: {ports: !override ["127.0.0.1::8000", "127.0.0.1::8443", "127.0.0.1::8001"]}
+END
+options=(--progress quiet --project-name "$name-guide" --file "$work/guide.yml" --file "$work/ports.yml")
+# The other service is the reader's application.
+compose up --detach --wait --wait-timeout 120 kong
+admin=$(compose port kong 8001)
+request "$admin/" | grep '"database":"postgres"' > /dev/null || fail "the node doesn't use PostgreSQL"
+request "$admin/services" -d name=demo -d url=http://kong:8100/status > /dev/null
+request "$admin/services/demo/routes" -d 'paths[]=/demo' > /dev/null
+request "$(compose port kong 8000)/demo" | grep '"reachable":true' > /dev/null || fail "wrong response"
+request --insecure "https://$(compose port kong 8443)/demo" > /dev/null
+down
+
+echo "docker-compose.cluster.yml"
+cat > "$work/ports.yml" <<END
+services:
+  troop: {image: $name, build: !reset null}
+  load-balancer: {ports: !override ["127.0.0.1::8000", "127.0.0.1::8443", "127.0.0.1::8001"]}
+END
+options=(--progress quiet --project-name "$name-cluster" --file docker-compose.cluster.yml --file "$work/ports.yml")
+compose up --detach --wait --wait-timeout 120 troop load-balancer whoami
+admin=$(compose port load-balancer 8001) proxy=$(compose port load-balancer 8000)
+# Without waiting, as when the commands of docs/cluster.md are pasted.
+request "$admin/services" -d name=demo -d url=http://whoami > /dev/null
+request "$admin/services/demo/routes" -d 'paths[]=/demo' > /dev/null
+request "$proxy/demo" | grep '^Hostname' > /dev/null || fail "wrong response"
+request --insecure "https://$(compose port load-balancer 8443)/demo" > /dev/null
+
+echo "a rolling upgrade"
+docker build --quiet --tag "$name" - <<< "FROM $name"$'\nLABEL upgraded=yes' > /dev/null
+touch "$work/running"
+for connection in close keep-alive; do
+    while [ -e "$work/running" ]; do
+        curl --silent --max-time 10 --rate 50/s --output /dev/null --write-out '%{http_code}\n' \
+            --header "Connection: $connection" "$proxy/demo?[1-250]" || echo "curl: $?"
+    done >> "$work/statuses" &
+done
+deploy/compose/upgrade.sh "${options[@]}" > /dev/null
+rm "$work/running"
+wait
+after=$(compose ps --quiet troop)
+[ "$(docker inspect --format '{{.Config.Labels.upgraded}}' $after | xargs)" = "yes yes yes" ] || fail "not all nodes were replaced"
+[ "$(sort -u "$work/statuses")" = 200 ] || fail "requests failed: $(sort "$work/statuses" | uniq -c)"
+[ "$(request "$admin/cluster/status" | grep -o '"alive":[a-z]*' | xargs)" = "alive:true alive:true alive:true" ] || fail "the cluster doesn't have three nodes"
+echo "$(wc -l < "$work/statuses") requests, none failed"
