@@ -21,3 +21,15 @@ jobs:
       - uses: azure/setup-helm@v4
       - run: rustup component add clippy rustfmt
       - run: ./test
+
+  terraform:
+    runs-on: ubuntu-24.04
+    defaults:
+      run:
+        working-directory: deploy/aws
+    steps:
+      - uses: actions/checkout@v5
+      - uses: hashicorp/setup-terraform@v3
+      - run: terraform fmt -check -diff
+      - run: terraform init -backend=false
+      - run: terraform validate
