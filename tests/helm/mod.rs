@@ -180,6 +180,30 @@ fn the_values_and_names_of_the_guide_work() {
 }
 
 #[test]
+fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
+    let values = ["autoscaling.enabled=true", "autoscaling.maxReplicas=9"];
+    let objects = with_values(&values).expect("good values");
+    let autoscaler = &find(&objects, "HorizontalPodAutoscaler", "kong-kong")["spec"];
+    assert_eq!(autoscaler["maxReplicas"], 9);
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "kong-kong"});
+    assert_eq!(autoscaler["scaleTargetRef"], target);
+    // otherwise each upgrade would reset the number
+    let deployment = &find(&objects, "Deployment", "kong-kong")["spec"];
+    assert_eq!(deployment["replicas"], Value::Null);
+    // the autoscaler measures all pods that the selector matches
+    let with_volumes = &find(&objects, "StatefulSet", "kong")["spec"];
+    assert_eq!(with_volumes["replicas"], 1);
+    let labels = &with_volumes["template"]["metadata"]["labels"];
+    let selector = deployment["selector"]["matchLabels"].as_object();
+    let mut selector = selector.expect("labels").iter();
+    assert!(selector.any(|(name, value)| labels[name] != *value));
+
+    let daemons = [values[0], "deployment.daemonset=true"];
+    let error = with_values(&daemons).expect_err("daemons can't be scaled");
+    assert!(error.contains("exclude each other"), "{error}");
+}
+
+#[test]
 fn the_admin_api_is_only_public_if_that_is_enabled() {
     let objects = render(&[]).expect("the default values");
     let deployment = container(find(&objects, "Deployment", "kong-kong"));
