@@ -8,6 +8,7 @@ mod connections;
 mod content_length;
 mod descriptors;
 mod http2;
+mod kong_database;
 mod logs;
 mod lost_prefix;
 mod metrics;

@@ -1,7 +1,7 @@
 //! Tools for tests of a running gateway: [`Node`] starts it, [`Upstream`] is the service behind it,
 //! and [`Client`] sends requests to both. CONTRIBUTING.md has an example.
 
-mod certificates;
+pub mod certificates;
 mod client;
 mod command;
 mod folder;

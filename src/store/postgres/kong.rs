@@ -1,8 +1,8 @@
-//! Reads the tables of a Kong 3.x database, as a declarative configuration.
+//! Reads the tables of a Kong database, as a declarative configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schema::{EntitySchema, FieldKind, Object, Value, json};
+use schema::{EntitySchema, Field, FieldKind, Object, Rule, Value, json};
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use super::PostgresError;
@@ -76,8 +76,13 @@ pub async fn read(
         });
     };
     let mut read = KongDatabase::default();
+    // Kong 3.0 added this column, and `~` in front of paths that are regular expressions
+    let format = match tables.get("routes") {
+        Some(columns) if !columns.contains_key("expression") => "2.1",
+        _ => "3.0",
+    };
     read.document
-        .insert("_format_version".to_owned(), "3.0".into());
+        .insert("_format_version".to_owned(), format.into());
     read.document.insert("_transform".to_owned(), false.into());
     for (table, columns) in &tables {
         if INTERNAL.contains(&table.as_str()) || table.starts_with("troop_") {
@@ -236,19 +241,29 @@ fn convert(
         match entity.record.get(&column) {
             // the field doesn't exist with other settings
             Some(field) if value.is_null() && field.feature.is_some() => {}
-            Some(field) => {
-                let value = match (&field.kind, value.as_f64()) {
-                    // some times have fractions, which Kong ignores
-                    (FieldKind::Integer, Some(number)) => json!(number.floor() as i64),
-                    _ => value,
-                };
-                fields.insert(column, value);
-            }
+            // the row is older than the column, and Kong uses the default
+            Some(field) if value.is_null() && field.required => {}
+            Some(field) => drop(fields.insert(column, as_kong_reads(field, value))),
             None if value.is_null() => {}
             None => drop(unknown.insert(column)),
         }
     }
     Some(fields)
+}
+
+/// The value that Kong uses for what is in a column.
+fn as_kong_reads(field: &Field, value: Value) -> Value {
+    let may_be_empty = || {
+        let mut rules = field.rules.iter();
+        rules.any(|rule| matches!(rule, Rule::LenMin(0)))
+    };
+    match (&field.kind, value.as_f64()) {
+        // some times have fractions
+        (FieldKind::Integer, Some(number)) => json!(number.floor() as i64),
+        // not for secrets, where a missing one would be replaced by a new one
+        (FieldKind::String, _) if value == "" && !field.auto && !may_be_empty() => Value::Null,
+        _ => value,
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,182 @@
+//! `troop migrate-from-kong`, with all tables that Kong's migrations create.
+
+use serde_json::json;
+
+use crate::support::{
+    Folder, Node, Output, PostgresServer, Upstream, certificates, curl, troop, wait_for,
+};
+
+const EXPRESSIONS: (&str, &str) = ("router_flavor", "expressions");
+/// A token of "issuer", signed with "secret".
+const JWT: &str =
+    "eyJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJpc3N1ZXIifQ.WGhmZgrq5LpJqgQE-wQ_oIys1_hRPi1Krvf5eT1kDwA";
+/// The headers of a request that is signed with "secret".
+const SIGNED: [(&str, &str); 2] = [
+    ("Date", "Fri, 02 Jan 2026 03:04:05 GMT"),
+    (
+        "Authorization",
+        "hmac username=\"anna\", algorithm=\"hmac-sha256\", headers=\"date\", \
+            signature=\"JVNu8gxWBBQaBveIt4V2x2yAZ200ZfRVc+eQcX0ctmk=\"",
+    ),
+];
+
+/// A database that Kong has used, and the service that its configuration leads to.
+struct UsedByKong {
+    server: PostgresServer,
+    upstream: Upstream,
+    folder: Folder,
+}
+
+impl UsedByKong {
+    fn create() -> Self {
+        let (server, folder) = (PostgresServer::start(), Folder::create());
+        let upstream = Upstream::start("hello");
+        certificates::create(folder.path("").as_ref(), "localhost");
+        let url = upstream.url();
+        let (_, port) = url.trim_end_matches('/').rsplit_once(':').expect("a port");
+        let rows = include_str!("rows.sql")
+            .replace("<AUTHORITY>", &folder.read("ca.pem"))
+            .replace("<CERTIFICATE>", &folder.read("server.pem"))
+            .replace("<KEY>", &folder.read("server.key"))
+            .replace("<PORT>", port);
+        server.query(include_str!("tables.sql"));
+        server.query(&rows);
+        Self {
+            server,
+            upstream,
+            folder,
+        }
+    }
+
+    fn copy(&self, options: &[&str], settings: &[(&str, &str)]) -> Output {
+        let prefix = self.folder.path("prefix");
+        let arguments = [&["migrate-from-kong", "-p", &prefix][..], options].concat();
+        troop(&arguments, settings)
+    }
+
+    /// A node with the copied configuration, in the same database.
+    fn node(&self, more: &[(&str, &str)]) -> Node {
+        let node = self.server.node(more);
+        let owned = self.server.settings();
+        let settings = owned.iter().map(|(name, value)| (*name, value.as_str()));
+        let settings: Vec<_> = settings.chain(more.iter().copied()).collect();
+        let copied = self.copy(&[], &settings);
+        assert!(copied.success, "{}", copied.stderr);
+        wait_for("the running node has the routes", || {
+            node.proxy.responds_with(200, "/open")
+        });
+        node
+    }
+}
+
+#[test]
+fn requests_are_proxied_with_the_copied_configuration() {
+    let kong = UsedByKong::create();
+    let node = kong.node(&[EXPRESSIONS]);
+    let request = &kong.upstream.requests()[0];
+    let host = request.header("Host").expect("a host");
+    assert!(host.starts_with("pool.test:"), "{host}");
+    assert_eq!(request.header("X-Added"), Some("yes"));
+    assert_eq!(node.proxy.get("/old").header("X-Old"), Some("yes"));
+    for (path, status) in [("/lists", 200), ("/expression", 200), ("/serviceless", 418)] {
+        assert_eq!(node.proxy.get(path).status, status, "{path}");
+    }
+    let headers = [("Host", "x.a.test"), ("X-Version", "2")];
+    assert_eq!(node.proxy.send("GET", "/users/1", &headers, "").status, 200);
+    let service = node.admin.get("/services/pooled").expect(200);
+    assert_eq!(service["created_at"], 1_767_323_045);
+    assert_eq!(service["tags"], json!(["a", "b"]));
+
+    let url = format!("https://localhost:{}/open", node.tls.port());
+    let certificate = kong.folder.path("server.pem");
+    let verified = curl(&["--no-insecure", "--cacert", &certificate, &url]);
+    assert_eq!(verified.stdout, "hello");
+}
+
+#[test]
+fn copied_credentials_and_tokens_are_accepted() {
+    let kong = UsedByKong::create();
+    let node = kong.node(&[EXPRESSIONS]);
+    for (path, status) in [
+        ("/key-auth?apikey=permanent", 200),
+        ("/key-auth?apikey=temporary", 200),
+        ("/key-auth?apikey=expired", 401),
+        ("/oauth2?access_token=token", 200),
+        ("/oauth2?access_token=fresh", 200),
+        ("/oauth2?access_token=stale", 401),
+        (&format!("/jwt?jwt={JWT}"), 200),
+        ("/basic-auth", 401),
+        ("/hmac-auth", 401),
+    ] {
+        assert_eq!(node.proxy.get(path).status, status, "{path}");
+    }
+    let signed = node.proxy.send("GET", "/hmac-auth", &SIGNED, "");
+    assert_eq!(signed.status, 200);
+    // the consumer's plugin, which has a secret from the vault
+    assert_eq!(signed.header("X-RateLimit-Limit-Hour"), Some("1000"));
+    let url = format!("https://{}", node.tls);
+    let basic = curl(&["--user", "anna:password", &format!("{url}/basic-auth")]);
+    assert_eq!(basic.stdout, "hello");
+    for grant in [
+        "client_credentials",
+        "authorization_code&code=code",
+        "refresh_token&refresh_token=renew",
+    ] {
+        let form = format!("client_id=client&client_secret=client-secret&grant_type={grant}");
+        let issued = curl(&["--data", &form, &format!("{url}/oauth2/oauth2/token")]);
+        assert!(issued.stdout.contains("\"access_token\""), "{issued:?}");
+    }
+    let temporary = node.admin.get("/key-auths/temporary").expect(200);
+    let ttl = temporary["ttl"].as_u64().expect("seconds");
+    assert!((3000..=3601).contains(&ttl), "{ttl}");
+}
+
+#[test]
+fn each_table_is_copied_or_reported() {
+    let kong = UsedByKong::create();
+    let address = kong.server.address("kong");
+    let shown = kong.copy(&[&address, "--dry-run"], &[EXPRESSIONS]);
+    assert!(shown.success, "{}", shown.stderr);
+    let counts = "acls: 1, acme_storage: 1, basicauth_credentials: 1, ca_certificates: 1, \
+        certificates: 1, consumers: 2, hmacauth_credentials: 1, jwt_secrets: 1, key_sets: 1, \
+        keyauth_credentials: 2, keys: 2, oauth2_authorization_codes: 1, oauth2_credentials: 2, \
+        oauth2_tokens: 3, plugins: 11, routes: 13, services: 4, sessions: 1, snis: 2, targets: 2, \
+        upstreams: 2, vaults: 1, the configuration is valid; nothing was copied";
+    assert_eq!(shown.stdout.trim_end().replace('\n', ", "), counts);
+    let left_out = shown.stderr.lines();
+    let left_out = left_out.filter_map(|line| line.strip_prefix("left out: "));
+    let expected = [
+        "filter_chains: 1 rows",
+        "services: 1 rows of other workspaces",
+    ];
+    assert_eq!(left_out.collect::<Vec<_>>(), expected);
+
+    let file = kong.folder.path("kong.yml");
+    let saved = kong.copy(&[&address, "--output", &file], &[EXPRESSIONS]);
+    assert!(saved.stderr.contains("left out: sessions"), "{saved:?}");
+    let text = kong.folder.read("kong.yml");
+    assert!(text.contains("permanent") && !text.contains("expired"));
+}
+
+#[test]
+fn nothing_is_copied_if_a_setting_of_a_plugin_would_be_lost() {
+    let kong = UsedByKong::create();
+    kong.server
+        .query("UPDATE plugins SET config = config || '{\"novelty\": 1}' WHERE name = 'acl'");
+    let address = kong.server.address("kong");
+    let shown = kong.copy(&[&address, "--dry-run"], &[EXPRESSIONS]);
+    assert!(!shown.success && shown.stderr.contains("config.novelty: unknown field"));
+}
+
+#[test]
+fn paths_of_kong_2_stay_regular_expressions() {
+    let kong = UsedByKong::create();
+    kong.server.query(
+        "DELETE FROM routes WHERE name = 'expression'; \
+         ALTER TABLE routes DROP expression, DROP priority; \
+         UPDATE routes SET paths = ARRAY['/users/[0-9]+$'] WHERE name = 'regex'",
+    );
+    let node = kong.node(&[]);
+    let headers = [("Host", "x.a.test"), ("X-Version", "2")];
+    assert_eq!(node.proxy.send("GET", "/users/1", &headers, "").status, 200);
+}
