@@ -15,14 +15,14 @@ pub mod health;
 pub mod targets;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{
-    Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
+    Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
 use crate::metrics::health::HealthSource;
@@ -34,6 +34,7 @@ pub struct Metrics {
     registry: Registry,
     counters: Mutex<BTreeMap<&'static str, IntCounterVec>>,
     gauges: Mutex<BTreeMap<&'static str, IntGaugeVec>>,
+    queues: Mutex<BTreeMap<String, Weak<QueueDepth>>>,
     tables: Mutex<Vec<MemoryTable>>,
     notes: Mutex<Vec<Note>>,
     /// Number of plugin configurations that need the health of targets.
@@ -120,6 +121,25 @@ impl Metrics {
         )
     }
 
+    /// The number of records in all queues with this name. After a plugin was changed, its old
+    /// queue can still have some.
+    pub fn queue_depth(&self, name: &str) -> Arc<QueueDepth> {
+        let mut queues = self.queues.lock();
+        if let Some(depth) = queues.get(name).and_then(Weak::upgrade) {
+            return depth;
+        }
+        let help = "Log records waiting to be delivered";
+        let all = self.gauge("troop_queue_entries", help, &["queue"]);
+        let depth = Arc::new(QueueDepth {
+            gauge: all.with_label_values(&[name]),
+            name: name.to_owned(),
+            all,
+        });
+        queues.retain(|_, depth| depth.strong_count() > 0);
+        queues.insert(name.to_owned(), Arc::downgrade(&depth));
+        depth
+    }
+
     /// Adds a table to the metrics about memory.
     pub fn show_memory(&self, table: MemoryTable) {
         self.tables.lock().push(table);
@@ -176,6 +196,20 @@ impl Metrics {
             .iter()
             .for_each(|note| text.push_str(note()));
         text
+    }
+}
+
+/// A series of `troop_queue_entries`, which is removed with its last queue.
+pub struct QueueDepth {
+    pub gauge: IntGauge,
+    name: String,
+    all: IntGaugeVec,
+}
+
+impl Drop for QueueDepth {
+    fn drop(&mut self) {
+        // only fails if it doesn't exist
+        let _ = self.all.remove_label_values(&[&self.name]);
     }
 }
 

@@ -78,8 +78,6 @@ use crate::store::{Embedded, Store};
 const APPLY_BUCKETS: &[f64] = &[
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 ];
-/// How long to wait for log records to be written when the node stops.
-const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the start waits for the first user of the Admin API.
 const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -573,6 +571,7 @@ impl Node {
                 let _ = done.send(outcome.map_err(|error| error.to_string()));
             }
         };
+        let stop_started = std::time::Instant::now();
         let seconds = limit.map_or("none".to_owned(), |limit| limit.as_secs_f64().to_string());
         tracing::info!(
             limit_seconds = seconds,
@@ -601,17 +600,16 @@ impl Node {
         }
         self.admin.audit.flush().await;
         usage::save_now(&self.admin, &self.save_usage).await;
-        self.services.encoder.flush(LOG_FLUSH_TIMEOUT).await;
-        let (written, undelivered) = tokio::join!(
-            self.services.files.flushed(LOG_FLUSH_TIMEOUT),
-            self.services.deliveries.finish(LOG_FLUSH_TIMEOUT)
-        );
-        if !written {
-            tracing::error!("timed out flushing log files; log records lost");
-        }
-        if !undelivered.is_empty() {
-            let queues = undelivered.join(", ");
-            tracing::error!(queues, "log servers did not respond in time; records lost");
+        let left = match limit {
+            _ if limit_of_apis.is_zero() => Duration::ZERO,
+            Some(limit) => limit.saturating_sub(stop_started.elapsed()),
+            None => Duration::MAX,
+        };
+        tokio::select! {
+            () = self.services.flush_logs(left) => {}
+            () = next_stop(&mut self.signals, &self.services) => {
+                tracing::warn!("stopping immediately; log records may be lost");
+            }
         }
         if let Some(replication) = self.replication {
             if self.settings.cluster_ephemeral

@@ -21,7 +21,8 @@
 //!
 //! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
 //! tries again for up to `queue.max_retry_time`. Dropped records are counted in
-//! `troop_log_records_dropped_total`.
+//! `troop_log_records_dropped_total`. If you change the plugin, records that are already waiting
+//! are sent with its old configuration, so they can arrive after newer ones.
 //!
 //! Records have the same content as those of [file-log](file-log.md), with
 //! [custom fields](file-log.md#custom-fields) and without credentials.

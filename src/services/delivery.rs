@@ -4,6 +4,7 @@
 //! is slow or unavailable, records wait in a bounded queue; the oldest are dropped if it is full.
 
 use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,11 @@ use crate::services::tasks::Tasks;
 
 /// Minimum time between two log messages about an outbox.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// When the node stops, failed batches are retried for this long, with this pause.
+const LAST_RETRIES: Duration = Duration::from_secs(2);
+const LAST_PAUSE: Duration = Duration::from_millis(200);
+/// When the node stops, it waits this long for any server to accept a batch.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of an outbox without `max_bytes`.
 const DEFAULT_MAX_BYTES: usize = 64 << 20;
 
@@ -87,9 +93,32 @@ impl Drop for OpenQueue {
 #[derive(Default)]
 pub struct Deliveries {
     tasks: Tasks,
-    /// Whether the node is stopping: each batch gets one more attempt.
-    stopping: watch::Sender<bool>,
-    open: Mutex<Vec<Weak<Queue<Bytes>>>>,
+    /// Since when the node is stopping.
+    stopping: watch::Sender<Option<Instant>>,
+    open: Mutex<Vec<Weak<DeliveryProgress>>>,
+    collecting: Mutex<Vec<Weak<dyn LastRecords>>>,
+}
+
+/// Something that collects values and only turns them into records from time to time.
+pub trait LastRecords: Send + Sync {
+    /// Called when the node stops, while outboxes still accept records.
+    fn push_last(&self);
+}
+
+/// A queue, and how many of its records were taken and delivered.
+struct DeliveryProgress {
+    queue: Arc<Queue<Bytes>>,
+    taken: AtomicU64,
+    delivered: AtomicU64,
+    dropped: AtomicU64,
+}
+
+impl DeliveryProgress {
+    /// The records that were dropped after failures, or are not delivered yet.
+    fn undelivered(&self) -> u64 {
+        let taken = self.taken.load(Ordering::Relaxed) + self.queue.waiting() as u64;
+        taken.saturating_sub(self.delivered.load(Ordering::Relaxed))
+    }
 }
 
 impl Deliveries {
@@ -121,7 +150,14 @@ impl Deliveries {
             bytes: options.max_bytes.unwrap_or(DEFAULT_MAX_BYTES),
         };
         let queue = Arc::new(Queue::new(queue_options, metrics));
+        let progress = Arc::new(DeliveryProgress {
+            queue: Arc::clone(&queue),
+            taken: AtomicU64::new(0),
+            delivered: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
+        });
         let delivery = Arc::new(LogDelivery {
+            progress: Arc::clone(&progress),
             permits: Arc::new(Semaphore::new(options.max_entries)),
             queue: Arc::clone(&queue),
             options,
@@ -132,26 +168,50 @@ impl Deliveries {
         self.tasks
             .start("log delivery", move || Arc::clone(&delivery).run());
         let mut open = self.open.lock();
-        open.retain(|queue| queue.strong_count() > 0);
-        open.push(Arc::downgrade(&queue));
+        open.retain(|progress| progress.strong_count() > 0);
+        open.push(Arc::downgrade(&progress));
         Outbox(Arc::new(OpenQueue(queue)))
     }
 
-    /// Called when the node stops. Accepts no more records, and waits until all were sent once
-    /// more, or for `limit`. Returns the servers that have not responded by then.
-    pub async fn finish(&self, limit: Duration) -> Vec<String> {
-        let started = Instant::now();
-        self.stopping.send_replace(true);
-        let open: Vec<_> = self.open.lock().iter().filter_map(Weak::upgrade).collect();
-        open.iter().for_each(|queue| queue.close());
-        loop {
-            let rest = open.iter().filter(|queue| !queue.is_idle());
-            let rest: Vec<String> = rest.map(|queue| queue.name().to_owned()).collect();
-            if rest.is_empty() || started.elapsed() >= limit {
-                return rest;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
+    /// Asks for the last records when the node stops.
+    pub fn before_finish(&self, source: Weak<dyn LastRecords>) {
+        let mut collecting = self.collecting.lock();
+        collecting.retain(|source| source.strong_count() > 0);
+        collecting.push(source);
+    }
+
+    /// Called when the node stops. Accepts no more records, and sends the rest as long as servers
+    /// accept them, at most for `limit`. Returns the queues that lose records, and how many.
+    pub async fn finish(&self, limit: Duration) -> Vec<(String, u64)> {
+        let collecting = std::mem::take(&mut *self.collecting.lock());
+        for source in collecting.iter().filter_map(Weak::upgrade) {
+            source.push_last();
         }
+        let open: Vec<_> = self.open.lock().iter().filter_map(Weak::upgrade).collect();
+        let dropped_before = open.iter().map(|one| one.dropped.load(Ordering::Relaxed));
+        let dropped_before: Vec<u64> = dropped_before.collect();
+        let started = Instant::now();
+        self.stopping.send_replace(Some(started));
+        open.iter().for_each(|one| one.queue.close());
+        let (mut delivered, mut progressed) = (0, started);
+        while open.iter().any(|one| !one.queue.is_idle())
+            && started.elapsed() < limit
+            && progressed.elapsed() < STALL_TIMEOUT
+        {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            let total = open.iter().map(|one| one.delivered.load(Ordering::Relaxed));
+            let total: u64 = total.sum();
+            if total > delivered {
+                (delivered, progressed) = (total, Instant::now());
+            }
+        }
+        let lost = open.iter().zip(dropped_before).map(|(one, before)| {
+            (
+                one.queue.name().to_owned(),
+                one.undelivered().saturating_sub(before),
+            )
+        });
+        lost.filter(|(_, records)| *records > 0).collect()
     }
 }
 
@@ -160,7 +220,8 @@ struct LogDelivery<S> {
     queue: Arc<Queue<Bytes>>,
     options: DeliveryOptions,
     send: S,
-    stopping: watch::Receiver<bool>,
+    progress: Arc<DeliveryProgress>,
+    stopping: watch::Receiver<Option<Instant>>,
     /// A permit for each record that can be sent concurrently.
     permits: Arc<Semaphore>,
     /// When a failure was last logged.
@@ -183,6 +244,9 @@ where
                 // closed
                 return;
             }
+            self.progress
+                .taken
+                .fetch_add(batch.len() as u64, Ordering::Relaxed);
             if self.options.concurrent {
                 let records = u32::try_from(batch.len()).unwrap_or(u32::MAX);
                 let permits = Arc::clone(&self.permits).acquire_many_owned(records).await;
@@ -203,21 +267,29 @@ where
         let mut pause = self.options.initial_retry_delay;
         let mut stopping = self.stopping.clone();
         loop {
-            let is_last = *stopping.borrow();
+            let stopped_at = *stopping.borrow_and_update();
+            let is_last = stopped_at.is_some_and(|at| at.elapsed() >= LAST_RETRIES);
             let Err(error) = (self.send)(Arc::clone(&batch)).await else {
                 self.queue.counts().written.inc_by(records);
+                self.progress
+                    .delivered
+                    .fetch_add(records, Ordering::Relaxed);
                 break;
             };
+            if stopped_at.is_some() {
+                pause = pause.min(LAST_PAUSE);
+            }
             let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.0));
             let gives_up = is_last || started.elapsed() + jittered >= self.options.max_retry_time;
             self.log(&error, gives_up.then_some(records));
             if gives_up {
                 self.queue.counts().failed.inc_by(records);
+                self.progress.dropped.fetch_add(records, Ordering::Relaxed);
                 break;
             }
             tokio::select! {
                 () = tokio::time::sleep(jittered) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => {}
+                Ok(()) = stopping.changed() => {}
             }
             pause = (pause * 2).min(self.options.max_retry_delay);
         }
@@ -247,7 +319,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
 
     use super::*;
 
@@ -347,7 +419,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn a_node_that_stops_does_not_wait_for_an_unavailable_server() {
+    async fn a_node_that_stops_soon_gives_up_on_an_unavailable_server() {
         let deliveries = Deliveries::new(Tasks::on(actix_rt::Arbiter::current()));
         let options = DeliveryOptions {
             initial_retry_delay: Duration::from_secs(60),
@@ -360,7 +432,7 @@ mod tests {
         });
         outbox.push("record");
         let rest = deliveries.finish(Duration::from_secs(10)).await;
-        assert!(rest.is_empty(), "{rest:?}");
+        assert_eq!(rest, [("test server".to_owned(), 1)]);
         let dropped = "reason=\"sink failed\"} 1";
         assert!(metrics.text().contains(dropped), "{}", metrics.text());
     }

@@ -50,12 +50,16 @@ pub mod usage;
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use uuid::Uuid;
 
 use crate::metrics::Metrics;
+
+/// How long to wait for log files when the node stops, and at least for log servers.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the node provides to plugins, their endpoints and their background tasks. These are not
 /// Kong's services: see [`Service`](crate::model::Service).
@@ -109,6 +113,25 @@ pub struct Services {
 }
 
 impl Services {
+    /// Writes and sends the last log records. `left` is the rest of the time limit for stopping.
+    pub async fn flush_logs(&self, left: Duration) {
+        self.encoder.flush(LOG_FLUSH_TIMEOUT).await;
+        let (written, lost) = tokio::join!(
+            self.files.flushed(LOG_FLUSH_TIMEOUT),
+            self.deliveries.finish(left.max(LOG_FLUSH_TIMEOUT))
+        );
+        if !written {
+            tracing::error!("timed out flushing log files; log records lost");
+        }
+        for (queue, records) in lost {
+            tracing::error!(
+                queue,
+                records,
+                "cannot deliver records before stopping; dropped them"
+            );
+        }
+    }
+
     /// For checks of a configuration without a node. Connects to no other servers.
     pub fn offline() -> Self {
         Self {

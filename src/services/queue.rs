@@ -4,13 +4,14 @@
 //! counted. One reader takes many records at once, so that it is woken rarely.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use prometheus::{IntCounter, IntGauge, IntGaugeVec};
+use prometheus::IntCounter;
 use tokio::sync::Notify;
 
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, QueueDepth};
 
 /// How often to log that a queue is still full.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -51,17 +52,11 @@ pub struct QueueMetrics {
     full: IntCounter,
     /// Dropped because delivery failed.
     pub failed: IntCounter,
-    depth: IntGauge,
-    depths: IntGaugeVec,
+    depth: Arc<QueueDepth>,
 }
 
 impl<T> Queue<T> {
     pub fn new(options: QueueOptions, metrics: &Metrics) -> Self {
-        let depths = metrics.gauge(
-            "troop_queue_entries",
-            "Log records waiting to be delivered",
-            &["queue"],
-        );
         let dropped = metrics.log_records_dropped();
         let counts = QueueMetrics {
             written: metrics
@@ -69,8 +64,7 @@ impl<T> Queue<T> {
                 .with_label_values(&[options.plugin]),
             full: dropped.with_label_values(&[options.plugin, "queue full"]),
             failed: dropped.with_label_values(&[options.plugin, "sink failed"]),
-            depth: depths.with_label_values(&[options.name.as_str()]),
-            depths,
+            depth: metrics.queue_depth(&options.name),
         };
         let state = QueueState {
             entries: VecDeque::new(),
@@ -98,7 +92,7 @@ impl<T> Queue<T> {
     /// Adds an entry with this size and drops older ones if necessary. Never waits. Has no effect
     /// if the queue is closed.
     pub fn push(&self, entry: T, bytes: usize) {
-        let mut dropped = 0;
+        let mut dropped: u64 = 0;
         let remind = {
             let mut state = self.state.lock();
             if state.closed {
@@ -115,9 +109,7 @@ impl<T> Queue<T> {
                 state.bytes -= bytes;
                 dropped += 1;
             }
-            self.counts
-                .depth
-                .set(i64::try_from(state.entries.len()).unwrap_or(i64::MAX));
+            self.counts.depth.gauge.add(1 - dropped as i64);
             let remind = dropped > 0
                 && state
                     .last_logged
@@ -167,9 +159,7 @@ impl<T> Queue<T> {
         let taken: Vec<_> = state.entries.drain(..n).collect();
         state.bytes -= taken.iter().map(|(_, bytes)| bytes).sum::<usize>();
         state.taken += usize::from(n > 0);
-        self.counts
-            .depth
-            .set(i64::try_from(state.entries.len()).unwrap_or(i64::MAX));
+        self.counts.depth.gauge.sub(n as i64);
         taken.into_iter().map(|(entry, _)| entry).collect()
     }
 
@@ -177,6 +167,11 @@ impl<T> Queue<T> {
     pub fn delivered(&self) {
         let mut state = self.state.lock();
         state.taken = state.taken.saturating_sub(1);
+    }
+
+    /// The number of entries that haven't been taken.
+    pub fn waiting(&self) -> usize {
+        self.state.lock().entries.len()
     }
 
     /// Whether all entries were delivered.
@@ -198,18 +193,12 @@ impl<T> Queue<T> {
 
 impl<T> Drop for Queue<T> {
     fn drop(&mut self) {
-        // fails if another queue with the same name has already removed it
-        let _ = self
-            .counts
-            .depths
-            .remove_label_values(&[self.options.name.as_str()]);
+        self.counts.depth.gauge.sub(self.waiting() as i64);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     fn queue(metrics: &Metrics, entries: usize, bytes: usize) -> Queue<u32> {
@@ -248,6 +237,16 @@ mod tests {
         );
         drop(queue);
         assert!(!metrics.text().contains("troop_queue_entries{"));
+    }
+
+    #[test]
+    fn queues_with_the_same_name_are_counted_together() {
+        let metrics = Metrics::default();
+        let (old, new) = (queue(&metrics, 9, 9), queue(&metrics, 9, 9));
+        [&old, &old, &new].iter().for_each(|queue| queue.push(1, 1));
+        assert!(metrics.text().contains("/tmp/x\"} 3"));
+        drop(old);
+        assert!(metrics.text().contains("/tmp/x\"} 1"));
     }
 
     #[test]

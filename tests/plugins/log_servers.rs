@@ -82,6 +82,48 @@ fn records_are_delivered_before_the_node_stops() {
 }
 
 #[test]
+fn a_node_that_stops_retries_and_waits_for_a_slow_server() {
+    const RECORDS: usize = 7;
+    let upstream = Upstream::start("ok");
+    let logs = Upstream::respond(|request| {
+        if request.number <= 2 {
+            return Response {
+                status: 503,
+                ..Response::ok("")
+            };
+        }
+        // together, longer than a node waits for a server that hangs
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        Response::ok("")
+    });
+    let mut node = Node::with_route_to(&upstream, &[]);
+    let queue = json!({"initial_retry_delay": 30, "max_retry_time": 600});
+    node.add_plugin(
+        "http-log",
+        json!({"http_endpoint": logs.url(), "queue": queue}),
+    );
+    for _ in 0..RECORDS {
+        assert_eq!(node.proxy.get("/").status, 200);
+    }
+    wait_for("the first attempt has failed", || logs.count() == 1);
+    node.signal(Signal::SIGTERM);
+    assert_eq!(node.exit_code(), Some(0));
+    assert_eq!(logs.count(), 2 + RECORDS);
+}
+
+#[test]
+fn the_last_metrics_are_sent_before_the_node_stops() {
+    let (upstream, collector) = (Upstream::start("ok"), Upstream::start(""));
+    let mut node = Node::with_route_to(&upstream, &[]);
+    let metrics = json!({"endpoint": collector.url(), "enable_request_metrics": true});
+    node.add_plugin("opentelemetry", json!({"metrics": metrics}));
+    assert_eq!(node.proxy.get("/").status, 200);
+    node.signal(Signal::SIGTERM);
+    assert_eq!(node.exit_code(), Some(0));
+    assert_eq!(collector.count(), 1);
+}
+
+#[test]
 fn a_record_that_is_too_large_for_udp_does_not_hold_up_others() {
     let upstream = Upstream::start("ok");
     let logs = UdpSocket::bind("127.0.0.1:0").expect("a free port");

@@ -23,7 +23,7 @@ use crate::model::WORKSPACE;
 use crate::plugin::Env;
 use crate::plugin::exchange::ResponseSource;
 use crate::plugins::opentelemetry::spans::nanoseconds;
-use crate::services::delivery::Outbox;
+use crate::services::delivery::{LastRecords, Outbox};
 use series::{MetricTotals, SeriesLabel, SeriesLabels};
 
 /// Clients may choose the names of models. Longer ones are cut.
@@ -86,6 +86,7 @@ impl MetricsExporter {
             config,
         });
         let weak = Arc::downgrade(&exporter);
+        env.services.deliveries.before_finish(weak.clone());
         let tasks = &env.services.tasks;
         tasks.start("opentelemetry metrics", move || {
             send_regularly(weak.clone(), interval)
@@ -152,6 +153,12 @@ impl MetricsExporter {
         for gauge in node::gauges(&self.node.gather(), self.health.is_some(), now) {
             self.outbox.push(gauge.encode_to_vec());
         }
+    }
+}
+
+impl LastRecords for MetricsExporter {
+    fn push_last(&self) {
+        self.send_totals();
     }
 }
 
