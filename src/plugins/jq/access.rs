@@ -1,6 +1,7 @@
 //! How jq programs read and change parts of values. As in jq, fields and elements can be added to
 //! null.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -8,6 +9,7 @@ use jaq_core::box_iter::{BoxIter, box_once};
 use jaq_core::path::Opt;
 use jaq_core::{Error, Exn, ValR, ValX};
 
+use super::limits::step;
 use super::number::JqNumber;
 use super::value::{JqObject, JqValue};
 
@@ -25,6 +27,81 @@ impl JqValue {
             Some(other) => return Err(Error::typ(other.clone(), "number")),
         };
         Ok(start..end.max(start))
+    }
+
+    /// Deletes all paths at once, so that none of them moves the elements that the others mean.
+    /// Paths that don't exist are ignored.
+    pub fn without_paths(&self, paths: &Self) -> ValR<Self> {
+        let paths = paths.elements()?.iter().map(Self::elements);
+        let paths = paths.collect::<Result<Vec<_>, _>>()?;
+        Ok(self.without(&paths)?.unwrap_or_default())
+    }
+
+    fn elements(&self) -> ValR<&[Self], Self> {
+        match self {
+            Self::List(list) => Ok(list.items()),
+            _ => Err(Error::typ(self.clone(), "array")),
+        }
+    }
+
+    /// `None` if the value itself is deleted.
+    fn without(&self, paths: &[&[Self]]) -> ValR<Option<Self>, Self> {
+        step();
+        if paths.iter().any(|path| path.is_empty()) {
+            return Ok(None);
+        }
+        Ok(Some(match (self, paths.first()) {
+            (Self::Null, _) | (_, None) => self.clone(),
+            (Self::List(list), _) => Self::list_without(list.items(), paths)?,
+            (Self::Object(object), _) => {
+                let mut inner = HashMap::<&str, Vec<&[Self]>>::new();
+                for path in paths {
+                    let Some(name) = path[0].as_text() else {
+                        return Err(Error::index(self.clone(), path[0].clone()));
+                    };
+                    inner.entry(name).or_default().push(&path[1..]);
+                }
+                let mut kept = JqObject::default();
+                for (name, value) in JqObject::clone(object).into_fields() {
+                    let paths = inner.remove(&*name).unwrap_or_default();
+                    if let Some(value) = value.without(&paths)? {
+                        kept.set(&name, value);
+                    }
+                }
+                kept.into()
+            }
+            (_, Some(path)) => return Err(Error::index(self.clone(), path[0].clone())),
+        }))
+    }
+
+    fn list_without(items: &[Self], paths: &[&[Self]]) -> ValR<Self> {
+        let mut inner = HashMap::<usize, Vec<&[Self]>>::new();
+        let mut is_kept = vec![true; items.len()];
+        for mut path in paths.iter().copied() {
+            step();
+            // what follows a slice is relative to it
+            let mut part = 0..items.len();
+            while let [Self::Object(slice), rest @ ..] = path {
+                let bounds = Self::bounds(slice.get("start")..slice.get("end"), part.len())?;
+                part = part.start + bounds.start..part.start + bounds.end;
+                path = rest;
+            }
+            match path {
+                [] => is_kept[part].fill(false),
+                [Self::Number(at), rest @ ..] => {
+                    if let Some(at) = element(*at, part.len()).filter(|at| *at < part.len()) {
+                        inner.entry(part.start + at).or_default().push(rest);
+                    }
+                }
+                [other, ..] => return Err(Error::typ(other.clone(), "number")),
+            }
+        }
+        let kept = items.iter().enumerate().filter(|(at, _)| is_kept[*at]);
+        kept.filter_map(|(at, item)| {
+            let paths = inner.remove(&at).unwrap_or_default();
+            item.without(&paths).transpose()
+        })
+        .collect()
     }
 }
 

@@ -10,13 +10,28 @@ use super::limits::step;
 use super::program::MeteredData;
 use super::value::JqValue;
 
-/// Functions that jaq has elsewhere or doesn't have.
+/// Functions that jaq has elsewhere, doesn't have, or defines differently from jq.
 const DEFINITIONS: &str = r#"
 def isnan: isnumber and . != .;
-def toliteral(is; $type): if is then . else (try fromjson catch null) |
-  if is then . else error("cannot parse as " + $type) end end;
-def tonumber: toliteral(isnumber; "number");
-def toboolean: toliteral(isboolean; "boolean");
+def toboolean: if isboolean then . else (try fromjson catch null) |
+  if isboolean then . else error("cannot parse as boolean") end end;
+def delpaths($paths): without_paths($paths);
+def del(f): without_paths([path(f)]);
+def join($separator): map(if . == null then ""
+  elif isarray or isobject then error("arrays and objects cannot be joined") else tostring end) |
+  .[:-1][] += $separator | reduce .[] as $part (""; . + $part);
+def from_entries: reduce (.[] | {(.key // .Key // .name // .Name):
+  (if has("value") then .value else .Value end)}) as $field ({}; . + $field);
+def with_entries(f): to_entries | map(f) | from_entries;
+def ltrimstr($start):
+  if isstring and ($start | isstring) and startswith($start) then .[($start | length):] end;
+def rtrimstr($rest):
+  if isstring and ($rest | isstring) and endswith($rest) then .[:length - ($rest | length)] end;
+def todate: strftime("%Y-%m-%dT%H:%M:%SZ");
+def todateiso8601: todate;
+def tostream: path(def inner: (.[]? | inner), .; inner) as $path | getpath($path) |
+  reduce path(.[]?) as $last ([$path, .]; [$path + $last]);
+def @base64d: tostring | (length % 4) as $rest | . + ["", "", "==", "="][$rest] | decode_base64;
 def transpose: . as $rows | [range([.[] | length] | max // 0) as $at | [$rows[][$at]]];
 def in($object): . as $key | $object | has($key);
 def inside($other): . as $value | $other | contains($value);
@@ -47,7 +62,7 @@ pub fn definitions<'s>() -> impl Iterator<Item = Def<&'s str>> {
 pub fn functions() -> impl Iterator<Item = Fun<MeteredData>> {
     let known = jaq_core::funs().chain(jaq_std::funs());
     let kept = known.filter(|(name, ..)| !REPLACED.contains(name));
-    let own: [(_, _, jaq_core::RunPtr<MeteredData>); 11] = [
+    let own: [(_, _, jaq_core::RunPtr<MeteredData>); 13] = [
         ("env", v(0), |_| bome(Ok(JqValue::Object(Rc::default())))),
         ("halt", v(1), |_| {
             bome(Err(Error::str("halt is not supported")))
@@ -56,6 +71,10 @@ pub fn functions() -> impl Iterator<Item = Fun<MeteredData>> {
         ("stderr_empty", v(0), |_| Box::new(std::iter::empty())),
         ("tojson", v(0), |cv| bome(Ok(JqValue::text(cv.1.to_json())))),
         ("fromjson", v(0), |cv| bome(from_json(&cv.1))),
+        ("tonumber", v(0), |cv| bome(to_number(&cv.1))),
+        ("without_paths", v(1), |cv| {
+            unary(cv, |value, paths| value.without_paths(&paths))
+        }),
         ("length", v(0), |cv| bome(cv.1.length())),
         ("contains", v(1), |cv| {
             unary(cv, |value, part| Ok(value.contains(&part).into()))
@@ -76,6 +95,21 @@ fn from_json(text: &JqValue) -> ValR<JqValue> {
         return Err(Error::typ(text.clone(), "string"));
     };
     serde_json::from_str(json).map_err(|_| Error::str("the string is not valid JSON"))
+}
+
+/// Also accepts what JSON doesn't, such as `007` and `+1`.
+fn to_number(value: &JqValue) -> ValR<JqValue> {
+    if matches!(value, JqValue::Number(_)) {
+        return Ok(value.clone());
+    }
+    let text = value.as_text().unwrap_or_default().trim();
+    if let Ok(integer) = text.parse::<isize>() {
+        return Ok(integer.into());
+    }
+    match <JqValue as jaq_core::ValT>::from_num(text) {
+        Ok(JqValue::Number(number)) if number.as_f64().is_finite() => Ok(JqValue::Number(number)),
+        _ => Err(Error::str("cannot parse as number")),
+    }
 }
 
 impl JqValue {

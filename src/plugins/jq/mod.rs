@@ -25,8 +25,13 @@
 //! they ask for a part (`Range`).
 //!
 //! # Programs
-//! Almost all programs for jq 1.7 work. These functions are missing: `input`, `inputs`, `$ENV`,
-//! `getpath/2`, `ltrimstr` with numbers, SQL-style functions, and modules. `env` is empty.
+//! Most programs for jq 1.7 work. These are the known differences:
+//!
+//! - `input`, `inputs`, `$ENV`, `fromstream`, `truncate_stream`, SQL-style functions and modules
+//!   are missing. `env` is empty.
+//! - Regular expressions have no lookahead, such as `b(?=c)`, no lookbehind and no backreferences.
+//! - `|= empty` deletes one path after the other, so later elements move, and it creates missing
+//!   parents. Use `del` instead.
 //!
 //! A program can have up to 32 KiB. It can take up to a second and 64 MiB of memory, and write up
 //! to 8 MiB.
