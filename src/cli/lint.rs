@@ -20,6 +20,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         let coverage = LintCoverage {
             has_all_routes: !state.forbidden.contains(&"routes"),
             has_all_vaults: !state.forbidden.contains(&"vaults"),
+            has_all_entities: state.forbidden.is_empty(),
         };
         (state.catalog, state.schemas.features, coverage)
     } else {
@@ -32,6 +33,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         let coverage = LintCoverage {
             has_all_routes: file.tags.is_empty(),
             has_all_vaults: file.tags.is_empty(),
+            has_all_entities: file.tags.is_empty(),
         };
         (Catalog::of(file.rows), schemas.features, coverage)
     };

@@ -64,6 +64,8 @@ impl fmt::Display for Finding {
 pub struct LintCoverage {
     pub has_all_routes: bool,
     pub has_all_vaults: bool,
+    /// Also consumers, certificates and whatever else plugins can name.
+    pub has_all_entities: bool,
 }
 
 /// All findings, the worst first. `now` is a Unix timestamp in seconds.
@@ -82,6 +84,10 @@ pub fn lint(snapshot: &Snapshot, coverage: LintCoverage, now: i64) -> Vec<Findin
     if coverage.has_all_routes {
         linter.plugins_that_never_run();
     }
+    if coverage.has_all_entities {
+        linter.missing_entities();
+    }
+    linter.code_that_never_runs();
     linter.vault_references();
     linter.weak_secrets();
     linter.expiring_certificates(now);

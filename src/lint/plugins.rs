@@ -3,10 +3,14 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use schema::{FieldKind, Reach, Value};
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
+use crate::catalog::vault::is_reference;
+use crate::entities;
 use crate::model::PluginRow;
+use crate::plugins;
 
 impl Linter<'_> {
     pub(super) fn unusable_plugins(&mut self) {
@@ -27,6 +31,79 @@ impl Linter<'_> {
                 row,
                 [&text, &reason, fix],
             );
+        }
+    }
+
+    /// Fields such as `anonymous` whose value is the ID or name of nothing.
+    pub(super) fn missing_entities(&mut self) {
+        let snapshot = self.snapshot;
+        for row in snapshot.catalog.rows("plugins") {
+            let Some(plugin) = row.typed::<PluginRow>().filter(|plugin| plugin.enabled) else {
+                continue;
+            };
+            let Some(kind) = plugins::plugin(&plugin.name) else {
+                continue;
+            };
+            for field in &(kind.config)().fields {
+                let value = &plugin.config[field.name];
+                let (rule, values) = match (&field.kind, value) {
+                    (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
+                        (of.reach, list.as_slice())
+                    }
+                    _ => (field.reach, std::slice::from_ref(value)),
+                };
+                for value in values {
+                    if let Some(Reach::Entity(entity)) = rule.of(value)
+                        && let Some(name) = value.as_str()
+                        && !is_reference(name)
+                        && !self.has_entity(entity, name)
+                    {
+                        let problem = format!(
+                            "has '{name}' in config.{}, which is not one of the {entity}",
+                            field.name
+                        );
+                        let fix = "correct the value, or create the entity";
+                        self.add(
+                            (FindingLevel::Error, "missing-entity"),
+                            row,
+                            [&problem, "requests that need it fail", fix],
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    fn has_entity(&self, entity: &str, name: &str) -> bool {
+        let catalog = &self.snapshot.catalog;
+        let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);
+        Uuid::try_parse(name).is_ok_and(|id| catalog.get(entity, &id).is_some())
+            || key.is_some_and(|key| catalog.find(entity, key, name).is_some())
+    }
+
+    /// Lua code for the phases before routing, in plugins that depend on the route.
+    pub(super) fn code_that_never_runs(&mut self) {
+        let snapshot = self.snapshot;
+        for row in snapshot.catalog.rows("plugins") {
+            let Some(plugin) = row.typed::<PluginRow>().filter(|plugin| {
+                plugin.enabled
+                    && matches!(plugin.name.as_str(), "pre-function" | "post-function")
+                    && (plugin.route.is_some() || plugin.service.is_some())
+            }) else {
+                continue;
+            };
+            for phase in ["certificate", "rewrite"] {
+                if plugin.config[phase].get(0).is_some() {
+                    let problem = format!("has code in config.{phase} that never runs");
+                    let reason = "only global plugins run before a route is selected";
+                    let fix = "move the code to config.access, or to a global plugin";
+                    self.add(
+                        (FindingLevel::Warning, "unused-code"),
+                        row,
+                        [&problem, reason, fix],
+                    );
+                }
+            }
         }
     }
 

@@ -22,6 +22,7 @@ fn findings(mut document: Value) -> Vec<String> {
     let coverage = LintCoverage {
         has_all_routes: true,
         has_all_vaults: true,
+        has_all_entities: true,
     };
     let found = lint(&snapshot, coverage, YEAR_2026);
     let found = found

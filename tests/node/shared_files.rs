@@ -163,3 +163,24 @@ fn lint_accepts_references_to_other_files_if_a_file_has_tags() {
     let lint = troop(&["config", "lint", &file], &[]);
     assert_eq!(lint.stdout, "No mistakes found.\n", "{lint:?}");
 }
+
+#[test]
+fn lint_finds_missing_entities_and_code_that_never_runs() {
+    let folder = Folder::create();
+    let unknown = "2f1c4b0e-7a3d-4c59-9d6e-0b8a5f3e1c27";
+    let document = json!({"_format_version": "3.0", "consumers": [{"username": "guest"}],
+        "routes": [{"name": "own", "paths": ["/own"], "plugins": [
+            {"name": "key-auth", "config": {"anonymous": "nobody"}},
+            {"name": "basic-auth", "config": {"anonymous": "guest"}},
+            {"name": "mtls-auth", "config": {"ca_certificates": [unknown]}},
+            {"name": "pre-function", "config": {"rewrite": ["return"]}}]}]});
+    let file = folder.write("kong.json", document.to_string());
+    let lint = troop(&["config", "lint", &file], &[]);
+    for (text, count) in [
+        ("[missing-entity]", 2),
+        ("'nobody' in config.anonymous", 1),
+        ("[unused-code]", 1),
+    ] {
+        assert_eq!(lint.stdout.matches(text).count(), count, "{lint:?}");
+    }
+}

@@ -28,7 +28,7 @@ pub struct CertificateConfig {
     )]
     consumer_by: Option<Vec<String>>,
     /// IDs of the CA certificates that can issue client certificates.
-    #[field(comma_separated)]
+    #[field(comma_separated, elements(|id| id.names_entity("ca_certificates")))]
     ca_certificates: Vec<Uuid>,
     /// How long to remember that a certificate is valid, in seconds. Doesn't affect revocation.
     #[field(default = 60)]
