@@ -30,7 +30,8 @@
 //!
 //! Each field is a list of chunks of code, which run in order. If a chunk returns a function, the
 //! chunk runs once per worker, and the function for each request. Local variables of the chunk are
-//! kept between requests.
+//! kept between requests. So are global variables: if you forget `local`, all requests of a worker
+//! share the variable, and one client can get another one's data. Use `kong.ctx` instead.
 //!
 //! # What code can use
 //! The language is Lua 5.1 with LuaJIT's extensions, interpreted without compiling it. It has
@@ -54,6 +55,23 @@
 //! request elsewhere, code can change the host, port, scheme, timeouts and retries in
 //! `balancer_data`. `kong.ctx.shared.authenticated_jwt_token` is the token that `jwt` has verified,
 //! and groups in `kong.ctx.shared.authenticated_groups` count for `acl`.
+//!
+//! `ngx.var` has these of nginx's variables. Others, such as `connection`, `connection_requests`
+//! and `upstream_connect_time`, are `nil`.
+//!
+//! - Request: `args`, `arg_*`, `content_length`, `content_type`, `cookie_*`, `document_uri`,
+//!   `host`, `http_*`, `http2`, `https`, `is_args`, `kong_request_id`, `query_string`, `request`,
+//!   `request_id`, `request_length`, `request_method`, `request_uri`, `scheme`, `uri`
+//! - Client: `binary_remote_addr`, `realip_remote_addr`, `realip_remote_port`, `remote_addr`,
+//!   `remote_port`, `remote_user`
+//! - TLS: `ssl_cipher`, `ssl_protocol`, `ssl_server_name`, and `ssl_client_` with `cert`,
+//!   `escaped_cert`, `fingerprint`, `i_dn`, `raw_cert`, `s_dn`, `serial` or `verify`
+//! - Upstream: `upstream_` with `addr`, `header_time`, `host`, `http_*`, `prefix`, `response_time`,
+//!   `scheme`, `status`, `uri` or `x_forwarded_*`
+//! - Response: `body_bytes_sent`, `bytes_sent`, `sent_http_*`, `status`
+//! - Times, in UTC: `msec`, `request_time`, `started_at`, `time_iso8601`, `time_local`
+//! - Node: `hostname`, `kong_proxy_mode`, `pid`, `server_addr`, `server_name`, `server_port`,
+//!   `server_protocol`, `workspace_id`, `workspace_name`
 //!
 //! Calling another function of Kong or OpenResty fails with an error that says so.
 //! `kong.client.authenticate` also sets the headers that tell the service who the consumer is.

@@ -3,9 +3,12 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use mlua::{Lua, LuaString, Table, Value};
+use time::OffsetDateTime;
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
 
 use super::headers::one_or_list;
 use super::set;
@@ -92,6 +95,10 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         "https" => text(if client.scheme == "https" { "on" } else { "" })?,
         "is_args" => text(if x.query().is_empty() { "" } else { "?" })?,
         "kong_proxy_mode" => text("http")?,
+        "msec" => {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+            shown(format_args!("{}.{:03}", now.as_secs(), now.subsec_millis()))
+        }
         "pid" => shown(std::process::id()),
         "realip_remote_addr" => shown(client.peer.ip()),
         "realip_remote_port" | "remote_port" => shown(client.peer.port()),
@@ -130,6 +137,12 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         })?,
         "started_at" => shown(record::milliseconds(x.timing.started_at)),
         "status" => shown(x.response.status),
+        "time_iso8601" => current_time(format_description!(
+            "[year]-[month]-[day]T[hour]:[minute]:[second]+00:00"
+        ))?,
+        "time_local" => current_time(format_description!(
+            "[day]/[month repr:short]/[year]:[hour]:[minute]:[second] +0000"
+        ))?,
         "upstream_addr" if x.attempts.is_empty() => return None,
         "upstream_addr" => {
             let attempts = x.attempts.iter();
@@ -204,6 +217,11 @@ fn certificate<'x>(der: &[u8], name: &str) -> Option<Cow<'x, [u8]>> {
 fn upstream_time<'x>(x: &Exchange, end: Option<Instant>) -> Option<Cow<'x, [u8]>> {
     let time = end?.saturating_duration_since(x.timing.upstream_started?);
     Some(shown(format_args!("{:.3}", time.as_secs_f64())))
+}
+
+/// The time in UTC.
+fn current_time<'x>(format: &[BorrowedFormatItem<'_>]) -> Option<Cow<'x, [u8]>> {
+    OffsetDateTime::now_utc().format(format).ok().map(shown)
 }
 
 /// A header, with all its values.
