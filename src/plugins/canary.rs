@@ -134,6 +134,7 @@ pub struct Canary {
 pub struct Config {
     /// When the release starts, in seconds since the Unix epoch, or the share that it starts with.
     /// Unset: when the plugin was created.
+    #[field(check("start", check_start))]
     start: Option<f64>,
     /// What determines the version that a client gets.
     #[field(default = "consumer", one_of(&["consumer", "ip", "none", "allow", "deny", "header"]))]
@@ -365,6 +366,20 @@ impl Canary {
         };
         let mut wanted = self.config.groups.iter().flatten();
         wanted.any(|group| groups.contains(group))
+    }
+}
+
+/// Rejects percentages and milliseconds, which would be times long ago or far ahead.
+fn check_start(value: &Value) -> Result<(), String> {
+    match value.as_f64().unwrap_or_default() {
+        start if start > 1.0 && start <= 100.0 => Err(format!(
+            "expected a Unix time or a share of at most 1; for {start}%, use {}",
+            start / 100.0
+        )),
+        start if start >= 1e11 => {
+            Err("expected a Unix time in seconds, not milliseconds".to_owned())
+        }
+        _ => Ok(()),
     }
 }
 

@@ -303,6 +303,9 @@ fn check_origin(value: &Value) -> Result<(), String> {
     if has_path || WebOrigin::parse(text).is_none() {
         return Err("expected a website such as https://app.example.com".to_owned());
     }
+    if text.contains('*') {
+        return Err("wildcards are not supported; list each website".to_owned());
+    }
     Ok(())
 }
 

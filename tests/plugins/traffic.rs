@@ -251,3 +251,40 @@ fn nodes_share_cached_responses_in_redis() {
         });
     }
 }
+
+#[test]
+fn likely_mistakes_in_configurations_are_rejected_with_a_hint() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let canary = |start: u64| json!({"upstream_port": 81, "start": start});
+    let origins = json!({"allowed_origins": ["https://*.example.com"]});
+    let schema = json!({"body_schema": r#"{"type":"object"}"#});
+    for (name, config, hint) in [
+        ("canary", canary(10), "for 10%, use 0.1"),
+        ("canary", canary(1_800_000_000_000), "not milliseconds"),
+        ("csrf", origins, "list each website"),
+        ("request-validator", schema, "config.version=draft4"),
+    ] {
+        let plugin = json!({"name": name, "config": config}).to_string();
+        let headers = [("Content-Type", "application/json")];
+        let response = node
+            .admin
+            .send("POST", "/plugins", &headers, plugin.as_str());
+        assert_eq!(response.status, 400, "{name}");
+        assert!(response.text().contains(hint), "{}", response.text());
+    }
+}
+
+#[test]
+fn lua_variables_tell_the_time() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let code = "local v = ngx.var
+        local times = v.msec .. ' ' .. v.time_iso8601 .. ' ' .. v.time_local
+        return kong.response.exit(200, (times:gsub('%d', '0'):gsub('%u%l%l', 'Jan')))";
+    node.add_plugin("pre-function", json!({"access": [code]}));
+    assert_eq!(
+        node.proxy.get("/").text(),
+        "0000000000.000 0000-00-00T00:00:00+00:00 00/Jan/0000:00:00:00 +0000"
+    );
+}

@@ -41,6 +41,10 @@ impl KongSchema {
     pub fn parse(text: &str) -> Result<Self, String> {
         let fields: Value = serde_json::from_str(text)
             .map_err(|error| format!("schema is not valid JSON: {error}"))?;
+        if fields.is_object() {
+            let hint = "expected a list of fields; for a JSON Schema, set config.version=draft4";
+            return Err(hint.to_owned());
+        }
         Self::of(&fields)
     }
 
