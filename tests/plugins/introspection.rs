@@ -66,3 +66,24 @@ fn the_server_decides_about_the_path_that_the_service_gets() {
     let asked = &server.requests()[0];
     assert_eq!(asked.header("X-Request-Path"), Some("/admin"));
 }
+
+#[test]
+fn active_tokens_must_be_current_bearer_tokens() {
+    for (mut claims, expected) in [
+        (json!({"token_type": "Bearer", "nbf": 1, "exp": 1e10}), 200),
+        (json!({"exp": 1}), 401),
+        (json!({"nbf": 1e10}), 401),
+        (json!({"cnf": {"jkt": "a"}}), 401),
+        (json!({"token_type": "refresh_token"}), 401),
+    ] {
+        claims["active"] = true.into();
+        let body = claims.to_string();
+        let server = Upstream::respond(move |_| Response::ok(body.clone()));
+        let upstream = Upstream::start("hello");
+        let node = Node::with_route_to(&upstream, &[]);
+        let config = json!({"introspection_url": server.url(), "authorization_value": "Basic x"});
+        node.add_plugin("oauth2-introspection", config);
+        let response = node.proxy.get("/?access_token=a");
+        assert_eq!(response.status, expected, "{claims}");
+    }
+}

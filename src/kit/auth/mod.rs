@@ -9,6 +9,7 @@
 //! ([`unverified`]). Identity headers sent by the client never reach the service
 //! after authentication.
 
+pub mod access_token;
 pub mod acl_group;
 pub mod api_key;
 pub mod client_certificate;

@@ -29,6 +29,9 @@
 //! `X-Credential-Nbf`, `X-Credential-Sub`, `X-Credential-Aud`, `X-Credential-Iss` and
 //! `X-Credential-Jti`. `X-Credential-Identifier` is the token's `username`, `sub` or `client_id`.
 //!
+//! Even if the server says that a token is active, it is rejected after its `exp`, before its
+//! `nbf`, if it is bound to a DPoP key (`cnf.jkt`), or if its `token_type` is `refresh_token`.
+//!
 //! The server's response is remembered for `ttl` seconds, but not after the token has expired. A
 //! token that is revoked can be used until then.
 //!
@@ -57,7 +60,7 @@ use serde_json::{Map, Value, json};
 
 use crate::http::query::{self, QueryValue};
 use crate::http::syntax::is_token;
-use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
+use crate::kit::auth::{self, AuthFailure, AuthenticatedClient, access_token};
 use crate::kit::shared_results::{SharedResults, result_key};
 use crate::kit::unique_json;
 use crate::model::Consumer;
@@ -226,9 +229,14 @@ impl OAuth2Introspection {
         let result = self
             .results
             .get(key, || self.introspect(token, path, method));
+        let is_usable = |claims: &Map<String, Value>| {
+            let now = x.timing.unix_time().as_secs_f64();
+            access_token::check_times(claims, now, 0.0).is_ok()
+                && access_token::check_bearer(claims).is_ok()
+        };
         match result.await {
-            Ok(Some(claims)) => Ok(claims),
-            Ok(None) => Err(unauthorized(
+            Ok(Some(claims)) if is_usable(&claims) => Ok(claims),
+            Ok(_) => Err(unauthorized(
                 "invalid_token",
                 "The access token is invalid or has expired",
             )),

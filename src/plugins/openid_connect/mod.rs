@@ -58,6 +58,7 @@
 //! Upstreams get the access token in `Authorization`. `upstream_headers_claims` sends claims in
 //! other headers.
 //!
+//! Tokens whose `token_type` is `refresh_token` are not accepted as access tokens.
 //! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. Those that are bound to a client
 //! certificate (`cnf.x5t#S256`) are accepted without it, as in Kong with
 //! `proof_of_possession_mtls = off`.

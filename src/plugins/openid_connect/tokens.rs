@@ -31,6 +31,7 @@ impl OpenIdConnect {
             identity.access_token = Some(Arc::new(claims));
             if self.config.credentials.introspect_jwt_tokens {
                 let claims = Box::pin(self.introspect(x, &text)).await?;
+                self.check_times(x, &claims)?;
                 check_bearer(&claims)?;
                 identity.introspection = Some(claims);
             }
@@ -136,17 +137,7 @@ impl OpenIdConnect {
     /// Checks `exp` and `nbf`, if the claims have them.
     fn check_times(&self, x: &Exchange, claims: &Object) -> Result<(), OidcFailure> {
         let (now, leeway) = (unix_time(x), self.config.access.leeway);
-        let times = ["exp", "nbf"].map(|name| claims.get(name).map(|time| time.as_f64()));
-        match times {
-            [Some(None), _] | [_, Some(None)] => Err(invalid_token()),
-            [Some(Some(end)), _] if end + leeway <= now => {
-                Err(OidcFailure::unauthorized("the token has expired"))
-            }
-            [_, Some(Some(start))] if start > now + leeway => {
-                Err(OidcFailure::unauthorized("the token is not valid yet"))
-            }
-            _ => Ok(()),
-        }
+        auth::access_token::check_times(claims, now, leeway).map_err(OidcFailure::unauthorized)
     }
 
     /// Whether this is the name of the provider.
@@ -300,13 +291,8 @@ fn audience_list(claim: &Value) -> Value {
     }
 }
 
-/// Rejects a token that is bound to a DPoP key. Its owner would never send it as a bearer token
-/// (RFC 9449, section 7.2).
 fn check_bearer(claims: &Object) -> Result<(), OidcFailure> {
-    match claims.get("cnf").is_some_and(|key| !key["jkt"].is_null()) {
-        true => Err(OidcFailure::unauthorized("the token needs a DPoP proof")),
-        false => Ok(()),
-    }
+    auth::access_token::check_bearer(claims).map_err(OidcFailure::unauthorized)
 }
 
 /// Checks that a token expires.

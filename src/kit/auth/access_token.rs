@@ -1,0 +1,28 @@
+//! Checks the claims of OAuth 2.0 access tokens, from the token itself or from introspection. `Err`
+//! is why a token can't be used.
+
+use serde_json::{Map, Value};
+
+/// Checks `exp` and `nbf`, if the claims have them. `now` and `leeway` are in seconds.
+pub fn check_times(claims: &Map<String, Value>, now: f64, leeway: f64) -> Result<(), &'static str> {
+    match ["exp", "nbf"].map(|name| claims.get(name).map(Value::as_f64)) {
+        [Some(None), _] | [_, Some(None)] => Err("the token is invalid"),
+        [Some(Some(end)), _] if end + leeway <= now => Err("the token has expired"),
+        [_, Some(Some(start))] if start > now + leeway => Err("the token is not valid yet"),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects refresh tokens, which servers also report as active, and tokens that are bound to a DPoP
+/// key, whose owners would never send them as bearer tokens (RFC 9449, section 7.2).
+pub fn check_bearer(claims: &Map<String, Value>) -> Result<(), &'static str> {
+    if claims.get("cnf").is_some_and(|key| !key["jkt"].is_null()) {
+        return Err("the token needs a DPoP proof");
+    }
+    match claims.get("token_type").and_then(Value::as_str) {
+        Some(kind) if kind.eq_ignore_ascii_case("refresh_token") => {
+            Err("the token is a refresh token")
+        }
+        _ => Ok(()),
+    }
+}
