@@ -43,6 +43,13 @@
 //! works. With `STRICT`, they are rejected, also if they name neither an OCSP server nor a list.
 //! While a server fails, its last response is used until it expires.
 //!
+//! Intermediate CA certificates in the chain are checked in the same way, if they name an OCSP
+//! server or a list. The CA certificate at which the chain ends is not: a root or, with
+//! `allow_partial_chain`, any in `ca_certificates`.
+//!
+//! If a certificate is accepted although its status is unknown, the log has a warning, once per
+//! `cache_ttl`. Use `SKIP` if your authority publishes no status.
+//!
 //! # Scope
 //! Global, service or route.
 //!

@@ -31,7 +31,10 @@ impl Authority {
 
     /// An authority whose certificate is issued by another one.
     fn issued_by(parent: Option<&Self>) -> Self {
-        let mut params = CertificateParams::default();
+        Self::with(parent, CertificateParams::default())
+    }
+
+    fn with(parent: Option<&Self>, mut params: CertificateParams) -> Self {
         let name = if parent.is_some() {
             "Issuer"
         } else {
@@ -305,6 +308,85 @@ fn revocation_lists_contain_revoked_certificates() {
         });
         assert_eq!(statuses(&authority, &certificate), expected, "{name}");
     }
+}
+
+/// Gives a certificate this serial number, and the list that the server has.
+fn add_list(params: &mut CertificateParams, serial: u64, server: &Upstream) {
+    params.serial_number = Some(SerialNumber::from(serial));
+    let uris = vec![server.url()];
+    params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
+}
+
+fn serve(list: String) -> Upstream {
+    Upstream::respond(move |_| Response::ok(list.clone()))
+}
+
+#[test]
+fn lists_of_openssl_with_and_without_extensions() {
+    let scope = |only| format!("crl_extensions=e\n[e]\nissuingDistributionPoint=critical,{only}");
+    let (read, ignored) = ([["200", "200"], ["401", "401"]], [["200", "401"]; 2]);
+    // with a reason, the list has version 2
+    for (reason, more, expected) in [
+        ("", String::new(), read),
+        (",keyCompromise", String::new(), read),
+        ("", scope("onlyuser:TRUE"), read),
+        ("", scope("onlyCA:TRUE"), ignored),
+        ("", scope("fullname:URI:http://other.test"), ignored),
+    ] {
+        let authority = Authority::new();
+        let index = format!("R\t400101000000Z\t250101000000Z{reason}\t02\tunknown\t/CN=a\n");
+        authority.files.write("index.txt", index);
+        let config = format!("[ca]\ndefault_ca=a\n[a]\ndatabase=index.txt\n{more}\n");
+        authority.files.write("ca.cnf", config);
+        let output = Command::new("openssl")
+            .args(["ca", "-gencrl", "-config", "ca.cnf", "-crldays", "1"])
+            .args(["-cert", "ca.crt", "-keyfile", "ca.key", "-md", "sha256"])
+            .current_dir(&authority.files)
+            .output()
+            .expect("openssl runs");
+        assert!(output.status.success(), "{output:?}");
+        let server = serve(String::from_utf8(output.stdout).expect("a text"));
+        for (serial, expected) in (1..).zip(expected) {
+            let anna = authority.issue("anna", |params| add_list(params, serial, &server));
+            assert_eq!(statuses(&authority, &anna)[1..], expected, "{reason}{more}");
+        }
+    }
+}
+
+#[test]
+fn certificates_of_revoked_authorities_are_rejected() {
+    let root = Authority::new();
+    let of_root = serve(root.revocation_list());
+    for (serial, expected) in [
+        (None, ["200", "200", "200"]),
+        (Some(1), ["200", "200", "200"]),
+        (Some(2), ["200", "401", "401"]),
+    ] {
+        let mut params = CertificateParams::default();
+        if let Some(serial) = serial {
+            add_list(&mut params, serial, &of_root);
+        }
+        let authority = Authority::with(Some(&root), params);
+        let server = serve(authority.revocation_list());
+        let anna = authority.issue("anna", |params| add_list(params, 1, &server));
+        let own = std::fs::read_to_string(&anna[1]).expect("a certificate");
+        std::fs::write(&anna[1], own + &authority.issuer.pem()).expect("written");
+        assert_eq!(statuses(&root, &anna), expected, "{serial:?}");
+    }
+}
+
+#[test]
+fn accepting_an_unknown_status_is_logged_once() {
+    let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
+    let node = Node::with_route_to(&upstream, &[]);
+    authority.protect(&node, "", json!({"skip_consumer_lookup": true}));
+    let forged = serve(Authority::new().revocation_list());
+    let anna = authority.issue("anna", |params| add_list(params, 2, &forged));
+    for _ in 0..3 {
+        assert_eq!(status(&node, &anna), "200");
+    }
+    wait_for("the warning", || node.log().contains("isn't signed by"));
+    assert_eq!(node.log().matches("it may be revoked").count(), 1);
 }
 
 /// These options for `mtls-auth` and for `header-cert-auth`.

@@ -6,14 +6,17 @@
 
 pub mod config;
 mod der;
+mod list;
 pub mod names;
 mod ocsp;
 pub mod revocation;
+mod signed;
 pub mod text;
 mod trust;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -132,7 +135,11 @@ struct TrustedCertificate {
     names: CertificateNames,
     /// IDs of the CA certificates in its chain. That of the issuer comes first.
     authorities: Vec<Uuid>,
-    revocation: RevocationSources,
+    /// For the intermediate CA certificates that can be revoked, from the root down, and then for
+    /// this one. In this order, no server is asked that a revoked authority has named.
+    revocation: Vec<RevocationSources>,
+    /// Whether the log says that it was accepted with an unknown status.
+    is_reported: AtomicBool,
 }
 
 impl TrustedCertificate {
@@ -141,14 +148,24 @@ impl TrustedCertificate {
         if chain.len() > MAX_CHAIN {
             return Err(webpki::Error::MaximumPathDepthExceeded);
         }
-        let issuer = trust.verify(chain, None)?;
+        let path = trust.verify(chain)?;
+        let mut revocation = Vec::new();
+        for issued in &path.certificates {
+            let parsed = parse_x509_certificate(&issued.der);
+            let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
+            let sources = RevocationSources::of(&parsed, issued);
+            if sources.has_any || issued.der == chain[0] {
+                revocation.push(sources);
+            }
+        }
         let parsed = parse_x509_certificate(&chain[0]);
         let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
         let rest = parsed.validity().time_to_expiration().unwrap_or_default();
         let certificate = Self {
             names: CertificateNames::of(&parsed),
-            authorities: issuer.authorities,
-            revocation: RevocationSources::of(&parsed, issuer.key),
+            authorities: path.authorities,
+            revocation,
+            is_reported: AtomicBool::new(false),
         };
         Ok((certificate, Duration::try_from(rest).unwrap_or_default()))
     }
@@ -229,7 +246,7 @@ impl CertificateAuth {
         let trust = self.trust_store(x);
         let key = key(&trust, chain);
         let reason = match self.trusted(key, &trust, chain) {
-            Ok(certificate) => match self.revocation_error(&certificate, &trust, chain).await {
+            Ok(certificate) => match self.revocation_error(x, &certificate).await {
                 None => {
                     x.authenticated.certificate = Some(true);
                     return Ok(certificate);
@@ -290,26 +307,40 @@ impl CertificateAuth {
         result
     }
 
-    /// Why the certificate can't be used, if it is revoked or might be.
+    /// Why the certificate can't be used, if it or one of its authorities is revoked or might be.
     async fn revocation_error(
         &self,
+        x: &Exchange,
         certificate: &TrustedCertificate,
-        trust: &TrustStore,
-        chain: &[Vec<u8>],
     ) -> Option<String> {
         if self.options.revocation_mode == RevocationMode::Skip {
             return None;
         }
-        let sources = &certificate.revocation;
-        // clients can add certificates to the chain, which must not hide a known status
-        let key = key(trust, &chain[..1]);
-        match Box::pin(self.revocation.is_revoked(key, sources, chain, trust)).await {
-            Ok(revoked) => revoked.then(|| "it is revoked".to_owned()),
-            Err(error) if self.options.revocation_mode == RevocationMode::Strict => {
-                Some(format!("cannot check whether it is revoked: {error}"))
+        let mut unknown = None;
+        for sources in &certificate.revocation {
+            let name = &sources.name;
+            match Box::pin(self.revocation.is_revoked(sources)).await {
+                Ok(false) => {}
+                Ok(true) => return Some(format!("'{name}' is revoked")),
+                Err(error) if self.options.revocation_mode == RevocationMode::Strict => {
+                    return Some(format!("cannot check whether '{name}' is revoked: {error}"));
+                }
+                Err(error) => unknown = unknown.or(Some((name, error))),
             }
-            Err(_) => None,
         }
+        if let Some((name, error)) = unknown
+            && !certificate.is_reported.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                request_id = x.request_id.as_str(),
+                subject = certificate.names.subject,
+                unchecked = name.as_str(),
+                error,
+                "client certificate accepted although it may be revoked; set \
+                 'revocation_check_mode' to STRICT to reject it, or to SKIP not to check"
+            );
+        }
+        None
     }
 
     fn client<M: SubjectMapping>(

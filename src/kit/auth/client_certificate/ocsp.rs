@@ -2,19 +2,18 @@
 
 use std::time::{Duration, SystemTime};
 
-use rustls_pki_types::{
-    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime,
-};
+use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use sha1::{Digest, Sha1};
 use time::PrimitiveDateTime;
 use time::macros::format_description;
-use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, RawPublicKeyEntity};
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
 use x509_parser::certificate::X509Certificate;
 
 use super::der::{
     BIT_STRING, DerElement, DerReader, ENUMERATED, GENERALIZED_TIME, INTEGER, OBJECT_ID,
     OCTET_STRING, SEQUENCE, element,
 };
+use super::signed::SignedData;
 
 /// SHA-1, as AlgorithmIdentifier. All servers support it. It only identifies the certificate.
 const SHA1: &[u8] = &[
@@ -100,20 +99,11 @@ impl OcspSubject {
         }
         let basic = basic_response(outer).ok_or(MALFORMED)?;
         let mut basic = DerReader(basic).enter(SEQUENCE).ok_or(MALFORMED)?;
-        let data = basic.next().ok_or(MALFORMED)?;
-        let algorithm = basic.read(SEQUENCE).ok_or(MALFORMED)?;
-        let [0, signature @ ..] = basic.read(BIT_STRING).ok_or(MALFORMED)? else {
-            return Err(MALFORMED);
-        };
-        let signed = SignedResponse {
-            data: data.encoded,
-            algorithm,
-            signature,
-        };
-        if !signed.is_of_issuer(self) && !signed.is_of_delegate(self, basic) {
+        let signed = SignedData::read(&mut basic).ok_or(MALFORMED)?;
+        if !signed.is_signed_with(&self.issuer_key) && !signed.is_of_delegate(self, basic) {
             return Err("the response isn't signed by the certificate's issuer");
         }
-        self.find(data, now)
+        self.find(signed.data, now)
     }
 
     /// The certificate's status in a ResponseData.
@@ -177,32 +167,7 @@ fn time(text: &[u8]) -> Option<SystemTime> {
     Some(time.assume_utc().into())
 }
 
-struct SignedResponse<'a> {
-    data: &'a [u8],
-    /// The contents of the AlgorithmIdentifier.
-    algorithm: &'a [u8],
-    signature: &'a [u8],
-}
-
-impl SignedResponse<'_> {
-    /// Algorithms that can verify the signature, depending on the type of the key.
-    fn algorithms(&self) -> impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm> {
-        let all = ALL_VERIFICATION_ALGS.iter().copied();
-        all.filter(|known| known.signature_alg_id().as_ref() == self.algorithm)
-    }
-
-    /// Whether the issuer of the certificate has signed the response.
-    fn is_of_issuer(&self, subject: &OcspSubject) -> bool {
-        let key = SubjectPublicKeyInfoDer::from(subject.issuer_key.as_slice());
-        let Ok(key) = RawPublicKeyEntity::try_from(&key) else {
-            return false;
-        };
-        self.algorithms().any(|algorithm| {
-            key.verify_signature(algorithm, self.data, self.signature)
-                .is_ok()
-        })
-    }
-
+impl SignedData<'_> {
     /// Whether a server that the issuer has authorized has signed the response. `rest` may contain
     /// its certificate.
     fn is_of_delegate(&self, subject: &OcspSubject, mut rest: DerReader<'_>) -> bool {
@@ -236,7 +201,7 @@ impl SignedResponse<'_> {
                 is_authorized.is_ok()
                     && algorithms.any(|algorithm| {
                         let signed =
-                            delegate.verify_signature(algorithm, self.data, self.signature);
+                            delegate.verify_signature(algorithm, self.data.encoded, self.signature);
                         signed.is_ok()
                     })
             })

@@ -8,15 +8,14 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
-use rustls_pki_types::CertificateRevocationListDer;
-use rustls_pki_types::pem::PemObject;
 use schema::types::Host;
-use webpki::{CertRevocationList, OwnedCertRevocationList};
+use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
 
+use super::list::{ListSubject, RevocationList};
 use super::ocsp::{CertificateStatus, OcspSubject};
-use super::trust::TrustStore;
+use super::trust::PathCertificate;
 use crate::kit::shared_results::{ResultKey, SharedResults, result_key};
 use crate::services::Services;
 use crate::services::http::{HttpClient, HttpRequest};
@@ -61,7 +60,14 @@ pub fn proxy(host: Option<Host>, port: Option<u16>) -> Option<HttpProxy> {
 /// Where to find out whether a certificate is revoked.
 #[derive(Debug)]
 pub struct RevocationSources {
+    /// Identifies the certificate, whichever chain a client sends with it.
+    key: ResultKey,
+    /// Whether the certificate names a server or a list, even one that can't be used.
+    pub has_any: bool,
+    /// The certificate's subject, for logs.
+    pub name: String,
     subject: Option<OcspSubject>,
+    list_subject: ListSubject,
     /// URLs of OCSP servers.
     servers: Vec<String>,
     /// URLs of revocation lists.
@@ -69,8 +75,8 @@ pub struct RevocationSources {
 }
 
 impl RevocationSources {
-    /// `issuer_key` is the issuer's public key, as SubjectPublicKeyInfo.
-    pub fn of(certificate: &X509Certificate, issuer_key: Vec<u8>) -> Self {
+    pub fn of(certificate: &X509Certificate, issued: &PathCertificate) -> Self {
+        let mut has_any = false;
         let (mut servers, mut lists) = (Vec::new(), Vec::new());
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
@@ -78,9 +84,13 @@ impl RevocationSources {
                     let ocsp = access
                         .iter()
                         .filter(|access| access.access_method.to_id_string() == OCSP);
-                    servers.extend(ocsp.filter_map(|access| url(&access.access_location)));
+                    for access in ocsp {
+                        has_any = true;
+                        servers.extend(url(&access.access_location));
+                    }
                 }
                 ParsedExtension::CRLDistributionPoints(points) => {
+                    has_any = true;
                     for point in points.iter() {
                         if let Some(DistributionPointName::FullName(names)) =
                             &point.distribution_point
@@ -94,8 +104,16 @@ impl RevocationSources {
         }
         servers.truncate(MAX_SOURCES);
         lists.truncate(MAX_SOURCES);
+        let hash = Sha256::new().chain_update(&issued.issuer_key);
         Self {
-            subject: OcspSubject::new(certificate, issuer_key),
+            key: hash
+                .chain_update(certificate.tbs_certificate.as_ref())
+                .finalize()
+                .into(),
+            has_any,
+            name: certificate.subject().to_string(),
+            subject: OcspSubject::new(certificate, issued.issuer_key.clone()),
+            list_subject: ListSubject::new(certificate, issued),
             servers,
             lists,
         }
@@ -122,7 +140,7 @@ pub struct RevocationChecker {
 
 /// What all configurations share.
 struct SharedSources {
-    lists: RefreshedValues<Arc<CertRevocationList<'static>>>,
+    lists: RefreshedValues<Arc<RevocationList>>,
     /// Servers that have failed, and when to ask them again.
     failed: Mutex<LruCache<String, Instant>>,
 }
@@ -144,17 +162,10 @@ impl RevocationChecker {
         }
     }
 
-    /// Whether a certificate is revoked. `Err` is why this can't be found out. `key` identifies the
-    /// certificate, and `trust` has verified its `chain`.
-    pub async fn is_revoked(
-        &self,
-        key: ResultKey,
-        sources: &RevocationSources,
-        chain: &[Vec<u8>],
-        trust: &TrustStore,
-    ) -> Result<bool, String> {
-        let status = self.statuses.get(key, || async {
-            let status = self.status(sources, chain, trust).await?;
+    /// Whether a certificate is revoked. `Err` is why this can't be found out.
+    pub async fn is_revoked(&self, sources: &RevocationSources) -> Result<bool, String> {
+        let status = self.statuses.get(sources.key, || async {
+            let status = self.status(sources).await?;
             let rest = status.expires.duration_since(SystemTime::now());
             Ok((status, rest.unwrap_or_default().min(self.options.refresh)))
         });
@@ -165,12 +176,7 @@ impl RevocationChecker {
         Ok(status.revoked)
     }
 
-    async fn status(
-        &self,
-        sources: &RevocationSources,
-        chain: &[Vec<u8>],
-        trust: &TrustStore,
-    ) -> Result<CertificateStatus, String> {
+    async fn status(&self, sources: &RevocationSources) -> Result<CertificateStatus, String> {
         let mut error = "the certificate has no OCSP server and no revocation list".to_owned();
         for url in &sources.servers {
             let Some(subject) = &sources.subject else {
@@ -188,7 +194,7 @@ impl RevocationChecker {
         }
         for url in &sources.lists {
             let list = self.list(url).await;
-            match list.and_then(|list| status_in(&list, chain, trust)) {
+            match list.and_then(|list| Ok(list.is_revoked(&sources.list_subject)?)) {
                 Ok(revoked) => {
                     // it is read again after `refresh`, but this request must still be able to use
                     // it
@@ -203,10 +209,10 @@ impl RevocationChecker {
         Err(error)
     }
 
-    async fn list(&self, url: &str) -> Result<Arc<CertRevocationList<'static>>, String> {
+    async fn list(&self, url: &str) -> Result<Arc<RevocationList>, String> {
         let list = self.shared.lists.get(result_key(&[url]), || async {
             let bytes = self.fetch(url, None, MAX_LIST).await?;
-            let parsed = tokio::task::spawn_blocking(move || parse(&bytes)).await;
+            let parsed = tokio::task::spawn_blocking(move || RevocationList::parse(&bytes)).await;
             let list = parsed.map_err(|error| error.to_string())??;
             Ok((Arc::new(list), self.options.refresh))
         });
@@ -248,27 +254,6 @@ impl RevocationChecker {
         }
         response
     }
-}
-
-/// Whether the list contains the certificate. The list must be signed by its issuer.
-fn status_in(
-    list: &CertRevocationList<'_>,
-    chain: &[Vec<u8>],
-    trust: &TrustStore,
-) -> Result<bool, String> {
-    match trust.verify(chain, Some(list)) {
-        Ok(_) => Ok(false),
-        Err(webpki::Error::CertRevoked) => Ok(true),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-/// Reads a list in DER or PEM format.
-fn parse(bytes: &[u8]) -> Result<CertRevocationList<'static>, String> {
-    let from_pem = CertificateRevocationListDer::from_pem_slice(bytes);
-    let der = from_pem.as_ref().map_or(bytes, |list| list.as_ref());
-    let list = OwnedCertRevocationList::from_der(der).map_err(|error| error.to_string())?;
-    Ok(list.into())
 }
 
 impl SharedSources {

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use uuid::Uuid;
-use webpki::{
-    ALL_VERIFICATION_ALGS, CertRevocationList, EndEntityCert, ExpirationPolicy, KeyUsage,
-    RevocationCheckDepth, RevocationOptionsBuilder, UnknownStatusPolicy, anchor_from_trusted_cert,
-};
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::parse_x509_certificate;
 
+use super::der::{SEQUENCE, element};
 use crate::model::{CaCertificate, pem};
 
 /// The trusted authorities.
@@ -24,13 +22,23 @@ pub struct TrustStore {
     intermediates: Vec<(Uuid, CertificateDer<'static>)>,
 }
 
-/// What is known about the issuer of a trusted certificate.
+/// The path from a trusted certificate to an authority.
 #[derive(Debug)]
-pub struct TrustedIssuer {
+pub struct TrustedPath {
     /// IDs of the CA certificates in the chain, from the issuer to the root.
     pub authorities: Vec<Uuid>,
+    /// The certificates below the one at which the chain ends. That of the client comes last.
+    pub certificates: Vec<PathCertificate>,
+}
+
+/// A certificate in a trusted path.
+#[derive(Debug)]
+pub struct PathCertificate {
+    pub der: Vec<u8>,
     /// The issuer's public key, as SubjectPublicKeyInfo.
-    pub key: Vec<u8>,
+    pub issuer_key: Vec<u8>,
+    /// Whether the issuer may sign revocation lists.
+    pub issuer_signs_lists: bool,
 }
 
 impl TrustStore {
@@ -82,13 +90,8 @@ impl TrustStore {
             && std::iter::zip(&self.certificates, certificates).all(|(a, b)| Arc::ptr_eq(a, b))
     }
 
-    /// Verifies a client's certificate chain, which starts with its own certificate. With
-    /// `revocations`, the list must also state that this one is not revoked.
-    pub fn verify(
-        &self,
-        chain: &[Vec<u8>],
-        revocations: Option<&CertRevocationList<'_>>,
-    ) -> Result<TrustedIssuer, webpki::Error> {
+    /// Verifies a client's certificate chain, which starts with its own certificate.
+    pub fn verify(&self, chain: &[Vec<u8>]) -> Result<TrustedPath, webpki::Error> {
         let (own, rest) = chain.split_first().ok_or(webpki::Error::BadDer)?;
         let own = CertificateDer::from(own.as_slice());
         let own = EndEntityCert::try_from(&own)?;
@@ -97,21 +100,13 @@ impl TrustStore {
         let intermediates: Vec<_> = sent
             .chain(configured.map(|(_, der)| CertificateDer::from(der.as_ref())))
             .collect();
-        let lists: Vec<_> = revocations.into_iter().collect();
-        let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
-            options
-                .with_depth(RevocationCheckDepth::EndEntity)
-                .with_status_policy(UnknownStatusPolicy::Deny)
-                .with_expiration_policy(ExpirationPolicy::Enforce)
-                .build()
-        });
         let path = own.verify_for_usage(
             ALL_VERIFICATION_ALGS,
             &self.anchors,
             &intermediates,
             UnixTime::now(),
             KeyUsage::client_auth(),
-            revocation,
+            None,
             None,
         )?;
         let mut authorities = Vec::new();
@@ -126,9 +121,28 @@ impl TrustStore {
         let anchors = std::iter::zip(&self.anchors, &self.anchor_ids);
         let root = anchors.filter(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
         authorities.extend(root.map(|(_, id)| *id));
-        Ok(TrustedIssuer {
+        let mut certificates = Vec::new();
+        let mut issuer_key = element(SEQUENCE, &[path.anchor().subject_public_key_info.as_ref()]);
+        let mut issuer_signs_lists = true;
+        let from_root = path.intermediate_certificates().rev();
+        for der in from_root
+            .map(|ca| ca.der().to_vec())
+            .chain([chain[0].clone()])
+        {
+            let (_, parsed) = parse_x509_certificate(&der).map_err(|_| webpki::Error::BadDer)?;
+            let usage = parsed.key_usage().map_err(|_| webpki::Error::BadDer)?;
+            let signs_lists = usage.is_none_or(|usage| usage.value.crl_sign());
+            let key = parsed.public_key().raw.to_vec();
+            certificates.push(PathCertificate {
+                der: der.clone(),
+                issuer_key,
+                issuer_signs_lists,
+            });
+            (issuer_key, issuer_signs_lists) = (key, signs_lists);
+        }
+        Ok(TrustedPath {
             authorities,
-            key: path.issuer_spki().to_vec(),
+            certificates,
         })
     }
 }
