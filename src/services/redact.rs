@@ -30,6 +30,7 @@ const CREDENTIAL_SUFFIXES: &[&str] = &[
     "signature",
     "subscriptionkey",
     "token",
+    "tokenhint",
 ];
 
 /// Credential names that are too short or common to be used as suffixes.

@@ -38,7 +38,7 @@ fn access_logs_contain_no_credentials_and_are_not_readable_by_others() {
     for path in [
         "/?mine=s3cret&a=1",
         "/?apikey=s3cret&a=2",
-        "/?Access-Token=s3cret&a=3",
+        "/?id_token_hint=s3cret&Access-Token=s3cret&a=3",
     ] {
         assert_eq!(node.proxy.send("GET", path, &referer, "").status, 401);
     }
