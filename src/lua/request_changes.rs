@@ -90,7 +90,7 @@ impl RequestChanges {
         // all templates refer to the original request
         let uri = self.uri.as_ref();
         let uri = uri.map(|uri| uri.render(x, &self.owner, in_path));
-        let uri = uri.transpose().map_err(|error| self.failed(&error))?;
+        let uri = uri.transpose().map_err(|error| self.failed(x, &error))?;
         let headers = self.render(&self.headers, x)?;
         let body = match kind {
             Some(_) => self.render(&self.body, x)?,
@@ -131,7 +131,7 @@ impl RequestChanges {
             arguments = Some(all);
         }
         x.upstream.composed |= matches!(self.uri, Some(ConfiguredText::Template(_)));
-        set_target(x, uri.as_deref(), arguments).map_err(|error| self.failed(&error))
+        set_target(x, uri.as_deref(), arguments).map_err(|error| self.failed(x, &error))
     }
 
     fn render<'a, N>(
@@ -146,13 +146,14 @@ impl RequestChanges {
                 let json_type = value.json_type;
                 Ok(FieldValue { text, json_type })
             });
-            rendered.push(change.map_err(|error| self.failed(&error))?);
+            rendered.push(change.map_err(|error| self.failed(x, &error))?);
         }
         Ok(rendered)
     }
 
-    fn failed(&self, error: &RenderError) -> Reply {
-        tracing::warn!(plugin = self.owner.plugin, %error, "template failed");
+    fn failed(&self, x: &Exchange, error: &RenderError) -> Reply {
+        let request_id = x.request_id.as_str();
+        tracing::warn!(plugin = self.owner.plugin, request_id, %error, "template failed");
         Reply::error(500, "An unexpected error occurred")
     }
 

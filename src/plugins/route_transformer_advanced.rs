@@ -193,7 +193,8 @@ impl RouteTransformerAdvanced {
         };
         let rendered = template.render_with(x, &self.owner, convert);
         rendered.map(Some).map_err(|error| {
-            tracing::warn!(plugin = Self::NAME, %error, "template failed");
+            let request_id = x.request_id.as_str();
+            tracing::warn!(plugin = Self::NAME, request_id, %error, "template failed");
             Reply::error(500, "An unexpected error occurred")
         })
     }

@@ -198,3 +198,22 @@ fn paths_run_graphql_queries() {
     let body: Value = serde_json::from_str(&requests[0].text()).expect("JSON");
     assert_eq!(body, json!({"query": query, "variables": {"id": 7}}));
 }
+
+#[test]
+fn failed_templates_are_logged_with_the_request_id() {
+    let template = "$(headers.a.b.c)";
+    for (name, config) in [
+        ("request-transformer", json!({"replace": {"uri": template}})),
+        ("route-transformer-advanced", json!({"path": template})),
+    ] {
+        let upstream = Upstream::start("hello");
+        let node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin(name, config);
+        assert_eq!(node.proxy.get("/").status, 500, "{name}");
+        wait_for("the failure is logged with the ID", || {
+            node.log()
+                .lines()
+                .any(|line| line.contains("template failed") && line.contains("request_id"))
+        });
+    }
+}
