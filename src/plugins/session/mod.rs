@@ -37,6 +37,10 @@
 //! until it expires. With `storage = kong`, sessions are stored with the configuration, so that
 //! copies become invalid, too. Nodes with `database = off` only support `cookie`.
 //!
+//! With `remember`, the two cookies are stored separately, and logging out only invalidates those
+//! that the request contains. Browsers send both. Other clients must do so, too, or the other
+//! cookie stays valid.
+//!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
 //! the consumer.
 //!
