@@ -99,6 +99,7 @@ test("any row is found within 5 seconds", async () => {
 test("long lists scroll smoothly", async () => {
   const page = await open(browser, node, "/consumers");
   await page.getByText("10,000 consumers").first().waitFor();
+  await settle(page);
   const [worked, frames] = [await stopwatch(page), 60];
   await page.evaluate(async (frames) => {
     for (let frame = 0; frame < frames; frame++) {

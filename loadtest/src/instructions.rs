@@ -290,11 +290,13 @@ async fn total(
             scenario.name
         ),
     }
+    // Not gracefully: threads that start during the shutdown can get the number of the worker that
+    // has ended, and callgrind would add their instructions to the worker's.
     troop
         .running
         .service
         .context("it was started here")?
-        .stop()
+        .terminate()
         .await?;
     let files = by_thread(&out)?;
     ensure!(!files.is_empty(), "callgrind wrote no {}-*", out.display());

@@ -69,9 +69,10 @@ impl ChildProcess {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Stops the process gracefully and waits until it has ended.
-    pub async fn stop(mut self) -> Result<()> {
-        signal(self.id(), Signal::SIGTERM);
+    /// Ends the process with a signal that it doesn't handle, and waits until it has ended. Unlike
+    /// with SIGKILL, callgrind still writes its files.
+    pub async fn terminate(mut self) -> Result<()> {
+        signal(self.id(), Signal::SIGALRM);
         let asked = Instant::now();
         while self.runs() {
             if asked.elapsed() > START {

@@ -6,7 +6,11 @@ use crate::support::{Client, Node, Response, free_ports, wait_for};
 
 #[test]
 fn the_configuration_is_shown_without_secrets() {
-    let node = Node::start(&[("pg_password", "hunter2-hunter2"), ("log_level", "info")]);
+    let node = Node::start(&[
+        ("pg_password", "hunter2-hunter2"),
+        ("database", "embedded"),
+        ("log_level", "info"),
+    ]);
     let root = node.admin.get("/");
     assert_eq!(root.json()["configuration"]["pg_password"], "******");
     assert_eq!(root.json()["configuration"]["log_level"], "info");

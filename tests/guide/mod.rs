@@ -28,6 +28,9 @@ fn the_commands_of_the_guide_work() {
     );
 }
 
+/// The ID of the CA certificate in examples.
+const EXAMPLE_AUTHORITY: &str = "2f1c4b0e-7a3d-4c59-9d6e-0b8a5f3e1c27";
+
 /// The commands of the first block, and the text after it.
 fn block(text: &str) -> Option<(&str, &str)> {
     text.split_once("```sh\n")?.1.split_once("```")
@@ -121,6 +124,12 @@ fn complete(example: &str) -> String {
                 file.push_str(&format!("- {{{}}}\n", rest.replace("NAME", name)));
             }
         }
+    }
+    if example.contains(EXAMPLE_AUTHORITY) {
+        let certificate = serde_json::Value::from(include_str!("../conformance/tls/ca.crt"));
+        file.push_str(&format!(
+            "ca_certificates:\n- {{id: {EXAMPLE_AUTHORITY}, cert: {certificate}}}\n"
+        ));
     }
     file
 }

@@ -171,12 +171,14 @@
       <Gap rows={Math.min(view.first, total)} />
       {#each visible as { at, row } (at)}
         <tr aria-rowindex={at + 1} class={{ picked: selection.has(row?.id) }} data-row>
-          {#if row}<Pick path={collection} {row} />{:else}<td class="pick"></td>{/if}
-          {#each columns as { class: kind, cell }}
-            <td class={kind}>
-              {#if row}{@render cell(row)}{:else}<span class="sk"></span>{/if}
-            </td>
-          {/each}
+          {#if row}
+            <Pick path={collection} {row} />
+            {#each columns as { class: kind, cell }}<td class={kind}>{@render cell(row)}</td>{/each}
+          {:else}
+            <!-- a placeholder in each cell would make scrolling slow -->
+            <td class="pick"></td>
+            <td><span class="sk"></span></td>
+          {/if}
         </tr>
       {/each}
       <Gap rows={total - view.last} />

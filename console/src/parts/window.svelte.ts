@@ -3,7 +3,7 @@
 /** The height of a row, as in style.css. */
 export const ROW = 34;
 /** Rows above and below the visible ones. */
-const MARGIN = 12;
+const MARGIN = 6;
 /** Rows are added and removed together, as each time costs a layout. */
 const STEP = 10;
 
@@ -17,7 +17,8 @@ export class RowWindow {
       const above = -table.getBoundingClientRect().top;
       const first = Math.floor((above / ROW - MARGIN) / STEP) * STEP;
       this.first = Math.max(0, first);
-      this.last = Math.max(STEP, Math.ceil(((above + innerHeight) / ROW + MARGIN) / STEP) * STEP);
+      // both ends move in the same frame
+      this.last = Math.max(STEP, first + Math.ceil(innerHeight / ROW) + 2 * MARGIN + STEP);
     };
     update();
     addEventListener("scroll", update, { passive: true });
