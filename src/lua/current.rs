@@ -1,14 +1,13 @@
 //! The request whose Lua code is running on this thread.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
 use mlua::Table;
+use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 use uuid::Uuid;
 
 use crate::http::Headers;
 use crate::plugin::{Env, Exchange, Phases, Reply, Services};
-use crate::services::config_view::EmptyConfig;
 use crate::services::http::{HttpRequest, HttpResponse};
 
 /// The phases that can have Lua code.
@@ -96,14 +95,21 @@ impl LuaOwner {
 #[derive(Debug)]
 pub enum LuaWait {
     /// Send this response and stop.
-    Exit(Reply),
+    Exit(Box<Reply>),
     /// Stop the code, but continue with the request.
     Stop,
-    /// Read the request's body.
+    /// Continue the code later.
+    For(LuaEvent),
+}
+
+/// What Lua code can wait for.
+#[derive(Debug)]
+pub enum LuaEvent {
+    /// The request's body.
     Body,
-    /// Continue after this many seconds.
+    /// The end of this many seconds.
     Sleep(f64),
-    /// Send a request to another server.
+    /// The response to this request to another server.
     Http(Box<HttpRequest>),
 }
 
@@ -122,30 +128,34 @@ pub struct LuaRequest {
     pub received: Option<Result<HttpResponse, String>>,
 }
 
-pub struct CurrentRequest {
-    /// An empty request while no code is running.
-    pub x: Exchange,
+pub struct CurrentRequest<'a> {
+    pub x: &'a mut Exchange,
     pub phase: LuaPhase,
-    /// `None` while no code is running.
-    pub owner: Option<LuaOwner>,
-    pub wait: Option<LuaWait>,
+    pub owner: &'a LuaOwner,
+    pub wait: &'a mut Option<LuaWait>,
 }
 
-thread_local! {
-    static CURRENT: RefCell<CurrentRequest> = RefCell::new(CurrentRequest {
-        x: Exchange::empty(Arc::new(EmptyConfig)),
-        phase: LuaPhase::Log,
-        owner: None,
-        wait: None,
-    });
+impl<'short, 'long: 'short> ReborrowMut<'short> for CurrentRequest<'long> {
+    type Result = CurrentRequest<'short>;
+
+    fn reborrow_mut(&'short mut self) -> Self::Result {
+        CurrentRequest {
+            x: self.x,
+            phase: self.phase,
+            owner: self.owner,
+            wait: self.wait,
+        }
+    }
 }
+
+scoped_thread_local!(static mut CURRENT: for<'a> CurrentRequest<'a>);
 
 /// Access for the functions that Lua code can call.
 pub fn with<T>(action: impl FnOnce(&mut CurrentRequest) -> mlua::Result<T>) -> mlua::Result<T> {
-    CURRENT.with(|current| match current.try_borrow_mut() {
-        Ok(mut current) if current.owner.is_some() => action(&mut current),
-        _ => Err(mlua::Error::runtime("only available during a request")),
-    })
+    if !CURRENT.is_set() {
+        return Err(mlua::Error::runtime("only available during a request"));
+    }
+    CURRENT.with(|mut current| action(&mut current))
 }
 
 /// Makes this request the current one while `run` runs. Returns what the code waits for.
@@ -155,30 +165,12 @@ pub fn enter<T>(
     phase: LuaPhase,
     run: impl FnOnce() -> T,
 ) -> (T, Option<LuaWait>) {
-    swap(x, Some(owner.clone()), phase);
-    let entered = EnteredRequest { x };
-    let result = run();
-    let wait = CURRENT.with_borrow_mut(|current| current.wait.take());
-    drop(entered);
-    (result, wait)
-}
-
-/// Gives the request back when dropped, also after a panic.
-struct EnteredRequest<'x> {
-    x: &'x mut Exchange,
-}
-
-impl Drop for EnteredRequest<'_> {
-    fn drop(&mut self) {
-        swap(self.x, None, LuaPhase::Log);
-    }
-}
-
-fn swap(x: &mut Exchange, owner: Option<LuaOwner>, phase: LuaPhase) {
-    CURRENT.with_borrow_mut(|current| {
-        std::mem::swap(&mut current.x, x);
-        current.owner = owner;
-        current.phase = phase;
-        current.wait = None;
-    });
+    let mut wait = None;
+    let current = CurrentRequest {
+        x,
+        phase,
+        owner,
+        wait: &mut wait,
+    };
+    (CURRENT.set(current, run), wait)
 }

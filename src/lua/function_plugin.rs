@@ -85,6 +85,10 @@ macro_rules! function_plugin {
                 PhaseCode::new(Self::NAME, sources, env).map(Self)
             }
 
+            fn phases(&self) -> Option<Phases> {
+                Some(self.0.phases())
+            }
+
             fn certificate(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
                 self.0.certificate(server_name);
                 None

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use schema::Violations;
 
 pub use super::current::LuaPhase;
-use super::current::{LuaOwner, LuaRequest, LuaWait};
+use super::current::{LuaEvent, LuaOwner, LuaRequest};
 use super::native::apply_early;
 use super::source::{LuaChunk, LuaHandler, LuaScope, LuaSource};
-use super::worker::{LuaCall, LuaWorker};
+use super::worker::{LuaCall, LuaProgress, LuaWorker};
 use super::{check_permission, message};
 use crate::http::Need;
 use crate::kit::durations;
@@ -87,6 +87,12 @@ impl PhaseCode {
         }
     }
 
+    /// The phases that the plugin needs.
+    pub fn phases(&self) -> Phases {
+        // headers that code sets before there is a response are added by the header filter
+        self.phases.or(Phases::HEADER_FILTER)
+    }
+
     fn has(&self, phase: LuaPhase) -> bool {
         self.phases.has(phase.of_plugin())
     }
@@ -143,14 +149,14 @@ impl PhaseCode {
         let result = LuaWorker::current()
             .and_then(|worker| Ok((worker.call(&self.source, &self.owner, phase)?, worker)))
             .map_err(|error| message(&error))
-            .and_then(|(mut call, worker)| worker.resume(&mut call, x, &self.owner));
+            .and_then(|(call, worker)| worker.resume(call, x, &self.owner));
         match result {
-            Ok(None | Some(LuaWait::Stop)) => true,
-            Ok(Some(LuaWait::Exit(reply))) => {
-                replace_response(x, reply);
+            Ok(LuaProgress::Ended(None)) => true,
+            Ok(LuaProgress::Ended(Some(reply))) => {
+                replace_response(x, *reply);
                 true
             }
-            Ok(Some(LuaWait::Body | LuaWait::Sleep(_) | LuaWait::Http(_))) => {
+            Ok(LuaProgress::Waiting(..)) => {
                 self.report(x, phase, "cannot wait in this phase");
                 false
             }
@@ -184,7 +190,7 @@ impl PhaseCode {
         let result = LuaWorker::current()
             .and_then(|worker| Ok((worker.call(&self.source, &self.owner, phase)?, worker)))
             .map_err(|error| message(&error))
-            .and_then(|(mut call, worker)| worker.filter(&mut call, x, &self.owner, chunk, last));
+            .and_then(|(call, worker)| worker.filter(call, x, &self.owner, chunk, last));
         *chunk = match result {
             Ok(changed) => changed.into(),
             Err(error) => {
@@ -221,30 +227,30 @@ pub async fn run_to_end(
     owner: &LuaOwner,
 ) -> Result<PhaseResult, String> {
     loop {
-        match worker.resume(&mut call, x, owner)? {
-            None | Some(LuaWait::Stop) => return Ok(Ok(())),
-            Some(LuaWait::Exit(reply)) => return Ok(Err(reply)),
-            // boxed to keep the future small, as most code never waits
-            Some(wait) => {
-                if let Err(reply) = Box::pin(wait_for(wait, x, owner)).await {
+        match worker.resume(call, x, owner)? {
+            LuaProgress::Ended(None) => return Ok(Ok(())),
+            LuaProgress::Ended(Some(reply)) => return Ok(Err(*reply)),
+            LuaProgress::Waiting(waiting, event) => {
+                // boxed to keep the future small, as most code never waits
+                if let Err(reply) = Box::pin(wait_for(event, x, owner)).await {
                     return Ok(Err(reply));
                 }
+                call = *waiting;
             }
         }
     }
 }
 
-async fn wait_for(wait: LuaWait, x: &mut Exchange, owner: &LuaOwner) -> PhaseResult {
-    match wait {
-        LuaWait::Body => drop(form::bytes(x, MAX_BODY, Need::Required).await?),
-        LuaWait::Sleep(seconds) => {
+async fn wait_for(event: LuaEvent, x: &mut Exchange, owner: &LuaOwner) -> PhaseResult {
+    match event {
+        LuaEvent::Body => drop(form::bytes(x, MAX_BODY, Need::Required).await?),
+        LuaEvent::Sleep(seconds) => {
             tokio::time::sleep(durations::seconds(seconds).min(MAX_SLEEP)).await;
         }
-        LuaWait::Http(request) => {
+        LuaEvent::Http(request) => {
             let response = owner.services.http.send(*request).await;
             x.shared::<LuaRequest>().received = Some(response.map_err(|error| error.to_string()));
         }
-        LuaWait::Exit(_) | LuaWait::Stop => {}
     }
     Ok(())
 }

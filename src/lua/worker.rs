@@ -9,11 +9,12 @@ use std::time::Duration;
 use ahash::AHashMap;
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
+use mlua::thread::ThreadStatus;
 use mlua::{
     Function, LightUserData, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value,
 };
 
-use super::current::{LuaOwner, LuaPhase, LuaRequest, LuaWait, enter, with};
+use super::current::{LuaEvent, LuaOwner, LuaPhase, LuaRequest, LuaWait, enter, with};
 use super::limits::{self, MAX_MEMORY, MAX_TIME};
 use super::source::{LuaHandler, LuaScope, LuaSource};
 use super::{json, message, native};
@@ -65,10 +66,8 @@ pub struct LuaWorker {
     serve: Function,
     /// Coroutines that have finished a phase.
     idle: RefCell<Vec<Thread>>,
-    /// The names of [`LuaPhase::ALL`].
-    phases: Vec<LuaString>,
     /// The code of plugins that was already loaded, by the number of its source.
-    loaded: RefCell<AHashMap<u64, LoadedCode>>,
+    loaded: RefCell<AHashMap<u64, Rc<LoadedCode>>>,
     /// Number of loaded sources at which those that no longer exist are removed.
     purge_at: Cell<usize>,
 }
@@ -76,20 +75,27 @@ pub struct LuaWorker {
 /// Code in Lua's memory.
 struct LoadedCode {
     source: Weak<LuaSource>,
+    /// ID of the plugin row.
     plugin: LuaString,
-    /// The functions of each group.
+    /// The functions of each group, with the names of their `phase` and `plugin`.
     groups: Vec<Table>,
 }
 
 /// Running code, which may be waiting.
 pub struct LuaCall {
     thread: Thread,
-    /// The functions of a phase, until they are started.
-    code: Option<Table>,
-    plugin: LuaString,
+    code: Rc<LoadedCode>,
+    is_started: bool,
     phase: LuaPhase,
     /// Remaining run time.
     left: Duration,
+}
+
+/// How far code has run.
+pub enum LuaProgress {
+    /// With the response, if it has sent one.
+    Ended(Option<Box<Reply>>),
+    Waiting(Box<LuaCall>, LuaEvent),
 }
 
 impl LuaWorker {
@@ -129,15 +135,11 @@ impl LuaWorker {
             .set_name("=[init]")
             .call((native, files))?;
         limits::watch(&lua)?;
-        let phases = LuaPhase::ALL
-            .iter()
-            .map(|phase| lua.create_string(phase.name()));
         Ok(Self {
             number,
             state: library.get("state")?,
             serve: library.get("serve")?,
             idle: RefCell::default(),
-            phases: phases.collect::<mlua::Result<_>>()?,
             library,
             loaded: RefCell::default(),
             purge_at: Cell::new(MIN_PURGE),
@@ -156,15 +158,15 @@ impl LuaWorker {
         owner: &LuaOwner,
         phase: LuaPhase,
     ) -> mlua::Result<LuaCall> {
-        let (code, plugin) = self.code(source, owner, phase as usize)?;
+        let code = self.code(source, owner)?;
         let idle = self.idle.borrow_mut().pop();
         Ok(LuaCall {
             thread: match idle {
                 Some(thread) => thread,
                 None => self.lua.create_thread(self.serve.clone())?,
             },
-            code: Some(code),
-            plugin,
+            code,
+            is_started: false,
             phase,
             left: MAX_TIME,
         })
@@ -174,42 +176,51 @@ impl LuaWorker {
     pub fn timer_call(&self, owner: &LuaOwner, function: &Function) -> mlua::Result<LuaCall> {
         Ok(LuaCall {
             thread: self.lua.create_thread(function.clone())?,
-            code: None,
-            plugin: self.lua.create_string(owner.id.to_string())?,
+            code: Rc::new(LoadedCode {
+                source: Weak::new(),
+                plugin: self.lua.create_string(owner.id.to_string())?,
+                groups: Vec::new(),
+            }),
+            // it has no arguments
+            is_started: true,
             phase: LuaPhase::Timer,
             left: MAX_TIME,
         })
     }
 
-    /// The functions of a group, and the ID of the plugin.
-    fn code(
-        &self,
-        source: &Arc<LuaSource>,
-        owner: &LuaOwner,
-        group: usize,
-    ) -> mlua::Result<(Table, LuaString)> {
-        let mut all = self.loaded.borrow_mut();
-        if !all.contains_key(&source.number) {
-            // code of configurations that no longer exist
-            if all.len() >= self.purge_at.get() {
-                all.retain(|_, loaded| loaded.source.strong_count() > 0);
-                self.purge_at.set(2 * all.len().max(MIN_PURGE));
-            }
-            all.insert(source.number, self.load(source, owner)?);
+    fn code(&self, source: &Arc<LuaSource>, owner: &LuaOwner) -> mlua::Result<Rc<LoadedCode>> {
+        if let Some(loaded) = self.loaded.borrow().get(&source.number) {
+            return Ok(Rc::clone(loaded));
         }
-        let loaded = &all[&source.number];
-        Ok((loaded.groups[group].clone(), loaded.plugin.clone()))
+        let loaded = Rc::new(self.load(source, owner)?);
+        let mut all = self.loaded.borrow_mut();
+        // code of configurations that no longer exist
+        if all.len() >= self.purge_at.get() {
+            all.retain(|_, loaded| loaded.source.strong_count() > 0);
+            self.purge_at.set(2 * all.len().max(MIN_PURGE));
+        }
+        all.insert(source.number, Rc::clone(&loaded));
+        Ok(loaded)
     }
 
     fn load(&self, source: &Arc<LuaSource>, owner: &LuaOwner) -> mlua::Result<LoadedCode> {
         let plugin = self.lua.create_string(owner.id.to_string())?;
-        if let Some(handler) = &source.handler {
-            return Ok(LoadedCode {
-                source: Arc::downgrade(source),
-                groups: self.load_handler(handler, owner, &plugin)?,
-                plugin,
-            });
+        let groups = match &source.handler {
+            Some(handler) => self.load_handler(handler, owner, &plugin)?,
+            None => self.load_chunks(source, owner)?,
+        };
+        for (group, phase) in groups.iter().zip(LuaPhase::ALL) {
+            group.raw_set("phase", phase.name())?;
+            group.raw_set("plugin", &plugin)?;
         }
+        Ok(LoadedCode {
+            source: Arc::downgrade(source),
+            plugin,
+            groups,
+        })
+    }
+
+    fn load_chunks(&self, source: &LuaSource, owner: &LuaOwner) -> mlua::Result<Vec<Table>> {
         let environment = match source.scope {
             LuaScope::Template => self.library.get("templates")?,
             LuaScope::Expression => self.environment("expressions", &owner.services.lua)?,
@@ -232,11 +243,7 @@ impl LuaWorker {
             code.set("started", self.lua.create_table()?)?;
             groups.push(code);
         }
-        Ok(LoadedCode {
-            source: Arc::downgrade(source),
-            plugin,
-            groups,
-        })
+        Ok(groups)
     }
 
     /// The functions of a handler, by phase. The first configuration of a plugin also runs its
@@ -388,11 +395,10 @@ impl LuaWorker {
         owner: &LuaOwner,
         phase: LuaPhase,
         x: &mut Exchange,
-        call: impl FnOnce(Table) -> mlua::Result<R>,
+        call: impl FnOnce(&Table) -> mlua::Result<R>,
     ) -> Result<R, String> {
-        let code = self.code(source, owner, 0);
-        let (code, plugin) = code.map_err(|error| message(&error))?;
-        self.run_now(owner, phase, x, &plugin, || call(code))
+        let code = self.code(source, owner).map_err(|error| message(&error))?;
+        self.run_now(owner, phase, x, &code.plugin, || call(&code.groups[0]))
     }
 
     /// Runs a function that cannot wait. `plugin` is the ID of the plugin row.
@@ -421,51 +427,52 @@ impl LuaWorker {
         }
     }
 
-    /// Runs code until it ends or waits. `None` if it has ended.
+    /// Runs code until it ends or waits.
     pub fn resume(
         &self,
-        call: &mut LuaCall,
+        mut call: LuaCall,
         x: &mut Exchange,
         owner: &LuaOwner,
-    ) -> Result<Option<LuaWait>, String> {
-        let first = call.code.take().map(|code| {
-            let phase = &self.phases[call.phase as usize];
-            (code, phase, &call.plugin, self.tables(x).cloned())
-        });
-        if first.is_none() {
-            self.prepare(call.phase, &call.plugin, x)
+    ) -> Result<LuaProgress, String> {
+        let tables = self.tables(x).cloned();
+        if call.is_started {
+            self.prepare(call.phase, &call.code.plugin, x)
                 .map_err(|error| message(&error))?;
         }
         limits::start(call.left);
-        let (result, wait) = enter(x, owner, call.phase, || match first {
-            Some(arguments) => call.thread.resume::<Value>(arguments),
-            None => call.thread.resume(()),
+        let (result, wait) = enter(x, owner, call.phase, || match call.is_started {
+            true => call.thread.resume::<Value>(()),
+            false => call
+                .thread
+                .resume((&call.code.groups[call.phase as usize], tables)),
         });
         if wait.is_some() {
-            call.left = limits::left();
+            (call.left, call.is_started) = (limits::left(), true);
         }
         let stopped = limits::stop(&self.lua);
         self.limit_memory();
         let yielded = stopped
             .and(result)
             .map_err(|error| self.located(call.phase, message(&error)))?;
-        if matches!(yielded, Value::LightUserData(DONE)) {
-            let mut idle = self.idle.borrow_mut();
-            if idle.len() < MAX_IDLE {
-                idle.push(call.thread.clone());
-            }
+        let is_done = matches!(yielded, Value::LightUserData(DONE));
+        let reply = match wait {
+            Some(LuaWait::Exit(reply)) => Some(reply),
+            Some(LuaWait::Stop) => None,
             // `pcall` can catch the error of a function that was unable to yield
-            return match wait {
-                None | Some(LuaWait::Exit(_) | LuaWait::Stop) => Ok(wait),
-                Some(_) => Err("cannot wait in a function that is called from C".to_owned()),
-            };
-        }
-        match wait {
-            None if call.thread.status() == mlua::thread::ThreadStatus::Resumable => {
-                Err("attempt to yield outside of a coroutine".to_owned())
+            Some(LuaWait::For(_)) if is_done => {
+                return Err("cannot wait in a function that is called from C".to_owned());
             }
-            wait => Ok(wait),
+            Some(LuaWait::For(event)) => return Ok(LuaProgress::Waiting(Box::new(call), event)),
+            None if !is_done && call.thread.status() == ThreadStatus::Resumable => {
+                return Err("attempt to yield outside of a coroutine".to_owned());
+            }
+            None => None,
+        };
+        let mut idle = self.idle.borrow_mut();
+        if is_done && idle.len() < MAX_IDLE {
+            idle.push(call.thread);
         }
+        Ok(LuaProgress::Ended(reply))
     }
 
     /// Names the chunk if an error is reported for Troop's library. Lua forgets who has called a
@@ -494,7 +501,7 @@ impl LuaWorker {
     /// Runs code that filters a chunk of a body. Returns the new chunk.
     pub fn filter(
         &self,
-        call: &mut LuaCall,
+        call: LuaCall,
         x: &mut Exchange,
         owner: &LuaOwner,
         chunk: &[u8],

@@ -1,6 +1,6 @@
 //! A request and its response, as plugins see them.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -51,8 +51,12 @@ pub struct Exchange {
     /// The plugins that apply to this request, by descending priority. Complete after the access
     /// phase, because they can depend on the consumer.
     pub plugins: SmallVec<[Instance; 4]>,
-    plugin_state: SmallVec<[(Uuid, Box<dyn Any>); 2]>,
+    plugin_state: SmallVec<[(StateKey, Box<dyn Any>); 2]>,
 }
+
+/// The type of a value that plugins keep, and the ID of the plugin row unless it is shared.
+#[derive(PartialEq)]
+struct StateKey(TypeId, Uuid);
 
 /// A reference to an entity in the snapshot. It points to the data that the snapshot has derived
 /// from the entity, which is all that most requests need. Only using the entity itself costs
@@ -555,25 +559,39 @@ impl Exchange {
 
     /// A value that several plugins use, by its type. Created if there is none yet.
     pub fn shared<T: Default + 'static>(&mut self) -> &mut T {
-        let known = self.plugin_state.iter().position(is_shared::<T>);
-        let at = known.unwrap_or_else(|| {
-            let value = Box::new(T::default());
-            self.plugin_state.push((Uuid::nil(), value));
-            self.plugin_state.len() - 1
-        });
+        let at = self.find_state::<T>(Uuid::nil());
+        let at = at.unwrap_or_else(|| self.add_state(Uuid::nil(), T::default()));
         let value = self.plugin_state[at].1.downcast_mut();
         value.expect("the value has this type")
     }
 
     /// The value of [`Exchange::shared`], if a plugin has created it.
     pub fn find_shared<T: 'static>(&self) -> Option<&T> {
-        let mut values = self.plugin_state.iter();
-        values.find(|state| is_shared::<T>(state))?.1.downcast_ref()
+        let at = self.find_state::<T>(Uuid::nil())?;
+        self.plugin_state[at].1.downcast_ref()
     }
-}
 
-fn is_shared<T: 'static>((instance, value): &(Uuid, Box<dyn Any>)) -> bool {
-    instance.is_nil() && value.is::<T>()
+    /// Removes the value of [`Exchange::shared`].
+    pub fn take_shared<T: 'static>(&mut self) -> Option<Box<T>> {
+        self.take_state(Uuid::nil())
+    }
+
+    fn find_state<T: 'static>(&self, instance: Uuid) -> Option<usize> {
+        let wanted = StateKey(TypeId::of::<T>(), instance);
+        self.plugin_state.iter().position(|(key, _)| *key == wanted)
+    }
+
+    /// Returns the index of the value.
+    fn add_state<T: 'static>(&mut self, instance: Uuid, value: T) -> usize {
+        let key = StateKey(TypeId::of::<T>(), instance);
+        self.plugin_state.push((key, Box::new(value)));
+        self.plugin_state.len() - 1
+    }
+
+    fn take_state<T: 'static>(&mut self, instance: Uuid) -> Option<Box<T>> {
+        let at = self.find_state::<T>(instance)?;
+        self.plugin_state.swap_remove(at).1.downcast().ok()
+    }
 }
 
 /// A value that a plugin keeps from one phase of a request to a later one. Each has its own type,
@@ -595,24 +613,18 @@ impl<T: 'static> RequestState<T> {
 
     /// Stores the value for a later phase.
     pub fn set(&self, x: &mut Exchange, value: T) {
-        x.plugin_state.push((self.instance, Box::new(value)));
+        x.add_state(self.instance, value);
     }
 
     /// The stored value, if there is one.
     pub fn get<'x>(&self, x: &'x mut Exchange) -> Option<&'x mut T> {
-        x.plugin_state
-            .iter_mut()
-            .filter(|(id, _)| *id == self.instance)
-            .find_map(|(_, value)| value.downcast_mut())
+        let at = x.find_state::<T>(self.instance)?;
+        x.plugin_state[at].1.downcast_mut()
     }
 
     /// Removes and returns the stored value.
     pub fn take(&self, x: &mut Exchange) -> Option<Box<T>> {
-        let at = x
-            .plugin_state
-            .iter()
-            .position(|(id, value)| *id == self.instance && value.is::<T>())?;
-        x.plugin_state.swap_remove(at).1.downcast().ok()
+        x.take_state(self.instance)
     }
 }
 

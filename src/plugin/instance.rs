@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use rustls::sign::CertifiedKey;
@@ -11,10 +12,11 @@ use schema::{
 };
 use serde_json::Value;
 
+use crate::clock;
 use crate::plugin::limits::RequestLimits;
 use crate::plugin::listing::Listing;
 use crate::plugin::panics::{guard, guard_sync};
-use crate::plugin::timed::TimedPlugin;
+use crate::plugin::timed::PluginRuns;
 use crate::plugin::unusable::UnusablePlugin;
 use crate::plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, Scopes, Services,
@@ -156,6 +158,8 @@ impl Descriptor {
         self.can_reject().then(|| Instance {
             descriptor: self,
             id,
+            phases: self.phases,
+            is_timed: false,
             hooks: Arc::new(UnusablePlugin {
                 name: name.into(),
                 id,
@@ -165,10 +169,13 @@ impl Descriptor {
 
     /// Creates an instance from a validated configuration.
     pub fn instance(&'static self, config: Value, env: &Env) -> Result<Instance, Violations> {
+        let hooks = (self.build)(config, env)?;
         Ok(Instance {
             descriptor: self,
             id: env.id,
-            hooks: (self.build)(config, env)?,
+            phases: hooks.phases().unwrap_or(self.phases),
+            is_timed: false,
+            hooks,
         })
     }
 }
@@ -207,19 +214,28 @@ pub struct Instance {
     pub descriptor: &'static Descriptor,
     /// ID of the plugin row.
     pub id: uuid::Uuid,
+    /// See [`Plugin::phases`].
+    pub phases: Phases,
+    is_timed: bool,
     hooks: Arc<dyn Hooks>,
 }
 
 impl Instance {
-    /// The same plugin, which also records when its phases run (see
-    /// [`PluginRuns`](crate::plugin::timed::PluginRuns)).
+    /// The same plugin, which also records when its phases run (see [`PluginRuns`]).
     pub fn timed(&self) -> Self {
         Self {
-            hooks: Arc::new(TimedPlugin {
-                name: self.descriptor.name,
-                hooks: Arc::clone(&self.hooks),
-            }),
+            is_timed: true,
             ..self.clone()
+        }
+    }
+
+    fn start(&self) -> Option<Instant> {
+        self.is_timed.then(clock::read)
+    }
+
+    fn record(&self, x: &mut Exchange, phase: &'static str, started: Option<Instant>) {
+        if let Some(started) = started {
+            PluginRuns::add(x, self.descriptor.name, phase, started);
         }
     }
 
@@ -244,11 +260,17 @@ impl Instance {
     }
 
     pub async fn rewrite(&self, x: &mut Exchange) -> PhaseResult {
-        guard(self.descriptor.name, self.hooks.rewrite(x)).await
+        let started = self.start();
+        let result = guard(self.descriptor.name, self.hooks.rewrite(x)).await;
+        self.record(x, "rewrite", started);
+        result
     }
 
     pub async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        guard(self.descriptor.name, self.hooks.access(x)).await
+        let started = self.start();
+        let result = guard(self.descriptor.name, self.hooks.access(x)).await;
+        self.record(x, "access", started);
+        result
     }
 
     /// See [`Plugin::needs_response`].
@@ -265,7 +287,9 @@ impl Instance {
     }
 
     pub fn header_filter(&self, x: &mut Exchange) {
+        let started = self.start();
         guard_sync(self.descriptor.name, || self.hooks.header_filter(x));
+        self.record(x, "header_filter", started);
     }
 
     pub fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
@@ -279,10 +303,11 @@ impl Instance {
     }
 }
 
-pub(super) type Hook<'a> = Pin<Box<dyn Future<Output = PhaseResult> + 'a>>;
+type Hook<'a> = Pin<Box<dyn Future<Output = PhaseResult> + 'a>>;
 
 /// [`Plugin`] without its associated items, so that it can be used as a trait object.
-pub(super) trait Hooks: Send + Sync {
+trait Hooks: Send + Sync {
+    fn phases(&self) -> Option<Phases>;
     fn certificate(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>>;
     fn named_authorities(&self) -> &[uuid::Uuid];
     fn takes_request(&self, x: &Exchange) -> Option<bool>;
@@ -296,6 +321,10 @@ pub(super) trait Hooks: Send + Sync {
 }
 
 impl<P: Plugin> Hooks for P {
+    fn phases(&self) -> Option<Phases> {
+        Plugin::phases(self)
+    }
+
     fn certificate(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
         Plugin::certificate(self, server_name)
     }

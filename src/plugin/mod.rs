@@ -174,6 +174,11 @@ pub trait Plugin: Sized + Send + Sync + 'static {
         Ok(())
     }
 
+    /// The phases that this configuration needs, if they are fewer than [`Plugin::PHASES`].
+    fn phases(&self) -> Option<Phases> {
+        None
+    }
+
     /// Whether the plugin needs this response as a whole, in [`Plugin::response`]. Called when its
     /// headers are known.
     fn needs_response(&self, _: &Exchange) -> bool {

@@ -1,15 +1,9 @@
 //! Records how long the plugins of a request take, for tracing. Other requests aren't affected.
 
-use std::sync::Arc;
 use std::time::Instant;
-
-use bytes::Bytes;
-use rustls::sign::CertifiedKey;
-use uuid::Uuid;
 
 use crate::clock;
 use crate::plugin::Exchange;
-use crate::plugin::instance::{Hook, Hooks};
 
 /// The plugins that have run on a request, in order. Only recorded if a plugin needs it (see
 /// [`Plugin::times_plugins`](crate::plugin::Plugin::times_plugins)).
@@ -26,74 +20,20 @@ pub struct PluginRun {
     pub finished: Instant,
 }
 
-/// A plugin whose runs are recorded.
-pub(super) struct TimedPlugin {
-    pub name: &'static str,
-    pub hooks: Arc<dyn Hooks>,
-}
-
-impl TimedPlugin {
-    fn record(&self, x: &mut Exchange, phase: &'static str, started: Instant) {
-        x.shared::<PluginRuns>().0.push(PluginRun {
-            plugin: self.name,
+impl PluginRuns {
+    /// Adds a phase that has just finished.
+    pub(super) fn add(
+        x: &mut Exchange,
+        plugin: &'static str,
+        phase: &'static str,
+        started: Instant,
+    ) {
+        x.shared::<Self>().0.push(PluginRun {
+            plugin,
             phase,
             started,
             finished: clock::read(),
         });
-    }
-}
-
-impl Hooks for TimedPlugin {
-    fn certificate(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        self.hooks.certificate(server_name)
-    }
-
-    fn named_authorities(&self) -> &[Uuid] {
-        self.hooks.named_authorities()
-    }
-
-    fn takes_request(&self, x: &Exchange) -> Option<bool> {
-        self.hooks.takes_request(x)
-    }
-
-    fn needs_response(&self, x: &Exchange) -> bool {
-        self.hooks.needs_response(x)
-    }
-
-    fn rewrite<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a> {
-        Box::pin(async move {
-            let started = clock::read();
-            let result = self.hooks.rewrite(x).await;
-            self.record(x, "rewrite", started);
-            result
-        })
-    }
-
-    fn access<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a> {
-        Box::pin(async move {
-            let started = clock::read();
-            let result = self.hooks.access(x).await;
-            self.record(x, "access", started);
-            result
-        })
-    }
-
-    fn response<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a> {
-        self.hooks.response(x)
-    }
-
-    fn header_filter(&self, x: &mut Exchange) {
-        let started = clock::read();
-        self.hooks.header_filter(x);
-        self.record(x, "header_filter", started);
-    }
-
-    fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
-        self.hooks.body_filter(x, chunk, last);
-    }
-
-    fn log(&self, x: &mut Exchange) {
-        self.hooks.log(x);
     }
 }
 

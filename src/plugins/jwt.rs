@@ -45,7 +45,9 @@
 //! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
 //! | 500 | The consumer in `anonymous` doesn't exist |
 
+use std::borrow::Cow;
 use std::num::NonZeroUsize;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -56,13 +58,14 @@ use schema::check::Condition;
 use schema::types::{ForeignKey, Id, Set, Tags};
 use schema::{Check, Entity, EntitySchema, EntityType, Map, Record, Rule, Value, Violations, json};
 use serde::Deserialize;
+use smallvec::SmallVec;
 use uuid::Uuid;
 
 use crate::http::syntax::same_variable;
 use crate::http::{cookie, query};
 use crate::kit::auth::header_credentials::after_scheme;
-use crate::kit::auth::signatures::CachingKey;
 use crate::kit::auth::token::{JsonWebToken, JwtAlgorithm, VerifiedToken, decode_base64};
+use crate::kit::auth::token_cache::TokenCache;
 use crate::kit::auth::unverified;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::model::public_key::PublicKey;
@@ -79,14 +82,27 @@ pub struct Jwt {
     challenge: String,
     challenge_with_error: String,
     keys: Mutex<LruCache<Uuid, CachedPublicKey, ahash::RandomState>>,
+    verified: TokenCache<SignedClaims>,
     services: Arc<Services>,
     credential_locations: Arc<[CredentialLocation]>,
 }
 
+/// What a token with a valid signature says.
+struct SignedClaims {
+    /// The credential as it was when it verified the signature.
+    credential: Arc<JwtSecret>,
+    /// `exp` and `nbf`, if they are numbers.
+    expires: Option<f64>,
+    not_before: Option<f64>,
+}
+
+/// The different tokens of a request, at most two.
+type FoundTokens<'x> = SmallVec<[Cow<'x, str>; 2]>;
+
 /// A parsed public key and its credential.
 struct CachedPublicKey {
     row: Arc<JwtSecret>,
-    key: Arc<CachingKey<ParsedPublicKey>>,
+    key: Arc<ParsedPublicKey>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -215,6 +231,7 @@ impl Plugin for Jwt {
             challenge,
             challenge_with_error,
             keys,
+            verified: TokenCache::default(),
             services: Arc::clone(&env.services),
             credential_locations,
         })
@@ -243,8 +260,8 @@ impl Plugin for Jwt {
 
 impl Jwt {
     /// The client and its token.
-    fn verify(&self, x: &Exchange) -> Result<(AuthenticatedClient, String), AuthFailure> {
-        let mut tokens = self.tokens(x);
+    fn verify(&self, x: &Exchange) -> Result<(AuthenticatedClient, Rc<str>), AuthFailure> {
+        let tokens = self.tokens(x);
         let text = match tokens.as_slice() {
             [] => {
                 return Err(AuthFailure::Missing(
@@ -254,51 +271,59 @@ impl Jwt {
             [token] if !self.has_other_token(x, token) => token,
             _ => return Err(self.unauthorized("Multiple tokens provided").into()),
         };
+        let known = self.verified.get(text).filter(|(_, claims)| {
+            let current = x.configuration.find::<JwtSecret>("key", &claims.credential.key);
+            current.is_some_and(|current| Arc::ptr_eq(&current, &claims.credential))
+        });
+        let (token, claims) = match known {
+            Some(known) => known,
+            None => self.verified.insert(text, self.verify_signature(x, text)?),
+        };
+        let wrong = self.wrong_claims(&claims);
+        if !wrong.is_empty() {
+            return Err(Reply::json(401, &Value::Object(wrong))
+                .header("WWW-Authenticate", &self.challenge_with_error)
+                .into());
+        }
+        let JwtSecret {
+            id, consumer, key, ..
+        } = &*claims.credential;
+        let client = AuthenticatedClient::of(x, *id, consumer.id, key.as_str()).map_err(|_| {
+            let name = &self.config.key_claim_name;
+            unauthorized(&format!("Could not find consumer for '{name}={key}'"))
+        })?;
+        Ok((client, token))
+    }
+
+    fn verify_signature(&self, x: &Exchange, text: &str) -> Result<SignedClaims, Reply> {
         let token = JsonWebToken::read(text)
             .map_err(|wrong| self.unauthorized(&format!("Bad token; {wrong}")))?;
         let name = &self.config.key_claim_name;
         let key = match token.claims.get(name).or_else(|| token.header.get(name)) {
-            None => {
-                return Err(self
-                    .unauthorized(&format!("No mandatory '{name}' in claims"))
-                    .into());
-            }
+            None => return Err(self.unauthorized(&format!("No mandatory '{name}' in claims"))),
             Some(Value::String(key)) if !key.is_empty() => key,
-            Some(_) => {
-                return Err(self
-                    .unauthorized(&format!("Invalid '{name}' in claims"))
-                    .into());
-            }
+            Some(_) => return Err(self.unauthorized(&format!("Invalid '{name}' in claims"))),
         };
         let credential = x.configuration.find::<JwtSecret>("key", key);
         let credential = credential.ok_or_else(|| {
             self.unauthorized(&format!("No credentials found for given '{name}'"))
         })?;
         if JwtAlgorithm::of(&credential.algorithm) != Some(token.algorithm) {
-            return Err(self.unauthorized("Invalid algorithm").into());
+            return Err(self.unauthorized("Invalid algorithm"));
         }
         if !self.is_signed(&token, &credential)? {
-            return Err(self.unauthorized("Invalid signature").into());
+            return Err(self.unauthorized("Invalid signature"));
         }
-        let wrong = self.wrong_claims(&token.claims);
-        if !wrong.is_empty() {
-            return Err(Reply::json(401, &Value::Object(wrong))
-                .header("WWW-Authenticate", &self.challenge_with_error)
-                .into());
-        }
-        let client = AuthenticatedClient::of(
-            x,
-            credential.id,
-            credential.consumer.id,
-            credential.key.as_str(),
-        )
-        .map_err(|_| unauthorized(&format!("Could not find consumer for '{name}={key}'")))?;
-        Ok((client, tokens.swap_remove(0)))
+        let time = |name| token.claims.get(name).and_then(Value::as_f64);
+        Ok(SignedClaims {
+            credential,
+            expires: time("exp"),
+            not_before: time("nbf"),
+        })
     }
 
-    /// The different tokens of a request, at most two.
-    fn tokens(&self, x: &Exchange) -> Vec<String> {
-        let mut tokens: Vec<String> = Vec::new();
+    fn tokens<'x>(&'x self, x: &'x Exchange) -> FoundTokens<'x> {
+        let mut tokens = FoundTokens::new();
         for argument in query::arguments(x.query()) {
             if let Some(value) = argument.value
                 && self
@@ -307,18 +332,18 @@ impl Jwt {
                     .iter()
                     .any(|name| *name == argument.name)
             {
-                add_token(&mut tokens, &value);
+                add_token(&mut tokens, value);
             }
         }
         for name in self.config.cookie_names.iter() {
             for token in cookie::texts(&x.request.headers, name) {
-                add_token(&mut tokens, token);
+                add_token(&mut tokens, token.into());
             }
         }
         for name in self.config.header_names.iter() {
             for value in x.request.headers.get_all(name) {
                 if let Some(token) = after_scheme(value, "bearer") {
-                    add_token(&mut tokens, token);
+                    add_token(&mut tokens, token.into());
                 }
             }
         }
@@ -372,7 +397,7 @@ impl Jwt {
         &self,
         algorithm: JwtAlgorithm,
         credential: &Arc<JwtSecret>,
-    ) -> Option<Arc<CachingKey<ParsedPublicKey>>> {
+    ) -> Option<Arc<ParsedPublicKey>> {
         if let Some(ready) = self.keys.lock().get(&credential.id)
             && Arc::ptr_eq(&ready.row, credential)
         {
@@ -380,7 +405,7 @@ impl Jwt {
         }
         let key = PublicKey::from_pem(credential.rsa_public_key.as_deref()?)?
             .verifier(algorithm.asymmetric()?)?;
-        let key = Arc::new(CachingKey::new(key));
+        let key = Arc::new(key);
         self.keys.lock().put(
             credential.id,
             CachedPublicKey {
@@ -392,7 +417,7 @@ impl Jwt {
     }
 
     /// The errors in the claims, by name.
-    fn wrong_claims(&self, claims: &Map<String, Value>) -> Map<String, Value> {
+    fn wrong_claims(&self, claims: &SignedClaims) -> Map<String, Value> {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |since| since.as_secs()) as f64;
@@ -403,21 +428,16 @@ impl Jwt {
             .iter()
             .flat_map(|names| names.iter())
         {
-            let text = match (name.as_str(), claims.get(name).and_then(Value::as_f64)) {
-                (_, None) => "must be a number",
-                ("exp", Some(moment)) if moment <= now => "token expired",
-                ("nbf", Some(moment)) if moment > now => "token not valid yet",
+            let text = match (name.as_str(), claims.expires, claims.not_before) {
+                ("exp", None, _) | ("nbf", _, None) => "must be a number",
+                ("exp", Some(end), _) if end <= now => "token expired",
+                ("nbf", _, Some(start)) if start > now => "token not valid yet",
                 _ => continue,
             };
             wrong.insert(name.clone(), text.into());
         }
         let maximum = self.config.maximum_expiration;
-        if wrong.is_empty()
-            && maximum > 0.0
-            && claims
-                .get("exp")
-                .and_then(Value::as_f64)
-                .is_none_or(|exp| exp - now > maximum)
+        if wrong.is_empty() && maximum > 0.0 && claims.expires.is_none_or(|exp| exp - now > maximum)
         {
             wrong.insert(
                 "exp".to_owned(),
@@ -432,9 +452,9 @@ impl Jwt {
     }
 }
 
-fn add_token(tokens: &mut Vec<String>, token: &str) {
-    if !token.is_empty() && tokens.len() < 2 && !tokens.iter().any(|known| known == token) {
-        tokens.push(token.to_owned());
+fn add_token<'x>(tokens: &mut FoundTokens<'x>, token: Cow<'x, str>) {
+    if !token.is_empty() && tokens.len() < 2 && !tokens.contains(&token) {
+        tokens.push(token);
     }
 }
 

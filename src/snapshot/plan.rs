@@ -199,8 +199,8 @@ impl PluginPlan {
     pub fn unscoped(&self, phase: Phases) -> Vec<Instance> {
         self.plugins
             .iter()
-            .filter(|plugin| plugin.phases.has(phase))
             .filter_map(|plugin| plugin.pick(None, &[]))
+            .filter(|instance| instance.phases.has(phase))
             .map(|instance| self.prepare(instance))
             .collect()
     }

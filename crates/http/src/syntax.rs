@@ -142,10 +142,10 @@ fn join(first: [u8; 4], last: [u8; 4]) -> u64 {
 /// are the same to them.
 #[inline]
 pub fn same_variable(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len()
-        && a.iter().zip(b).all(|(a, b)| {
-            a.eq_ignore_ascii_case(b) || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric()
-        })
+    let is_alike = |(a, b): (&u8, &u8)| {
+        a.eq_ignore_ascii_case(b) || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric()
+    };
+    a.len() == b.len() && (same(a, b) || a.iter().zip(b).all(is_alike))
 }
 
 #[inline]

@@ -7,7 +7,6 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
-use crate::kit::auth::signatures::CachingKey;
 use crate::kit::unique_json;
 
 /// Maximum length of a token, in bytes.
@@ -109,7 +108,7 @@ pub struct PublicKeySet(Vec<TokenKey>);
 struct TokenKey {
     id: Option<String>,
     algorithms: Vec<Algorithm>,
-    key: CachingKey<DecodingKey>,
+    key: DecodingKey,
 }
 
 impl PublicKeySet {
@@ -137,11 +136,7 @@ impl PublicKeySet {
             }
             if tried < MAX_TRIED && key.algorithms.contains(&token.algorithm) {
                 tried += 1;
-                let (signed, signature) = (token.signed.as_bytes(), token.signature.as_bytes());
-                if key
-                    .key
-                    .accepts(signed, signature, |key| token.is_signed_by(key))
-                {
+                if token.is_signed_by(&key.key) {
                     return Ok(());
                 }
             }
@@ -187,7 +182,7 @@ impl TokenKey {
         (of_signatures && verifies).then_some(Self {
             id: common.key_id.clone(),
             algorithms,
-            key: CachingKey::new(DecodingKey::from_jwk(jwk).ok()?),
+            key: DecodingKey::from_jwk(jwk).ok()?,
         })
     }
 }

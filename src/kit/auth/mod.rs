@@ -16,8 +16,8 @@ pub mod client_certificate;
 pub mod header_credentials;
 pub mod key_set;
 pub mod oauth2_token;
-pub mod signatures;
 pub mod token;
+pub mod token_cache;
 pub mod unverified;
 pub mod username;
 

@@ -1,5 +1,7 @@
 //! JSON Web Tokens (RFC 7519) in compact form (RFC 7515): parsing and signature verification.
 
+use std::rc::Rc;
+
 use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{self, ParsedPublicKey, VerificationAlgorithm};
 use base64::Engine;
@@ -7,7 +9,6 @@ use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
-use crate::kit::auth::signatures::CachingKey;
 use crate::kit::unique_json;
 
 /// Maximum length of a token, in bytes.
@@ -28,7 +29,7 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
 
 /// The token that `jwt` has verified, for Lua code.
 #[derive(Debug, Default)]
-pub struct VerifiedToken(pub Option<String>);
+pub struct VerifiedToken(pub Option<Rc<str>>);
 
 /// A parsed token. Its signature is not verified.
 #[derive(Debug)]
@@ -159,11 +160,9 @@ impl<'a> JsonWebToken<'a> {
 
     /// Whether the signature was created with the private key of this public key, which must be of
     /// the type that the token's algorithm uses.
-    pub fn is_signed_by(&self, key: &CachingKey<ParsedPublicKey>) -> bool {
-        let (signed, signature) = (self.signed.as_bytes(), &self.signature);
-        key.accepts(signed, signature, |key| {
-            key.verify_sig(signed, signature).is_ok()
-        })
+    pub fn is_signed_by(&self, key: &ParsedPublicKey) -> bool {
+        key.verify_sig(self.signed.as_bytes(), &self.signature)
+            .is_ok()
     }
 }
 

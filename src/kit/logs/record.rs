@@ -87,7 +87,12 @@ pub fn milliseconds(at: SystemTime) -> u64 {
 
 /// The requested host, in lower case and without a port; `kong` if there is none.
 pub fn host(headers: &Headers) -> Cow<'_, str> {
-    let Some(host) = headers.get_str("host").filter(|host| !host.is_empty()) else {
+    host_name(headers.get("host").unwrap_or_default())
+}
+
+/// The same from the value of the header.
+pub fn host_name(value: &[u8]) -> Cow<'_, str> {
+    let Some(host) = str::from_utf8(value).ok().filter(|host| !host.is_empty()) else {
         return Cow::Borrowed("kong");
     };
     let name = match host.rfind(':') {

@@ -4,6 +4,7 @@ use crate::http::Headers;
 use crate::kit::tracing::{IncomingTrace, TraceFormat, TraceId};
 
 /// The trace according to the headers of this format; `None` if there are no valid ones.
+#[inline]
 pub fn extract(format: TraceFormat, headers: &Headers) -> Option<IncomingTrace> {
     match format {
         TraceFormat::W3c => w3c(headers),
@@ -18,7 +19,13 @@ pub fn extract(format: TraceFormat, headers: &Headers) -> Option<IncomingTrace> 
 }
 
 /// The value of a header that is not repeated.
+// Inlined, it takes a few instructions to see that a header is missing, as most are.
+#[inline(always)]
 fn single<'a>(headers: &'a Headers, name: &'a str) -> Option<&'a str> {
+    headers.contains(name).then(|| only_value(headers, name))?
+}
+
+fn only_value<'a>(headers: &'a Headers, name: &'a str) -> Option<&'a str> {
     let mut values = headers.get_all(name);
     let value = values.next()?;
     if values.next().is_some() {

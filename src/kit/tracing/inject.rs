@@ -1,7 +1,7 @@
 //! Adds the tracing headers for an upstream.
 
 use crate::http::Headers;
-use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
+use crate::kit::tracing::{IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
 
 /// Sets the headers of a format. Returns the format's name in log records and the trace ID as the
 /// format writes it.
@@ -10,7 +10,7 @@ pub fn inject(
     headers: &mut Headers,
     incoming: &IncomingTrace,
     span: &OutgoingSpan,
-) -> (&'static str, String) {
+) -> (&'static str, IdText) {
     let OutgoingSpan {
         trace_id,
         span_id,
@@ -23,24 +23,24 @@ pub fn inject(
     match format {
         TraceFormat::W3c => {
             let id = trace_id.hex();
-            set(
-                headers,
-                "traceparent",
-                &["00-", &id, "-", &span, "-0", flag].concat(),
-            );
+            let mut value = *b"00-00000000000000000000000000000000-0000000000000000-00";
+            value[3..35].copy_from_slice(id.as_bytes());
+            value[36..52].copy_from_slice(span.as_bytes());
+            value[54..].copy_from_slice(flag.as_bytes());
+            set(headers, "traceparent", &value);
             ("w3c", id)
         }
         TraceFormat::B3 => {
             let id = digits(trace_id, 16);
-            set(headers, "x-b3-traceid", &id);
-            set(headers, "x-b3-spanid", &span);
+            set(headers, "x-b3-traceid", id.as_bytes());
+            set(headers, "x-b3-spanid", span.as_bytes());
             if let Some(parent) = parent {
-                set(headers, "x-b3-parentspanid", &parent);
+                set(headers, "x-b3-parentspanid", parent.as_bytes());
             }
             if incoming.debug {
-                set(headers, "x-b3-flags", "1");
+                set(headers, "x-b3-flags", b"1");
             } else {
-                set(headers, "x-b3-sampled", flag);
+                set(headers, "x-b3-sampled", flag.as_bytes());
             }
             ("b3", id)
         }
@@ -55,44 +55,48 @@ pub fn inject(
             if let Some(parent) = parent {
                 value = format!("{value}-{parent}");
             }
-            set(headers, "b3", &value);
+            set(headers, "b3", value.as_bytes());
             ("b3", id)
         }
         TraceFormat::Jaeger => {
             let id = digits(trace_id, 16);
-            let parent = parent.as_deref().unwrap_or("0");
+            let parent = parent.as_ref().map_or("0", IdText::as_str);
             set(
                 headers,
                 "uber-trace-id",
-                &format!("{id}:{span}:{parent}:0{flag}"),
+                format!("{id}:{span}:{parent}:0{flag}").as_bytes(),
             );
             add_baggage(headers, "uberctx-", incoming);
             ("jaeger", id)
         }
         TraceFormat::Ot => {
             let id = digits(trace_id, 8);
-            set(headers, "ot-tracer-traceid", &id);
-            set(headers, "ot-tracer-spanid", &span);
+            set(headers, "ot-tracer-traceid", id.as_bytes());
+            set(headers, "ot-tracer-spanid", span.as_bytes());
             if sampled.is_some() {
-                set(headers, "ot-tracer-sampled", flag);
+                set(headers, "ot-tracer-sampled", flag.as_bytes());
             }
             add_baggage(headers, "ot-baggage-", incoming);
             ("ot", id)
         }
         TraceFormat::Datadog => {
-            let id = (trace_id.value as u64).to_string();
-            set(headers, "x-datadog-trace-id", &id);
-            set(headers, "x-datadog-parent-id", &span_id.to_string());
+            let id = IdText::decimal(trace_id.value as u64);
+            set(headers, "x-datadog-trace-id", id.as_bytes());
+            set(
+                headers,
+                "x-datadog-parent-id",
+                IdText::decimal(span_id).as_bytes(),
+            );
             if sampled.is_some() {
-                set(headers, "x-datadog-sampling-priority", flag);
+                set(headers, "x-datadog-sampling-priority", flag.as_bytes());
             }
             ("datadog", id)
         }
         TraceFormat::Aws => {
             let id = trace_id.hex();
-            let (time, unique) = id.split_at(8);
+            let (time, unique) = id.as_str().split_at(8);
             let value = format!("Root=1-{time}-{unique};Parent={span};Sampled={flag}");
-            set(headers, "x-amzn-trace-id", &value);
+            set(headers, "x-amzn-trace-id", value.as_bytes());
             ("aws", id)
         }
         TraceFormat::Gcp => {
@@ -100,28 +104,28 @@ pub fn inject(
             set(
                 headers,
                 "x-cloud-trace-context",
-                &format!("{id}/{span_id};o={flag}"),
+                format!("{id}/{span_id};o={flag}").as_bytes(),
             );
             ("gcp", id)
         }
         TraceFormat::Instana => {
             let id = digits(trace_id, 16);
-            set(headers, "x-instana-t", &id);
-            set(headers, "x-instana-s", &span);
-            set(headers, "x-instana-l", flag);
+            set(headers, "x-instana-t", id.as_bytes());
+            set(headers, "x-instana-s", span.as_bytes());
+            set(headers, "x-instana-l", flag.as_bytes());
             ("instana", id)
         }
     }
 }
 
 /// Sets a header whose value only has digits, letters and separators.
-fn set(headers: &mut Headers, name: &str, value: &str) {
-    headers.set_checked(name.as_bytes(), value.as_bytes());
+fn set(headers: &mut Headers, name: &str, value: &[u8]) {
+    headers.set_checked(name.as_bytes(), value);
 }
 
 /// The ID in hexadecimal, for formats that allow 8 and 16 bytes: with the length that was received,
 /// or else with the default.
-fn digits(id: TraceId, default: usize) -> String {
+fn digits(id: TraceId, default: usize) -> IdText {
     let length = id.length.filter(|length| matches!(length, 8 | 16));
     match length.unwrap_or(default) {
         8 => short_hex(id.value as u64),

@@ -14,10 +14,12 @@ pub mod extract;
 pub mod inject;
 pub mod propagation;
 
+use std::fmt;
+
 use schema::{Field, FieldType};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
-use uuid::Uuid;
+use smallvec::SmallVec;
 
 /// A format of tracing headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -61,20 +63,69 @@ impl TraceId {
     }
 
     /// All 32 hexadecimal digits.
-    pub fn hex(self) -> String {
-        hex(self.value, 32)
+    pub fn hex(self) -> IdText {
+        IdText::hex(self.value, 32)
     }
 }
 
 /// The 16 hexadecimal digits of a span's ID, or of a short trace ID.
-pub fn short_hex(id: u64) -> String {
-    hex(id.into(), 16)
+pub fn short_hex(id: u64) -> IdText {
+    IdText::hex(id.into(), 16)
 }
 
-/// The last digits of a number. Much faster than `format!`.
-fn hex(number: u128, digits: usize) -> String {
-    let (id, mut buffer) = (Uuid::from_u128(number), [0; 32]);
-    id.as_simple().encode_lower(&mut buffer)[32 - digits..].to_owned()
+/// The digits of an ID. Much faster than a `String`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct IdText {
+    /// The digits are at the end.
+    bytes: [u8; 32],
+    length: u8,
+}
+
+impl IdText {
+    /// The last digits of a number.
+    fn hex(number: u128, length: u8) -> Self {
+        const ONES: u64 = u64::from_ne_bytes([1; 8]);
+        let mut bytes = [0; 32];
+        for (at, digits) in bytes.as_chunks_mut::<8>().0.iter_mut().enumerate() {
+            // one of eight digits in each byte
+            let mut values = u64::from((number >> (96 - 32 * at)) as u32);
+            values = (values | values << 16) & 0x0000_ffff_0000_ffff;
+            values = (values | values << 8) & 0x00ff_00ff_00ff_00ff;
+            values = (values | values << 4) & (0x0f * ONES);
+            let letters = ((values + 6 * ONES) >> 4) & ONES;
+            let text = values + u64::from(b'0') * ONES + letters * u64::from(b'a' - b'9' - 1);
+            *digits = text.to_be_bytes();
+        }
+        Self { bytes, length }
+    }
+
+    pub fn decimal(number: u64) -> Self {
+        let (mut buffer, mut bytes) = (itoa::Buffer::new(), [0; 32]);
+        let digits = buffer.format(number).as_bytes();
+        bytes[32 - digits.len()..].copy_from_slice(digits);
+        let length = digits.len() as u8;
+        Self { bytes, length }
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[32 - usize::from(self.length)..]
+    }
+
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(self.as_bytes()).expect("only digits")
+    }
+}
+
+impl fmt::Display for IdText {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl Serialize for IdText {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
 }
 
 /// What the headers of a request say about its trace.
@@ -112,13 +163,15 @@ pub struct OutgoingSpan {
 
 /// The ID of a request's trace for its log record, in each format that was sent to the upstream.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct LoggedTraceIds(Vec<(&'static str, String)>);
+pub struct LoggedTraceIds(SmallVec<[(&'static str, IdText); 1]>);
 
 impl LoggedTraceIds {
     /// Sets the ID for a format.
-    pub fn set(&mut self, format: &'static str, id: String) {
-        self.0.retain(|(known, _)| *known != format);
-        self.0.push((format, id));
+    pub fn set(&mut self, format: &'static str, id: IdText) {
+        match self.0.iter_mut().find(|(known, _)| *known == format) {
+            Some((_, known)) => *known = id,
+            None => self.0.push((format, id)),
+        }
     }
 }
 
@@ -129,5 +182,26 @@ impl Serialize for LoggedTraceIds {
             map.serialize_entry(format, id)?;
         }
         map.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_as_text() {
+        for value in [0, 0x0123_4567_89ab_cdef_fedc_ba98_7654_3210, u128::MAX] {
+            let (id, short) = (
+                TraceId {
+                    value,
+                    length: None,
+                },
+                value as u64,
+            );
+            assert_eq!(id.hex().as_str(), format!("{value:032x}"));
+            assert_eq!(short_hex(short).as_str(), format!("{short:016x}"));
+            assert_eq!(IdText::decimal(short).as_str(), short.to_string());
+        }
     }
 }

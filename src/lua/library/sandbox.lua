@@ -37,12 +37,13 @@ local servers = setmetatable({}, { __mode = "k" })
 
 -- Runs one phase after the other, as creating a coroutine takes longer than most code. Rust resumes
 -- it with the arguments for the next phase.
-local function serve(code, phase, plugin, request)
+local function serve(code, request)
   servers[running()] = true
+  local done = native.done
   while true do
-    state.phase, state.plugin, state.request = phase, plugin, request
+    state.phase, state.plugin, state.request = code.phase, code.plugin, request
     run(code)
-    code, phase, plugin, request = raw_yield(native.done)
+    code, request = raw_yield(done)
   end
 end
 

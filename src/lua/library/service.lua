@@ -38,10 +38,15 @@ end
 -- Adds the functions that change the headers of the request to the service, or of the response.
 -- `argument` is what errors call the name of a header.
 local function add_header_functions(to, side, allowed, argument)
+  local set_header = native.set_header
   function to.set_header(name, value)
+    -- the most common call of all, without further calls
+    if allowed[state.phase] and type(name) == "string" and type(value) == "string" then
+      return set_header(side, name, value)
+    end
     during(allowed)
     check_header(name, value)
-    native.set_header(side, name, state.header_values(value))
+    set_header(side, name, state.header_values(value))
   end
 
   function to.add_header(name, value)
@@ -60,7 +65,7 @@ local function add_header_functions(to, side, allowed, argument)
     during(allowed)
     check_headers(headers)
     for name, value in pairs(headers) do
-      native.set_header(side, name, state.header_values(value))
+      set_header(side, name, state.header_values(value))
     end
   end
 end

@@ -146,7 +146,7 @@ fn authenticate(
     (consumer, credential): (Option<String>, Option<String>),
 ) -> mlua::Result<bool> {
     with(|current| {
-        let x = &mut current.x;
+        let x = &mut *current.x;
         let found = match &consumer {
             Some(id) => match Uuid::from_str(id)
                 .ok()
@@ -231,23 +231,15 @@ fn trusted(_: &Lua, ip: Option<String>) -> mlua::Result<bool> {
             return Ok(current.x.client.trusted);
         };
         let ip = IpAddr::from_str(&ip).map(|ip| ip.to_canonical());
-        let trusted = current
-            .owner
-            .as_ref()
-            .map(|owner| owner.services.trusted_ips.load());
-        Ok(ip.is_ok_and(|ip| {
-            trusted.is_some_and(|trusted| trusted.iter().any(|net| net.contains(&ip)))
-        }))
+        let trusted = current.owner.services.trusted_ips.load();
+        Ok(ip.is_ok_and(|ip| trusted.iter().any(|net| net.contains(&ip))))
     })
 }
 
-fn plugin_id(_: &Lua, (): ()) -> mlua::Result<Option<String>> {
-    with(|current| Ok(current.owner.as_ref().map(|owner| owner.id.to_string())))
+fn plugin_id(_: &Lua, (): ()) -> mlua::Result<String> {
+    with(|current| Ok(current.owner.id.to_string()))
 }
 
-fn node_id(_: &Lua, (): ()) -> mlua::Result<Option<String>> {
-    with(|current| {
-        let owner = current.owner.as_ref();
-        Ok(owner.map(|owner| owner.services.node.id.to_string()))
-    })
+fn node_id(_: &Lua, (): ()) -> mlua::Result<String> {
+    with(|current| Ok(current.owner.services.node.id.to_string()))
 }

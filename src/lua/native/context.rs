@@ -114,7 +114,7 @@ fn measured(_: &Lua, name: LuaString) -> mlua::Result<Value> {
 fn verified_token(_: &Lua, (): ()) -> mlua::Result<Option<String>> {
     with(|current| {
         let token = current.x.find_shared::<VerifiedToken>();
-        Ok(token.and_then(|token| token.0.clone()))
+        Ok(token.and_then(|token| token.0.as_deref().map(str::to_owned)))
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mlua::{Lua, LuaString, Table, Value, Variadic};
+use mlua::{BString, Lua, LuaString, Table, Value, Variadic};
 
 use super::set;
 use crate::http::Headers;
@@ -87,7 +87,7 @@ pub fn table_of(lua: &Lua, headers: &Headers, limit: usize) -> mlua::Result<(Tab
     Ok((table, headers.len() > limit))
 }
 
-fn chosen(current: &CurrentRequest, of_response: bool) -> &Headers {
+fn chosen<'x>(current: &'x CurrentRequest, of_response: bool) -> &'x Headers {
     if of_response {
         &current.x.response.headers
     } else {
@@ -95,24 +95,34 @@ fn chosen(current: &CurrentRequest, of_response: bool) -> &Headers {
     }
 }
 
+/// Whether it is for the response, the name, and the values. The first value is separate because
+/// that is faster.
+type HeaderArguments = (bool, BString, Option<BString>, Variadic<BString>);
+
 /// Replaces a header.
-fn set_header(
-    _: &Lua,
-    (of_response, name, values): (bool, LuaString, Variadic<LuaString>),
-) -> mlua::Result<()> {
+fn set_header(_: &Lua, (of_response, name, first, more): HeaderArguments) -> mlua::Result<()> {
     with(|current| {
-        change(current, of_response, &name.as_bytes(), &values, true);
+        change(
+            current,
+            of_response,
+            &name,
+            first.iter().chain(more.iter()),
+            true,
+        );
         Ok(())
     })
 }
 
 /// Adds values to a header.
-fn add_header(
-    _: &Lua,
-    (of_response, name, values): (bool, LuaString, Variadic<LuaString>),
-) -> mlua::Result<()> {
+fn add_header(_: &Lua, (of_response, name, first, more): HeaderArguments) -> mlua::Result<()> {
     with(|current| {
-        change(current, of_response, &name.as_bytes(), &values, false);
+        change(
+            current,
+            of_response,
+            &name,
+            first.iter().chain(more.iter()),
+            false,
+        );
         Ok(())
     })
 }
@@ -123,26 +133,26 @@ fn clear_header(_: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result
         if of_response && is_length && !current.phase.is_early() {
             current.x.response.body_will_change();
         }
-        change(current, of_response, &name.as_bytes(), &[], true);
+        change(current, of_response, &name.as_bytes(), [].iter(), true);
         Ok(())
     })
 }
 
-fn change(
+fn change<'v>(
     current: &mut CurrentRequest,
     of_response: bool,
     name: &[u8],
-    values: &[LuaString],
+    mut values: impl Iterator<Item = &'v BString>,
     replaces: bool,
 ) {
     if PROTECTED.iter().any(|kept| name.eq_ignore_ascii_case(kept)) {
         return;
     }
     let is_early = current.phase.is_early();
-    let x = &mut current.x;
+    let x = &mut *current.x;
     if !of_response && name.eq_ignore_ascii_case(b"host") {
-        if let Some(host) = values.first() {
-            x.upstream.set_host_header(&host.to_string_lossy());
+        if let Some(host) = values.next() {
+            x.upstream.set_host_header(&String::from_utf8_lossy(host));
         }
         return;
     }
@@ -160,7 +170,7 @@ fn change(
         });
     }
     for value in values {
-        headers.append(name, value.as_bytes().trim_ascii_start());
+        headers.append(name, value.trim_ascii_start());
     }
 }
 

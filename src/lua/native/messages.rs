@@ -12,7 +12,7 @@ use crate::kit::durations;
 use crate::kit::form::{self, MAX_BODY};
 use crate::kit::logs::fields::{self, FieldMode, path_of};
 use crate::kit::logs::finished::FinishedRequest;
-use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, LuaWait, with};
+use crate::lua::current::{CurrentRequest, LuaEvent, LuaPhase, LuaRequest, LuaWait, with};
 use crate::lua::json::{self, Nulls, to_lua};
 use crate::lua::limits::MAX_TEXT;
 use crate::lua::timer;
@@ -72,7 +72,7 @@ fn body(lua: &Lua, read: Option<bool>) -> mlua::Result<(Option<LuaString>, Optio
             Ok((Some(lua.create_string(bytes)?), None))
         }
         Body::Stream(_) if read != Some(true) => {
-            current.wait = Some(LuaWait::Body);
+            *current.wait = Some(LuaWait::For(LuaEvent::Body));
             Ok((None, Some("wait")))
         }
         Body::Bytes(_) | Body::Stream(_) => Ok((None, Some("request body is larger than 1 MiB"))),
@@ -81,7 +81,7 @@ fn body(lua: &Lua, read: Option<bool>) -> mlua::Result<(Option<LuaString>, Optio
 
 fn sleep(_: &Lua, seconds: f64) -> mlua::Result<()> {
     with(|current| {
-        current.wait = Some(LuaWait::Sleep(seconds));
+        *current.wait = Some(LuaWait::For(LuaEvent::Sleep(seconds)));
         Ok(())
     })
 }
@@ -90,10 +90,7 @@ fn sleep(_: &Lua, seconds: f64) -> mlua::Result<()> {
 /// timers.
 fn start_timer(_: &Lua, (seconds, function, repeats): (f64, Function, bool)) -> mlua::Result<bool> {
     let owner = with(|current| Ok(current.owner.clone()))?;
-    let delay = durations::seconds(seconds);
-    owner.map_or(Ok(false), |owner| {
-        timer::start(owner, delay, function, repeats)
-    })
+    timer::start(owner, durations::seconds(seconds), function, repeats)
 }
 
 /// Sends a request to another server. The code yields, and then gets the response with
@@ -118,7 +115,7 @@ fn send_request(
         max_response: MAX_TEXT,
     };
     with(|current| {
-        current.wait = Some(LuaWait::Http(Box::new(request)));
+        *current.wait = Some(LuaWait::For(LuaEvent::Http(Box::new(request))));
         Ok(())
     })
 }
@@ -139,7 +136,7 @@ fn received_response(lua: &Lua, (): ()) -> mlua::Result<(Option<u16>, Value, Opt
 
 fn stop(_: &Lua, (): ()) -> mlua::Result<()> {
     with(|current| {
-        current.wait = Some(LuaWait::Stop);
+        *current.wait = Some(LuaWait::Stop);
         Ok(())
     })
 }
@@ -183,18 +180,18 @@ fn respond(status: u16, headers: Headers, body: ReplyBody) -> mlua::Result<()> {
         for (name, value) in headers.iter() {
             all.append(name, value);
         }
-        current.wait = Some(LuaWait::Exit(Reply {
+        *current.wait = Some(LuaWait::Exit(Box::new(Reply {
             status,
             headers: all,
             body,
-        }));
+        })));
         Ok(())
     })
 }
 
 fn set_body(_: &Lua, text: LuaString) -> mlua::Result<()> {
     with(|current| {
-        form::replace(&mut current.x, Bytes::copy_from_slice(&text.as_bytes()));
+        form::replace(current.x, Bytes::copy_from_slice(&text.as_bytes()));
         Ok(())
     })
 }
@@ -209,7 +206,7 @@ fn set_method(_: &Lua, method: String) -> mlua::Result<()> {
 /// Sets the path for the upstream and keeps the query.
 fn set_path(_: &Lua, path: LuaString) -> mlua::Result<()> {
     with(|current| {
-        let x = &mut current.x;
+        let x = &mut *current.x;
         let target = &x.upstream.target;
         let query = target.find('?').map_or("", |at| &target[at..]);
         x.upstream.target = format!("{}{query}", percent_encode(&path.as_bytes(), PATH)).into();
@@ -243,7 +240,7 @@ fn set_target(_: &Lua, (host, port): (String, Option<u16>)) -> mlua::Result<()> 
     })
 }
 
-fn options(current: &mut CurrentRequest) -> &mut UpstreamOptions {
+fn options<'x>(current: &'x mut CurrentRequest) -> &'x mut UpstreamOptions {
     current.x.upstream.options.get_or_insert_default()
 }
 
@@ -335,10 +332,10 @@ fn captures(lua: &Lua, (): ()) -> mlua::Result<(Table, Table)> {
 }
 
 fn log_record(lua: &Lua, (): ()) -> mlua::Result<Value> {
-    let record = with(|current| match &current.owner {
-        Some(owner) => Ok(FinishedRequest::of(&mut current.x).record(&owner.services.redactor)),
-        None => Ok(Bytes::new()),
-    })?;
+    let record =
+        with(
+            |current| Ok(FinishedRequest::of(current.x).record(&current.owner.services.redactor)),
+        )?;
     let record = serde_json::from_slice(&record).unwrap_or_default();
     to_lua(lua, &record, Nulls::Dropped)
 }
@@ -361,7 +358,7 @@ fn set_log_field(
         _ => FieldMode::Set,
     };
     with(|current| {
-        fields::change(&mut current.x, path_of(&path), value, mode);
+        fields::change(current.x, path_of(&path), value, mode);
         Ok(None)
     })
 }
@@ -374,7 +371,7 @@ fn log(_: &Lua, (level, text): (u8, LuaString)) -> mlua::Result<()> {
             LuaPhase::Certificate | LuaPhase::InitWorker | LuaPhase::Timer => None,
             _ => Some(current.x.request_id),
         };
-        Ok((current.owner.as_ref().map(|owner| owner.plugin), request_id))
+        Ok((Some(current.owner.plugin), request_id))
     })
     .unwrap_or_default();
     let request_id = request_id.as_ref().map(RequestId::as_str);

@@ -86,7 +86,7 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
             .into_owned()
             .into_bytes()
             .into(),
-        "hostname" => shown(&current.owner.as_ref()?.services.node.hostname),
+        "hostname" => shown(&current.owner.services.node.hostname),
         "http2" => text(if x.request.version == Version::Http2 {
             "h2"
         } else {

@@ -16,7 +16,6 @@ use super::{OpenIdConnect, unix_time};
 use crate::http::cookie;
 use crate::http::query::{self, QueryValue};
 use crate::kit::auth::header_credentials::after_scheme;
-use crate::kit::auth::key_set::SignedToken;
 use crate::kit::auth::username::comparable;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::model::{Consumer, ConsumerGroup};
@@ -164,10 +163,9 @@ impl OpenIdConnect {
             }
             session.identity = self.refresh_session(x, &session.identity).await?;
         }
-        if self.config.session.reverify
-            && let Some(token) = SignedToken::parse(&session.identity.tokens.access_token)
-        {
-            self.verify_signature(x, &token).await?;
+        if self.config.session.reverify {
+            self.signed_claims(x, &session.identity.tokens.access_token)
+                .await?;
         }
         let mut disabled = self.config.session.disable_session.iter().flatten();
         if has_expired || !disabled.any(|method| *method == AuthMethod::Session) {

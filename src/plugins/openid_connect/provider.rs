@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::proxies::{ProviderClient, ProviderProxies};
 use crate::kit::auth::key_set::PublicKeySet;
+use crate::kit::auth::token_cache::TokenCache;
 use crate::plugin::Services;
 use crate::services::disk_cache::DiskCache;
 use crate::services::http::HttpRequest;
@@ -87,6 +88,9 @@ pub struct ProviderData {
     pub issuer: String,
     #[serde(skip)]
     pub keys: PublicKeySet,
+    /// The claims of the tokens that these keys have verified.
+    #[serde(skip)]
+    pub verified: TokenCache<Arc<Object>>,
     /// Key sets as they were published, by URL.
     key_sets: Vec<(String, Value)>,
     /// Whether all key sets could be fetched.

@@ -23,14 +23,15 @@ impl OpenIdConnect {
         x: &mut Exchange,
         text: String,
     ) -> Result<OidcIdentity, OidcFailure> {
-        let token = SignedToken::parse(&text).filter(|_| self.has(AuthMethod::Bearer));
-        if let Some(token) = token {
-            let claims = self.verify_jwt(x, &token).await?;
+        if self.has(AuthMethod::Bearer)
+            && let Some((data, claims)) = self.signed_claims(x, &text).await?
+        {
+            self.check_jwt(x, &data, &claims)?;
             check_bearer(&claims)?;
-            let mut identity = self.identity(x, AuthMethod::Bearer, &text);
-            identity.access_token = Some(Arc::new(claims));
+            let mut identity = self.identity(x, AuthMethod::Bearer, text);
+            identity.access_token = Some(claims);
             if self.config.credentials.introspect_jwt_tokens {
-                let claims = Box::pin(self.introspect(x, &text)).await?;
+                let claims = Box::pin(self.introspect(x, &identity.tokens.access_token)).await?;
                 self.check_times(x, &claims)?;
                 check_bearer(&claims)?;
                 identity.introspection = Some(claims);
@@ -47,14 +48,14 @@ impl OpenIdConnect {
             let claims = Box::pin(self.introspect(x, &text)).await?;
             self.check_times(x, &claims)?;
             check_bearer(&claims)?;
-            let mut identity = self.identity(x, method, &text);
+            let mut identity = self.identity(x, method, text);
             identity.introspection = Some(claims);
             return Ok(identity);
         }
         let method = AuthMethod::Userinfo;
         if self.has(method) && self.supports(method).await? {
             let claims = Box::pin(self.user_info(x, &text)).await?;
-            let mut identity = self.identity(x, method, &text);
+            let mut identity = self.identity(x, method, text);
             identity.user_info = Some(claims);
             return Ok(identity);
         }
@@ -62,24 +63,47 @@ impl OpenIdConnect {
     }
 
     /// An identity without claims: those of the token itself are not verified.
-    fn identity(&self, x: &Exchange, method: AuthMethod, token: &str) -> OidcIdentity {
+    fn identity(&self, x: &Exchange, method: AuthMethod, token: String) -> OidcIdentity {
         let mut identity =
             OidcIdentity::new(method, self.selected_client(x), OidcTokens::default());
-        identity.tokens.access_token = token.to_owned();
+        identity.tokens.access_token = token;
         identity
     }
 
-    /// The claims of a JSON Web Token for this gateway.
-    async fn verify_jwt(
+    /// The claims of a token with a valid signature, and its provider. `None` if it isn't a JSON Web
+    /// Token.
+    pub(super) async fn signed_claims(
         &self,
         x: &Exchange,
-        token: &SignedToken<'_>,
-    ) -> Result<Object, OidcFailure> {
-        let data = self.verify_signature(x, token).await?;
-        let claims = token.claims().ok_or_else(invalid_token)?;
-        check_end(&claims)?;
-        self.check_times(x, &claims)?;
-        self.check_issuer(&data, &claims)?;
+        text: &str,
+    ) -> Result<Option<(Arc<ProviderData>, Arc<Object>)>, OidcFailure> {
+        if let Some(data) = self.provider.known()
+            && let Some((_, claims)) = data.verified.get(text)
+        {
+            return Ok(Some((data, Arc::clone(&*claims))));
+        }
+        let Some(token) = SignedToken::parse(text) else {
+            return Ok(None);
+        };
+        let data = Box::pin(self.verify_signature(x, &token)).await?;
+        let claims = Arc::new(token.claims().ok_or_else(invalid_token)?);
+        // a secret is only valid for one client of one plugin
+        if !token.uses_secret() {
+            data.verified.insert(text, Arc::clone(&claims));
+        }
+        Ok(Some((data, claims)))
+    }
+
+    /// Checks that a JSON Web Token is for this gateway, now.
+    fn check_jwt(
+        &self,
+        x: &Exchange,
+        data: &ProviderData,
+        claims: &Object,
+    ) -> Result<(), OidcFailure> {
+        check_end(claims)?;
+        self.check_times(x, claims)?;
+        self.check_issuer(data, claims)?;
         if let Some(cookie) = &self.config.credentials.jwt_session_cookie {
             let claim = claims.get(&self.config.credentials.jwt_session_claim);
             let expected = claim.and_then(text);
@@ -92,11 +116,11 @@ impl OpenIdConnect {
                 ));
             }
         }
-        Ok(claims)
+        Ok(())
     }
 
     /// Verifies a signature, with new keys if necessary.
-    pub(super) async fn verify_signature(
+    async fn verify_signature(
         &self,
         x: &Exchange,
         token: &SignedToken<'_>,
@@ -221,7 +245,7 @@ impl OpenIdConnect {
             .as_ref()
             .and_then(|credential| credential.get("consumer")?["id"].as_str()?.parse().ok())
             .ok_or_else(invalid_token)?;
-        let mut identity = self.identity(x, AuthMethod::KongOauth2, &token.access_token);
+        let mut identity = self.identity(x, AuthMethod::KongOauth2, token.access_token.clone());
         identity.credential = Some((token.credential.id, consumer));
         let claims = [
             ("scope", &token.scope),

@@ -301,7 +301,9 @@ impl Plugin for OpenTelemetry {
             && self.exporter.traces.is_some()
         {
             let trace = self.take(x);
-            x.response.headers.append(&name.0, trace.id.hex());
+            x.response
+                .headers
+                .append(&name.0, trace.id.hex().as_bytes());
             self.trace.set(x, trace);
         }
     }
@@ -319,11 +321,10 @@ impl Plugin for OpenTelemetry {
             return;
         }
         let resource = self.resource.of_request(x);
-        let runs = x.find_shared::<PluginRuns>();
-        let runs = runs.map_or_else(Vec::new, |runs| runs.0.clone());
+        let runs = x.take_shared::<PluginRuns>().unwrap_or_default();
         let exporter = Arc::clone(&self.exporter);
         self.encoder.encode(x, move |request| {
-            exporter.export(request, &trace, &runs, resource.as_ref());
+            exporter.export(request, &trace, &runs.0, resource.as_ref());
         });
     }
 }

@@ -64,14 +64,14 @@ use bytes::Bytes;
 use schema::types::{HeaderName, Url};
 use schema::{Record, Value, Violations};
 use serde::Deserialize;
+use smallvec::SmallVec;
 
 use crate::http::Method;
 use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::QueueConfig;
-use crate::kit::logs::record::host;
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
-use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
+use crate::kit::tracing::{IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
 use crate::plugins::zipkin::spans::ZipkinReporter;
@@ -174,8 +174,7 @@ fn unique_names(tags: &Value) -> Result<(), String> {
 /// What is known about a request's trace before the request is finished.
 #[derive(Debug)]
 struct ZipkinTrace {
-    /// In hexadecimal.
-    id: String,
+    id: IdText,
     /// The span of the request, and its parent.
     span_id: u64,
     parent_id: Option<u64>,
@@ -193,7 +192,8 @@ struct ZipkinTrace {
 #[derive(Debug, Default)]
 struct SampledRequest {
     method: Method,
-    host: String,
+    /// The `Host` header.
+    host: SmallVec<[u8; 48]>,
     path: String,
     /// The client's tags.
     tags: Vec<(String, String)>,
@@ -257,12 +257,18 @@ impl Plugin for Zipkin {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        let mut trace = self.take(x);
+        if self.trace.get(x).is_none() {
+            let trace = self.take(x);
+            self.trace.set(x, *trace);
+        }
+        let Some(trace) = self.trace.get(x) else {
+            return;
+        };
         trace.header_filter = Some(Instant::now());
         if let Some(name) = &self.config.http_response_header_for_traceid {
-            x.response.headers.append(&name.0, &trace.id);
+            let id = trace.id;
+            x.response.headers.append(&name.0, id.as_bytes());
         }
-        self.trace.set(x, trace);
     }
 
     fn body_filter(&self, x: &mut Exchange, _: &mut Bytes, _: bool) {
@@ -286,14 +292,11 @@ impl Plugin for Zipkin {
 impl Zipkin {
     /// The request's trace. Without a route or if a plugin with a higher priority has responded,
     /// it starts only now.
-    fn take(&self, x: &mut Exchange) -> ZipkinTrace {
-        match self.trace.take(x) {
-            Some(trace) => *trace,
-            None => {
-                let incoming = self.propagation.extract(&x.request.headers);
-                self.start(x, &incoming).1
-            }
-        }
+    fn take(&self, x: &mut Exchange) -> Box<ZipkinTrace> {
+        self.trace.take(x).unwrap_or_else(|| {
+            let incoming = self.propagation.extract(&x.request.headers);
+            Box::new(self.start(x, &incoming).1)
+        })
     }
 
     fn start(&self, x: &Exchange, incoming: &IncomingTrace) -> (TraceId, ZipkinTrace) {
@@ -337,7 +340,7 @@ impl Zipkin {
         }
         SampledRequest {
             method: x.request.method.clone(),
-            host: host(&x.request.headers).into_owned(),
+            host: SmallVec::from_slice(x.request.headers.get("host").unwrap_or_default()),
             path: x.path.clone(),
             tags,
         }

@@ -9,18 +9,19 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::kit::logs::finished::FinishedRequest;
-use crate::kit::tracing::{attempts, short_hex};
+use crate::kit::logs::record::host_name;
+use crate::kit::tracing::{IdText, attempts, short_hex};
 use crate::plugins::zipkin::{Config, SampledRequest, ZipkinTrace};
 use crate::services::delivery::Outbox;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ZipkinSpan<'a> {
-    trace_id: &'a str,
+    trace_id: IdText,
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    parent_id: Option<String>,
-    id: String,
+    parent_id: Option<IdText>,
+    id: IdText,
     kind: &'static str,
     /// In microseconds since the Unix epoch.
     timestamp: u64,
@@ -198,7 +199,7 @@ impl ZipkinReporter {
         span.remote_endpoint = self.endpoint(None, Some(x.client.ip), Some(x.client.peer.port()));
         span.tag("lc", "kong");
         span.tag("http.method", trace.request.method.as_str());
-        span.tag("http.host", &trace.request.host);
+        span.tag("http.host", &*host_name(&trace.request.host));
         span.tag("http.path", &trace.request.path);
         span.tag("http.protocol", format_args!("HTTP/{}", x.version.number()));
         for tag in self.config.static_tags.iter().flatten() {
@@ -234,7 +235,7 @@ impl ZipkinReporter {
     ) -> ZipkinSpan<'a> {
         let duration = finished.saturating_duration_since(started);
         ZipkinSpan {
-            trace_id: &trace.id,
+            trace_id: trace.id,
             name,
             parent_id: None,
             id: short_hex(rand::random()),

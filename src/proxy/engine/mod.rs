@@ -280,7 +280,7 @@ impl ProxyEngine {
             };
             let instance = plan.prepare(instance);
             x.plugins.push(instance.clone());
-            if !slot.phases.has(Phases::ACCESS) {
+            if !instance.phases.has(Phases::ACCESS) {
                 continue;
             }
             if let Err(reply) = instance.access(x).await {
@@ -329,7 +329,7 @@ impl ProxyEngine {
         let rewritten = x
             .plugins
             .iter()
-            .any(|i| i.descriptor.changes_body && i.descriptor.phases.has(Phases::BODY_FILTER));
+            .any(|i| i.descriptor.changes_body && i.phases.has(Phases::BODY_FILTER));
         if rewritten {
             x.response.body_will_change();
         }
@@ -414,10 +414,7 @@ impl RequestHandler for ProxyEngine {
     fn release_request(&self, x: &mut Exchange) {
         let later = Phases::BODY_FILTER.or(Phases::LOG);
         if self.options.access_log.is_none()
-            && !x
-                .plugins
-                .iter()
-                .any(|instance| instance.descriptor.phases.has(later))
+            && !x.plugins.iter().any(|instance| instance.phases.has(later))
         {
             x.request.headers = Headers::new();
             x.request.target = String::new();
@@ -560,7 +557,7 @@ fn for_each_plugin(
         return;
     }
     let chosen = std::mem::take(&mut x.plugins);
-    for instance in chosen.iter().filter(|i| i.descriptor.phases.has(phase)) {
+    for instance in chosen.iter().filter(|i| i.phases.has(phase)) {
         hook(instance, x);
     }
     x.plugins = chosen;

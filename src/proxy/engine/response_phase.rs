@@ -47,5 +47,5 @@ impl ProxyEngine {
 }
 
 fn needs_response(instance: &Instance, x: &Exchange) -> bool {
-    instance.descriptor.phases.has(Phases::RESPONSE) && instance.needs_response(x)
+    instance.phases.has(Phases::RESPONSE) && instance.needs_response(x)
 }

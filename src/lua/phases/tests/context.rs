@@ -153,7 +153,7 @@ fn consumers_that_code_sets_are_authenticated() {
 fn code_sees_the_token_that_was_verified() {
     let mut x = routed();
     shows(&mut x, "kong.ctx.shared.authenticated_jwt_token", "nil");
-    x.shared::<VerifiedToken>().0 = Some("a.b.c".to_owned());
+    x.shared::<VerifiedToken>().0 = Some("a.b.c".into());
     shows(&mut x, "kong.ctx.shared.authenticated_jwt_token", "a.b.c");
 }
 
