@@ -4,9 +4,14 @@
 #
 # Run by tests/guide/mod.rs in a network namespace of its own, where the guide's ports are free and
 # its host names lead to local servers. Arguments: the program, and a directory for files.
+#
+# Other tests run the parts that need containers or a second database: tests/compose (Docker Compose),
+# tests/helm (Helm and the names in kubectl commands) and tests/node/postgres.rs (Database HA).
 set -Eeuo pipefail
 troop=$1 directory=$2 here=$(dirname "$(realpath "$0")")
+project=$here/../..
 cd "$directory"
+mkdir bin; ln -s "$troop" bin/kong; PATH=$directory/bin:$PATH
 
 fail() { echo "FAIL: $*" >&2; exit 1; }
 trap 'echo "FAIL: line $LINENO: $BASH_COMMAND" >&2' ERR
@@ -51,7 +56,7 @@ stop_node() { [ -z "$node" ] || { kill "$node"; wait "$node" || true; }; node=; 
 
 ip link set lo up
 cat > hosts <<'EOF'
-127.0.0.1 localhost redis
+127.0.0.1 localhost redis kong
 127.0.0.2 mcp-server-langgraph langgraph-1
 127.0.0.3 langgraph-2
 127.0.0.4 langgraph-3 correct-host
@@ -70,8 +75,31 @@ as_postgres() { (cd /; exec setpriv --reuid=postgres --regid=postgres --clear-gr
 as_postgres initdb --no-sync --username=kong --auth=trust -D "$database/data" > postgres.log
 as_postgres postgres -D "$database/data" -h kong-database -c fsync=off -c unix_socket_directories= \
   >> postgres.log 2>&1 & postgres=$!
-node=
-trap 'kill $node $servers $redis $postgres 2>/dev/null; wait $node $postgres 2>/dev/null || true; rm -rf "$database"' EXIT
+
+## prometheus.yml. Prometheus takes seconds to start, so it does that here.
+cat > prometheus.yml << 'EOF'
+scrape_configs:
+  - job_name: 'kong'
+    static_configs:
+      - targets: ['kong:8001']
+    metrics_path: /metrics
+EOF
+# Troop's own job and alerts
+sed '1,/^scrape_configs:/d' "$project/config/prometheus.yml" >> prometheus.yml
+cat >> prometheus.yml << EOF
+rule_files: ["$project/config/alerts.yml"]
+global: {scrape_interval: 1s, evaluation_interval: 1s}
+EOF
+prometheus --config.file prometheus.yml --storage.tsdb.path metrics > prometheus.log 2>&1 & prometheus=$!
+
+node= replicas=()
+finish() {
+  kill $node "${replicas[@]}" $servers $redis $postgres $prometheus 2> /dev/null || true
+  KONG_PREFIX=$directory/instance kong stop > /dev/null 2>&1 || true
+  wait
+  rm -rf "$database"
+}
+trap finish EXIT
 until_true "the database exists" createdb -h kong-database -U kong kong
 
 ## Quick start: the environment of the Compose file
@@ -87,10 +115,36 @@ environment=(
   KONG_ADMIN_LISTEN=0.0.0.0:8001
   KONG_ADMIN_GUI_URL=http://localhost:8002
 )
-env "${environment[@]}" KONG_PREFIX="$directory/prefix" "$troop" migrations bootstrap
+
+## Kong not starting: the log names each of the common issues
+# start_error SETTING...: the log of a start that fails
+start_error() {
+  env "${environment[@]}" KONG_PREFIX="$directory/failing" KONG_PROXY_LISTEN=127.0.0.1:8000 "$@" \
+    timeout 60 "$troop" start 2>&1 || true
+}
+contains "database connection failed" "kong-database:5433" "$(start_error KONG_PG_PORT=5433)"
+contains "migrations not run" "migrations bootstrap" "$(start_error)"
+
+## Cloud (AWS): the user data
+(
+  export KONG_PREFIX=$directory/instance KONG_PROXY_LISTEN=127.0.0.1:8000
+  export KONG_DATABASE=postgres
+  export KONG_PG_HOST=kong-database
+  export KONG_PG_USER=kong
+  export KONG_PG_PASSWORD=kongpass
+  kong migrations bootstrap
+  kong start
+  expect "the gateway runs when the script ends" 404 "$(status http://localhost:8000/)"
+  contains "port conflicts" "127.0.0.1:8000 (proxy_listen): Address already in use" "$(start_error)"
+  kong stop
+)
+
+## Docker Compose
+env "${environment[@]}" KONG_PREFIX="$directory/prefix" kong migrations bootstrap
 start_node "${environment[@]}"
 until_true "the service responds" command curl -sf http://mcp-server-langgraph:8000/health
 contains "the welcome" "200 OK" "$(curl -i http://localhost:8001/)"
+contains "the GUI" "<title>" "$(curl --compressed http://localhost:8002)"
 
 ## Add MCP Server as a service
 curl -X POST http://localhost:8001/services \
@@ -230,12 +284,6 @@ message -H 'Content-Type: application/json' | jq -r .body > response
 expect "a field is added" kong-gateway "$(jq -r .source response)"
 remove_plugins
 
-## Transform request body
-curl -X POST http://localhost:8001/services/mcp-server-langgraph/plugins \
-  --data name=request-transformer-advanced \
-  --data config.add.body[]=source:kong-gateway
-contains "a field is added" 'source\":\"kong-gateway' "$(message -H 'Content-Type: application/json')"
-
 ## HTTP log
 curl -X POST http://localhost:8001/plugins \
   --data name=http-log \
@@ -319,10 +367,30 @@ metric() { curl http://localhost:8001/metrics | grep -E "$1"; }
 until_true "requests are counted" metric '^kong_http_requests_total\{.*code="200"'
 until_true "latency" metric '^kong_latency_ms_bucket\{.*type="request"'
 until_true "bandwidth" metric '^kong_bandwidth_bytes\{.*type="ingress"'
+
+## Grafana dashboard
+query() { curl --fail-with-body http://localhost:9090/api/v1/query --data-urlencode "query=$1"; }
+# shows JOB QUERY: whether the job has a value above 0 while there are requests
+shows() {
+  message; message -H 'X-Status: 500'
+  query "$2 > 0" | jq -e --arg job "$1" 'any(.data.result[]; .metric.job == $job)'
+}
+until_true "Prometheus scrapes the Admin API" shows kong up
+until_true "Request Rate" shows kong 'rate(kong_http_requests_total[5m])'
+until_true "Latency p95" shows kong 'histogram_quantile(0.95, kong_latency_ms_bucket)'
+until_true "Error Rate" shows kong 'rate(kong_http_requests_total{code=~"5.."}[5m])'
+
+# Troop's own dashboard and alerts
 plugin=$(curl http://localhost:8001/plugins | jq -r '.data[0].id')
 curl -X PATCH "http://localhost:8001/plugins/$plugin" --data config.status_code_metrics=true
 message > /dev/null
 until_true "by service" metric '^kong_http_requests_total\{service="mcp-server-langgraph"'
+until_true "errors raise an alert" shows troop 'ALERTS{alertname="TroopServerErrors",service="mcp-server-langgraph"}'
+expect "all alerts can be evaluated" "" "$(curl http://localhost:9090/api/v1/rules | jq -r '.data.groups[].rules[].lastError // empty')"
+jq -r '.. | .expr? // empty' "$project/config/grafana/troop.json" | sed 's/$instance/.*/g; s/$__rate_interval/5m/g' > queries
+while read -r expression; do
+  query "$expression" > response || fail "$expression: $(cat response)"
+done < queries
 remove_plugins
 
 ## Whitelist IPs
@@ -365,7 +433,40 @@ curl -X PATCH http://localhost:8001/services/mcp-server-langgraph \
   --data url=http://correct-host:8000
 contains "the new URL" '"at": "127.0.0.4"' "$(message)"
 
+## Re-run migrations
+env "${environment[@]}" KONG_PREFIX="$directory/prefix" kong migrations bootstrap
+contains "the configuration is kept" '"correct-host"' "$(curl http://localhost:8001/services/mcp-server-langgraph)"
+
+## High availability: three replicas with the same database, and a rolling update
+# start_replica NUMBER: starts it on its own address, with an empty disk, and waits for its probe
+start_replica() {
+  local address=127.0.2.$1
+  env "${environment[@]}" KONG_PREFIX="$(mktemp -d -p "$directory")" KONG_PROXY_LISTEN="$address:8000" \
+    KONG_ADMIN_LISTEN="$address:8001" KONG_ADMIN_GUI_LISTEN=off KONG_STATUS_LISTEN=off \
+    "$troop" start >> troop.log 2>&1 & replicas[$1]=$!
+  until_true "replica $1 is ready" curl --fail "http://$address:8001/status"
+}
+stop_replica() { kill "${replicas[$1]}"; wait "${replicas[$1]}"; unset "replicas[$1]"; }
+# serves NUMBER ADDRESS: whether the replica proxies to this server
+serves() { curl "http://127.0.2.$1:8000/message" -d '{}' | grep -q "\"at\": \"$2\""; }
+stop_node
+for replica in 1 2 3; do start_replica $replica; done
+curl --fail -X PATCH http://127.0.2.1:8001/services/mcp-server-langgraph --data url=http://langgraph-2:8000
+for replica in 1 2 3; do until_true "replica $replica has the change" serves $replica 127.0.0.3; done
+for old in 1 2 3; do
+  start_replica $((old + 3))
+  stop_replica $old
+  for replica in "${!replicas[@]}"; do serves "$replica" 127.0.0.3 || fail "replica $replica fails during the update"; done
+done
+for replica in "${!replicas[@]}"; do stop_replica "$replica"; done
+start_node "${environment[@]}"
+
 ## Using decK (declarative config)
+if ! command -v deck > /dev/null; then
+  echo '!! NOT CHECKED: `deck sync`. Install decK. `troop config sync` takes its place.'
+  deck() { "$troop" config sync "$3" -p "$directory/prefix"; }
+fi
+export DECK_ANALYTICS=off
 cat > kong.yaml << 'EOF'
 _format_version: "3.0"
 
@@ -378,6 +479,9 @@ services:
   write_timeout: 60000
   read_timeout: 60000
 EOF
+deck sync -s kong.yaml
+expect "the service is that of the file" 3 "$(curl http://localhost:8001/services/mcp-server-langgraph | jq .retries)"
+expect "routes that aren't in it are deleted" 404 "$(message -o /dev/null -w '%{http_code}')"
 cat > routes.yaml << 'EOF'
   routes:
   - name: message
@@ -402,6 +506,11 @@ cat > routes.yaml << 'EOF'
     strip_path: false
 EOF
 cat routes.yaml >> kong.yaml
+deck sync -s kong.yaml
+expect "the routes of the file" "auth health message" "$(curl http://localhost:8001/routes | jq -r '.data[].name' | sort | xargs)"
+contains "they are in effect" '"path": "/message"' "$(message)"
+
+# decK only reads the last of two lists with the same key. Troop reads both.
 cat >> kong.yaml << 'EOF'
 plugins:
 - name: rate-limiting
