@@ -24,12 +24,7 @@ jobs:
 
   terraform:
     runs-on: ubuntu-24.04
-    defaults:
-      run:
-        working-directory: deploy/aws
     steps:
       - uses: actions/checkout@v5
       - uses: hashicorp/setup-terraform@v3
-      - run: terraform fmt -check -diff
-      - run: terraform init -backend=false
-      - run: terraform validate
+      - run: tests/aws/validate.sh --providers

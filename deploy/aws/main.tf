@@ -1,178 +1,222 @@
-# Troop on ECS Fargate, behind a network load balancer. See README.md.
+# Troop in an EC2 autoscaling group, behind a network load balancer. See README.md.
 
 terraform {
   required_version = ">= 1.5"
   required_providers {
     aws = {
       source  = "hashicorp/aws"
-      version = ">= 6.0"
+      version = "~> 6.0"
+    }
+    random = {
+      source  = "hashicorp/random"
+      version = "~> 3.0"
     }
   }
 }
 
 data "aws_region" "current" {}
 
-data "aws_vpc" "this" {
-  id = var.vpc_id
+data "aws_ami" "debian" {
+  owners      = ["136693071363"]
+  most_recent = true
+
+  filter {
+    name   = "name"
+    values = ["debian-12-${endswith(var.package, "_arm64.deb") ? "arm64" : "amd64"}-*"]
+  }
+}
+
+# ----- The package -----
+
+resource "aws_s3_bucket" "packages" {
+  bucket_prefix = "${var.name}-packages-"
+}
+
+resource "aws_s3_object" "package" {
+  bucket = aws_s3_bucket.packages.id
+  key    = "${filesha256(var.package)}.deb"
+  source = var.package
+}
+
+# ----- The settings, in one secret -----
+
+# The cluster's secret, or the password of the database.
+resource "random_password" "nodes" {
+  length  = 48
+  special = false
+}
+
+resource "random_password" "admin_token" {
+  length  = 48
+  special = false
+}
+
+locals {
+  settings = merge(
+    {
+      TROOP_PROXY_LISTEN  = "0.0.0.0:8000, 0.0.0.0:8443 ssl http2"
+      TROOP_PORT_MAPS     = "80:8000, 443:8443"
+      TROOP_ADMIN_LISTEN  = "0.0.0.0:8001"
+      TROOP_STATUS_LISTEN = "0.0.0.0:8100"
+      TROOP_PASSWORD      = random_password.admin_token.result
+    },
+    var.database ? {
+      TROOP_DATABASE                    = "postgres"
+      TROOP_PG_HOST                     = aws_db_instance.this[0].address
+      TROOP_PG_PASSWORD                 = random_password.nodes.result
+      TROOP_PG_SSL                      = "on"
+      TROOP_PG_SSL_VERIFY               = "on"
+      TROOP_LUA_SSL_TRUSTED_CERTIFICATE = "system, /etc/kong/rds.pem"
+      } : {
+      TROOP_CLUSTER           = "on"
+      TROOP_CLUSTER_SECRET    = random_password.nodes.result
+      TROOP_CLUSTER_EPHEMERAL = "on"
+    },
+    var.settings,
+  )
+}
+
+resource "aws_secretsmanager_secret" "settings" {
+  name_prefix = "${var.name}-settings-"
+}
+
+resource "aws_secretsmanager_secret_version" "settings" {
+  secret_id = aws_secretsmanager_secret.settings.id
+  # An environment file of systemd.
+  secret_string = join("\n", [for name, value in local.settings : "${name}=\"${replace(value, "/[\\\\\"]/", "\\$0")}\""])
 }
 
 # ----- Nodes -----
 
-resource "aws_ecs_cluster" "this" {
-  name = var.name
-}
+resource "aws_launch_template" "node" {
+  name                   = var.name
+  image_id               = data.aws_ami.debian.id
+  instance_type          = var.instance_type
+  key_name               = var.ssh_key_name
+  vpc_security_group_ids = [aws_security_group.nodes.id]
 
-resource "aws_ecs_task_definition" "node" {
-  family                   = var.name
-  requires_compatibilities = ["FARGATE"]
-  network_mode             = "awsvpc"
-  cpu                      = var.cpu
-  memory                   = var.memory
-  execution_role_arn       = aws_iam_role.execution.arn
-  task_role_arn            = aws_iam_role.node.arn
+  # The version of the settings is here so that nodes are replaced when it changes.
+  user_data = base64encode(<<-END
+    #!/bin/bash
+    # Settings: ${aws_secretsmanager_secret_version.settings.version_id}
+    region=${data.aws_region.current.region}
+    group=${var.name}
+    package=s3://${aws_s3_object.package.bucket}/${aws_s3_object.package.key}
+    secret=${aws_secretsmanager_secret.settings.arn}
+    database=${var.database}
+    ${file("${path.module}/node.sh")}
+  END
+  )
 
-  container_definitions = jsonencode([{
-    name      = "troop"
-    image     = var.image
-    essential = true
-    # Gives each node its own directory on the shared file system, and creates the secret that nodes share.
-    command = ["sh", "-c", file("${path.module}/../compose/start.sh")]
-    environment = [for name, value in merge({
-      TROOP_CLUSTER        = "on"
-      TROOP_CLUSTER_SEEDS  = "nodes.${var.name}.internal:8005"
-      TROOP_ADMIN_LISTEN   = length(var.admin_cidr_blocks) > 0 ? "0.0.0.0:8001" : "127.0.0.1:8001"
-      TROOP_PROXY_LISTEN   = "0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol"
-      TROOP_REAL_IP_HEADER = "proxy_protocol"
-      TROOP_TRUSTED_IPS    = data.aws_vpc.this.cidr_block
-      TROOP_PORT_MAPS      = "80:8000, 443:8443"
-    }, var.settings) : { name = name, value = value }]
-    secrets      = [for secret in compact([var.admin_token_secret]) : { name = "TROOP_PASSWORD", valueFrom = secret }]
-    portMappings = [for port in [8000, 8443, 8001, 8005, 8100] : { containerPort = port }]
-    mountPoints  = [{ sourceVolume = "data", containerPath = "/var/lib/troop" }]
-    # Requests in progress have 30 seconds to finish.
-    stopTimeout = 45
-    logConfiguration = {
-      logDriver = "awslogs"
-      options = {
-        awslogs-group         = aws_cloudwatch_log_group.this.name
-        awslogs-region        = data.aws_region.current.region
-        awslogs-stream-prefix = "node"
-      }
-    }
-  }])
-
-  volume {
-    name = "data"
-    efs_volume_configuration {
-      file_system_id     = aws_efs_file_system.data.id
-      transit_encryption = "ENABLED"
-      authorization_config {
-        access_point_id = aws_efs_access_point.data.id
-      }
-    }
+  iam_instance_profile {
+    arn = aws_iam_instance_profile.node.arn
   }
 
-  lifecycle {
-    precondition {
-      condition     = length(var.admin_cidr_blocks) == 0 || var.admin_token_secret != null
-      error_message = "admin_cidr_blocks requires admin_token_secret: without a token, everyone there could change the gateway."
+  # Without a token, a route to the metadata service would reveal the node's credentials.
+  metadata_options {
+    http_tokens = "required"
+  }
+
+  block_device_mappings {
+    device_name = data.aws_ami.debian.root_device_name
+    ebs {
+      volume_type = "gp3"
+      volume_size = 20
+      encrypted   = true
     }
   }
 }
 
-resource "aws_ecs_service" "this" {
-  name                              = var.name
-  cluster                           = aws_ecs_cluster.this.id
-  task_definition                   = aws_ecs_task_definition.node.arn
-  launch_type                       = "FARGATE"
-  desired_count                     = var.nodes
-  health_check_grace_period_seconds = 60
-  enable_execute_command            = true
+resource "aws_autoscaling_group" "this" {
+  name                    = var.name
+  min_size                = var.nodes
+  max_size                = max(var.nodes, var.max_nodes)
+  vpc_zone_identifier     = var.subnet_ids
+  target_group_arns       = [for group in aws_lb_target_group.this : group.arn]
+  default_instance_warmup = 60
+  # Without a database, the nodes have the only copies of the configuration. A mistake that makes all of them unready must not
+  # delete it.
+  health_check_type = var.database ? "ELB" : "EC2"
 
-  network_configuration {
-    subnets         = var.subnet_ids
-    security_groups = [aws_security_group.nodes.id]
+  launch_template {
+    id      = aws_launch_template.node.id
+    version = aws_launch_template.node.latest_version
   }
 
-  dynamic "load_balancer" {
-    for_each = aws_lb_target_group.proxy
-    content {
-      target_group_arn = load_balancer.value.arn
-      container_name   = "troop"
-      container_port   = load_balancer.value.port
+  # A node only counts once it has the configuration: node.sh reports that.
+  initial_lifecycle_hook {
+    name                 = "ready"
+    lifecycle_transition = "autoscaling:EC2_INSTANCE_LAUNCHING"
+    default_result       = "ABANDON"
+    heartbeat_timeout    = 600
+  }
+
+  # An old node only stops after a new one is ready.
+  instance_maintenance_policy {
+    min_healthy_percentage = 100
+    max_healthy_percentage = 110
+  }
+
+  instance_refresh {
+    strategy = "Rolling"
+    preferences {
+      min_healthy_percentage = 100
+      max_healthy_percentage = 110
     }
   }
 
-  service_registries {
-    registry_arn = aws_service_discovery_service.nodes.arn
+  tag {
+    key                 = "Name"
+    value               = var.name
+    propagate_at_launch = true
   }
 
-  lifecycle {
-    # The autoscaler changes it.
-    ignore_changes = [desired_count]
-  }
-
-  depends_on = [aws_lb_listener.proxy, aws_efs_mount_target.data]
+  depends_on = [
+    aws_iam_role_policy.node,
+    aws_lb_listener.this,
+    aws_vpc_security_group_egress_rule.nodes,
+    aws_vpc_security_group_ingress_rule.store,
+  ]
 }
 
-resource "aws_appautoscaling_target" "nodes" {
-  service_namespace  = "ecs"
-  resource_id        = "service/${aws_ecs_cluster.this.name}/${aws_ecs_service.this.name}"
-  scalable_dimension = "ecs:service:DesiredCount"
-  min_capacity       = var.nodes
-  max_capacity       = max(var.nodes, var.max_nodes)
-}
+resource "aws_autoscaling_policy" "cpu" {
+  name                   = "${var.name}-cpu"
+  autoscaling_group_name = aws_autoscaling_group.this.name
+  policy_type            = "TargetTrackingScaling"
 
-resource "aws_appautoscaling_policy" "cpu" {
-  name               = "${var.name}-cpu"
-  policy_type        = "TargetTrackingScaling"
-  service_namespace  = aws_appautoscaling_target.nodes.service_namespace
-  resource_id        = aws_appautoscaling_target.nodes.resource_id
-  scalable_dimension = aws_appautoscaling_target.nodes.scalable_dimension
-
-  target_tracking_scaling_policy_configuration {
+  target_tracking_configuration {
     target_value = 70
     predefined_metric_specification {
-      predefined_metric_type = "ECSServiceAverageCPUUtilization"
+      predefined_metric_type = "ASGAverageCPUUtilization"
     }
   }
 }
 
-resource "aws_cloudwatch_log_group" "this" {
-  name              = "/troop/${var.name}"
-  retention_in_days = 30
+# ----- What nodes may do -----
+
+resource "aws_iam_role" "node" {
+  name = "${var.name}-node"
+  assume_role_policy = jsonencode({
+    Version   = "2012-10-17"
+    Statement = [{ Effect = "Allow", Action = "sts:AssumeRole", Principal = { Service = "ec2.amazonaws.com" } }]
+  })
 }
 
-# ----- The configuration, on a file system -----
-
-resource "aws_efs_file_system" "data" {
-  creation_token = var.name
-  encrypted      = true
-  tags           = { Name = var.name }
+resource "aws_iam_instance_profile" "node" {
+  name = "${var.name}-node"
+  role = aws_iam_role.node.name
 }
 
-resource "aws_efs_mount_target" "data" {
-  for_each        = toset(var.subnet_ids)
-  file_system_id  = aws_efs_file_system.data.id
-  subnet_id       = each.value
-  security_groups = [aws_security_group.data.id]
-}
-
-resource "aws_efs_access_point" "data" {
-  file_system_id = aws_efs_file_system.data.id
-
-  # The user of the image.
-  posix_user {
-    uid = 10001
-    gid = 10001
-  }
-
-  root_directory {
-    path = "/troop"
-    creation_info {
-      owner_uid   = 10001
-      owner_gid   = 10001
-      permissions = "700"
-    }
-  }
+resource "aws_iam_role_policy" "node" {
+  name = "start"
+  role = aws_iam_role.node.id
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [for action, resource in {
+      "s3:GetObject"                        = "${aws_s3_bucket.packages.arn}/*"
+      "secretsmanager:GetSecretValue"       = aws_secretsmanager_secret.settings.arn
+      "ec2:DescribeInstances"               = "*"
+      "autoscaling:CompleteLifecycleAction" = "arn:aws:autoscaling:*:*:autoScalingGroup:*:autoScalingGroupName/${var.name}"
+    } : { Effect = "Allow", Action = action, Resource = resource }]
+  })
 }

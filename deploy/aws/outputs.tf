@@ -1,9 +1,20 @@
 output "load_balancer" {
   description = "Where clients connect."
-  value       = aws_lb.this.dns_name
+  value       = aws_lb.this["proxy"].dns_name
 }
 
 output "admin_api" {
   description = "The Admin API, for the networks in `admin_cidr_blocks`."
-  value       = "http://nodes.${var.name}.internal:8001"
+  value       = "http://${aws_lb.this["admin"].dns_name}:8001"
+}
+
+output "admin_token" {
+  description = "The value of the header `Kong-Admin-Token` for the user `kong_admin`."
+  value       = random_password.admin_token.result
+  sensitive   = true
+}
+
+output "node_role" {
+  description = "The name of the nodes' IAM role. Add policies to it for the `aws` vault or the plugin `aws-lambda`."
+  value       = aws_iam_role.node.name
 }

@@ -1,6 +1,11 @@
-variable "image" {
-  description = "Troop's image, such as 123456789012.dkr.ecr.eu-central-1.amazonaws.com/troop:0.1.0."
+variable "package" {
+  description = "Path of Troop's Debian package, such as troop_0.1.0_amd64.deb."
   type        = string
+
+  validation {
+    condition     = can(regex("_(amd64|arm64)\\.deb$", var.package))
+    error_message = "Expected a file whose name ends with _amd64.deb or _arm64.deb. Download it from a release, or run ./release."
+  }
 }
 
 variable "vpc_id" {
@@ -9,7 +14,7 @@ variable "vpc_id" {
 }
 
 variable "subnet_ids" {
-  description = "Subnets for the nodes, one in each availability zone. They need access to the image's registry."
+  description = "Subnets for the nodes and the database, one in each of at least two availability zones. Nodes must be able to connect to the internet."
   type        = list(string)
 }
 
@@ -28,6 +33,11 @@ variable "name" {
   description = "The name of all resources."
   type        = string
   default     = "troop"
+
+  validation {
+    condition     = can(regex("^[a-z][a-z0-9-]{2,25}$", var.name))
+    error_message = "Expected 3 to 26 lower-case letters, digits and hyphens, starting with a letter."
+  }
 }
 
 variable "nodes" {
@@ -42,28 +52,34 @@ variable "max_nodes" {
   default     = 10
 }
 
-variable "cpu" {
-  description = "CPU units of a node; 1024 are one core."
-  type        = number
-  default     = 1024
-}
-
-variable "memory" {
-  description = "Memory of a node, in MiB."
-  type        = number
-  default     = 2048
-}
-
-variable "admin_token_secret" {
-  description = "ARN of a secret in Secrets Manager: the token that clients of the Admin API need."
+variable "instance_type" {
+  description = "Instance type of the nodes. Its architecture must be that of `package`."
   type        = string
-  default     = null
+  default     = "t3.large"
+}
+
+variable "database" {
+  description = "Whether the configuration is in PostgreSQL on RDS. Otherwise the nodes are a cluster. If you change this, the new nodes start without a configuration."
+  type        = bool
+  default     = false
+}
+
+variable "database_instance_class" {
+  description = "Instance class of the database."
+  type        = string
+  default     = "db.t3.medium"
 }
 
 variable "admin_cidr_blocks" {
-  description = "Networks that can use the Admin API. Requires `admin_token_secret`."
+  description = "Private networks that can reach the Admin API, which also needs a token. Empty: the VPC."
   type        = list(string)
   default     = []
+}
+
+variable "ssh_key_name" {
+  description = "Name of an EC2 key pair, to log in as `admin` from the networks in `admin_cidr_blocks`."
+  type        = string
+  default     = null
 }
 
 variable "settings" {
