@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 folder=${1:-troop-cluster}
 program=${TROOP:-troop}
 if ! command -v "$program" > /dev/null; then
-    echo "$0: cannot find $program. Build it with 'cargo build --release' and run: TROOP=target/release/troop $0" >&2
+    echo "$0: cannot find $program. Build it with 'cargo build --profile try' and run: TROOP=target/try/troop $0" >&2
     exit 127
 fi
 
