@@ -237,7 +237,8 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
 }
 
 /// Checks a body. One of more than `large` bytes is checked on another thread, so that it doesn't
-/// delay other requests.
+/// delay other requests. If the client disconnects while the check waits for a thread, it never
+/// starts.
 pub async fn check_body<T: Send + 'static>(
     body: Bytes,
     large: usize,
@@ -246,8 +247,11 @@ pub async fn check_body<T: Send + 'static>(
     if body.len() <= large {
         return Ok(check(&body));
     }
-    let checked = tokio::task::spawn_blocking(move || check(&body));
-    checked.await.map_err(|_| Reply::status(500))
+    // aborts its tasks when it is dropped
+    let mut tasks = tokio::task::JoinSet::new();
+    tasks.spawn_blocking(move || check(&body));
+    let checked = tasks.join_next().await.and_then(Result::ok);
+    checked.ok_or_else(|| Reply::status(500))
 }
 
 /// Replaces the body of a request and updates the headers with its length.

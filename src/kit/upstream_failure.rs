@@ -3,10 +3,15 @@
 use crate::plugin::Exchange;
 
 /// Whether the upstream has failed to handle this request: it responded with a server error, too
-/// late or not at all. `None` if the request wasn't sent to it. For header filters.
+/// late or not at all. `None` if the request wasn't sent to it, or if the client or the gateway
+/// may have caused the result. For header filters.
 pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
-    x.timing.upstream_started?;
-    let status = x.response.status;
+    if x.timing.upstream_started.is_none() || x.upstream.inconclusive {
+        return None;
+    }
+    // a plugin may have replaced the upstream's response
+    let received = x.attempts.last().and_then(|attempt| attempt.status);
+    let status = received.unwrap_or(x.response.status);
     // clients can cause these with unusual requests
     Some(status >= 500 && !matches!(status, 501 | 505))
 }

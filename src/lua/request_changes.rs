@@ -127,7 +127,7 @@ impl RequestChanges {
         }
         if !query.is_empty() {
             let mut all = arguments.unwrap_or_else(|| Arguments::parse(x.query()));
-            query.iter().for_each(|change| all.apply(change));
+            all.apply(&query);
             arguments = Some(all);
         }
         x.upstream.composed |= matches!(self.uri, Some(ConfiguredText::Template(_)));
@@ -180,7 +180,7 @@ impl RequestChanges {
             Some(Form::Urlencoded(text)) => {
                 let before = Arguments::parse(&text);
                 let mut after = before.clone();
-                changes.iter().for_each(|change| after.apply(change));
+                after.apply(changes);
                 after.retain(|name| self.allows(name));
                 // some services also split at `;`, and would find a field that is part of a value
                 let is_changed = after != before || text.contains(';');

@@ -185,6 +185,9 @@ pub struct UpstreamRequest {
     pub prefix: Option<String>,
     /// Options that a plugin has set.
     pub options: Option<Box<UpstreamOptions>>,
+    /// Whether the result says nothing about the upstream's health: the client's upload was slow or
+    /// broken, or the gateway was out of resources.
+    pub inconclusive: bool,
 }
 
 /// Options that replace those of the service.
@@ -252,6 +255,7 @@ impl UpstreamRequest {
             host_header,
             prefix,
             options,
+            inconclusive,
         } = self;
         scheme.clear();
         host.clear();
@@ -261,6 +265,7 @@ impl UpstreamRequest {
         *host_header = None;
         *prefix = None;
         *options = None;
+        *inconclusive = false;
     }
 }
 

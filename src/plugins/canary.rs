@@ -74,7 +74,7 @@
 //! Here, the release ends if at least 50 requests were sent to the new version within a minute, and
 //! a fifth of them failed. A request has failed if the upstream didn't respond in time, or with a
 //! status of 500 or higher other than 501 and 505. Requests of clients that chose the new version
-//! themselves don't count.
+//! themselves don't count, nor do those with a broken or slow upload, as in `circuit-breaker`.
 //!
 //! After a rollback, clients can't choose the new version either. To continue the release, change
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.

@@ -58,6 +58,10 @@
 //! remove. Bodies of other types are proxied unchanged, or rejected with `allow.body`: many
 //! services read JSON whatever its `Content-Type` is.
 //!
+//! In queries and forms, [other spellings](request-transformer.md#other-spellings) of names that
+//! you remove, rename or replace are removed, such as `user[role]` for `user.role`. Names in JSON
+//! must match exactly: if your service reads `Admin` as `admin`, use `allow.body`.
+//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!

@@ -115,3 +115,39 @@ fn jq_functions_accept_what_those_of_jq_do() {
         ("[tostream]", "[1,[]]", "[[[0],1],[[1],[]],[[1]]]"),
     ]);
 }
+
+#[test]
+fn unsupported_programs_are_rejected_when_they_are_configured() {
+    let node = Node::start(&[]);
+    for (program, error) in [
+        (
+            r#"map(test("b(?=c)"))"#,
+            "lookahead and lookbehind are not supported",
+        ),
+        (
+            r#"def f: gsub("(a)\\1"; ""); f"#,
+            "backreferences are not supported",
+        ),
+        ("fromstream(tostream)", "there is no filter 'fromstream'"),
+    ] {
+        let plugin = json!({"name": "jq", "config": {"request_jq_program": program}});
+        let response = node
+            .admin
+            .send("POST", "/plugins", JSON, plugin.to_string());
+        assert!(
+            response.expect(400).to_string().contains(error),
+            "{}",
+            response.text()
+        );
+    }
+}
+
+#[test]
+fn an_update_with_empty_deletes_all_paths_at_once() {
+    let upstream = Upstream::respond(|request| Response::ok(request.body.clone()));
+    let node = Node::with_route_to(&upstream, &[]);
+    let program = "(.list[0, 1], .missing.field) |= empty";
+    node.add_plugin("jq", json!({"request_jq_program": program}));
+    let response = node.proxy.send("POST", "/", JSON, r#"{"list":[1,2,3]}"#);
+    assert_eq!(response.text(), "{\"list\":[3]}\n");
+}

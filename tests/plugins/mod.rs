@@ -30,4 +30,6 @@ mod threats;
 mod tracing;
 mod traffic;
 mod transformation;
+mod uploads;
+mod validation_limits;
 mod webhooks;

@@ -217,3 +217,32 @@ fn failed_templates_are_logged_with_the_request_id() {
         });
     }
 }
+
+#[test]
+fn other_spellings_of_removed_parameters_are_removed() {
+    let upstream =
+        Upstream::respond(|request| Response::ok(format!("{} {}", request.path, request.text())));
+    let node = Node::with_route_to(&upstream, &[]);
+    let removed = ["admin", "u.role", "user_id", "list[*].pin"];
+    let [remove, rename, replace] = [json!(removed), json!(["old:Old"]), json!(["plan:free"])]
+        .map(|list| json!({"body": list, "querystring": list}));
+    let config = json!({"dots_in_keys": false, "remove": remove, "rename": rename,
+        "replace": replace});
+    node.add_plugin("request-transformer-advanced", config);
+    let sent = "admin[]=1&+admin=1&ADMIN=1&[admin]=1&admin%00x=1&u[role]=1&u[role][]=1&u_role=1&\
+        user.id=1&user[id=1&list[0][pin]=1&list[][pin]=1&old[]=1&Plan=1&\
+        admin.x=1&admins=1&old=2&u[name]=1&user[id]=1";
+    let kept = "Old=2&admin.x=1&admins=1&u%5Bname%5D=1&user%5Bid%5D=1";
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let response = node.proxy.send("POST", &format!("/?{sent}"), &form, sent);
+    assert_eq!(response.text(), format!("/?{kept} {kept}"));
+
+    let part = "--b\r\nContent-Disposition: form-data; name=";
+    let sent = format!("{part}\"admin[]\"\r\n\r\n1\r\n{part}\"kept\"\r\n\r\n1\r\n--b--\r\n");
+    let form = [("Content-Type", "multipart/form-data; boundary=b")];
+    let received = node.proxy.send("POST", "/", &form, &sent).text();
+    assert!(
+        received.contains("kept") && !received.contains("admin"),
+        "{received}"
+    );
+}

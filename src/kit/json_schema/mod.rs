@@ -1,19 +1,29 @@
 //! JSON Schema without access to other servers.
 
+mod budget;
+mod metered;
 #[cfg(test)]
 mod official_tests;
-mod recursion;
+mod pattern;
 
+pub use budget::ValidationBudget;
 pub use jsonschema::Draft;
+use jsonschema::error::ValidationErrorKind;
 use jsonschema::{PatternOptions, ValidationError, Validator};
+use metered::MeteredJson;
 use serde_json::Value;
 
-/// Maximum number of backtracking steps of a pattern. Bodies for which it isn't enough are invalid.
-const MAX_STEPS: usize = 100_000;
+/// Maximum length of a name in bytes, and number of backtracking steps for it, if the schema has
+/// `patternProperties`. These patterns can't be stopped in the middle of a name.
+const MAX_NAME: usize = 1024;
+const MAX_STEPS: usize = 5000;
 /// Maximum size of a compiled pattern, in bytes.
 const MAX_PATTERN_SIZE: usize = 1024 * 1024;
 /// Maximum length of an error message, in bytes.
 const MAX_MESSAGE: usize = 500;
+
+/// The message for a request that is rejected with [`JsonSchemaError::TooComplex`].
+pub const TOO_COMPLEX: &str = "request is too complex to validate";
 
 /// The draft with this name in configurations.
 pub fn draft(version: &str) -> Option<Draft> {
@@ -30,8 +40,19 @@ pub fn draft(version: &str) -> Option<Draft> {
 /// A compiled JSON Schema.
 #[derive(Debug)]
 pub struct JsonSchema {
-    validator: Validator,
-    max_depth: Option<usize>,
+    validator: Validator<MeteredJson>,
+    has_pattern_properties: bool,
+}
+
+/// Why a value is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JsonSchemaError {
+    /// What is wrong, without the value itself.
+    #[error("{0}")]
+    Invalid(String),
+    /// It is unknown whether the value is valid.
+    #[error("too complex to validate")]
+    TooComplex,
 }
 
 /// Parses and compiles a JSON Schema.
@@ -50,29 +71,54 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
     let patterns = PatternOptions::fancy_regex()
         .backtrack_limit(MAX_STEPS)
         .size_limit(MAX_PATTERN_SIZE);
-    let validator = jsonschema::options()
+    let validator = jsonschema::options_for::<MeteredJson>()
         .with_draft(draft)
         .offline()
         .with_pattern_options(patterns)
+        .with_keyword("pattern", pattern::compile)
         .build(schema)
         .map_err(|error| shortened(located(&error, error.to_string())))?;
     Ok(JsonSchema {
         validator,
-        max_depth: recursion::max_depth(schema),
+        has_pattern_properties: has_name(schema, |name| name == "patternProperties"),
     })
 }
 
-/// Returns what is wrong with a value, without the value itself.
-pub fn validate(schema: &JsonSchema, value: &Value) -> Result<(), String> {
-    if let Some(max) = schema.max_depth
-        && recursion::depth(value) > max
-    {
-        return Err(format!("nested more than {max} levels deep"));
+/// Validates a value. All values of a request share one budget.
+pub fn validate(
+    schema: &JsonSchema,
+    value: &Value,
+    budget: &mut ValidationBudget,
+) -> Result<(), JsonSchemaError> {
+    if schema.has_pattern_properties && has_name(value, |name| name.len() > MAX_NAME) {
+        return Err(JsonSchemaError::TooComplex);
     }
-    schema
-        .validator
-        .validate(value)
-        .map_err(|error| shortened(located(&error, error.masked().to_string())))
+    if budget.run(|| schema.validator.is_valid(value))? {
+        return Ok(());
+    }
+    // finding the reason collects the errors of all alternatives, which can take much memory
+    budget.reduce_to_base();
+    let reason = match budget.run(|| schema.validator.validate(value)) {
+        Ok(Err(error)) => match error.kind() {
+            ValidationErrorKind::BacktrackLimitExceeded { .. } => {
+                return Err(JsonSchemaError::TooComplex);
+            }
+            _ => shortened(located(&error, error.masked().to_string())),
+        },
+        Ok(Ok(())) | Err(_) => "value does not match the schema".to_owned(),
+    };
+    Err(JsonSchemaError::Invalid(reason))
+}
+
+/// Whether an object at any level has such a name.
+fn has_name(value: &Value, matches: fn(&str) -> bool) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(|item| has_name(item, matches)),
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(name, field)| matches(name) || has_name(field, matches)),
+        _ => false,
+    }
 }
 
 fn located(error: &ValidationError, text: String) -> String {
@@ -96,6 +142,10 @@ mod tests {
 
     use super::*;
 
+    fn validate(schema: &JsonSchema, value: &Value) -> Result<(), JsonSchemaError> {
+        super::validate(schema, value, &mut ValidationBudget::default())
+    }
+
     #[test]
     fn nothing_is_fetched() {
         for reference in ["http://127.0.0.1:1/schema.json", "file:///etc/hostname"] {
@@ -113,16 +163,10 @@ mod tests {
         let schema = r#"{"properties":{"pin":{"type":"string","pattern":"^[0-9]+$"}}}"#;
         let schema = parse(Draft::Draft202012, schema).unwrap();
         let error = validate(&schema, &json!({"pin": "secret"})).unwrap_err();
+        let error = error.to_string();
         assert!(
             error.starts_with("/pin: ") && !error.contains("secret"),
             "{error}"
         );
-    }
-
-    #[test]
-    fn a_pattern_that_takes_too_long_does_not_match() {
-        let schema = parse(Draft::Draft7, r#"{"pattern":"^(?=(a+)+$)\\1$"}"#).unwrap();
-        let text = format!("{}b", "a".repeat(60));
-        assert!(validate(&schema, &json!(text)).is_err());
     }
 }

@@ -81,7 +81,9 @@ fn schemas_work_as_in_the_official_tests() {
                 };
                 for test in &group.tests {
                     count += 1;
-                    if json_schema::validate(&schema, &test.data).is_ok() != test.valid {
+                    let mut budget = json_schema::ValidationBudget::default();
+                    if json_schema::validate(&schema, &test.data, &mut budget).is_ok() != test.valid
+                    {
                         different.insert(format!("{name}: {}", test.description));
                     }
                 }

@@ -9,7 +9,7 @@ use super::shape::{ScalarTypes, ValueShape};
 use crate::http::query::{self, Argument};
 use crate::http::syntax::{same, same_variable};
 use crate::http::{cookie, percent};
-use crate::kit::json_schema::{self, JsonSchema};
+use crate::kit::json_schema::{self, JsonSchema, JsonSchemaError, ValidationBudget};
 use crate::kit::unique_json;
 use crate::plugin::Exchange;
 
@@ -61,6 +61,17 @@ pub enum ParameterError {
     /// A required parameter is missing.
     Missing,
     Invalid(String),
+    /// See [`JsonSchemaError::TooComplex`].
+    TooComplex,
+}
+
+impl From<JsonSchemaError> for ParameterError {
+    fn from(error: JsonSchemaError) -> Self {
+        match error {
+            JsonSchemaError::Invalid(reason) => Self::Invalid(reason),
+            JsonSchemaError::TooComplex => Self::TooComplex,
+        }
+    }
 }
 
 impl ParameterLocation {
@@ -127,12 +138,12 @@ impl Parameter {
         all: &[Parameter],
         x: &Exchange,
         captures: &[(String, String)],
+        budget: &mut ValidationBudget,
     ) -> Result<(), ParameterError> {
         let found = match &self.value {
             Some(value) => match self.read(value, all, x, captures) {
                 Ok(Some(json)) => {
-                    return json_schema::validate(&value.schema, &json)
-                        .map_err(ParameterError::Invalid);
+                    return json_schema::validate(&value.schema, &json, budget).map_err(Into::into);
                 }
                 Ok(None) => false,
                 Err(error) => return Err(ParameterError::Invalid(error.to_owned())),

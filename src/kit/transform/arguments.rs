@@ -6,6 +6,9 @@ use super::{FieldChange, FieldValue};
 use crate::http::multipart::{FormPart, Multipart};
 use crate::http::query;
 
+/// What separates the parts of nested names.
+const NESTING: [char; 3] = ['[', ']', '.'];
+
 /// Decoded parameters of a query or form.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Arguments(Vec<(String, Option<String>)>);
@@ -29,7 +32,12 @@ impl Arguments {
         self.0.retain(|(name, _)| keep(name));
     }
 
-    pub fn apply<N: AsRef<str>>(&mut self, change: &FieldChange<N, FieldValue<'_>>) {
+    pub fn apply<N: AsRef<str>>(&mut self, changes: &[FieldChange<N, FieldValue<'_>>]) {
+        self.retain(|name| !is_other_spelling(name, changes));
+        changes.iter().for_each(|change| self.apply_one(change));
+    }
+
+    fn apply_one<N: AsRef<str>>(&mut self, change: &FieldChange<N, FieldValue<'_>>) {
         let name = change.name().as_ref();
         match change {
             FieldChange::Remove(_) => self.remove(name),
@@ -83,12 +91,56 @@ impl Arguments {
     }
 }
 
+/// Whether a parameter must be removed because a service may confuse it with one that is removed,
+/// renamed or replaced. Parameters that these changes name themselves are left to them.
+fn is_other_spelling<N: AsRef<str>, V>(found: &str, changes: &[FieldChange<N, V>]) -> bool {
+    let mut names = changes
+        .iter()
+        .filter(|change| !matches!(change, FieldChange::Add(..) | FieldChange::Append(..)))
+        .map(|change| change.name().as_ref());
+    names.clone().any(|name| may_mean(found, name)) && names.all(|name| name != found)
+}
+
+/// Whether a service may read a parameter as the one with this name, or as a part of it.
+fn may_mean(found: &str, name: &str) -> bool {
+    if !name.contains('[') {
+        // PHP reads a `[` without `]` as `_`
+        let is_unclosed = found.contains('[') && !found.contains(']');
+        if is_same(found, name) || is_unclosed && is_same(&found.replace('[', "_"), name) {
+            return true;
+        }
+    }
+    // nested names can be written as `user[role]` or `user.role`
+    let mut rest = found.trim_ascii_start();
+    let mut has_matched = false;
+    for part in name.split(NESTING).filter(|part| !part.is_empty()) {
+        rest = rest.trim_start_matches(NESTING);
+        if part == "*" && has_matched {
+            rest = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+            continue;
+        }
+        let (next, after) = rest.split_at(rest.find(NESTING).unwrap_or(rest.len()));
+        if !is_same(next, part) {
+            return false;
+        }
+        (rest, has_matched) = (after, true);
+    }
+    // `api.version` is usually a name of its own, not a part of `api`
+    has_matched && !rest.starts_with('.')
+}
+
+fn is_same(a: &str, b: &str) -> bool {
+    query::folded(a.as_bytes()).eq(query::folded(b.as_bytes()))
+}
+
 /// Changes the fields of a multipart form. As in Kong, fields are renamed first, and `append` has
 /// no effect.
 pub fn apply_to_multipart<N: AsRef<str>>(
     form: &mut Multipart,
     changes: &[FieldChange<N, FieldValue<'_>>],
 ) {
+    form.parts
+        .retain(|part| !is_other_spelling(&part.name, changes));
     for change in changes {
         if let FieldChange::Rename(old, new) = change {
             rename_part(form, old.as_ref(), &new.text);

@@ -30,6 +30,10 @@
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
 //!
+//! A request is neither a success nor a failure if the client disconnects or sends a broken body
+//! before the upstream has responded, or is still uploading after a second when the upstream
+//! responds or disconnects. In a trial, another request takes its place.
+//!
 //! Each service has a circuit of its own, also if the plugin is global. So has each node of a
 //! cluster, and each host that plugins such as `canary` and `route-by-header` send requests to. To
 //! take single targets out of an upstream instead, use its health checks.

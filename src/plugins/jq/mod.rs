@@ -28,10 +28,13 @@
 //! Most programs for jq 1.7 work. These are the known differences:
 //!
 //! - `input`, `inputs`, `$ENV`, `fromstream`, `truncate_stream`, SQL-style functions and modules
-//!   are missing. `env` is empty.
+//!   are missing. Programs that use them are rejected when you configure the plugin. `env` is
+//!   empty.
 //! - Regular expressions have no lookahead, such as `b(?=c)`, no lookbehind and no backreferences.
-//! - `|= empty` deletes one path after the other, so later elements move, and it creates missing
-//!   parents. Use `del` instead.
+//!   Such programs are rejected too, or fail when they run if they compute the expression.
+//! - An update that only deletes some of its paths, such as `(.[0], .[1]) |= select(. > 1)`,
+//!   deletes one after the other, so later elements move, and it creates missing parents. `del` and
+//!   `|= empty` don't.
 //!
 //! A program can have up to 32 KiB. It can take up to a second and 64 MiB of memory, and write up
 //! to 8 MiB.
@@ -59,6 +62,7 @@ mod number;
 mod operations;
 mod program;
 mod recursion;
+mod syntax;
 #[cfg(test)]
 mod tests;
 mod value;

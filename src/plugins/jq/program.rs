@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::limits::{self, ExceededLimit, step};
 use super::value::{JqValue, WrittenValue};
-use super::{library, recursion};
+use super::{library, recursion, syntax};
 
 /// Maximum length of a program, in bytes.
 const MAX_PROGRAM: usize = 32 << 10;
@@ -134,7 +134,15 @@ fn compile(code: &str) -> Result<Filter<MeteredData>, String> {
             .collect::<String>()
     })?;
     let mut body = load::parse(code, |parser| parser.term()).ok_or("modules are not supported")?;
-    recursion::limit(&mut body);
+    let mut errors = Vec::new();
+    syntax::visit(&mut body, &mut |term| {
+        errors.extend(syntax::unsupported_regex(term));
+        syntax::delete_at_once(term);
+        recursion::limit(term);
+    });
+    if !errors.is_empty() {
+        return Err(errors.join("; "));
+    }
     let program = Def {
         name: "program",
         args: Vec::new(),

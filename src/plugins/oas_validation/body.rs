@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::schemas::{SchemaCompiler, SchemaUse};
 use crate::http::query;
 use crate::kit::form::Form;
-use crate::kit::json_schema::{self, JsonSchema};
+use crate::kit::json_schema::{self, JsonSchema, JsonSchemaError, ValidationBudget};
 use crate::kit::media_type::MediaType;
 use crate::kit::openapi::parameter::ParameterStyle;
 use crate::kit::openapi::shape::{ScalarTypes, ValueShape};
@@ -104,7 +104,11 @@ impl FormSchema {
     }
 
     /// Returns what is wrong with a form.
-    pub fn validate(&self, form: &Form) -> Result<(), String> {
+    pub fn validate(
+        &self,
+        form: &Form,
+        budget: &mut ValidationBudget,
+    ) -> Result<(), JsonSchemaError> {
         let mut texts: Vec<(Cow<str>, Cow<str>)> = Vec::new();
         match form {
             Form::Urlencoded(text) => {
@@ -118,9 +122,9 @@ impl FormSchema {
                     texts.push((part.name.as_str().into(), text));
                 }
             }
-            Form::Json(_) => return Err("expected a form".to_owned()),
+            Form::Json(_) => return Err(JsonSchemaError::Invalid("expected a form".to_owned())),
         }
-        json_schema::validate(&self.schema, &self.object(&texts))
+        json_schema::validate(&self.schema, &self.object(&texts), budget)
     }
 
     fn object(&self, texts: &[(Cow<str>, Cow<str>)]) -> Value {

@@ -72,14 +72,18 @@
 //! With `notify_only_request_validation_failure` and
 //! `notify_only_response_body_validation_failure`, invalid requests and responses are only logged.
 //!
+//! # Limits
+//! Each request and each response has the [limits](request-validator.md#limits) of
+//! `request-validator`. Forms get no additional time for their size.
+//!
 //! # Scope
 //! Global, service, route or consumer.
 //!
 //! # Responses of the plugin
 //! | Status | Reason |
 //! |---|---|
-//! | 400 | The request doesn't match the specification |
-//! | 406 | The response of the upstream doesn't match the specification |
+//! | 400 | The request doesn't match the specification, or is too complex to validate |
+//! | 406 | The response of the upstream doesn't match the specification, or is too complex |
 //! | 413 | The body of the request is larger than 1 MiB |
 //! | 415 | The body of the request is compressed |
 
@@ -98,6 +102,7 @@ use serde_json::{Map, Value, json};
 
 use crate::http::{Body, Headers, Need, percent, query};
 use crate::kit::gzip::{self, BodyCoding};
+use crate::kit::json_schema::{JsonSchemaError, TOO_COMPLEX, ValidationBudget};
 use crate::kit::media_type::MediaType;
 use crate::kit::openapi::parameter::{ParameterError, ParameterLocation};
 use crate::kit::openapi::specification::Specification;
@@ -115,6 +120,7 @@ const WRONG_REQUEST: &str = "request doesn't conform to schema";
 const WRONG_PARAMETER: &str = "request param doesn't conform to schema";
 const WRONG_BODY: &str = "request body doesn't conform to schema";
 const WRONG_RESPONSE: &str = "response body doesn't conform to schema";
+const TOO_COMPLEX_RESPONSE: &str = "response is too complex to validate";
 
 pub struct OasValidation {
     config: Config,
@@ -265,7 +271,11 @@ impl Plugin for OasValidation {
             );
             return Ok(());
         }
-        Err(self.reply(406, WRONG_RESPONSE, &details))
+        let message = match details.as_str() {
+            TOO_COMPLEX_RESPONSE => TOO_COMPLEX_RESPONSE,
+            _ => WRONG_RESPONSE,
+        };
+        Err(self.reply(406, message, &details))
     }
 }
 
@@ -284,10 +294,12 @@ impl OasValidation {
         if self.config.validate_response_body {
             x.shared::<MatchedOperation>().0 = Some(Arc::clone(rules));
         }
-        self.validate_parameters(rules, &captures, x)
-            .map_err(|details| self.invalid(WRONG_PARAMETER, details))?;
+        let mut budget = ValidationBudget::default();
+        self.validate_parameters(rules, &captures, x, &mut budget)?;
         match &rules.body {
-            Some(body) if self.config.validate_request_body => self.validate_body(body, x).await,
+            Some(body) if self.config.validate_request_body => {
+                self.validate_body(body, x, budget).await
+            }
             _ => Ok(()),
         }
     }
@@ -297,18 +309,21 @@ impl OasValidation {
         rules: &OperationRules,
         captures: &[(String, String)],
         x: &Exchange,
-    ) -> Result<(), String> {
+        budget: &mut ValidationBudget,
+    ) -> Result<(), InvalidRequest> {
         if self.config.header_parameter_check
             && let Some(name) = self
                 .operations
                 .unknown_header(rules, &self.allowed_headers, x)
         {
-            return Err(format!("header '{name}' is not in the API specification"));
+            let details = format!("header '{name}' is not in the API specification");
+            return Err(self.invalid(WRONG_PARAMETER, details));
         }
         if self.config.query_parameter_check
             && let Some(name) = self.operations.unknown_argument(rules, x)
         {
-            return Err(format!("query '{name}' is not in the API specification"));
+            let details = format!("query '{name}' is not in the API specification");
+            return Err(self.invalid(WRONG_PARAMETER, details));
         }
         for parameter in &rules.parameters {
             let is_checked = match parameter.location {
@@ -318,17 +333,20 @@ impl OasValidation {
                     self.config.validate_request_header_params
                 }
             };
-            if is_checked && let Err(error) = parameter.validate(&rules.parameters, x, captures) {
+            if is_checked
+                && let Err(error) = parameter.validate(&rules.parameters, x, captures, budget)
+            {
                 let error = match error {
                     ParameterError::Missing => {
                         "required parameter value not found in request".to_owned()
                     }
                     ParameterError::Invalid(error) => error,
+                    ParameterError::TooComplex => return Err(self.too_complex()),
                 };
                 let (location, name) = (parameter.location.name(), &parameter.name);
-                return Err(format!(
-                    "{location} '{name}' validation failed with error: '{error}'"
-                ));
+                let details =
+                    format!("{location} '{name}' validation failed with error: '{error}'");
+                return Err(self.invalid(WRONG_PARAMETER, details));
             }
         }
         Ok(())
@@ -338,6 +356,7 @@ impl OasValidation {
         &self,
         rules: &RequestBodyRules,
         x: &mut Exchange,
+        mut budget: ValidationBudget,
     ) -> Result<(), InvalidRequest> {
         let bytes = form::bytes(x, form::MAX_BODY, Need::Required).await;
         let bytes = bytes.map_err(|reply| InvalidRequest {
@@ -367,8 +386,10 @@ impl OasValidation {
                 let schema = Arc::clone(schema);
                 let result = form::check_body(bytes, LARGE, move |body| {
                     let value = unique_json::parse(body);
-                    let value = value.map_err(|error| format!("not valid JSON: {error}"))?;
-                    json_schema::validate(&schema, &value)
+                    let value = value.map_err(|error| {
+                        JsonSchemaError::Invalid(format!("not valid JSON: {error}"))
+                    })?;
+                    json_schema::validate(&schema, &value, &mut budget.with_body(body.len()))
                 });
                 result.await?
             }
@@ -377,12 +398,19 @@ impl OasValidation {
             BodyFormat::Form(schema) => {
                 let body = FormBody::read(x).await?;
                 match body.as_ref().map_or(Ok(None), FormBody::parse)? {
-                    Some(form) => schema.validate(&form),
-                    None => Err("expected a form".to_owned()),
+                    Some(form) => schema.validate(&form, &mut budget),
+                    None => Err(JsonSchemaError::Invalid("expected a form".to_owned())),
                 }
             }
         };
-        result.map_err(|error| self.invalid_body(&error))
+        result.map_err(|error| match error {
+            JsonSchemaError::Invalid(reason) => self.invalid_body(&reason),
+            JsonSchemaError::TooComplex => self.too_complex(),
+        })
+    }
+
+    fn too_complex(&self) -> InvalidRequest {
+        self.invalid(TOO_COMPLEX, TOO_COMPLEX.to_owned())
     }
 
     fn invalid_body(&self, error: &str) -> InvalidRequest {
@@ -469,8 +497,13 @@ async fn validate_response(
         let body = body.map_err(|error| error.to_string())?;
         let value = serde_json::from_slice(&body)
             .map_err(|error| format!("response body is not valid JSON: {error}"))?;
-        json_schema::validate(&schema, &value)
-            .map_err(|error| format!("response body validation failed with error: '{error}'"))
+        let mut budget = ValidationBudget::default().with_body(body.len());
+        json_schema::validate(&schema, &value, &mut budget).map_err(|error| match error {
+            JsonSchemaError::Invalid(error) => {
+                format!("response body validation failed with error: '{error}'")
+            }
+            JsonSchemaError::TooComplex => TOO_COMPLEX_RESPONSE.to_owned(),
+        })
     });
     checked.await
 }

@@ -284,7 +284,8 @@ mod tests {
         let schema = json!({"$ref": "#/components/schemas/A"});
         let schema = compiler.compile(&schema, kind).unwrap();
         for (value, is_valid) in cases {
-            let result = json_schema::validate(&schema, value);
+            let mut budget = json_schema::ValidationBudget::default();
+            let result = json_schema::validate(&schema, value, &mut budget);
             assert_eq!(result.is_ok(), *is_valid, "{version} {value}: {result:?}");
         }
     }

@@ -38,6 +38,15 @@
 //!
 //! Of the headers that control the connection, only `Host` can be changed, and only with `replace`.
 //!
+//! # Other spellings
+//! Many services read `Admin`, `admin[]` or ` admin` in a query or form as `admin`, `user_id` as
+//! `user.id`, and `user[role]` as a part of `user`. If you remove, rename or replace a name, such
+//! other spellings of it are removed.
+//!
+//! Names in JSON must match exactly, as in Kong: removing `admin` doesn't remove `Admin`. If your
+//! service ignores case, as those in Go and .NET usually do, list the fields that clients may send
+//! in `allow.body` of `request-transformer-advanced`.
+//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!

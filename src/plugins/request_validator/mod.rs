@@ -84,6 +84,13 @@
 //! | `path` | `simple`, `label`, `matrix` |
 //! | `header` | `simple` |
 //!
+//! # Limits
+//! Validating a request with JSON Schema can take 50 ms of processor time, and 1 ms more for each
+//! KiB of its body. Ordinary requests need a small part of that. Patterns with look-around or
+//! backreferences, and alternatives in recursive schemas, can need more. Such requests are rejected
+//! with `request is too complex to validate`. So are those with a name of more than 1 KiB, if the
+//! schema has `patternProperties`.
+//!
 //! # Scope
 //! Global, service, route or consumer.
 //!
@@ -91,6 +98,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The content type isn't allowed, or the body or a parameter doesn't match its schema |
+//! | 400 | The request is too complex to validate |
 //! | 413 | The body is larger than 1 MiB |
 //! | 415 | A JSON body is compressed |
 
@@ -106,7 +114,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::http::{Headers, Need};
-use crate::kit::json_schema::{self, Draft, JsonSchema};
+use crate::kit::json_schema::{
+    self, Draft, JsonSchema, JsonSchemaError, TOO_COMPLEX, ValidationBudget,
+};
 use crate::kit::media_type::{self, MediaType};
 use crate::kit::openapi::parameter::{
     Parameter, ParameterError, ParameterLocation, ParameterStyle, ParameterValue,
@@ -136,6 +146,12 @@ pub struct RequestValidator {
 enum BodySchema {
     Kong(KongSchema),
     Json(JsonSchema),
+}
+
+enum RejectedBody {
+    /// With the message for `verbose_response`.
+    Invalid(Value),
+    TooComplex,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -239,11 +255,14 @@ impl Plugin for RequestValidator {
             };
             json_schema = content_type.is_json().then_some(schema);
         }
+        let mut budget = ValidationBudget::default();
         for parameter in &self.parameters {
-            if let Err(error) = parameter.validate(&self.parameters, x, &x.captures.named) {
+            let captures = &x.captures.named;
+            if let Err(error) = parameter.validate(&self.parameters, x, captures, &mut budget) {
                 let reason = match error {
                     ParameterError::Missing => "required parameter missing".to_owned(),
                     ParameterError::Invalid(reason) => reason,
+                    ParameterError::TooComplex => return Err(reply(TOO_COMPLEX.into())),
                 };
                 let reason = format!("{}: {reason}", parameter.name);
                 return Err(self.reject(WRONG_PARAMETER, reason.into()));
@@ -259,10 +278,11 @@ impl Plugin for RequestValidator {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
         let schema = Arc::clone(schema);
-        let result = form::check_body(body, LARGE, move |body| schema.validate(body));
-        result
-            .await?
-            .map_err(|reason| self.reject(WRONG_BODY, reason))
+        let result = form::check_body(body, LARGE, move |body| schema.validate(body, budget));
+        result.await?.map_err(|error| match error {
+            RejectedBody::Invalid(reason) => self.reject(WRONG_BODY, reason),
+            RejectedBody::TooComplex => reply(TOO_COMPLEX.into()),
+        })
     }
 }
 
@@ -320,17 +340,23 @@ impl BodySchema {
         }
     }
 
-    /// Returns what is wrong with a body.
-    fn validate(&self, body: &[u8]) -> Result<(), Value> {
+    fn validate(&self, body: &[u8], budget: ValidationBudget) -> Result<(), RejectedBody> {
+        let mut budget = budget.with_body(body.len());
         let body = if body.trim_ascii().is_empty() {
             Value::Object(Map::new())
         } else {
             unique_json::parse(body)
-                .map_err(|error| format!("request body is not valid JSON: {error}"))?
+                .map_err(|error| format!("request body is not valid JSON: {error}"))
+                .map_err(|reason| RejectedBody::Invalid(reason.into()))?
         };
         match self {
-            Self::Kong(schema) => schema.validate(&body),
-            Self::Json(schema) => json_schema::validate(schema, &body).map_err(Value::from),
+            Self::Kong(schema) => schema.validate(&body).map_err(RejectedBody::Invalid),
+            Self::Json(schema) => {
+                json_schema::validate(schema, &body, &mut budget).map_err(|error| match error {
+                    JsonSchemaError::Invalid(reason) => RejectedBody::Invalid(reason.into()),
+                    JsonSchemaError::TooComplex => RejectedBody::TooComplex,
+                })
+            }
         }
     }
 }

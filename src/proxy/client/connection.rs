@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use nix::errno::Errno;
@@ -21,6 +22,8 @@ use crate::snapshot::Timeouts;
 
 /// Maximum number of bytes per read.
 const READ_SIZE: usize = 16 * 1024;
+/// After this time, an upstream may have stopped waiting for the rest of a request's body.
+const SLOW_UPLOAD: Duration = Duration::from_secs(1);
 
 /// A connection and its buffers.
 pub struct UpstreamConnection {
@@ -41,6 +44,8 @@ struct Upload {
     out: Vec<u8>,
     sent: usize,
     body: Body,
+    /// When the last request with a streamed body has started.
+    started: Option<Instant>,
     chunked: bool,
     /// The complete request is in `out`.
     complete: bool,
@@ -245,6 +250,15 @@ impl UpstreamConnection {
         self.upload.complete && self.upload.sent == self.upload.out.len() && !self.upload.broken
     }
 
+    /// Whether the upstream has all that the client has sent so far, and waits for more of an
+    /// upload that has started a while ago.
+    pub(super) fn is_upload_slow(&self) -> bool {
+        let upload = &self.upload;
+        !upload.complete
+            && upload.sent == upload.out.len()
+            && upload.started.is_some_and(|at| at.elapsed() >= SLOW_UPLOAD)
+    }
+
     /// Frees the memory of a large request after sending it.
     pub(super) fn release_request(&mut self) {
         if self.upload.out.capacity() > READ_SIZE && self.is_sent() {
@@ -253,7 +267,7 @@ impl UpstreamConnection {
         }
     }
 
-    pub(super) fn set_timeout(&mut self, limit: std::time::Duration) {
+    pub(super) fn set_timeout(&mut self, limit: Duration) {
         match &mut self.deadline {
             Some(deadline) => deadline.set(limit),
             None => self.deadline = Some(Deadline::new(limit)),
@@ -262,11 +276,7 @@ impl UpstreamConnection {
 
     /// Whether the upstream exceeded the timeout. The time does not count while waiting for the
     /// client's body.
-    pub(super) fn poll_expired(
-        &mut self,
-        cx: &mut Context<'_>,
-        limit: std::time::Duration,
-    ) -> bool {
+    pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>, limit: Duration) -> bool {
         let Some(deadline) = &mut self.deadline else {
             return false;
         };
@@ -293,7 +303,10 @@ impl Upload {
                 self.out.extend_from_slice(&bytes);
                 self.complete = true;
             }
-            body => self.body = body,
+            body => {
+                self.body = body;
+                self.started = Some(Instant::now());
+            }
         }
     }
 

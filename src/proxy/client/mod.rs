@@ -196,13 +196,15 @@ impl PooledConnection<'_> {
     ///
     /// The body of `response` is in memory if it arrived together with the headers, or else a
     /// stream. If the request's body is not sent completely, sending continues while the response
-    /// is read.
+    /// is read. `is_upload_slow` is set if the upstream has responded or failed while waiting
+    /// for a slow client.
     pub async fn exchange(
         mut self,
         body: Body,
         chunked: bool,
         options: &SendOptions,
         response: &mut Response,
+        is_upload_slow: &mut bool,
     ) -> Result<(), FailedAttempt> {
         let reused = self.connection.served() > 0;
         let resend = match &body {
@@ -210,11 +212,12 @@ impl PooledConnection<'_> {
             Body::Bytes(bytes) => Some(Body::Bytes(bytes.clone())),
             Body::Stream(_) => None,
         };
-        match self
+        let result = self
             .connection
             .exchange(body, chunked, options, response)
-            .await
-        {
+            .await;
+        *is_upload_slow = self.connection.is_upload_slow();
+        match result {
             Ok(answer) => body::attach(
                 self.client,
                 self.key,

@@ -34,11 +34,14 @@ impl ProxyEngine {
         };
         x.timing.upstream_started = Some(begun);
         if buffers {
-            x.request
-                .body
+            let body = &mut x.request.body;
+            if let Err(error) = body
                 .buffer(self.options.request_buffer, Need::Optional)
                 .await
-                .map_err(|e| ErrorReply::proxy(refused_body(&e)))?;
+            {
+                x.upstream.inconclusive = true;
+                return Err(ErrorReply::proxy(refused_body(&error)));
+            }
         }
         let upgrade = websocket(x);
         let framing = request_headers::framing(&x.request);
@@ -79,7 +82,9 @@ impl ProxyEngine {
                     if let Some(last) = x.attempts.last_mut() {
                         last.status = Some(status);
                     }
-                    selection.report(&selected, HealthReport::Status(status), requested);
+                    if !x.upstream.inconclusive {
+                        selection.report(&selected, HealthReport::Status(status), requested);
+                    }
                     if let Some(cookie) = &selection.set_cookie {
                         x.response.headers.append("Set-Cookie", cookie);
                     }
@@ -98,8 +103,11 @@ impl ProxyEngine {
                 "upstream request failed"
             );
             let (status, sent) = status_and_sent(&failed.failure);
-            if let Some(outcome) = outcome(&failed.failure) {
-                selection.report(&selected, outcome, requested);
+            match outcome(&failed.failure) {
+                Some(outcome) if !x.upstream.inconclusive => {
+                    selection.report(&selected, outcome, requested);
+                }
+                _ => x.upstream.inconclusive = true,
             }
             let timeouts = timeouts(x, service);
             if let Some(last) = x.attempts.last_mut() {
@@ -187,7 +195,13 @@ impl ProxyEngine {
                 lease.out(),
             );
             match lease
-                .exchange(body, framing == Framing::Chunked, &options, &mut x.response)
+                .exchange(
+                    body,
+                    framing == Framing::Chunked,
+                    &options,
+                    &mut x.response,
+                    &mut x.upstream.inconclusive,
+                )
                 .await
             {
                 Err(FailedAttempt {

@@ -1,0 +1,139 @@
+//! JSON values that call [`step`] whenever the validator reads them.
+
+use std::borrow::Cow;
+
+use jsonschema::JsonType;
+use jsonschema::json::{Array, Json, Node, NodeIdentity, Object, SerdeJson, cmp, unique};
+use serde_json::{Map, Number, Value, map};
+
+use super::budget::step;
+
+/// The size of work that may read all parts of an array or object.
+const WHOLE: usize = usize::MAX;
+
+/// Like [`SerdeJson`], but within a budget.
+pub struct MeteredJson;
+
+impl Json for MeteredJson {
+    type Node<'a> = &'a Value;
+    type PreparedKey = String;
+    type StringBuffer = ();
+
+    const KEYS_PER_LOOKUP: usize = SerdeJson::KEYS_PER_LOOKUP;
+    const SORTED_MEMBERS: bool = SerdeJson::SORTED_MEMBERS;
+    const ACYCLIC: bool = true;
+
+    fn prepare_key(key: &str) -> String {
+        key.to_owned()
+    }
+
+    fn with_string_node<T>(buffer: &mut (), string: &str, f: impl FnOnce(&Value) -> T) -> T {
+        SerdeJson::with_string_node(buffer, string, f)
+    }
+}
+
+impl<'a> Node<'a, MeteredJson> for &'a Value {
+    type Object = &'a Map<String, Value>;
+    type Array = &'a [Value];
+    type Number = &'a Number;
+
+    fn as_object(&self) -> Option<Self::Object> {
+        step(0);
+        Value::as_object(self)
+    }
+
+    fn as_array(&self) -> Option<Self::Array> {
+        step(0);
+        Value::as_array(self).map(Vec::as_slice)
+    }
+
+    fn as_string(&self) -> Option<Cow<'a, str>> {
+        let text = Value::as_str(self);
+        step(text.map_or(0, str::len));
+        text.map(Cow::Borrowed)
+    }
+
+    fn as_number(&self) -> Option<Self::Number> {
+        step(0);
+        Value::as_number(self)
+    }
+
+    fn as_boolean(&self) -> Option<bool> {
+        step(0);
+        Value::as_bool(self)
+    }
+
+    fn is_null(&self) -> bool {
+        step(0);
+        Value::is_null(self)
+    }
+
+    fn json_type(&self) -> JsonType {
+        step(0);
+        Node::<SerdeJson>::json_type(self)
+    }
+
+    fn equals_value(&self, expected: &Value) -> bool {
+        step(0);
+        cmp::equal(self, expected)
+    }
+
+    fn to_value(&self) -> Cow<'a, Value> {
+        // errors copy it
+        step(WHOLE);
+        Cow::Borrowed(self)
+    }
+
+    fn identity(&self) -> Option<NodeIdentity> {
+        step(0);
+        Node::<SerdeJson>::identity(self)
+    }
+}
+
+pub struct MeteredMembers<'a>(map::Iter<'a>);
+
+impl<'a> Iterator for MeteredMembers<'a> {
+    type Item = (&'a str, &'a Value);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (name, value) = self.0.next()?;
+        step(name.len());
+        Some((name.as_str(), value))
+    }
+}
+
+impl<'a> Object<'a, MeteredJson> for &'a Map<String, Value> {
+    type Node = &'a Value;
+    type MemberName = &'a str;
+    type MembersIter = MeteredMembers<'a>;
+
+    fn len(&self) -> usize {
+        Map::len(self)
+    }
+
+    fn get(&self, key: &String) -> Option<&'a Value> {
+        Object::<SerdeJson>::get(self, key)
+    }
+
+    fn members(&self) -> MeteredMembers<'a> {
+        MeteredMembers(Map::iter(self))
+    }
+}
+
+impl<'a> Array<'a, MeteredJson> for &'a [Value] {
+    type Node = &'a Value;
+    type ElementsIter = std::slice::Iter<'a, Value>;
+
+    fn len(&self) -> usize {
+        <[Value]>::len(self)
+    }
+
+    fn elements(&self) -> Self::ElementsIter {
+        <[Value]>::iter(self)
+    }
+
+    fn is_unique(&self) -> bool {
+        step(WHOLE);
+        unique::is_unique(self)
+    }
+}
