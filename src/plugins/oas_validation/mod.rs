@@ -295,7 +295,11 @@ impl OasValidation {
             x.shared::<MatchedOperation>().0 = Some(Arc::clone(rules));
         }
         let mut budget = ValidationBudget::default();
-        self.validate_parameters(rules, &captures, x, &mut budget)?;
+        self.validate_parameters(rules, &captures, x, &mut budget)
+            .map_err(|error| match error {
+                JsonSchemaError::Invalid(details) => self.invalid(WRONG_PARAMETER, details),
+                JsonSchemaError::TooComplex => self.too_complex(),
+            })?;
         match &rules.body {
             Some(body) if self.config.validate_request_body => {
                 self.validate_body(body, x, budget).await
@@ -310,20 +314,20 @@ impl OasValidation {
         captures: &[(String, String)],
         x: &Exchange,
         budget: &mut ValidationBudget,
-    ) -> Result<(), InvalidRequest> {
+    ) -> Result<(), JsonSchemaError> {
         if self.config.header_parameter_check
             && let Some(name) = self
                 .operations
                 .unknown_header(rules, &self.allowed_headers, x)
         {
             let details = format!("header '{name}' is not in the API specification");
-            return Err(self.invalid(WRONG_PARAMETER, details));
+            return Err(JsonSchemaError::Invalid(details));
         }
         if self.config.query_parameter_check
             && let Some(name) = self.operations.unknown_argument(rules, x)
         {
             let details = format!("query '{name}' is not in the API specification");
-            return Err(self.invalid(WRONG_PARAMETER, details));
+            return Err(JsonSchemaError::Invalid(details));
         }
         for parameter in &rules.parameters {
             let is_checked = match parameter.location {
@@ -341,12 +345,12 @@ impl OasValidation {
                         "required parameter value not found in request".to_owned()
                     }
                     ParameterError::Invalid(error) => error,
-                    ParameterError::TooComplex => return Err(self.too_complex()),
+                    ParameterError::TooComplex => return Err(JsonSchemaError::TooComplex),
                 };
                 let (location, name) = (parameter.location.name(), &parameter.name);
                 let details =
                     format!("{location} '{name}' validation failed with error: '{error}'");
-                return Err(self.invalid(WRONG_PARAMETER, details));
+                return Err(JsonSchemaError::Invalid(details));
             }
         }
         Ok(())
