@@ -35,7 +35,11 @@ pub struct Row {
     automatic: u32,
     pub schema: &'static EntitySchema,
     logged: OnceLock<Box<RawValue>>,
+    generated_secrets: Option<Box<GeneratedSecrets>>,
 }
+
+/// See [`Row::with_generated_secrets`]. Boxed, because few rows have any.
+struct GeneratedSecrets(Vec<String>);
 
 impl Row {
     pub fn new(schema: &'static EntitySchema, id: Uuid, body: &Object) -> Self {
@@ -77,6 +81,7 @@ impl Row {
             automatic: 0,
             typed: OnceLock::new(),
             logged: OnceLock::new(),
+            generated_secrets: None,
         }
     }
 
@@ -93,6 +98,30 @@ impl Row {
         self
     }
 
+    /// Whether a field is one of those in [`Row::with_automatic`].
+    pub fn is_automatic(&self, name: &str) -> bool {
+        let mut fields = self.schema.record.fields.iter();
+        let place = fields.position(|field| field.name == name);
+        place.is_some_and(|place| self.automatic & bit(place) != 0)
+    }
+
+    /// Marks options of a plugin that got a random value, because the document that contains the
+    /// row has none: JSON pointers into `config`.
+    pub fn with_generated_secrets(mut self, pointers: Vec<String>) -> Self {
+        if !pointers.is_empty() {
+            self.generated_secrets = Some(Box::new(GeneratedSecrets(pointers)));
+        }
+        self
+    }
+
+    /// See [`Row::with_generated_secrets`].
+    pub fn generated_secrets(&self) -> &[String] {
+        match &self.generated_secrets {
+            Some(secrets) => &secrets.0,
+            None => &[],
+        }
+    }
+
     /// This row in place of the one that has its ID now. Keeps automatic values, such as
     /// `created_at`, and the whole row if nothing else differs.
     pub fn in_place_of(self: Arc<Self>, present: &Arc<Self>) -> Arc<Self> {
@@ -106,6 +135,17 @@ impl Row {
                 && let Some(value) = before.get(field.name)
             {
                 body.insert(field.name.to_owned(), value.clone());
+            }
+        }
+        if body.get("name") == before.get("name")
+            && let (Some(config), Some(before)) = (body.get_mut("config"), before.get("config"))
+        {
+            for pointer in self.generated_secrets() {
+                if let Some(secret) = config.pointer_mut(pointer)
+                    && let Some(kept @ Value::String(_)) = before.pointer(pointer)
+                {
+                    *secret = kept.clone();
+                }
             }
         }
         if body == before && self.end == present.end {

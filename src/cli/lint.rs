@@ -12,9 +12,11 @@ use crate::catalog::{Catalog, row};
 use crate::lint::{FindingLevel, LintCoverage, lint};
 use crate::model::EXPRESSIONS;
 use crate::router::RouterFlavor;
+use crate::settings::value::UntrustedLua;
 use crate::snapshot::offline;
 
 pub fn run(options: &LintOptions, name: Program) -> CommandResult {
+    let mut lua_modules = None;
     let (catalog, features, coverage) = if options.files.is_empty() {
         let state = ConfiguredNode::read(&options.node, name)?;
         let coverage = LintCoverage {
@@ -26,6 +28,9 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     } else {
         let settings = running_settings(&options.node.location)?;
         let schemas = options.left_out.added_to(&all_schemas(&settings));
+        if settings.untrusted_lua == UntrustedLua::Sandbox {
+            lua_modules = Some(settings.untrusted_lua_sandbox_requires.clone());
+        }
         // unknown fields and other errors end here, all of them with their lines
         let document = StateDocument::read(&options.files, &[])?;
         let file = document.load_alone(&schemas)?;
@@ -46,6 +51,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     let findings = lint(
         &snapshot,
         coverage,
+        lua_modules.as_deref(),
         i64::try_from(seconds).unwrap_or(i64::MAX),
     );
     if options.json {

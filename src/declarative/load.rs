@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::Document;
 use super::error::{DeclarativeError, MAX_ERRORS};
 use super::flatten::{Faulty, sentences};
+use super::generated::derive_options;
 use super::ids::{id_of, id_of_content};
 use super::problem::DocumentError;
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
@@ -201,13 +202,14 @@ struct ValidEntity {
 }
 
 impl ValidEntity {
-    /// `automatic` are the fields whose value isn't in the document.
+    /// `automatic` are the fields whose value isn't in the document, and `secrets` such options.
     fn of(
         entity: &'static EntitySchema,
         id: Uuid,
         mut body: Object,
         end: Option<u64>,
         automatic: u32,
+        secrets: Vec<String>,
     ) -> Self {
         let alone = entity
             .record
@@ -226,7 +228,8 @@ impl ValidEntity {
             row: Arc::new(
                 Row::new(entity, id, &body)
                     .expiring(end)
-                    .with_automatic(automatic),
+                    .with_automatic(automatic)
+                    .with_generated_secrets(secrets),
             ),
             claims,
         }
@@ -310,13 +313,11 @@ fn check(
     }
     let automatic = automatic_fields(item.entity, &input);
     let body = match validate::insert(item.entity, input, context) {
-        Ok(body) if wrong.is_empty() => Ok(ValidEntity::of(
-            item.entity,
-            names.ids[at],
-            body,
-            end,
-            automatic,
-        )),
+        Ok(mut body) if wrong.is_empty() => {
+            let (entity, id) = (item.entity, names.ids[at]);
+            let secrets = derive_options(entity, id, &item.input, &mut body, context);
+            Ok(ValidEntity::of(entity, id, body, end, automatic, secrets))
+        }
         Ok(_) => Err(wrong),
         Err(mut found) => {
             found.merge(wrong);

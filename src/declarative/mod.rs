@@ -5,6 +5,7 @@
 //! | [`tree`] | finds the entities in a document |
 //! | [`limits`] | limits for documents sent to the Admin API |
 //! | [`ids`] | IDs derived from names |
+//! | [`generated`] | options of plugins that a document leaves to the gateway |
 //! | [`load`] | converts entities to rows, or returns all errors |
 //! | [`error`], [`flatten`] | errors in Kong's formats |
 //! | [`problem`], [`source_lines`] | errors for users, with names and lines |
@@ -21,6 +22,7 @@ pub mod dump;
 pub mod error;
 mod export;
 mod flatten;
+mod generated;
 mod ids;
 pub mod limits;
 mod load;

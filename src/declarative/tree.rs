@@ -5,6 +5,7 @@ use schema::{EntitySchema, Object, Value};
 use serde_json::json;
 
 use crate::entities::ENTITIES;
+use crate::plugins::PLUGINS;
 
 /// Kong's top-level fields that have no effect here: there is only one workspace, and the cluster's
 /// parameters are specific to Kong.
@@ -32,6 +33,8 @@ const ENTERPRISE: &[&str] = &[
 const FORMATS: &[&str] = &["1.1", "2.1", "3.0"];
 /// The groups of a consumer, which decK calls `groups`.
 const MEMBERSHIPS: &str = "consumer_group_consumers";
+/// Where decK puts entities of plugins, such as `degraphql_routes`.
+const CUSTOM_ENTITIES: &str = "custom_entities";
 
 /// The entities of a document, parents before children.
 pub struct Tree {
@@ -84,6 +87,9 @@ impl Tree {
                 tree.problems.extend(problems);
             }
         }
+        if let Some(list) = document.remove(CUSTOM_ENTITIES) {
+            tree.read_custom_entities(list);
+        }
         for name in ENTERPRISE {
             // in other documents, they are mistakes, such as `groups` for `consumer_groups`
             if !tree.transform && document.remove(*name).is_some() {
@@ -121,6 +127,25 @@ impl Tree {
             ),
         }
         remove_comments(document, &mut self.problems);
+    }
+
+    fn read_custom_entities(&mut self, list: Value) {
+        let list = match list {
+            Value::Null => return,
+            Value::Array(list) => list,
+            _ => {
+                let problem = "expected an array".into();
+                self.problems.insert(CUSTOM_ENTITIES.to_owned(), problem);
+                return;
+            }
+        };
+        for (at, value) in list.into_iter().enumerate() {
+            let path = vec![(CUSTOM_ENTITIES.to_owned(), at)];
+            match custom_entity(value) {
+                Ok((entity, input)) => self.read_item(entity, input, None, path),
+                Err(problem) => self.strays.push((path, problem.into())),
+            }
+        }
     }
 
     fn read_list(
@@ -186,6 +211,36 @@ impl Tree {
         }
         self.items[at].problems = problems;
     }
+}
+
+/// Converts an entity from decK's format: `{type: degraphql_routes, id: ..., fields: {...}}`.
+fn custom_entity(value: Value) -> Result<(&'static EntitySchema, Object), String> {
+    const EXPECTED: &str = "expected a record with `type` and `fields`";
+    let Value::Object(mut input) = value else {
+        return Err(EXPECTED.to_owned());
+    };
+    let (Some(Value::String(name)), Some(Value::Object(fields))) =
+        (input.remove("type"), input.remove("fields"))
+    else {
+        return Err(EXPECTED.to_owned());
+    };
+    let of_plugins = PLUGINS.iter().flat_map(|plugin| plugin.entities);
+    let mut of_plugins = of_plugins.map(|entity| entity());
+    let Some(entity) = of_plugins.find(|entity| entity.name == name) else {
+        return Err(format!("no plugin of Troop has entities of type '{name}'"));
+    };
+    input.extend(fields);
+    for (field, _) in entity.record.foreign_keys() {
+        let Some(key) = input.get_mut(field.name) else {
+            continue;
+        };
+        if let Some(id) = key.get("id") {
+            *key = json!({ "id": id });
+        } else if let Some(name) = key.get("name") {
+            *key = name.clone();
+        }
+    }
+    Ok((entity, input))
 }
 
 /// The list that an unknown name in a document or entity was probably supposed to be.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde_json::json;
 
+use crate::plugin::exchange::ResponseSource;
 use crate::plugin::reply::ReplyBody;
 use crate::plugin::{Exchange, Reply};
 
@@ -40,7 +41,8 @@ pub fn replace_response(x: &mut Exchange, reply: Reply) {
 }
 
 /// Replaces a response because code has failed that might have removed something from it.
-pub fn fail(x: &mut Exchange) {
+pub fn fail(x: &mut Exchange, error: Reply) {
+    x.source = ResponseSource::Gateway;
     x.response.headers.clear();
-    replace_response(x, Reply::error(500, "An unexpected error occurred"));
+    replace_response(x, error);
 }

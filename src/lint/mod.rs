@@ -4,12 +4,16 @@
 //! | module | contents |
 //! |---|---|
 //! | [`certificates`] | certificates that expire |
+//! | [`generated`] | values that differ between nodes that load the same file |
+//! | [`lua`] | modules that Lua code may not load |
 //! | [`plugins`] | plugins that never run |
 //! | [`routes`] | routes without requests or limits, services and upstreams that can't work |
 //! | [`secrets`] | secrets that are easy to guess |
 //! | [`vaults`] | references to vaults that don't work |
 
 mod certificates;
+mod generated;
+mod lua;
 mod plugins;
 mod routes;
 mod secrets;
@@ -68,8 +72,14 @@ pub struct LintCoverage {
     pub has_all_entities: bool,
 }
 
-/// All findings, the worst first. `now` is a Unix timestamp in seconds.
-pub fn lint(snapshot: &Snapshot, coverage: LintCoverage, now: i64) -> Vec<Finding> {
+/// All findings, the worst first. `now` is a Unix timestamp in seconds. `lua_modules` are those
+/// that the sandbox allows, if there is one and they are known.
+pub fn lint(
+    snapshot: &Snapshot,
+    coverage: LintCoverage,
+    lua_modules: Option<&[String]>,
+    now: i64,
+) -> Vec<Finding> {
     let mut linter = Linter {
         snapshot,
         coverage,
@@ -86,8 +96,14 @@ pub fn lint(snapshot: &Snapshot, coverage: LintCoverage, now: i64) -> Vec<Findin
     }
     if coverage.has_all_entities {
         linter.missing_entities();
+        linter.missing_upstreams();
     }
     linter.code_that_never_runs();
+    if let Some(allowed) = lua_modules {
+        linter.forbidden_modules(allowed);
+    }
+    linter.generated_secrets();
+    linter.canaries_without_start();
     linter.vault_references();
     linter.weak_secrets();
     linter.expiring_certificates(now);

@@ -74,6 +74,33 @@ impl Linter<'_> {
         }
     }
 
+    /// Rules of `route-by-header` for upstreams that don't exist.
+    pub(super) fn missing_upstreams(&mut self) {
+        let snapshot = self.snapshot;
+        for row in snapshot.catalog.rows("plugins") {
+            let plugin = row.typed::<PluginRow>();
+            let Some(plugin) =
+                plugin.filter(|plugin| plugin.enabled && plugin.name == "route-by-header")
+            else {
+                continue;
+            };
+            let rules = plugin.config["rules"].as_array().into_iter().flatten();
+            for name in rules.filter_map(|rule| rule["upstream_name"].as_str()) {
+                if snapshot.catalog.find("upstreams", "name", name).is_none() {
+                    let problem =
+                        format!("has '{name}' in config.rules, which is not one of the upstreams");
+                    let reason = "the response is 503 for requests that match the rule";
+                    let fix = "correct upstream_name, or create the upstream";
+                    self.add(
+                        (FindingLevel::Error, "missing-entity"),
+                        row,
+                        [&problem, reason, fix],
+                    );
+                }
+            }
+        }
+    }
+
     fn has_entity(&self, entity: &str, name: &str) -> bool {
         let catalog = &self.snapshot.catalog;
         let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);

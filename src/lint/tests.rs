@@ -24,7 +24,7 @@ fn findings(mut document: Value) -> Vec<String> {
         has_all_vaults: true,
         has_all_entities: true,
     };
-    let found = lint(&snapshot, coverage, YEAR_2026);
+    let found = lint(&snapshot, coverage, None, YEAR_2026);
     let found = found
         .iter()
         .map(|found| format!("{} {}", found.rule, found.entity));

@@ -116,8 +116,6 @@ pub struct LuaRequest {
     pub headers: Headers,
     /// Whether code has failed.
     pub failed: bool,
-    /// Whether code for the body has failed, so that the rest of the body isn't sent.
-    pub drops_body: bool,
     /// The response of another server, or why there is none.
     pub received: Option<Result<HttpResponse, String>>,
 }

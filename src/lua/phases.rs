@@ -164,20 +164,16 @@ impl PhaseCode {
     pub fn header_filter(&self, x: &mut Exchange) {
         apply_early(x);
         if self.has(LuaPhase::HeaderFilter) && !self.run_now(x, LuaPhase::HeaderFilter) {
-            fail(x);
+            fail(x, Reply::error(500, "An unexpected error occurred"));
         }
         if self.has(LuaPhase::BodyFilter) {
             x.response.body_will_change();
         }
     }
 
-    /// If the code fails, the rest of the body is dropped: it might contain what the code removes.
+    /// If the code fails, so does the response: it might contain what the code removes.
     pub fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
         if !self.has(LuaPhase::BodyFilter) {
-            return;
-        }
-        if x.shared::<LuaRequest>().drops_body {
-            chunk.clear();
             return;
         }
         let phase = LuaPhase::BodyFilter;
@@ -189,7 +185,7 @@ impl PhaseCode {
             Ok(changed) => changed.into(),
             Err(error) => {
                 self.report(x, phase, &error);
-                x.shared::<LuaRequest>().drops_body = true;
+                x.failed_body_filter = Some(self.owner.plugin);
                 Bytes::new()
             }
         };

@@ -183,7 +183,7 @@ const FEATURES: &[(&[&str], &str, &[&str])] = &[
     (AI_TRANSFORMERS, "config.llm", MODEL_FEATURES),
     (AI_TRANSFORMERS, "config.llm", &["description", "metadata"]),
     (&["datadog"], "config", &["route_name_tag"]),
-    (&["http-log"], "config", &["client_certificate", "ssl_verify"]),
+    (&["http-log"], "config", &["client_certificate"]),
     (&["mtls-auth"], "config", &["san_dirname_matcher"]),
     (&["oas-validation"], "config", &[
         "collect_all_errors", "max_structured_errors", "structured_errors",
@@ -196,7 +196,6 @@ const FEATURES: &[(&[&str], &str, &[&str])] = &[
     (&["opentelemetry"], "config", &["access_logs", "access_logs_endpoint"]),
     (&["rate-limiting-advanced"], "config", &["counter_key"]),
     (&["session"], "config", &["bind"]),
-    (&["tcp-log"], "config", &["ssl_verify"]),
 ];
 
 #[rustfmt::skip] // several a line

@@ -2,7 +2,7 @@
 
 use schema::check::Condition;
 use schema::record::Subschema;
-use schema::types::{Host, Id, Tags, Url};
+use schema::types::{Host, HttpUrl, Id, Tags};
 use schema::{Check, Entity, Record, RecordType, ValidationContext};
 use serde::Deserialize;
 use serde_json::Value;
@@ -102,14 +102,14 @@ pub struct AwsVault {
     /// Unset: `AWS_REGION` or `AWS_DEFAULT_REGION` in the environment.
     pub region: Option<Host>,
     /// URL of the Secrets Manager. Unset: that of the region.
-    pub endpoint_url: Option<Url>,
+    pub endpoint_url: Option<HttpUrl>,
     /// Role to assume.
     pub assume_role_arn: Option<String>,
     /// Name of the session for the assumed role.
     #[field(default = "KongVault")]
     pub role_session_name: String,
     /// URL of the Security Token Service. Unset: that of the region.
-    pub sts_endpoint_url: Option<Url>,
+    pub sts_endpoint_url: Option<HttpUrl>,
     /// Seconds until a secret is fetched again. Unset or 0: never.
     pub ttl: Option<u64>,
     /// Seconds before a failed fetch is retried; at least 5.
@@ -135,7 +135,7 @@ pub struct GcpVault {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct AzureVault {
     /// URL of the vault.
-    pub vault_uri: Url,
+    pub vault_uri: HttpUrl,
     /// Client ID. Unset: `AZURE_CLIENT_ID` in the environment.
     pub client_id: Option<String>,
     /// Tenant ID. Unset: `AZURE_TENANT_ID` in the environment.

@@ -39,6 +39,9 @@ pub struct Exchange {
     pub source: ResponseSource,
     /// Set if the gateway has responded with an error.
     pub error: Option<GatewayError>,
+    /// The plugin whose body filter has failed. No more filters run, and the client gets 502, or an
+    /// aborted response if the headers were already sent.
+    pub failed_body_filter: Option<&'static str>,
     pub timing: Timing,
     /// The attempts to contact an upstream, in order.
     pub attempts: SmallVec<[Attempt; 1]>,
@@ -433,6 +436,7 @@ impl Exchange {
             response: Response::default(),
             source: ResponseSource::Gateway,
             error: None,
+            failed_body_filter: None,
             timing: Timing::starting(),
             attempts: SmallVec::new(),
             correlation_id: None,
@@ -490,6 +494,7 @@ impl Exchange {
                 },
             source,
             error,
+            failed_body_filter,
             attempts,
             correlation_id,
             size,
@@ -512,6 +517,7 @@ impl Exchange {
         *tunnel = None;
         *source = ResponseSource::Gateway;
         *error = None;
+        *failed_body_filter = None;
         attempts.clear();
         *correlation_id = None;
         *size = MessageSizes::default();

@@ -269,9 +269,14 @@ impl Instance {
     }
 
     pub fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
+        let mut has_panicked = true;
         guard_sync(self.descriptor.name, || {
-            self.hooks.body_filter(x, chunk, last)
+            self.hooks.body_filter(x, chunk, last);
+            has_panicked = false;
         });
+        if has_panicked {
+            x.failed_body_filter = Some(self.descriptor.name);
+        }
     }
 
     pub fn log(&self, x: &mut Exchange) {

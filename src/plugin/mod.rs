@@ -194,7 +194,8 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     fn header_filter(&self, _: &mut Exchange) {}
 
     /// Runs for each chunk of the response's body. `last` is true exactly once, for the last chunk,
-    /// which may be empty. The changed chunk is sent.
+    /// which may be empty. The changed chunk is sent. If it can't be changed, log why and set
+    /// [`Exchange::failed_body_filter`].
     fn body_filter(&self, _: &mut Exchange, _chunk: &mut Bytes, _last: bool) {}
 
     /// Runs after the response was sent.

@@ -13,6 +13,9 @@
 //! you create the plugin, or at `start`, a Unix time. A `start` of 1 or less is the first share
 //! instead, such as `0.1` for 10%.
 //!
+//! With `database = off`, each node creates the plugin when it first loads the file, so a new node
+//! would start the release again. Set `start` to a Unix time there, such as that of `date +%s`.
+//!
 //! # Two services
 //! If the new version is a service of its own, give both services a route with the same conditions,
 //! and add the plugin to the route of the new one, without `upstream_*`. Each route keeps its own
@@ -32,7 +35,7 @@
 //!         paths: [/message]
 //!         plugins:
 //!           - name: canary
-//!             config: {start: 0.1, duration: 3600, steps: 10}
+//!             config: {start: 1800000000, duration: 3600, steps: 10}
 //! ```
 //!
 //! If no other route has the same conditions, the plugin has no effect.

@@ -29,7 +29,9 @@
 //!   config:
 //!     host: datadog-agent
 //!     metrics:
-//!     - request_count
+//!     - name: request_count
+//!       stat_type: counter
+//!       sample_rate: 1
 //!     - name: latency
 //!       stat_type: distribution
 //!       tags: ["env:production"]

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use schema::types::{HeaderName, Url};
+use schema::types::{HeaderName, HttpUrl};
 use schema::{Check, Field, FieldType, Object, Record, Violations};
 use serde::Deserialize;
 
@@ -61,7 +61,7 @@ pub struct Config {
     /// URL of the server. A username and password in it are sent as basic authentication. Its query
     /// is not sent.
     #[field(referenceable, encrypted)]
-    http_endpoint: Url,
+    http_endpoint: HttpUrl,
     /// Method of the requests.
     #[field(default = "POST", one_of(&["POST", "PUT", "PATCH"]))]
     method: Option<String>,
@@ -75,6 +75,9 @@ pub struct Config {
     /// Keeps the connection open for the next request, for up to a minute. 0 closes it.
     #[field(default = 60_000)]
     keepalive: Option<f64>,
+    /// Verifies the server's certificate with `lua_ssl_trusted_certificate`. Unset: `false`.
+    #[field(extension)]
+    ssl_verify: Option<bool>,
     /// Without effect. Use `queue.max_retry_time`.
     #[expect(dead_code, reason = "without effect")]
     retry_count: Option<i64>,
@@ -174,7 +177,7 @@ impl Config {
             body: Bytes::new(),
             timeout: Duration::from_millis(millis as u64),
             keep_alive: self.keepalive.is_none_or(|millis| millis > 0.0),
-            verify: false,
+            verify: self.ssl_verify == Some(true),
             max_response: MAX_RESPONSE,
         }
     }

@@ -85,7 +85,7 @@
 //! Code can run for 500 ms per phase, without the time that it waits, and use 64 MiB per worker.
 //! Other requests on the same worker wait meanwhile. Errors are logged with the line, such as
 //! `access[1]:3: attempt to index a nil value`, and only affect one request: it gets status 500.
-//! If `body_filter` fails, the rest of the body isn't sent.
+//! If `body_filter` fails, the response is aborted, or replaced with 502 if it has no body.
 //!
 //! Responses are sent without `Content-Length` if there is code for `body_filter`.
 //!

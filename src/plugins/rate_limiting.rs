@@ -183,7 +183,7 @@ pub struct Config {
     #[field(default = false)]
     hide_client_headers: bool,
     /// Status code of rejections.
-    #[field(default = 429, gt(0.0))]
+    #[field(default = 429, gt(0.0), final_status)]
     error_code: Option<f64>,
     /// Message of rejections.
     #[field(default = "API rate limit exceeded")]

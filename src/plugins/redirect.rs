@@ -21,7 +21,7 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | `status_code` | Always. Values below 200 cause a 500. |
+//! | `status_code` | Always. |
 
 use schema::types::Url;
 use schema::{Record, Violations};
@@ -44,7 +44,7 @@ enum RedirectLocation {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// Status code of the response.
-    #[field(default = 301, between(100, 599))]
+    #[field(default = 301, between(100, 599), final_status)]
     status_code: u16,
     /// URL to redirect to.
     location: Url,

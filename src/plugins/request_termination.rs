@@ -24,7 +24,7 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | `status_code` | Always, or if the request contains `trigger`. Values below 200 cause a 500. |
+//! | `status_code` | Always, or if the request contains `trigger`. |
 
 use bytes::Bytes;
 use schema::types::HeaderName;
@@ -48,7 +48,7 @@ pub struct RequestTermination {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// Status code of the response.
-    #[field(default = 503, between(100, 599))]
+    #[field(default = 503, between(100, 599), final_status)]
     status_code: u16,
     /// Message of the response. Unset: a default for the status code.
     message: Option<String>,
@@ -289,7 +289,6 @@ mod tests {
             answer(html),
             (200, "<b>x</b>".to_owned(), vec!["text/html".to_owned()])
         );
-        assert_eq!(answer(json!({"status_code": 100})).0, 500);
     }
 
     #[test]

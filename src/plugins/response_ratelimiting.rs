@@ -12,7 +12,7 @@
 //!   service: demo
 //!   config:
 //!     limits:
-//!       video: {day: 10}
+//!       video: {day: 10, second: null, minute: null, hour: null, month: null, year: null}
 //! ```
 //!
 //! The upstream sends the cost in a response header, which is removed before the client gets the

@@ -33,7 +33,7 @@
 //!
 //! If JSON is malformed, larger or encoded otherwise, it can't be modified. It is still sent if
 //! fields would only be added or renamed. Otherwise, it might contain what you remove: the client
-//! gets an error, or an empty body if the headers were already sent.
+//! gets 502, or the response is aborted if its headers were already sent.
 //!
 //! Responses from Troop itself and from other plugins are modified, too.
 //!

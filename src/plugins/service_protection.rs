@@ -60,7 +60,7 @@ pub struct Config {
     /// values except -1 mean the same.
     sync_rate: Option<f64>,
     /// Plugins with the same namespace share the counters of a service.
-    #[field(auto)]
+    #[field(derived)]
     namespace: String,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
     #[field(default = "local", one_of(&["cluster", "redis", "local"]))]
@@ -83,7 +83,7 @@ pub struct Config {
     #[field(default = false)]
     disable_penalty: Option<bool>,
     /// Status code of rejections.
-    #[field(default = 429, gt(0.0))]
+    #[field(default = 429, gt(0.0), final_status)]
     error_code: Option<f64>,
     /// Message of rejections.
     #[field(default = "API rate limit exceeded")]

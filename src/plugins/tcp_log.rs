@@ -33,6 +33,7 @@ use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
+use crate::services::network::TlsServer;
 
 pub struct TcpLog {
     outbox: Outbox,
@@ -52,11 +53,15 @@ pub struct Config {
     /// How long an idle connection is kept open, in milliseconds.
     #[field(default = 60_000)]
     keepalive: Option<f64>,
-    /// Connects with TLS. The server's certificate is not verified.
+    /// Connects with TLS.
     #[field(default = false)]
     tls: bool,
     /// Server name for TLS. Unset: `host`.
     tls_sni: Option<String>,
+    /// With `tls`, verifies the server's certificate with `lua_ssl_trusted_certificate`. Unset:
+    /// `false`.
+    #[field(extension)]
+    ssl_verify: Option<bool>,
     /// Additional log fields, as a map from names to Lua code that returns the value.
     custom_fields_by_lua: Option<CustomFieldsByLua>,
 }
@@ -72,7 +77,10 @@ impl Plugin for TcpLog {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let name = config.tls_sni.as_deref().unwrap_or(&config.host);
         let protocol = LogProtocol::Tcp {
-            tls: config.tls.then(|| name.to_owned()),
+            tls: config.tls.then(|| TlsServer {
+                name: name.to_owned(),
+                verify: config.ssl_verify == Some(true),
+            }),
             keep_alive: milliseconds(config.keepalive.unwrap_or(60_000.0)),
         };
         let timeout = milliseconds(config.timeout.unwrap_or(10_000.0).max(1.0));

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::http::{HttpError, Request, Response};
+use crate::http::{Body, HttpError, Request, Response};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::ClientInfo;
 
@@ -31,8 +31,30 @@ pub trait RequestHandler: 'static {
     fn release_request(&self, _: &mut Exchange) {}
 
     /// Runs the body filters on a chunk of the response. `last` is true exactly once: for the last
-    /// chunk, which may be empty. The filtered `chunk` is sent.
+    /// chunk, which may be empty. The filtered `chunk` is sent, unless
+    /// [`Exchange::failed_body_filter`] is set: then the response must be aborted.
     fn filter(&self, exchange: &mut Exchange, chunk: &mut Bytes, last: bool);
+
+    /// Runs the body filters before the headers are sent, unless the body is streamed. If the body
+    /// isn't sent, they are told that there is none, and it is kept for its length.
+    fn filter_unless_streamed(&self, exchange: &mut Exchange, sends_body: bool) {
+        if !sends_body {
+            self.filter(exchange, &mut Bytes::new(), true);
+        } else if let Body::Empty | Body::Bytes(_) = exchange.response.body {
+            let mut chunk = match std::mem::take(&mut exchange.response.body) {
+                Body::Bytes(bytes) => bytes,
+                _ => Bytes::new(),
+            };
+            self.filter(exchange, &mut chunk, true);
+            exchange.response.body = chunk.into();
+        }
+        if exchange.failed_body_filter.is_some() {
+            self.replace_with_error(exchange);
+        }
+    }
+
+    /// Replaces a response whose body filter has failed before the headers were sent.
+    fn replace_with_error(&self, exchange: &mut Exchange);
 
     /// Runs the log phase. The exchange's memory may be reused.
     fn finish(&self, exchange: Box<Exchange>, end: ExchangeEnd);
@@ -74,6 +96,6 @@ pub enum ExchangeEnd {
     Complete,
     /// The client closed the connection.
     ClientGone,
-    /// The upstream's response ended early.
+    /// The upstream's response ended early, or a body filter has failed.
     UpstreamGone,
 }

@@ -27,6 +27,13 @@ pub struct NetworkOptions {
     pub unverified: Arc<ClientConfig>,
 }
 
+/// The server in a TLS handshake.
+pub struct TlsServer {
+    pub name: String,
+    /// Whether to verify its certificate.
+    pub verify: bool,
+}
+
 /// A TCP connection, with or without TLS.
 pub enum Connection {
     Plain(TcpStream),
@@ -60,20 +67,24 @@ impl Network {
             .ok_or_else(|| io::Error::other("the name has no address"))
     }
 
-    /// Connects over TCP, with TLS if there is a server name. Accepts all certificates.
+    /// Connects over TCP, with or without TLS.
     pub async fn connect(
         &self,
         host: &str,
         port: u16,
-        server_name: Option<&str>,
+        tls: Option<&TlsServer>,
     ) -> io::Result<Connection> {
         let stream = TcpStream::connect(self.resolve(host, port).await?).await?;
         stream.set_nodelay(true)?;
-        let Some(name) = server_name else {
+        let Some(server) = tls else {
             return Ok(Connection::Plain(stream));
         };
-        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(Arc::clone(&self.options()?.unverified));
+        let name = ServerName::try_from(server.name.clone()).map_err(io::Error::other)?;
+        let config = match server.verify {
+            true => &self.options()?.verified,
+            false => &self.options()?.unverified,
+        };
+        let connector = TlsConnector::from(Arc::clone(config));
         let stream = connector.connect(name, stream).await?;
         Ok(Connection::Tls(Box::new(stream)))
     }

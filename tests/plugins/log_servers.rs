@@ -142,3 +142,27 @@ fn a_record_that_is_too_large_for_udp_does_not_hold_up_others() {
     let record: Value = serde_json::from_slice(&datagram[..length]).expect("JSON");
     assert_eq!(record["request"]["uri"], "/small");
 }
+
+#[test]
+fn ssl_verify_rejects_servers_that_are_not_trusted() {
+    let (upstream, server) = (Upstream::start("ok"), Node::start(&[]));
+    let port = server.tls.port();
+    let url = format!("https://127.0.0.1:{port}/");
+    for (name, config) in [
+        (
+            "http-log",
+            json!({"http_endpoint": url, "ssl_verify": true}),
+        ),
+        (
+            "tcp-log",
+            json!({"host": "127.0.0.1", "port": port, "tls": true, "ssl_verify": true}),
+        ),
+    ] {
+        let node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin(name, config);
+        node.proxy.get("/");
+        wait_for("the certificate is rejected", || {
+            node.log().contains("invalid peer certificate")
+        });
+    }
+}

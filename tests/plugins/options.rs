@@ -259,3 +259,69 @@ fn graphql_proxy_cache_advanced() {
     let statuses = nodes.map(|node| node.proxy.post("/", query.clone()).status);
     assert_eq!(statuses, [200, 500]);
 }
+
+#[test]
+fn options_that_can_never_work_are_rejected() {
+    let node = Node::start(&[]);
+    let (scheme, status) = ("must be http or https", "from 200 to 599");
+    let metrics = json!({"enable_request_metrics": true});
+    for (name, config, error) in [
+        ("http-log", json!({"http_endpoint": "htp://x/logs"}), scheme),
+        ("zipkin", json!({"http_endpoint": "tcp://x"}), scheme),
+        (
+            "opentelemetry",
+            json!({"traces_endpoint": "grpc://x:4317"}),
+            "OTLP/HTTP",
+        ),
+        (
+            "opentelemetry",
+            json!({"metrics": {"endpoint": "ftp://x"}}),
+            scheme,
+        ),
+        (
+            "opentelemetry",
+            json!({"metrics": {}}),
+            "'metrics.endpoint'",
+        ),
+        (
+            "opentelemetry",
+            json!({"logs_endpoint": "http://x", "metrics": metrics}),
+            "'metrics.endpoint'",
+        ),
+        (
+            "rate-limiting",
+            json!({"minute": 1, "error_code": 42}),
+            status,
+        ),
+        ("request-termination", json!({"status_code": 100}), status),
+    ] {
+        let response = node
+            .admin
+            .post("/plugins", json!({"name": name, "config": config}));
+        let text = response.text();
+        assert!(response.status == 400 && text.contains(error), "{text}");
+    }
+}
+
+#[test]
+fn a_logout_ends_the_session_of_a_cookie_that_was_not_sent() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/consumers", json!({"username": "guest"}));
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin
+        .add("/consumers/anna/key-auth", json!({"key": "k"}));
+    node.add_plugin("key-auth", json!({"anonymous": "guest"}));
+    node.add_plugin("session", json!({"storage": "kong", "remember": true}));
+    let response = node.proxy.get("/?apikey=k");
+    let lines = response.header_values("Set-Cookie");
+    let cookies = [0, 1].map(|at| [("Cookie", lines[at].split(';').next().expect("a cookie"))]);
+    wait_for("both are stored", || {
+        node.admin.get("/sessions").json()["data"][1].is_object()
+    });
+    let logout = node.proxy.send("POST", "/?session_logout", &cookies[0], "");
+    assert_eq!(logout.status, 200);
+    node.proxy.send("GET", "/", &cookies[1], "");
+    let requests = upstream.requests();
+    assert_eq!(requests[1].header("X-Consumer-Username"), Some("guest"));
+}

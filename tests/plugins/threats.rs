@@ -141,3 +141,20 @@ fn encodings_of_json_do_not_hide_threats() {
         }
     }
 }
+
+#[test]
+fn quoted_comment_marks_do_not_hide_an_injection() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("injection-protection", json!({"locations": ["body"]}));
+    for attack in [
+        "1+'#' union#\nselect 1",
+        "#' union--\nselect 1",
+        "x'+'#' union#\nselect 1",
+        "1+'\\'#' union#\nselect 1",
+        "1+\"/*\" union/**/select 1",
+    ] {
+        let response = node.proxy.post("/", json!({"a": attack}));
+        assert_eq!(response.status, 400, "{attack}");
+    }
+}

@@ -188,6 +188,10 @@ impl RequestHandler for StandIn {
         }
     }
 
+    fn replace_with_error(&self, _: &mut Exchange) {
+        unreachable!("the filter never fails");
+    }
+
     fn finish(&self, mut exchange: Box<Exchange>, end: ExchangeEnd) {
         assert!(
             end != ExchangeEnd::Complete || state::<bool>().take(&mut exchange).is_some(),

@@ -20,6 +20,8 @@ pub struct Field {
     pub rules: Vec<Rule>,
     /// Set by the gateway if it is missing.
     pub auto: bool,
+    /// The automatic value is no secret, so declarative files derive it from the entity's ID.
+    pub derived: bool,
     /// Two rows of the entity can't have the same value.
     pub unique: bool,
     /// A Unix timestamp in seconds. With `auto`, the gateway sets it.
@@ -138,6 +140,7 @@ impl Field {
             default: None,
             rules: Vec::new(),
             auto: false,
+            derived: false,
             unique: false,
             timestamp: false,
             referenceable: false,
@@ -241,6 +244,13 @@ impl Field {
             return self.doc("A string representing a UUID (universally unique identifier).");
         }
         self
+    }
+
+    /// Like [`Field::auto`], for texts in a plugin's configuration that aren't secret. All nodes
+    /// that load the same file get the same value.
+    pub fn derived(mut self) -> Self {
+        self.derived = true;
+        self.auto()
     }
 
     pub fn unique(mut self) -> Self {
@@ -434,6 +444,14 @@ impl Field {
     /// Lua patterns of which at least one must match, and the message if none does.
     pub fn match_any(self, patterns: &'static [&'static str], error: &'static str) -> Self {
         self.rule(Rule::MatchAny(patterns, error))
+    }
+
+    /// The status of a response that the gateway sends.
+    pub fn final_status(self) -> Self {
+        self.check("final_status", |status| match status.as_f64() {
+            Some(status) if (200.0..=599.0).contains(&status) && status.fract() == 0.0 => Ok(()),
+            _ => Err("expected an HTTP status from 200 to 599".to_owned()),
+        })
     }
 
     pub fn uuid(self) -> Self {

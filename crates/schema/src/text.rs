@@ -56,6 +56,8 @@ text! {
     Path.starts_with("/").match_none(&[("//", "must not have empty segments")]).check("path", path);
     /// A string representing a URL, such as https://example.com/path/to/resource?q=search.
     Url.check("url", url);
+    /// A URL that the gateway sends requests to, such as https://example.com/path.
+    HttpUrl.check("url", http_url);
     /// A string representing an HTTP header name.
     HeaderName.check("header_name", header_name);
     /// A string representing an HTTP token defined by RFC 2616.
@@ -190,6 +192,16 @@ fn url(value: &Value) -> Result<(), String> {
     let url = crate::url::Url::parse(of(value));
     require(url.host.is_some(), || "missing host in url".to_owned())?;
     require(url.scheme.is_some(), || "missing scheme in url".to_owned())
+}
+
+/// The rule of [`HttpUrl`].
+pub fn http_url(value: &Value) -> Result<(), String> {
+    url(value)?;
+    let scheme = crate::url::Url::parse(of(value)).scheme.unwrap_or_default();
+    let is_http = matches!(&*scheme.to_ascii_lowercase(), "http" | "https");
+    require(is_http, || {
+        format!("the scheme must be http or https, not {scheme}")
+    })
 }
 
 fn header_name(value: &Value) -> Result<(), String> {

@@ -20,7 +20,7 @@ use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{Endpoint, EndpointTable, handler};
 use crate::model::Service;
 use crate::services::counters::Moment;
-use crate::services::network::Network;
+use crate::services::network::{Network, TlsServer};
 
 /// How long to wait for a connection.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -98,9 +98,15 @@ async fn check(mut call: AdminRequest, services: Endpoint) -> AdminResult {
 async fn connect(network: &Network, service: &Service) -> io::Result<()> {
     let address = network.resolve(&service.host, service.port).await?;
     let has_tls = matches!(&*service.protocol, "https" | "grpcs" | "tls");
-    let name = has_tls.then(|| service.host.trim_matches(['[', ']']));
+    let tls = has_tls.then(|| TlsServer {
+        name: service.host.trim_matches(['[', ']']).to_owned(),
+        verify: false,
+    });
     let ip = address.ip().to_string();
-    network.connect(&ip, address.port(), name).await.map(drop)
+    network
+        .connect(&ip, address.port(), tls.as_ref())
+        .await
+        .map(drop)
 }
 
 fn outcome(problem: Option<String>, took: Option<Duration>) -> AdminResponse {

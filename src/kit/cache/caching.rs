@@ -332,7 +332,8 @@ impl ResponseCaching {
             return;
         };
         let now = Moment::from(SystemTime::now());
-        if fits {
+        // a later header filter may have replaced the response with an error
+        if fits && x.source == ResponseSource::Upstream {
             self.store(x, *copy, now);
         } else {
             copy.guard.not_cacheable(now);

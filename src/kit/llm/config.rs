@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use schema::types::{HeaderName, Url};
+use schema::types::{HeaderName, HttpUrl};
 use schema::{Check, FieldType, Record, Value, Violations, validate};
 use serde::Deserialize;
 use serde_json::Map;
@@ -131,7 +131,7 @@ pub struct LlmOptions {
     pub mistral_format: Option<String>,
     /// URL of the server, with its path.
     #[field(check("scheme", check_scheme))]
-    pub upstream_url: Option<Url>,
+    pub upstream_url: Option<HttpUrl>,
     /// Path on the provider's server. Deprecated: use `upstream_url`.
     pub upstream_path: Option<String>,
     /// Not supported.

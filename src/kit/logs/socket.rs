@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::plugin::Services;
 use crate::services::delivery::{DeliveryOptions, Outbox};
-use crate::services::network::{Connection, Network};
+use crate::services::network::{Connection, Network, TlsServer};
 
 /// A log server.
 pub struct LogSocket {
@@ -29,8 +29,7 @@ pub struct LogSocket {
 pub enum LogProtocol {
     /// One record after the other.
     Tcp {
-        /// Uses TLS with this server name.
-        tls: Option<String>,
+        tls: Option<TlsServer>,
         /// How long the connection is kept for the next batch.
         keep_alive: Duration,
     },
@@ -78,7 +77,7 @@ impl LogSocket {
             LogProtocol::Tcp { tls, keep_alive } => {
                 timeout(
                     self.timeout,
-                    self.stream(records, tls.as_deref(), *keep_alive),
+                    self.stream(records, tls.as_ref(), *keep_alive),
                 )
                 .await
             }
@@ -93,7 +92,7 @@ impl LogSocket {
     async fn stream(
         &self,
         records: &[Bytes],
-        server_name: Option<&str>,
+        tls: Option<&TlsServer>,
         keep_alive: Duration,
     ) -> io::Result<()> {
         let idle = self.idle.lock().take();
@@ -103,11 +102,7 @@ impl LogSocket {
             {
                 connection
             }
-            _ => {
-                self.network
-                    .connect(&self.host, self.port, server_name)
-                    .await?
-            }
+            _ => self.network.connect(&self.host, self.port, tls).await?,
         };
         connection.write(&records.concat()).await?;
         *self.idle.lock() = Some((connection, Instant::now()));

@@ -11,7 +11,7 @@ use crate::http::{Body, Headers};
 use crate::kit::gzip::{self, BodyCoding};
 use crate::kit::media_type::is_json;
 use crate::kit::replace_response::fail;
-use crate::plugin::{Exchange, RequestState};
+use crate::plugin::{Exchange, Reply, RequestState};
 
 /// Changes JSON bodies for a plugin, which also passes its requests to
 /// [`gzip::ask_for_readable`].
@@ -31,7 +31,6 @@ struct JsonResponse {
     coding: BodyCoding,
     /// Whether the original may contain something that clients must not see.
     is_protected: bool,
-    has_failed: bool,
 }
 
 impl JsonResponses {
@@ -61,7 +60,7 @@ impl JsonResponses {
         if let Some(problem) = problem {
             if protects {
                 self.report(x, problem);
-                fail(x);
+                fail(x, Reply::error(502, "The response could not be modified"));
             }
             return;
         }
@@ -71,7 +70,6 @@ impl JsonResponses {
                 buffered: BufferedBody::new(),
                 coding,
                 is_protected: protects,
-                has_failed: false,
             };
             self.state.set(x, body);
         }
@@ -90,9 +88,7 @@ impl JsonResponses {
             return;
         };
         let (coding, is_protected) = (body.coding, body.is_protected);
-        let had_failed = body.has_failed;
         let part = body.buffered.add(chunk, last);
-        body.has_failed = matches!(part, BufferedPart::TooLarge(_));
         let (problem, original) = match part {
             BufferedPart::Held => return chunk.clear(),
             BufferedPart::Whole(whole) if whole.is_empty() => return chunk.clear(),
@@ -108,14 +104,13 @@ impl JsonResponses {
         *chunk = original;
         if is_protected {
             chunk.clear();
-            if !had_failed {
-                self.report(x, &problem);
-            }
+            self.report(x, &problem);
+            x.failed_body_filter = Some(self.plugin);
         }
     }
 
     fn report(&self, x: &Exchange, problem: &str) {
-        tracing::warn!(
+        tracing::error!(
             plugin = self.plugin,
             request_id = x.request_id.as_str(),
             error = problem,

@@ -504,13 +504,11 @@ fn bodies_are_filtered() {
         LuaPhase::BodyFilter,
         "if ngx.arg[1] == 'x' then error('x') end ngx.arg[1] = 'n'",
     );
-    let mut sent = Vec::new();
-    for part in ["a", "x", "b"] {
+    for (part, sent, failed) in [("a", "n", None), ("x", "", Some("pre-function"))] {
         let mut chunk = Bytes::from(part);
-        failing.body_filter(&mut x, &mut chunk, part == "b");
-        sent.push(chunk);
+        failing.body_filter(&mut x, &mut chunk, false);
+        assert_eq!((chunk, x.failed_body_filter), (sent.into(), failed));
     }
-    assert_eq!(sent, ["n", "", ""]);
 }
 
 #[test]

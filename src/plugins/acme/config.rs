@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use schema::check::Condition;
-use schema::types::{Host, Sni, Url, WildcardHost};
+use schema::types::{Host, HttpUrl, Sni, WildcardHost};
 use schema::{Check, Field, FieldType, Record, Value, Violations};
 use serde::Deserialize;
 
@@ -33,7 +33,7 @@ pub struct Config {
     account_key: Option<AccountKey>,
     /// URL of the ACME server's directory.
     #[field(default = LETS_ENCRYPT)]
-    api_uri: Option<Url>,
+    api_uri: Option<HttpUrl>,
     /// Whether you accept the server's terms of service. Let's Encrypt requires this.
     #[field(default = false)]
     tos_accepted: Option<bool>,

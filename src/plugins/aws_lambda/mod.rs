@@ -64,7 +64,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use schema::types::{Host, Url};
+use schema::types::{Host, HttpUrl, Url};
 use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -119,7 +119,7 @@ pub struct Config {
     #[field(default = "kong")]
     aws_role_session_name: Option<String>,
     /// URL of the Security Token Service. Unset: that of the region.
-    aws_sts_endpoint_url: Option<Url>,
+    aws_sts_endpoint_url: Option<HttpUrl>,
     /// Region of the function. Unset: `AWS_REGION` or `AWS_DEFAULT_REGION` in the environment.
     aws_region: Option<Host>,
     /// Name or ARN of the function.
@@ -142,7 +142,7 @@ pub struct Config {
     #[field(optional, default = false)]
     disable_https: bool,
     /// Status if the function has failed. Unset: 200.
-    #[field(between(100, 999))]
+    #[field(between(100, 999), final_status)]
     unhandled_status: Option<u16>,
     /// Adds the method to the event.
     #[field(optional, default = false)]

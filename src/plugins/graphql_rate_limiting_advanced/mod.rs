@@ -135,7 +135,7 @@ pub struct Config {
     /// values except -1 mean the same.
     sync_rate: f64,
     /// Plugins with the same namespace share their counters.
-    #[field(optional, auto, shared_name)]
+    #[field(optional, derived, shared_name)]
     namespace: String,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
     #[field(default = "cluster", one_of(&["cluster", "redis"]))]

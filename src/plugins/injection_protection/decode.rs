@@ -195,16 +195,68 @@ fn xml_mark(text: &[u8]) -> usize {
     found.map_or(0, <[u8]>::len)
 }
 
+/// One way in which a database may read the strings in a text. Comments can't begin in them.
+#[derive(Clone, Copy)]
+struct SqlQuoting {
+    /// The quote of the string into which the upstream inserts the text.
+    open: Option<u8>,
+    /// Whether a backslash escapes the next character, as in MySQL.
+    has_escapes: bool,
+}
+
+impl SqlQuoting {
+    /// The ways that make a difference for this text.
+    fn all(text: &[u8]) -> Vec<Self> {
+        let mut all = Vec::new();
+        if memchr::memchr3(b'\'', b'"', b'`', text).is_none() {
+            return all;
+        }
+        for open in [None, Some(b'\''), Some(b'"')] {
+            for has_escapes in [false, true] {
+                if open.is_none_or(|quote| text.contains(&quote))
+                    && (!has_escapes || text.contains(&b'\\'))
+                {
+                    all.push(Self { open, has_escapes });
+                }
+            }
+        }
+        all
+    }
+
+    /// The length of the rest of a string, with its closing quote.
+    fn rest_of_string(self, text: &[u8], quote: u8) -> usize {
+        let mut at = 0;
+        while let Some(byte) = text.get(at) {
+            if *byte == quote {
+                return at + 1;
+            }
+            at += 1 + usize::from(self.has_escapes && *byte == b'\\');
+        }
+        text.len()
+    }
+}
+
 impl Dividers {
     /// Replaces all dividers. A regular expression would need quadratic time, because it would look
-    /// for the end of each comment again.
-    fn replace<'t>(&self, text: &'t [u8]) -> Cow<'t, [u8]> {
+    /// for the end of each comment again. With `quoting`, strings are kept as they are.
+    fn replace<'t>(&self, text: &'t [u8], quoting: Option<SqlQuoting>) -> Cow<'t, [u8]> {
         let mut out = Vec::new();
         let (mut copied, mut at, mut has_end) = (0, 0, true);
         let mut has_line_end = !self.line_ends.is_empty();
-        while let Some(next) = (self.next)(&text[at..]) {
+        let mut find_next = self.next;
+        if let Some(quoting) = quoting {
+            find_next = |text| text.iter().position(|byte| b"/*-#'\"`".contains(byte));
+            at = quoting
+                .open
+                .map_or(0, |quote| quoting.rest_of_string(text, quote));
+        }
+        while let Some(next) = find_next(&text[at..]) {
             at += next;
             let rest = &text[at..];
+            if let (Some(quoting), [quote @ (b'\'' | b'"' | b'`'), string @ ..]) = (quoting, rest) {
+                at += 1 + quoting.rest_of_string(string, *quote);
+                continue;
+            }
             let mut length = (self.mark)(rest);
             if length == 0 && has_end && rest.starts_with(self.start) {
                 match memmem::find(&rest[self.start.len()..], self.end) {
@@ -235,28 +287,38 @@ impl Dividers {
     }
 }
 
-/// The text without SQL comments, which databases treat as spaces. MySQL executes what is in
-/// `/*!50000 ... */`. Borrowed if there are none.
-pub fn without_comments(text: &[u8]) -> Cow<'_, [u8]> {
-    SQL_COMMENTS.replace(text)
+/// The text without SQL comments, which databases treat as spaces, in each way that they may read
+/// it. MySQL executes what is in `/*!50000 ... */`. Empty if there are no comments.
+pub fn without_comments(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let kinds = [
+        (b'*', &SQL_COMMENTS),
+        (b'\n', &COMMENTS_TO_LINE_FEED),
+        (b'\r', &COMMENTS_TO_LINE_END),
+    ];
+    let kinds = kinds
+        .into_iter()
+        .filter(move |(needed, _)| text.contains(needed));
+    kinds.flat_map(move |(_, comments)| {
+        let first = owned(comments.replace(text, None));
+        let quotings = first.as_ref().map(|_| SqlQuoting::all(text));
+        let quotings = quotings.into_iter().flatten();
+        let others =
+            quotings.filter_map(move |quoting| owned(comments.replace(text, Some(quoting))));
+        first.into_iter().chain(others)
+    })
 }
 
-/// Like [`without_comments`], but also without those that end with their line, in each way that
-/// databases read them. Borrowed if there are none.
-pub fn without_line_comments(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    [
-        (b'\n', COMMENTS_TO_LINE_FEED),
-        (b'\r', COMMENTS_TO_LINE_END),
-    ]
-    .into_iter()
-    .filter(move |(end, _)| text.contains(end))
-    .map(move |(_, comments)| comments.replace(text))
+fn owned(text: Cow<'_, [u8]>) -> Option<Vec<u8>> {
+    match text {
+        Cow::Owned(text) => Some(text),
+        Cow::Borrowed(_) => None,
+    }
 }
 
 /// The text without XML comments and the marks of CDATA sections, which can divide a text. Borrowed
 /// if there are none.
 pub fn without_xml_markup(text: &[u8]) -> Cow<'_, [u8]> {
-    XML_MARKUP.replace(text)
+    XML_MARKUP.replace(text, None)
 }
 
 /// Whether a part of a multipart body is encoded. Only some upstreams decode it.
@@ -281,7 +343,7 @@ mod tests {
             ("/*/ a /*b", "/  a /*b"),
             ("a*b/c", "a*b/c"),
         ] {
-            let found = without_comments(text.as_bytes());
+            let found = SQL_COMMENTS.replace(text.as_bytes(), None);
             assert_eq!(String::from_utf8_lossy(&found), expected, "{text}");
         }
         for (text, expected) in [
@@ -297,7 +359,7 @@ mod tests {
     #[test]
     fn comments_without_an_end_take_little_time() {
         let sql = "/*a/*!".repeat(200_000);
-        assert_eq!(without_comments(sql.as_bytes()).len(), 800_000);
+        assert_eq!(SQL_COMMENTS.replace(sql.as_bytes(), None).len(), 800_000);
         let xml = "<!--a]]>".repeat(200_000);
         assert_eq!(without_xml_markup(xml.as_bytes()).len(), 1_000_000);
     }

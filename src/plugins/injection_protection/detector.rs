@@ -58,12 +58,8 @@ impl InjectionDetector {
         if let Some(found) = self.find_decoded(&decoded) {
             return Some(found);
         }
-        let mut views = std::iter::once(decode::without_comments(&decoded))
-            .chain(decode::without_line_comments(&decoded));
-        views.find_map(|view| match view {
-            Cow::Owned(text) => self.find_decoded(&text),
-            Cow::Borrowed(_) => None,
-        })
+        let mut views = decode::without_comments(&decoded);
+        views.find_map(|view| self.find_decoded(&view))
     }
 
     fn find_decoded(&self, text: &[u8]) -> Option<Arc<str>> {

@@ -53,7 +53,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use schema::types::{Set, Url};
+use schema::types::{HttpUrl, Set};
 use schema::{Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -102,7 +102,7 @@ type IntrospectionResult = Result<Option<Arc<Map<String, Value>>>, Arc<str>>;
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// URL of the server's introspection endpoint.
-    introspection_url: Url,
+    introspection_url: HttpUrl,
     /// How long the server's response is remembered, in seconds. 0 asks for each request.
     #[field(default = 30)]
     ttl: Option<f64>,

@@ -27,6 +27,7 @@
 //!     preserve_query_args: true
 //!     logout_uri_suffix: /logout
 //!     session_secret: "{vault://env/session-secret}"
+//!     cache_tokens_salt: demo
 //! ```
 //!
 //! A login counts for all services whose plugin has the same `issuer`, `client_id` and

@@ -69,7 +69,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use schema::types::{HeaderName, Url};
+use schema::types::{HeaderName, Url, http_url};
 use schema::{Check, Field, FieldType, Object, Record, Value, Violations, json};
 use serde::Deserialize;
 
@@ -123,10 +123,10 @@ struct OtlpExporter {
 #[record(important(&["traces_endpoint", "logs_endpoint", "headers", "sampling_rate"]))]
 pub struct Config {
     /// URL to which traces are sent.
-    #[field(referenceable)]
+    #[field(referenceable, check("otlp", check_endpoint))]
     traces_endpoint: Option<Url>,
     /// URL to which log messages are sent.
-    #[field(referenceable)]
+    #[field(referenceable, check("otlp", check_endpoint))]
     logs_endpoint: Option<Url>,
     /// Additional headers for the server, such as credentials.
     #[field(keys(|_| HeaderName::field()), values(|value| value.referenceable()), sensitive)]
@@ -180,24 +180,45 @@ pub struct Config {
 }
 
 fn has_endpoint(config: &Object) -> Result<(), Violations> {
-    let metrics = config.get("metrics").map(|metrics| &metrics["endpoint"]);
+    let metrics = config.get("metrics").and_then(Value::as_object);
+    let is_enabled =
+        |(name, value): (&String, &Value)| name.starts_with("enable_") && value == true;
+    let for_metrics = metrics.and_then(|metrics| metrics.get("endpoint"));
+    if !for_metrics.is_some_and(Value::is_string) && metrics.into_iter().flatten().any(is_enabled) {
+        return Err(Violations::entity(
+            "'metrics.endpoint' is required when metrics are enabled",
+        ));
+    }
     let endpoints = [
         config.get("traces_endpoint"),
         config.get("logs_endpoint"),
-        metrics,
+        for_metrics,
     ];
     if endpoints.into_iter().flatten().any(Value::is_string) {
         return Ok(());
     }
-    // the message of Kong 3.10, which has no metrics
-    Err(Violations::entity(
-        "at least one of these fields must be non-empty: 'traces_endpoint', 'logs_endpoint'",
-    ))
+    // without `metrics`, the message of Kong 3.10, which doesn't have them
+    let more = metrics.map_or("", |_| ", 'metrics.endpoint'");
+    Err(Violations::entity(format!(
+        "at least one of these fields must be non-empty: 'traces_endpoint', 'logs_endpoint'{more}"
+    )))
+}
+
+fn check_endpoint(url: &Value) -> Result<(), String> {
+    if url.as_str().is_some_and(|url| url.starts_with("grpc")) {
+        let advice = "use the collector's URL for OTLP/HTTP, usually with port 4318";
+        return Err(format!("gRPC is not supported: {advice}"));
+    }
+    http_url(url)
 }
 
 /// The old name of `traces_endpoint`.
 fn endpoint() -> Field {
-    Url::field().named("endpoint").nullable().referenceable()
+    Url::field()
+        .named("endpoint")
+        .nullable()
+        .referenceable()
+        .check("otlp", check_endpoint)
 }
 
 fn expand_endpoint(value: &Value) -> Object {

@@ -42,7 +42,7 @@ pub struct Config {
     /// values except -1 mean the same.
     pub sync_rate: Option<f64>,
     /// Plugins with the same namespace share their counters.
-    #[field(auto, shared_name)]
+    #[field(derived, shared_name)]
     pub namespace: String,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
     #[field(default = "local", one_of(&["cluster", "redis", "local"]))]
@@ -78,7 +78,7 @@ pub struct Config {
     #[field(default = false)]
     pub disable_penalty: Option<bool>,
     /// Status code of rejections.
-    #[field(default = 429, gt(0.0))]
+    #[field(default = 429, gt(0.0), final_status)]
     pub error_code: Option<f64>,
     /// Message of rejections.
     #[field(default = "API rate limit exceeded")]

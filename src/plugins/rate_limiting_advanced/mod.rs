@@ -71,6 +71,7 @@
 //!       window_size: [60]
 //!       strategy: redis
 //!       sync_rate: 0
+//!       namespace: demo
 //!       redis:
 //!         password: secret
 //!         sentinel_master: main
@@ -93,6 +94,7 @@
 //!       window_size: [60]
 //!       strategy: redis
 //!       sync_rate: 0
+//!       namespace: demo
 //!       redis:
 //!         cluster_nodes:
 //!           - {ip: redis-1.example.com, port: 6379}

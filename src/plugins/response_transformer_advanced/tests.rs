@@ -85,12 +85,12 @@ fn fields_cannot_reach_clients_in_bodies_that_are_not_understood() {
     let bomb = gzip::compress(large.as_bytes()).expect("compressed");
     let gzip = ("Content-Encoding", "gzip");
     for (name, headers, sent, status) in [
-        ("large", &[JSON][..], Bytes::from(large), 500),
+        ("large", &[JSON][..], Bytes::from(large), 502),
         (
             "brotli",
             &[JSON, ("Content-Encoding", "br")],
             Bytes::from("a"),
-            500,
+            502,
         ),
         ("bomb", &[JSON, gzip], Bytes::from(bomb), 200),
         ("malformed", &[JSON], Bytes::from(r#"{"a":NaN}"#), 200),
@@ -103,7 +103,7 @@ fn fields_cannot_reach_clients_in_bodies_that_are_not_understood() {
         ] {
             let (x, body) = response(config, 200, headers, sent.clone());
             assert_eq!(x.response.status, status, "{name}");
-            assert_eq!(body.is_empty(), status == 200, "{name}");
+            assert_eq!(x.failed_body_filter.is_some(), status == 200, "{name}");
             assert!(body.len() < 200, "{name}");
         }
         let (x, body) = response(

@@ -15,7 +15,7 @@
 //! curl http://localhost:8000/demo/status -b cookies
 //! ```
 //!
-//! Or in YAML, with a `secret` that stays the same when the file is loaded again:
+//! Or in YAML, with a `secret`, so that all nodes that load the file accept the same sessions:
 //!
 //! ```yaml
 //! plugins:
@@ -37,9 +37,7 @@
 //! until it expires. With `storage = kong`, sessions are stored with the configuration, so that
 //! copies become invalid, too. Nodes with `database = off` only support `cookie`.
 //!
-//! With `remember`, the two cookies are stored separately, and logging out only invalidates those
-//! that the request contains. Browsers send both. Other clients must do so, too, or the other
-//! cookie stays valid.
+//! With `remember` and `storage = kong`, logging out with one of the two cookies ends both.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
 //! the consumer.
@@ -58,6 +56,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -106,6 +105,10 @@ struct SessionCookie {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SessionTicket {
     id: String,
+    /// With stored sessions, the IDs for all of the plugin's cookies, so that those that a client
+    /// doesn't send can be ended too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    issued_with: Vec<String>,
     #[serde(flatten)]
     times: SessionTimes,
     /// `None` if it is stored.
@@ -180,8 +183,13 @@ impl Plugin for Session {
         let consumer = x.configuration.get::<Consumer>(identity.consumer);
         let Some(consumer) = consumer.filter(|_| !is_logout) else {
             if let Some(storage) = &self.storage {
+                let mut ids = BTreeSet::new();
                 for ticket in tickets.iter().flatten() {
-                    storage.delete(x, &self.services, &ticket.id).await?;
+                    ids.insert(&ticket.id);
+                    ids.extend(&ticket.issued_with);
+                }
+                for id in ids {
+                    storage.delete(x, &self.services, id).await?;
                 }
             }
             self.state.set(x, SessionState::Ended);
@@ -240,9 +248,13 @@ impl Plugin for Session {
             None => true,
         };
         if renews {
-            for (cookie, ticket) in self.cookies.iter().zip(&mut tickets) {
-                *ticket = Some(self.issue(x, cookie, &identity, ticket.as_ref(), now));
-            }
+            let mut ids = Vec::new();
+            ids.resize_with(self.cookies.len(), || {
+                BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
+            });
+            let issued =
+                (0..ids.len()).map(|at| Some(self.issue(x, at, &ids, &identity, &tickets, now)));
+            tickets = issued.collect();
         } else if let Some(ticket) = &mut tickets[0]
             && timeouts.is_to_be_touched(&ticket.times, time)
         {
@@ -304,18 +316,25 @@ impl Session {
         Ok(form.find(&self.config.logout_post_arg) != QueryValue::Nothing)
     }
 
-    /// Starts or renews a session and sets its cookie.
+    /// Starts or renews a session and sets the cookie with index `at`. `ids` and `tickets` are the
+    /// new IDs and the old tickets for all cookies.
     fn issue(
         &self,
         x: &mut Exchange,
-        cookie: &SessionCookie,
+        at: usize,
+        ids: &[String],
         identity: &SessionIdentity,
-        old: Option<&SessionTicket>,
+        tickets: &[Option<SessionTicket>],
         now: Duration,
     ) -> SessionTicket {
+        let (cookie, old) = (&self.cookies[at], tickets[at].as_ref());
         let time = now.as_secs_f64();
         let ticket = SessionTicket {
-            id: BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
+            id: ids[at].clone(),
+            issued_with: match self.storage.is_some() && ids.len() > 1 {
+                true => ids.to_vec(),
+                false => Vec::new(),
+            },
             times: SessionTimes {
                 created: old.map_or(time, |old| old.times.created),
                 ..SessionTimes::starting(time)
@@ -329,11 +348,15 @@ impl Session {
             } else {
                 timeouts.absolute
             };
+            let replaced = match old {
+                Some(old) => Some(&old.id),
+                None => first(tickets).and_then(|other| other.issued_with.get(at)),
+            };
             let session = NewSession {
                 data: self.key.seal(&ticket.id, identity),
                 now,
                 ttl,
-                replaces: old.map(|old| (old.id.clone(), self.config.stale_ttl)),
+                replaces: replaced.map(|id| (id.clone(), self.config.stale_ttl)),
             };
             storage.add(ticket.id.clone(), session);
         }

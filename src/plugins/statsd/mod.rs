@@ -36,7 +36,9 @@
 //!   config:
 //!     host: statsd.example.com
 //!     metrics:
-//!     - status_count
+//!     - name: status_count
+//!       stat_type: counter
+//!       sample_rate: 1
 //!     - name: latency
 //!       stat_type: histogram
 //!       service_identifier: service_id

@@ -61,7 +61,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use schema::types::{HeaderName, Url};
+use schema::types::{HeaderName, HttpUrl};
 use schema::{Record, Value, Violations};
 use serde::Deserialize;
 
@@ -92,7 +92,7 @@ pub struct Config {
     #[field(default = "kong")]
     local_service_name: String,
     /// URL of the server. Unset: no traces are sent, but tracing headers are still forwarded.
-    http_endpoint: Option<Url>,
+    http_endpoint: Option<HttpUrl>,
     /// Proportion of requests to trace, from 0 to 1, unless tracing headers contain a sampling
     /// decision.
     #[field(default = 0.001, between(0, 1))]

@@ -333,7 +333,11 @@ impl ProxyEngine {
         if rewritten {
             x.response.body_will_change();
         }
-        // headers that nginx or Kong add come last; plugins do not see them and cannot remove them
+        self.add_headers(x, origin);
+    }
+
+    /// The headers that nginx or Kong add come last: plugins can't see or remove them.
+    fn add_headers(&self, x: &mut Exchange, origin: ResponseOrigin) {
         let attempted = origin != ResponseOrigin::Gateway;
         match origin {
             ResponseOrigin::Upstream | ResponseOrigin::Cache => response_headers::add_to_proxied(
@@ -434,8 +438,23 @@ impl RequestHandler for ProxyEngine {
             return;
         }
         for_each_plugin(x, Phases::BODY_FILTER, |instance, x| {
-            instance.body_filter(x, chunk, last)
+            // otherwise, a cache would store what is left of the body
+            if x.failed_body_filter.is_none() {
+                instance.body_filter(x, chunk, last);
+            }
         });
+    }
+
+    fn replace_with_error(&self, x: &mut Exchange) {
+        let failed = ErrorReply::proxy(Reply::status(502));
+        x.source = ResponseSource::Gateway;
+        x.error = failed.error();
+        self.render(x, failed);
+        let origin = match x.timing.upstream_started {
+            Some(_) => ResponseOrigin::GatewayAfterAttempt,
+            None => ResponseOrigin::Gateway,
+        };
+        self.add_headers(x, origin);
     }
 
     fn finish(&self, mut x: Box<Exchange>, end: ExchangeEnd) {

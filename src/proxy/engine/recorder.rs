@@ -172,6 +172,9 @@ fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
 /// Why the request has failed or was rejected.
 fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<String> {
     let status = x.response.status;
+    if let Some(plugin) = x.failed_body_filter {
+        return Some(format!("{plugin} could not modify the response body"));
+    }
     if let Some(error) = &x.error {
         // more precise than "The upstream server is timing out"
         let attempt = x.attempts.last().filter(|_| error.plugin.is_none());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use schema::Record;
-use schema::types::{Set, Url};
+use schema::types::{HttpUrl, Set, Url};
 use serde::Deserialize;
 
 use super::{is_url, pairs, seconds};
@@ -15,7 +15,7 @@ use crate::services::tunnel::HttpProxy;
 #[record(section("Identity provider"))]
 pub struct ProviderOptions {
     /// URL of the identity provider, or of its discovery document.
-    pub issuer: Url,
+    pub issuer: HttpUrl,
     /// Set this if the provider has no discovery document, together with its endpoints and
     /// `extra_jwks_uris`.
     #[field(optional, default = false)]
@@ -25,7 +25,7 @@ pub struct ProviderOptions {
     pub issuers_allowed: Option<Vec<String>>,
     /// URLs of additional key sets (JWKS) for verifying tokens.
     #[field(separated_before(is_url))]
-    pub extra_jwks_uris: Option<Set<Url>>,
+    pub extra_jwks_uris: Option<Set<HttpUrl>>,
     /// Headers for requests to the discovery document and key sets.
     #[field(comma_separated)]
     pub discovery_headers_names: Option<Vec<String>>,
@@ -39,21 +39,21 @@ pub struct ProviderOptions {
     /// URL of the login page. By default, all endpoints are those in the discovery document.
     pub authorization_endpoint: Option<Url>,
     /// URL that issues tokens.
-    pub token_endpoint: Option<Url>,
+    pub token_endpoint: Option<HttpUrl>,
     /// URL that verifies tokens (introspection).
-    pub introspection_endpoint: Option<Url>,
+    pub introspection_endpoint: Option<HttpUrl>,
     /// URL that revokes tokens.
-    pub revocation_endpoint: Option<Url>,
+    pub revocation_endpoint: Option<HttpUrl>,
     /// URL that returns claims about the user.
-    pub userinfo_endpoint: Option<Url>,
+    pub userinfo_endpoint: Option<HttpUrl>,
     /// URL where users log out.
     pub end_session_endpoint: Option<Url>,
     /// Replaces `token_endpoint` for `tls_client_auth`.
-    pub mtls_token_endpoint: Option<Url>,
+    pub mtls_token_endpoint: Option<HttpUrl>,
     /// Replaces `introspection_endpoint` for `tls_client_auth`.
-    pub mtls_introspection_endpoint: Option<Url>,
+    pub mtls_introspection_endpoint: Option<HttpUrl>,
     /// Replaces `revocation_endpoint` for `tls_client_auth`.
-    pub mtls_revocation_endpoint: Option<Url>,
+    pub mtls_revocation_endpoint: Option<HttpUrl>,
     /// Timeout for each request to the provider, in milliseconds.
     #[field(optional, default = 10000, between(1, 3_600_000))]
     pub timeout: f64,
@@ -65,13 +65,13 @@ pub struct ProviderOptions {
     pub keepalive: bool,
     /// URL of an HTTP proxy for `http` URLs of the provider, such as `http://proxy.test:3128`.
     #[field(starts_with("http://"))]
-    pub http_proxy: Option<Url>,
+    pub http_proxy: Option<HttpUrl>,
     /// The `Proxy-Authorization` header for this proxy.
     #[field(referenceable, encrypted)]
     pub http_proxy_authorization: Option<String>,
     /// URL of an HTTP proxy for `https` URLs of the provider. It can't read the requests.
     #[field(starts_with("http://"))]
-    pub https_proxy: Option<Url>,
+    pub https_proxy: Option<HttpUrl>,
     /// The `Proxy-Authorization` header for this proxy.
     #[field(referenceable, encrypted)]
     pub https_proxy_authorization: Option<String>,
@@ -137,7 +137,7 @@ impl ProviderOptions {
     }
 }
 
-fn proxy(url: &Option<Url>, authorization: &Option<String>) -> Option<HttpProxy> {
+fn proxy(url: &Option<HttpUrl>, authorization: &Option<String>) -> Option<HttpProxy> {
     Some(HttpProxy {
         authorization: authorization.clone(),
         ..HttpProxy::at(url.as_deref()?)

@@ -35,7 +35,7 @@ pub struct RequestOptions {
     #[field(optional, default = true)]
     pub cache_tokens: bool,
     /// Plugins with the same value share the tokens that `cache_tokens` remembers.
-    #[field(auto, shared_name)]
+    #[field(derived, shared_name)]
     pub cache_tokens_salt: String,
     /// `token_type_hint` for the introspection endpoint.
     #[field(optional, default = "access_token")]

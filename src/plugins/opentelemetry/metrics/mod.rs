@@ -32,7 +32,7 @@ const MAX_MODEL_NAME: usize = 100;
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct MetricsConfig {
     /// URL to which metrics are sent.
-    #[field(referenceable)]
+    #[field(referenceable, check("otlp", super::check_endpoint))]
     pub endpoint: Option<Url>,
     /// How often metrics are sent, in seconds.
     #[field(optional, default = 60, between_numbers(0.1, 86_400.0))]

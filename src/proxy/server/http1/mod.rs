@@ -252,20 +252,8 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             && io.is_reusable();
         let without_body =
             original.head || matches!(exchange.response.status, 100..=199 | 204 | 304);
-        if without_body {
-            // body filters and the log are told that there is no body; the body itself is kept for
-            // its length
-            self.worker
-                .handler
-                .filter(exchange, &mut Bytes::new(), true);
-        } else if let Body::Empty | Body::Bytes(_) = exchange.response.body {
-            let mut chunk = match std::mem::take(&mut exchange.response.body) {
-                Body::Bytes(bytes) => bytes,
-                _ => Bytes::new(),
-            };
-            self.worker.handler.filter(exchange, &mut chunk, true);
-            exchange.response.body = chunk.into();
-        }
+        let handler = &self.worker.handler;
+        handler.filter_unless_streamed(exchange, !without_body);
         let context = ResponseContext {
             version: original.version,
             head: original.head,
@@ -350,6 +338,10 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                     }
                 };
                 self.worker.handler.filter(exchange, &mut chunk, last);
+                if exchange.failed_body_filter.is_some() {
+                    broken = true;
+                    break;
+                }
                 exchange.size.response_body += chunk.len() as u64;
                 let io = &mut self.io.borrow_mut();
                 sender.push(chunk, io);

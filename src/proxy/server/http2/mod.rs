@@ -33,14 +33,14 @@ use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream};
 
 use crate::clock;
-use crate::http::{Headers, Method};
+use crate::http::{Body, Headers, Method};
 use crate::plugin::Exchange;
 use crate::proxy::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
 use crate::proxy::server::worker::{ConnectionMonitor, Direction};
 use crate::proxy::server::{ClientLimits, Worker};
 use crate::proxy::stream::Stream;
 use io::Http2Io;
-use response::{ResponseSender, head_of};
+use response::{ResponseSender, has_body, head_of};
 use stream_stats::{OpenStream, StreamStats};
 
 /// Flow-control window of a stream and of a connection, in bytes.
@@ -208,7 +208,9 @@ async fn exchange<H: RequestHandler>(
             stats: &stats,
             limit: limits.send_timeout,
         };
-        sender.send(head_of(&response), head, body, |_, _| {}).await;
+        sender
+            .send(head_of(&response), head, body, |_, _| true)
+            .await;
         return;
     }
     if !open.set_header_bytes(x.request.memory()) {
@@ -236,7 +238,14 @@ async fn exchange<H: RequestHandler>(
         open.cancelled();
         ExchangeEnd::ClientGone
     } else {
+        let sends_body = has_body(head, x.response.status);
+        handler.filter_unless_streamed(&mut x, sends_body);
         let body = std::mem::take(&mut x.response.body);
+        if let Body::Bytes(bytes) = &body
+            && has_body(head, x.response.status)
+        {
+            x.size.response_body = bytes.len() as u64;
+        }
         let h2_response = head_of(&x.response);
         if x.request.memory() > SMALL_HEADERS {
             handler.release_request(&mut x);
@@ -252,7 +261,11 @@ async fn exchange<H: RequestHandler>(
         sender
             .send(h2_response, head, body, |chunk, last| {
                 handler.filter(exchange, chunk, last);
+                if exchange.failed_body_filter.is_some() {
+                    return false;
+                }
                 exchange.size.response_body += chunk.len() as u64;
+                true
             })
             .await
     };

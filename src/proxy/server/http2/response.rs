@@ -48,6 +48,11 @@ fn fields_of(headers: &Headers) -> HeaderMap {
     fields
 }
 
+/// Whether a response is sent with its body. `head`: whether the request method was HEAD.
+pub fn has_body(head: bool, status: u16) -> bool {
+    !head && !matches!(status, 204 | 304)
+}
+
 /// Sends a response.
 pub struct ResponseSender<'a> {
     pub respond: &'a mut SendResponse<Bytes>,
@@ -58,13 +63,14 @@ pub struct ResponseSender<'a> {
 
 impl ResponseSender<'_> {
     /// Sends a response, without its body if the request method was HEAD. `filter` is called for
-    /// each chunk of the body, with whether it is the last.
+    /// each chunk of a streamed body, with whether it is the last. If it returns false, the stream
+    /// is reset.
     pub async fn send(
         mut self,
         h2_response: Option<http::Response<()>>,
         head: bool,
         mut body: Body,
-        mut filter: impl FnMut(&mut Bytes, bool),
+        filter: impl FnMut(&mut Bytes, bool) -> bool,
     ) -> ExchangeEnd {
         let Some(mut h2_response) = h2_response else {
             self.respond.send_reset(Reason::INTERNAL_ERROR);
@@ -76,21 +82,19 @@ impl ResponseSender<'_> {
             .and_then(|v| v.to_str().ok()?.parse::<u64>().ok());
         h2_response.headers_mut().remove(CONTENT_LENGTH);
         let status = h2_response.status().as_u16();
-        if head || matches!(status, 204 | 304) {
-            // body filters and the log are told that there is no body; the length is the one that
-            // GET would return, if it is known
+        if !has_body(head, status) {
+            // the length is the one that GET would return, if it is known
             let length = match &body {
                 _ if status == 204 => None,
                 _ if announced.is_some() => announced,
                 Body::Bytes(bytes) => Some(bytes.len() as u64),
                 Body::Empty | Body::Stream(_) => None,
             };
-            filter(&mut Bytes::new(), true);
             return self
                 .begin(h2_response, length, true)
                 .map_or(ExchangeEnd::ClientGone, |_| ExchangeEnd::Complete);
         }
-        let mut chunk = match &mut body {
+        let chunk = match &mut body {
             Body::Stream(_) => {
                 let Some(stream) = self.begin(h2_response, announced, false) else {
                     return ExchangeEnd::ClientGone;
@@ -106,7 +110,6 @@ impl ResponseSender<'_> {
             Body::Bytes(bytes) => std::mem::take(bytes),
             Body::Empty => Bytes::new(),
         };
-        filter(&mut chunk, true);
         let Some(stream) = self.begin(h2_response, Some(chunk.len() as u64), chunk.is_empty())
         else {
             return ExchangeEnd::ClientGone;
@@ -163,7 +166,7 @@ impl StreamWriter<'_> {
         mut self,
         mut body: Body,
         mut left: Option<u64>,
-        mut filter: impl FnMut(&mut Bytes, bool),
+        mut filter: impl FnMut(&mut Bytes, bool) -> bool,
     ) -> ExchangeEnd {
         loop {
             let polled = poll_fn(|cx| match self.stream.poll_reset(cx) {
@@ -176,7 +179,9 @@ impl StreamWriter<'_> {
                 Some(Some(Err(_))) => return self.broken().await,
                 Some(None) => (Bytes::new(), true),
             };
-            filter(&mut chunk, last);
+            if !filter(&mut chunk, last) {
+                return self.broken().await;
+            }
             if let Some(left) = &mut left {
                 // a body that is longer than announced is malformed
                 chunk.truncate(usize::try_from(*left).unwrap_or(usize::MAX));

@@ -1,0 +1,48 @@
+//! Values that a file leaves to the gateway, so that they differ between nodes that load it.
+
+use super::{FindingLevel, Linter};
+use crate::model::PluginRow;
+
+impl Linter<'_> {
+    pub(super) fn generated_secrets(&mut self) {
+        let snapshot = self.snapshot;
+        for row in snapshot.catalog.rows("plugins") {
+            for pointer in row.generated_secrets() {
+                let problem = format!("has no config{}", pointer.replace('/', "."));
+                let reason = "with database = off, each node generates its own, and rejects what \
+                    the others accept";
+                let fix = "set it to a long random value";
+                self.add(
+                    (FindingLevel::Warning, "generated-secret"),
+                    row,
+                    [&problem, reason, fix],
+                );
+            }
+        }
+    }
+
+    /// Releases that start when their plugin is created.
+    pub(super) fn canaries_without_start(&mut self) {
+        let snapshot = self.snapshot;
+        for row in snapshot.catalog.rows("plugins") {
+            let plugin = row.typed::<PluginRow>();
+            let Some(plugin) = plugin.filter(|plugin| plugin.enabled && plugin.name == "canary")
+            else {
+                continue;
+            };
+            let config = &plugin.config;
+            let grows = config["percentage"].is_null()
+                && !matches!(config["hash"].as_str(), Some("allow" | "deny"));
+            let has_time = config["start"].as_f64().is_some_and(|start| start > 1.0);
+            if grows && !has_time && row.is_automatic("created_at") {
+                let reason = "with database = off, the release starts again on each new node";
+                let fix = "set it to a Unix time, such as the output of `date +%s`";
+                self.add(
+                    (FindingLevel::Warning, "canary-start"),
+                    row,
+                    ["has no time in config.start", reason, fix],
+                );
+            }
+        }
+    }
+}
