@@ -168,6 +168,8 @@ pub struct Overview {
     pub traffic: NetworkStats,
     /// Connection problems, by node.
     pub problems: BTreeMap<NodeId, String>,
+    /// How long the last ping of each connected peer took.
+    pub round_trips: BTreeMap<NodeId, Duration>,
     /// Why the last changes could not be stored, if they could not.
     pub unstored: Option<String>,
 }

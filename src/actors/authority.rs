@@ -16,7 +16,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use cluster::engine::Acks;
 use schema::ValidationContext;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -55,6 +55,9 @@ pub struct ChangeOrigin {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<Uuid>,
     pub source: ChangeSource,
+    /// The program that has called the Admin API, as it says itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tool: Option<ChangeTool>,
     /// The name of the Admin API's user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -94,12 +97,22 @@ pub enum ChangeSource {
     Plugin,
 }
 
+/// A program that changes the configuration.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeTool {
+    Deck,
+    /// A command such as `troop config sync`.
+    Troop,
+}
+
 impl ChangeOrigin {
     pub fn new(source: ChangeSource, client: Option<IpAddr>) -> Self {
         Self {
             id: Uuid::new_v4(),
             group: None,
             source,
+            tool: None,
             user: None,
             client,
             at: row::now(),

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
@@ -161,8 +161,16 @@ impl HealthChecker {
         let counts = self.counts.clone();
         let probes = async move {
             let probe = &schedule.probe;
-            let asked = stream::iter(due)
-                .map(|address| async move { (probe.run(&address).await, address) });
+            let asked = stream::iter(due).map(|address| async move {
+                let started = Instant::now();
+                let outcome = probe.run(&address).await;
+                let now = clock::unix_millis(SystemTime::now());
+                address
+                    .stats
+                    .probes
+                    .set_last(now, outcome, started.elapsed());
+                (outcome, address)
+            });
             let mut answers = asked.buffer_unordered(schedule.concurrency);
             while let Some((outcome, address)) = answers.next().await {
                 count(&counts, &balancer, &address, outcome);
@@ -196,8 +204,6 @@ fn later(round: CheckKind, every: Duration, ctx: &mut Context<HealthChecker>) ->
 }
 
 fn count(counts: &UpstreamCounts, balancer: &Balancer, address: &Address, outcome: HealthReport) {
-    let now = clock::unix_millis(SystemTime::now());
-    address.stats.probes.set_last(now, outcome);
     let good = balancer.policy.checks.active.is_success(outcome);
     let (ours, all) = match good {
         true => (&address.stats.probes.successes, &counts.probe_successes),

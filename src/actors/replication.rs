@@ -7,6 +7,7 @@
 //! | [`commands`] | commands to all nodes |
 //! | [`storage`] | stores and applies records |
 //! | [`history`] | finds the changes that records belong to |
+//! | [`load`] | how busy the node is, and how long changes take |
 //! | [`quarantine`] | what replaces entities that have crashed the node |
 //! | [`quota`] | limits shared by nodes |
 //! | [`orphans`] | health overrides of deleted targets |
@@ -19,6 +20,7 @@
 mod bodies_tests;
 mod commands;
 mod history;
+mod load;
 mod migrate;
 mod orphans;
 mod quarantine;
@@ -49,6 +51,7 @@ use crate::clock;
 use crate::plugins::PLUGINS;
 use crate::store::{Embedded, StoreError};
 pub use commands::{Commands, is_command};
+pub use load::NodeLoad;
 pub use quota::{LimitStats, SharedLimits};
 
 /// How often to update the status for metrics.
@@ -76,6 +79,7 @@ pub struct Replication {
     /// be lost.
     migrating: AtomicBool,
     limits: Arc<SharedLimits>,
+    load: NodeLoad,
     /// See [`storage::ClusterStorage`].
     own: Arc<ArcSwapOption<Catalog>>,
 }
@@ -123,6 +127,7 @@ impl Replication {
             commands,
             migrating,
             limits,
+            load: NodeLoad::default(),
             own,
         });
         if !clustered {
@@ -162,6 +167,10 @@ impl Replication {
     /// The limits shared by nodes.
     pub fn limits(&self) -> &Arc<SharedLimits> {
         &self.limits
+    }
+
+    pub fn load(&self) -> &NodeLoad {
+        &self.load
     }
 
     /// Access to the cluster crate.
@@ -227,6 +236,7 @@ impl Replication {
                     return tracing::warn!("the node has left the cluster");
                 }
             }
+            self.load.sample();
             self.commands.retry_waiting();
         }
     }

@@ -14,6 +14,7 @@ use rand::RngExt;
 
 use super::supervise::{Supervised, supervise};
 use crate::balancer::dns::DnsResult;
+use crate::balancer::transitions::HealthTransition;
 use crate::balancer::{
     Balancer, BalancerTarget, HealthChange, HealthWatcher, Resolver, TargetResolution,
 };
@@ -283,8 +284,11 @@ impl HealthForwarder {
 
 impl HealthWatcher for HealthForwarder {
     fn health_changed(&self, change: HealthChange) {
-        let now = clock::unix_millis(SystemTime::now());
-        change.address.stats.set_changed_at(now);
+        change.address.stats.transitions.add(HealthTransition {
+            at: clock::unix_millis(SystemTime::now()),
+            healthy: change.available,
+            cause: change.cause,
+        });
         let reported = self
             .actor
             .get()

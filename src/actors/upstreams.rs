@@ -20,7 +20,7 @@ use crate::balancer::ring::{AddressHistory, RingTarget};
 use crate::balancer::{
     Address, Balancer, BalancerOptions, BalancerTarget, Resolver, TargetResolution,
 };
-use crate::catalog::{Catalog, Row};
+use crate::catalog::{Catalog, Row, row};
 use crate::metrics::health::{HealthSource, HealthTotals, TargetAddress};
 use crate::model;
 use crate::snapshot::build::BalancersByName;
@@ -39,6 +39,7 @@ struct UpstreamsInner {
     /// `passive_recovery_interval`
     recovery: Option<Duration>,
     counts: Arc<UpstreamCounts>,
+    started_at: u64,
     current: Mutex<CurrentUpstreams>,
 }
 
@@ -80,9 +81,15 @@ impl Upstreams {
                 resolver,
                 recovery,
                 counts: Arc::default(),
+                started_at: row::now(),
                 current: Mutex::default(),
             }),
         }
+    }
+
+    /// Since when this node knows the health of targets, in milliseconds since the Unix epoch.
+    pub fn started_at(&self) -> u64 {
+        self.shared.started_at
     }
 
     pub fn counts(&self) -> &UpstreamCounts {

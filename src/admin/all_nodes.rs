@@ -17,7 +17,10 @@ use crate::actors::replication::Replication;
 use crate::admin::alerts::AlertQuery;
 use crate::admin::alerts::report::ReportQuery;
 use crate::admin::context::AdminContext;
+use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
 use crate::admin::node::dry_run::LimitQuery;
+use crate::admin::node::log_level::LogLevelChange;
+use crate::admin::node::near_limit::NearLimitQuery;
 use crate::admin::node::series::TrafficQuery;
 use crate::admin::overrides::target_health::TargetHealthQuery;
 use crate::admin::response::AdminResponse;
@@ -38,12 +41,16 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<ReportQuery>(),
     QueryEntry::of::<TrafficQuery>(),
     QueryEntry::of::<LimitQuery>(),
+    QueryEntry::of::<NearLimitQuery>(),
     QueryEntry::of::<RequestFilter>(),
     QueryEntry::of::<TargetHealthQuery>(),
     QueryEntry::of::<UsageQuery>(),
+    QueryEntry::of::<NodeLoadQuery>(),
+    QueryEntry::of::<DrainCommand>(),
+    QueryEntry::of::<LogLevelChange>(),
 ];
 
-/// Something that all nodes know a part of.
+/// Something that all nodes know a part of, or that each of them can do.
 pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
     /// Identifies the query in messages between nodes.
     const NAME: &'static str;

@@ -1,10 +1,13 @@
 //! The Admin API's access to the balancers: reads and sets the health of targets.
 
+use std::time::Duration;
+
 use serde_json::Value;
 use uuid::Uuid;
 
 use crate::actors::upstreams::{Upstreams, address_health, dns_source, target_health};
 use crate::balancer::HealthReport;
+use crate::balancer::transitions::{self, HealthTransition};
 
 pub use crate::actors::upstreams::{TargetSelector, TargetState};
 
@@ -26,10 +29,19 @@ pub struct AddressHealth {
     pub port: u16,
     pub weight: u64,
     pub state: TargetState,
+    /// When it became healthy or unhealthy, oldest first.
+    pub transitions: Vec<HealthTransition>,
+    /// Since when `transitions` is complete, in milliseconds since the Unix epoch.
+    pub known_since: u64,
+    /// Time, result and duration of the last active check.
+    pub last_check: Option<(u64, HealthReport, Duration)>,
+}
+
+impl AddressHealth {
     /// When it last became healthy or unhealthy, in milliseconds since the Unix epoch.
-    pub since: Option<u64>,
-    /// Time and result of the last active check.
-    pub last_check: Option<(u64, HealthReport)>,
+    pub fn since(&self) -> Option<u64> {
+        self.transitions.last().map(|transition| transition.at)
+    }
 }
 
 /// A target, as its balancer sees it.
@@ -99,13 +111,20 @@ impl UpstreamHealth for Upstreams {
             .iter()
             .find(|ring_target| ring_target.target.id == target)?;
         let state = target_health(&balancer, ring_target);
-        let addresses = ring_target.addresses.iter().map(|address| AddressHealth {
-            ip: address.ip.to_string(),
-            port: address.port,
-            weight: address.weight.into(),
-            state: address_health(&balancer, ring_target, address),
-            since: address.stats.changed_at(),
-            last_check: address.stats.probes.last(),
+        let addresses = ring_target.addresses.iter().map(|address| {
+            let transitions = address.stats.transitions.list();
+            let oldest = transitions
+                .first()
+                .filter(|_| transitions.len() == transitions::KEPT);
+            AddressHealth {
+                ip: address.ip.to_string(),
+                port: address.port,
+                weight: address.weight.into(),
+                state: address_health(&balancer, ring_target, address),
+                known_since: oldest.map_or(self.started_at(), |oldest| oldest.at),
+                transitions,
+                last_check: address.stats.probes.last(),
+            }
         });
         let to = &ring_target.target;
         Some(TargetHealth {

@@ -32,7 +32,7 @@
 //! | [`draft`] | tries requests without changing anything |
 //! | [`context`] | the node, as endpoints see it |
 //! | [`events`] | what has happened, as a list or stream |
-//! | [`usage`] | when credentials and consumers were last used |
+//! | [`usage`] | when credentials, consumers and routes were last used |
 //! | [`alerts`] | current problems |
 //! | [`all_nodes`] | asks all nodes of the cluster |
 

@@ -10,7 +10,9 @@ use schema::EntitySchema;
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern, WriteReceipt};
+use crate::actors::authority::{
+    ChangeOrigin, ChangeSource, ChangeTool, WriteConcern, WriteReceipt,
+};
 use crate::admin::access::AdminUser;
 use crate::admin::access::admission::Admission;
 use crate::admin::body::DecodedBody;
@@ -55,6 +57,7 @@ pub struct AdminRequest {
 pub struct WriteOptions {
     /// The command that makes the changes, if the client names it.
     pub command: Option<Uuid>,
+    pub tool: Option<ChangeTool>,
     /// Only for cluster nodes.
     pub concern: WriteConcern,
     /// What permitted the request. `None` on the control socket, and for the parts of a batch.
@@ -105,6 +108,7 @@ impl AdminRequest {
     /// Who makes the changes of this call.
     pub fn origin(&self) -> ChangeOrigin {
         let mut origin = ChangeOrigin::new(ChangeSource::AdminApi, self.client);
+        origin.tool = self.write_options.tool;
         origin.user = self.user.as_ref().map(|user| user.name.clone());
         origin.guard = match &self.write_options.admission {
             Some(admission) => Some(Arc::clone(admission) as Arc<_>),

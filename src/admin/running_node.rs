@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::http::Headers;
+use crate::plugin::Exchange;
 use crate::plugin::unusable::PluginProblems;
 
 /// Connections and requests of the proxy since the node's start.
@@ -87,6 +89,12 @@ pub trait RunningNode: Send + Sync {
     fn plugin_problems(&self) -> Arc<PluginProblems> {
         Arc::default()
     }
+
+    /// Removes the headers that the proxy removes before plugins run.
+    fn remove_hop_by_hop(&self, headers: &mut Headers);
+
+    /// The request line and headers that the proxy would send to this host.
+    fn upstream_head(&self, x: &Exchange, host: &str, with_request_id: bool) -> Vec<u8>;
 
     /// The metrics in Prometheus' text format; `None` if the prometheus plugin is not available.
     /// May take milliseconds.

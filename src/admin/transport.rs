@@ -16,7 +16,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt};
 
-use crate::actors::authority::WriteConcern;
+use crate::actors::authority::{ChangeTool, WriteConcern};
 use crate::admin::access::AdminUser;
 use crate::admin::access::admission::{Admission, require_current_users};
 use crate::admin::access_log::{self, AccessLog, AccessLogEntry};
@@ -278,7 +278,12 @@ async fn api_response(
         params: params.clone(),
     });
     let command = header_text(request, HeaderName::from_static(COMMAND_HEADER));
+    let tool = match header_text(request, header::USER_AGENT) {
+        Some(agent) if agent.starts_with("decK/") => Some(ChangeTool::Deck),
+        _ => command.map(|_| ChangeTool::Troop),
+    };
     let writing = Arc::new(WriteOptions {
+        tool,
         command: command.and_then(|id| id.parse().ok()),
         concern,
         admission: admission.map(Arc::new),

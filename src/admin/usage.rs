@@ -1,4 +1,4 @@
-//! `?usage=1` says when credentials and consumers were last used, on any node.
+//! `?usage=1` says when credentials, consumers and routes were last used, on any node.
 //!
 //! The nodes of a cluster also tell each other regularly, so that nothing is lost with a node.
 
@@ -22,13 +22,13 @@ use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
 use crate::catalog::Catalog;
 use crate::entities::ENTITIES;
-use crate::model::Consumer;
+use crate::model::{Consumer, Route};
 use crate::services::usage::{UnsavedUsage, UsageReport, hour};
 use crate::settings::value::Database;
 
 /// How often uses are saved and exchanged with other nodes.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// How long the last use of deleted credentials is kept.
+/// How long the last use of deleted entities is kept.
 const KEPT_HOURS: u32 = 24 * 90;
 /// What belongs to consumers, but identifies nobody.
 const NO_CREDENTIALS: [&str; 4] = [
@@ -45,21 +45,32 @@ pub type SaveUsage = dyn Fn(&UnsavedUsage) -> bool + Send + Sync;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum UsageQuery {
     Of(Vec<Uuid>),
+    OfRoutes(Vec<Uuid>),
     /// Since this hour, of IDs that start with this hexadecimal digit.
     Since(u32, u8),
 }
 
 impl NodeQuery for UsageQuery {
     const NAME: &'static str = "usage";
-    type Response = UsageReport;
+    /// `None` if the node doesn't count the requests of routes.
+    type Response = Option<UsageReport>;
 
-    fn respond(self, context: &AdminContext) -> UsageReport {
+    fn respond(self, context: &AdminContext) -> Option<UsageReport> {
+        add_routes(context);
         let usage = &context.services.usage;
         match self {
-            Self::Of(ids) => usage.of(&ids),
-            Self::Since(hour, digit) => usage.from_hour(hour, digit),
+            Self::OfRoutes(_) if !context.services.traffic.is_enabled() => None,
+            Self::Of(ids) | Self::OfRoutes(ids) => Some(usage.of(&ids)),
+            Self::Since(hour, digit) => Some(usage.from_hour(hour, digit)),
         }
     }
+}
+
+/// Adds the routes whose requests were counted since the last call.
+fn add_routes(context: &AdminContext) {
+    let uses = context.services.traffic.take_used_routes();
+    let since = u32::MAX;
+    context.services.usage.merge(UsageReport { since, uses });
 }
 
 /// The entities that clients authenticate with.
@@ -91,14 +102,28 @@ pub fn endpoints(table: &mut EndpointTable) {
         table.wrap(&collection, |pattern, inner| match fields.get(pattern) {
             Some(field) => {
                 let field = *field;
-                handler(move |call| respond(call, field, Arc::clone(&inner)))
+                handler(move |call| respond(call, field, UsageQuery::Of, Arc::clone(&inner)))
             }
             None => inner,
         });
     }
+    for routes in ["/routes", "/services/{services}/routes"] {
+        table.wrap(routes, |pattern, inner| {
+            if !matches!(pattern.strip_prefix(routes), Some("" | "/{routes}")) {
+                return inner;
+            }
+            let query = UsageQuery::OfRoutes;
+            handler(move |call| respond(call, "last_used", query, Arc::clone(&inner)))
+        });
+    }
 }
 
-async fn respond(call: AdminRequest, field: &'static str, inner: MethodHandler) -> AdminResult {
+async fn respond(
+    call: AdminRequest,
+    field: &'static str,
+    query: fn(Vec<Uuid>) -> UsageQuery,
+    inner: MethodHandler,
+) -> AdminResult {
     if call.method != Method::GET || !call.query.is_on("usage") {
         return inner(call).await;
     }
@@ -110,9 +135,14 @@ async fn respond(call: AdminRequest, field: &'static str, inner: MethodHandler) 
         .filter_map(|entity| details::id(entity))
         .collect();
     let _turn = all_nodes::turn().await?;
-    let all = all_nodes::ask(&context, UsageQuery::Of(ids)).await;
-    let (mut since, mut hours) = (u32::MAX, HashMap::<Uuid, u32>::new());
-    for (_, report) in all.responses {
+    let all = all_nodes::ask(&context, query(ids)).await;
+    let mut missing = all.missing;
+    let (mut since, mut hours) = (hour(SystemTime::now()), HashMap::<Uuid, u32>::new());
+    for (node, report) in all.responses {
+        let Some(report) = report else {
+            missing.push(node.name);
+            continue;
+        };
         since = since.min(report.since);
         for (id, hour) in report.uses {
             let last = hours.entry(id).or_default();
@@ -124,7 +154,7 @@ async fn respond(call: AdminRequest, field: &'static str, inner: MethodHandler) 
         entity[field] = hour.map(|hour| seconds(*hour)).into();
     }
     body["usage_since"] = seconds(since).into();
-    let (mut missing, settings) = (all.missing, context.node.configuration.load());
+    let settings = context.node.configuration.load();
     if context.cluster.is_none() && settings["troop_store"] == Database::Postgres.as_str() {
         // these nodes don't know of each other
         missing.push("other nodes with the same database".to_owned());
@@ -174,7 +204,7 @@ async fn exchange(context: &Arc<AdminContext>, from: u32) -> u32 {
     let mut next = hour(SystemTime::now());
     for digit in 0..16 {
         let all = all_nodes::ask(context, UsageQuery::Since(from, digit)).await;
-        for (_, report) in all.responses {
+        for report in all.responses.into_iter().filter_map(|(_, report)| report) {
             usage.merge(report);
         }
         if !all.missing.is_empty() {
@@ -190,11 +220,12 @@ async fn exchange(context: &Arc<AdminContext>, from: u32) -> u32 {
 pub async fn save_now(context: &Arc<AdminContext>, save: &Arc<SaveUsage>) {
     let (context, save) = (Arc::clone(context), Arc::clone(save));
     let saving = spawn_blocking(move || {
+        add_routes(&context);
         let (catalog, usage) = (context.catalog.load(), &context.services.usage);
-        // a deleted credential can be restored
+        // a deleted entity can be restored
         let oldest = hour(SystemTime::now()).saturating_sub(KEPT_HOURS);
         // a node that joins a cluster has no configuration yet
-        let is_empty = catalog.rows(Consumer::entity().name).next().is_none();
+        let is_empty = catalog.is_empty();
         let unsaved =
             usage.take_unsaved(|id, last| last >= oldest || is_empty || exists(&catalog, id));
         if !save(&unsaved) {
@@ -206,8 +237,8 @@ pub async fn save_now(context: &Arc<AdminContext>, save: &Arc<SaveUsage>) {
 }
 
 fn exists(catalog: &Catalog, id: Uuid) -> bool {
-    let consumers = std::iter::once(Consumer::entity());
-    consumers
+    [Consumer::entity(), Route::entity()]
+        .into_iter()
         .chain(credentials())
         .any(|entity| catalog.get_including_expired(entity.name, &id).is_some())
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::clock::nanos;
 use super::health::{HealthCounters, HealthReport, HealthThresholds};
+use super::transitions::HealthTransitions;
 
 /// Identifies an address while its statistics exist. Used to remember which addresses a request has
 /// tried.
@@ -107,9 +108,8 @@ pub struct AddressStats {
     latency: AtomicU64,
     /// When the average was last changed, in nanoseconds of the clock.
     updated_at: AtomicU64,
-    /// When the address last became available or unavailable, in milliseconds since the Unix epoch;
-    /// 0 if it never did.
-    changed_at: AtomicU64,
+    /// In a box, so that what requests use stays close together.
+    pub transitions: Box<HealthTransitions>,
     /// Results of health checks.
     pub probes: ProbeCounts,
 }
@@ -120,17 +120,23 @@ pub struct ProbeCounts {
     pub failures: AtomicU64,
     /// See [`HealthReport::pack`].
     last: AtomicU64,
+    /// How long the last check took, in microseconds.
+    last_duration: AtomicU64,
 }
 
 impl ProbeCounts {
     /// Keeps the result of a check that ended at this time, in milliseconds since the Unix epoch.
-    pub fn set_last(&self, at: u64, result: HealthReport) {
+    pub fn set_last(&self, at: u64, result: HealthReport, duration: Duration) {
         self.last.store(result.pack(at), Ordering::Relaxed);
+        let micros = duration.as_micros() as u64;
+        self.last_duration.store(micros, Ordering::Relaxed);
     }
 
-    /// Time and result of the last check.
-    pub fn last(&self) -> Option<(u64, HealthReport)> {
-        HealthReport::unpack(self.last.load(Ordering::Relaxed))
+    /// Time, result and duration of the last check.
+    pub fn last(&self) -> Option<(u64, HealthReport, Duration)> {
+        let (at, result) = HealthReport::unpack(self.last.load(Ordering::Relaxed))?;
+        let micros = self.last_duration.load(Ordering::Relaxed);
+        Some((at, result, Duration::from_micros(micros)))
     }
 }
 
@@ -147,7 +153,7 @@ impl Default for AddressStats {
             turn: AtomicU32::new(0),
             latency: AtomicU64::new(0),
             updated_at: AtomicU64::new(0),
-            changed_at: AtomicU64::new(0),
+            transitions: Box::default(),
             probes: ProbeCounts::default(),
         }
     }
@@ -188,17 +194,6 @@ impl AddressStats {
             self.health
                 .swap(HealthCounters::of(healthy).pack(), Ordering::AcqRel),
         )
-    }
-
-    /// The health has changed at this time, in milliseconds since the Unix epoch.
-    pub fn set_changed_at(&self, at: u64) {
-        self.changed_at.store(at, Ordering::Relaxed);
-    }
-
-    /// When the health last changed.
-    pub fn changed_at(&self) -> Option<u64> {
-        let at = self.changed_at.load(Ordering::Relaxed);
-        (at > 0).then_some(at)
     }
 
     pub fn connections(&self) -> u32 {

@@ -10,6 +10,7 @@
 //! | [`ring`] | the addresses of an upstream, and the four algorithms |
 //! | [`address`] | addresses and their statistics |
 //! | [`health`] | counters, limits and states of health checks |
+//! | [`transitions`] | when addresses became healthy or unhealthy |
 //! | [`hash`] | the hashed value for consistent-hashing |
 //! | [`weighted_round_robin`] | exact shares by weight |
 //! | [`clock`] | converts instants to numbers |
@@ -22,6 +23,7 @@ pub mod hash;
 pub mod health;
 pub mod policy;
 pub mod ring;
+pub mod transitions;
 pub mod weighted_round_robin;
 
 use std::net::SocketAddr;
@@ -65,6 +67,8 @@ pub struct HealthChange {
     pub upstream: Arc<str>,
     pub address: Arc<Address>,
     pub available: bool,
+    /// The result that has decided it. `None` if somebody has set the health.
+    pub cause: Option<HealthReport>,
 }
 
 /// Receives health changes. Called on the request's thread, so it must not wait.
@@ -216,14 +220,14 @@ impl Balancer {
         }
         if self.policy.checks.passive_enabled {
             let (before, after) = peer.stats.report(outcome, &self.policy.checks.passive);
-            self.apply_health(peer, before, after);
+            self.apply_health(peer, before, after, Some(outcome));
         }
     }
 
     /// Records the result of a health check.
     pub fn record_check(&self, address: &Arc<Address>, outcome: HealthReport) {
         let (before, after) = address.stats.report(outcome, &self.policy.checks.active);
-        self.apply_health(address, before, after);
+        self.apply_health(address, before, after, Some(outcome));
     }
 
     /// Records the result of a recovery check. A single success makes the address healthy.
@@ -232,7 +236,8 @@ impl Balancer {
             active, passive, ..
         } = &self.policy.checks;
         if (active.is_success(outcome) || passive.is_success(outcome)) && !address.available() {
-            self.apply_health(address, address.stats.set(true), HealthCounters::of(true));
+            let before = address.stats.set(true);
+            self.apply_health(address, before, HealthCounters::of(true), Some(outcome));
         }
     }
 
@@ -248,7 +253,8 @@ impl Balancer {
         for each in ring_targets.flat_map(|ring_target| &ring_target.addresses) {
             if address.is_none_or(|(ip, port)| *each.ip == *ip && each.port == port) {
                 found = true;
-                self.apply_health(each, each.stats.set(healthy), HealthCounters::of(healthy));
+                let before = each.stats.set(healthy);
+                self.apply_health(each, before, HealthCounters::of(healthy), None);
             }
         }
         found
@@ -265,7 +271,13 @@ impl Balancer {
         ring.has_available(&self.policy, &self.history)
     }
 
-    fn apply_health(&self, address: &Address, before: HealthCounters, after: HealthCounters) {
+    fn apply_health(
+        &self,
+        address: &Address,
+        before: HealthCounters,
+        after: HealthCounters,
+        cause: Option<HealthReport>,
+    ) {
         if before.available() == after.available() {
             return;
         }
@@ -282,6 +294,7 @@ impl Balancer {
                 upstream: self.policy.name.clone(),
                 address: address.clone(),
                 available: after.available(),
+                cause,
             };
             watcher.health_changed(change);
         }

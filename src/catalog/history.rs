@@ -51,6 +51,9 @@ pub struct PastChange {
 /// and its number on this node.
 pub type HistoryPosition = (u64, u64);
 
+/// Stands for changes that no known tool has made.
+pub const NO_TOOL: &str = "none";
+
 /// The changes that a client asks for.
 #[derive(Clone, Debug)]
 pub struct HistoryFilter {
@@ -60,6 +63,8 @@ pub struct HistoryFilter {
     pub row: Option<Uuid>,
     pub user: Option<String>,
     pub source: Option<String>,
+    /// [`NO_TOOL`] for changes without one.
+    pub tool: Option<String>,
     /// The first and last time, in milliseconds since the Unix epoch.
     pub from: u64,
     pub until: u64,
@@ -72,6 +77,7 @@ impl Default for HistoryFilter {
             row: None,
             user: None,
             source: None,
+            tool: None,
             from: 0,
             until: u64::MAX,
         }
@@ -79,13 +85,15 @@ impl Default for HistoryFilter {
 }
 
 impl HistoryFilter {
-    /// Whether a change has the entity, user and source. The caller checks the rest.
+    /// Whether a change has the entity, user, source and tool. The caller checks the rest.
     pub fn matches(&self, change: &PastChange) -> bool {
         let has_entity = self
             .entity
             .is_none_or(|entity| change.rows.contains_key(entity));
         let texts = [("user", &self.user), ("source", &self.source)];
+        let tool = change.text("tool").unwrap_or(NO_TOOL);
         has_entity
+            && self.tool.as_deref().is_none_or(|wanted| wanted == tool)
             && texts
                 .iter()
                 .all(|(field, wanted)| wanted.is_none() || change.text(field) == wanted.as_deref())

@@ -88,6 +88,7 @@ fn quoted(word: &str) -> String {
 
 fn text(explanation: &Value) -> String {
     let mut out = format!("{}\n", text_of(&explanation["summary"]));
+    section(&mut out, "TLS", handshake(&explanation["tls"]));
     let route = &explanation["route"];
     if !route.is_null() {
         out.push_str(&format!(
@@ -165,9 +166,35 @@ fn text(explanation: &Value) -> String {
         facts.push(vec!["Next target".to_owned(), target]);
     }
     out.push_str(&format!("\n{}\n", columns(&facts)));
+    let changed = list(&explanation["headers"]["list"]).filter_map(|header| {
+        let [name, value, change] = ["name", "value", "change"].map(|key| text_of(&header[key]));
+        (change != "kept").then(|| vec![change.to_owned(), format!("{name}: {value}")])
+    });
+    let mut headers: Vec<_> = changed.collect();
+    let unknown: Vec<_> = list(&explanation["headers"]["unknown"])
+        .map(text_of)
+        .collect();
+    if !unknown.is_empty() {
+        let text = format!("changes by {}", unknown.join(", "));
+        headers.push(vec!["unknown".to_owned(), text]);
+    }
+    section(&mut out, "Headers", headers);
     let assumptions = list(&explanation["assumptions"]).map(|text| vec![text_of(text).to_owned()]);
     section(&mut out, "Assumed", assumptions.collect());
     out
+}
+
+fn handshake(tls: &Value) -> Vec<Vec<String>> {
+    let text = match (
+        tls["is_default"].as_bool(),
+        tls["certificate"]["sni"].as_str(),
+    ) {
+        (None, _) => return Vec::new(),
+        (Some(true), _) => "The default certificate".to_owned(),
+        (Some(false), Some(sni)) => format!("The certificate for {sni}"),
+        (Some(false), None) => "A certificate for this host".to_owned(),
+    };
+    vec![vec![text]]
 }
 
 fn section(out: &mut String, title: &str, rows: Vec<Vec<String>>) {

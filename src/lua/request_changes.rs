@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use schema::{Field, Value};
+use schema::{Field, Object, Value};
 
 use super::current::LuaOwner;
 use super::template::{RenderError, Template, in_path};
@@ -16,7 +16,7 @@ use crate::kit::transform::json::{self, JsonPath};
 use crate::kit::transform::{
     ChangeLists, FieldChange, FieldValue, JsonType, header_and_value, split_pair,
 };
-use crate::plugin::{Env, Exchange, PhaseResult, Reply};
+use crate::plugin::{AccessPreview, Env, Exchange, PhaseResult, Reply};
 
 /// Headers for framing and routing. Only `replace` can change Host, and the others are never
 /// changed.
@@ -78,6 +78,15 @@ impl RequestChanges {
             body: options.body.changes(path, ConfiguredValue::new),
             allowed: allowed.map(|allowed| allowed.iter().map(|name| path(name)).collect()),
             owner: LuaOwner::new(plugin, env),
+        }
+    }
+
+    /// Explanations neither run the Lua code of templates nor reveal what is in a vault.
+    pub fn preview(config: &Object) -> AccessPreview {
+        let text = Value::Object(config.clone()).to_string();
+        match text.contains("$(") || text.contains("{vault://") {
+            true => AccessPreview::Unknown,
+            false => AccessPreview::Run,
         }
     }
 

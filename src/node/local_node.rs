@@ -11,8 +11,12 @@ use tokio::time::MissedTickBehavior;
 use crate::actors::replication::Replication;
 use crate::admin::running_node::{ConnectionCounts, Readiness, RunningNode};
 use crate::catalog::Catalog;
+use crate::http::Headers;
 use crate::metrics::Metrics;
+use crate::node::options::PRODUCT;
+use crate::plugin::Exchange;
 use crate::plugin::unusable::{PluginProblem, PluginProblems};
+use crate::proxy::engine::request_headers;
 use crate::proxy::server::ConnectionCounters;
 use crate::snapshot::Snapshot;
 use crate::store::StoreHealth;
@@ -56,6 +60,14 @@ impl LocalNode {
 }
 
 impl RunningNode for LocalNode {
+    fn remove_hop_by_hop(&self, headers: &mut Headers) {
+        request_headers::remove_named(headers);
+    }
+
+    fn upstream_head(&self, x: &Exchange, host: &str, with_request_id: bool) -> Vec<u8> {
+        request_headers::preview_head(x, host, PRODUCT, with_request_id)
+    }
+
     fn connections(&self) -> ConnectionCounts {
         let totals = self.counters.totals();
         ConnectionCounts {

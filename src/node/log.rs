@@ -248,7 +248,8 @@ impl LogLevels for Log {
         let (Some(timeout), Some(log)) = (timeout, LOG.get().cloned()) else {
             return;
         };
-        actix_rt::spawn(async move {
+        // also works on blocking threads
+        tokio::spawn(async move {
             tokio::time::sleep(timeout).await;
             if log.changes.load(Ordering::Relaxed) == change {
                 let configured = log.state.lock().configured;

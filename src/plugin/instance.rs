@@ -17,7 +17,8 @@ use crate::plugin::panics::{guard, guard_sync};
 use crate::plugin::timed::TimedPlugin;
 use crate::plugin::unusable::UnusablePlugin;
 use crate::plugin::{
-    Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, Scopes, Services,
+    AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, Scopes,
+    Services,
 };
 
 /// Describes a plugin without a configuration. A row of the table in `plugins/mod.rs`.
@@ -33,8 +34,8 @@ pub struct Descriptor {
     pub listing: Listing,
     /// See [`Plugin::LIMITS`].
     pub limits: Option<fn(&Object) -> RequestLimits>,
-    /// See [`Plugin::ACCESS_IS_PURE`].
-    pub access_is_pure: bool,
+    /// See [`Plugin::preview`].
+    pub preview: fn(&Object, &mut Exchange) -> AccessPreview,
     pub changes_body: bool,
     pub shares_route: bool,
     pub asks_for_certificate: bool,
@@ -67,7 +68,7 @@ impl Descriptor {
             purpose: P::PURPOSE,
             listing: P::LISTING,
             limits: P::LIMITS,
-            access_is_pure: P::ACCESS_IS_PURE,
+            preview: P::preview,
             changes_body: P::CHANGES_BODY,
             shares_route: P::SHARES_ROUTE,
             asks_for_certificate: P::ASKS_FOR_CERTIFICATE,

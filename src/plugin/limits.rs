@@ -82,6 +82,24 @@ impl RequestLimits {
         rejected
     }
 
+    /// The largest share of a limit that a client has asked for in a window that includes the
+    /// minute `first` or a later one. Bursts within a minute aren't known.
+    pub fn peak(&self, requests: &RequestsByMinute, first: u32) -> Option<(f64, WindowLimit)> {
+        let limits = self.windows.iter().filter(|limit| limit.requests > 0.0);
+        let peaks = limits.filter_map(|limit| {
+            let minutes = limit.seconds.div_ceil(60).max(1);
+            let mut windows = BTreeMap::<u64, f64>::new();
+            for (minute, count) in requests {
+                *windows.entry(u64::from(*minute) / minutes).or_default() += *count as f64;
+            }
+            let recent = windows.range(u64::from(first) / minutes..);
+            let most = recent.map(|(_, count)| *count).max_by(f64::total_cmp)?;
+            let covered = limit.seconds as f64 / (minutes as f64 * 60.0);
+            Some((most * covered / limit.requests, *limit))
+        });
+        peaks.max_by(|a, b| a.0.total_cmp(&b.0))
+    }
+
     /// Counts the requests of a second, and returns how many of them are allowed.
     fn take(&self, windows: &mut [ReplayedWindow], arriving: u64, now: u64) -> u64 {
         let mut allowed = arriving;

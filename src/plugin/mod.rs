@@ -122,6 +122,15 @@ pub trait Plugin: Sized + Send + Sync + 'static {
         None
     }
 
+    /// What to do instead of [`Plugin::access`] for a request that is only explained. For plugins
+    /// where this depends on the configuration, or that can show their effect without having it.
+    fn preview(_config: &Object, _x: &mut Exchange) -> AccessPreview {
+        match Self::ACCESS_IS_PURE {
+            true => AccessPreview::Run,
+            false => AccessPreview::Unknown,
+        }
+    }
+
     /// Called once when a node starts, if the plugin is enabled, even if it isn't configured. Can
     /// start background tasks and register metrics.
     fn start(_: &Arc<Services>) {}
@@ -225,6 +234,19 @@ pub struct Env {
     pub consumer_group: Option<Uuid>,
     pub services: Arc<Services>,
 }
+
+/// How an explanation finds out what a plugin does with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessPreview {
+    /// [`Plugin::access`] can run: see [`Plugin::ACCESS_IS_PURE`].
+    Run,
+    /// [`Plugin::preview`] has changed the request as the plugin would.
+    Done,
+    Unknown,
+}
+
+/// Stands for a value that differs for each request, in explanations.
+pub const GENERATED: &str = "(generated)";
 
 /// What a plugin means for the access to a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

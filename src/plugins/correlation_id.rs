@@ -29,12 +29,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use schema::types::HeaderName;
-use schema::{Record, Violations};
+use schema::{Object, Record, Value, Violations};
 use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
+use crate::plugin::{AccessPreview, Env, Exchange, GENERATED, PhaseResult, Phases, Plugin};
 
 /// The prefix of `uuid#counter`, which is kept as long as the process runs.
 static PROCESS: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
@@ -112,6 +112,16 @@ impl Plugin for CorrelationId {
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
         Ok(Self { config })
+    }
+
+    fn preview(config: &Object, x: &mut Exchange) -> AccessPreview {
+        let Some(name) = config.get("header_name").and_then(Value::as_str) else {
+            return AccessPreview::Unknown;
+        };
+        if x.request.headers.get(name).is_none_or(<[u8]>::is_empty) {
+            x.request.headers.set(name, GENERATED);
+        }
+        AccessPreview::Done
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {

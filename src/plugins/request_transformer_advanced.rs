@@ -71,7 +71,7 @@
 //! | 500 | A template fails, or the new path doesn't start with `/` |
 
 use schema::types::Set;
-use schema::{Check, Record, Violations};
+use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 
 use crate::kit::transform::json::check_paths;
@@ -80,7 +80,7 @@ use crate::lua::request_changes::{
     RequestChangeOptions, RequestChanges, check_path, header_and_template, name_and_template,
 };
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
+use crate::plugin::{AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin};
 
 pub struct RequestTransformerAdvanced(RequestChanges);
 
@@ -228,6 +228,10 @@ impl Plugin for RequestTransformerAdvanced {
             nested: !dots_in_keys,
         };
         Ok(Self(RequestChanges::new(&options, Self::NAME, env)))
+    }
+
+    fn preview(config: &Object, _: &mut Exchange) -> AccessPreview {
+        RequestChanges::preview(config)
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {

@@ -1,4 +1,4 @@
-//! When credentials and consumers were last used, accurate to the hour.
+//! When credentials, consumers and routes were last used, accurate to the hour.
 //!
 //! Workers report each credential once per hour, so that requests hardly cost anything. The nodes
 //! of a cluster exchange what they know, and save it.
@@ -15,7 +15,7 @@ use crate::clock;
 
 /// Maximum number of reports that aren't sorted in yet.
 const MAX_ARRIVING: usize = 8192;
-/// Maximum number of credentials and consumers. Deleted ones are removed regularly.
+/// Maximum number of IDs. Deleted ones are removed regularly.
 const MAX_KNOWN: usize = 2_000_000;
 
 /// An ID, and when it was last used in hours since the Unix epoch.
@@ -94,7 +94,7 @@ impl UsageLog {
         }
     }
 
-    /// The last uses of these credentials and consumers.
+    /// The last uses of these IDs.
     pub fn of(&self, ids: &[Uuid]) -> UsageReport {
         let mut state = self.state.lock();
         state.sort_in();

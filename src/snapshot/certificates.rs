@@ -51,6 +51,20 @@ impl Certificates {
     pub fn find(&self, name: &str) -> Option<&Arc<KeyPairs>> {
         find_by_server_name(&self.by_name, name)
     }
+
+    /// The SNI that [`Self::find`] uses. Reads all of them.
+    pub fn find_sni(&self, catalog: &Catalog, name: &str) -> Option<Arc<Sni>> {
+        let snis = catalog.rows("snis").filter_map(|row| row.typed::<Sni>());
+        let usable: AHashMap<Box<str>, Arc<Sni>> = snis
+            .map(|sni| (server_name(&sni), sni))
+            .filter(|(name, _)| self.by_name.contains_key(name))
+            .collect();
+        find_by_server_name(&usable, name).cloned()
+    }
+}
+
+fn server_name(sni: &Sni) -> Box<str> {
+    sni.name.trim_end_matches('.').to_ascii_lowercase().into()
 }
 
 /// The value for a server name in lower case: that of the name, or else of a wildcard.
@@ -106,10 +120,9 @@ impl CertificatesBuilder {
         let mut certificates = Certificates::default();
         for sni in catalog.rows("snis").filter_map(|row| row.typed::<Sni>()) {
             if let Some((_, Some(pairs))) = self.made.get(&sni.certificate.id) {
-                certificates.by_name.insert(
-                    sni.name.trim_end_matches('.').to_ascii_lowercase().into(),
-                    Arc::clone(pairs),
-                );
+                certificates
+                    .by_name
+                    .insert(server_name(&sni), Arc::clone(pairs));
             }
         }
         let certificates = Arc::new(certificates);

@@ -5,7 +5,11 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
-use crate::plugin::{Descriptor, Exchange, Phases, Purpose, Reply, unusable};
+use crate::http::Headers;
+use crate::model::PluginRow;
+use crate::plugin::{
+    AccessPreview, Descriptor, Exchange, Instance, Phases, Purpose, Reply, unusable,
+};
 use crate::router::RouterInput;
 use crate::router::comparison::{Mismatch, RouteComparison};
 use crate::snapshot::{RouteEntry, Snapshot};
@@ -41,6 +45,10 @@ pub struct PluginTrial {
     pub reply: Option<PluginReply>,
     /// Plugins that were not run, although they could respond or change the request.
     pub untried: Vec<&'static str>,
+    /// Authentication plugins that got no valid credentials to check, so they set no headers.
+    pub unauthenticated: Vec<&'static str>,
+    /// The plugins that have run, each with the request's headers afterwards.
+    pub headers: Vec<(&'static str, Headers)>,
 }
 
 /// The response of a plugin.
@@ -81,18 +89,22 @@ impl Snapshot {
             let plugin = instance.descriptor;
             let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
             if authenticates && is_given {
+                trial.unauthenticated.push(plugin.name);
                 continue;
             }
             // the entities of these plugins are credentials and groups
             let is_about_client = !plugin.entities.is_empty();
-            let runs =
-                plugin.access_is_pure && (is_identified || !is_about_client) && may_run(plugin);
-            // a plugin that waits for something was not meant to run
-            let done = runs.then(|| instance.access(x).now_or_never()).flatten();
+            let runs = (is_identified || !is_about_client) && may_run(plugin);
+            let done = match runs.then(|| self.preview(instance, x)).flatten() {
+                // a plugin that waits for something was not meant to run
+                Some(AccessPreview::Run) => instance.access(x).now_or_never(),
+                Some(AccessPreview::Done) => Some(Ok(())),
+                Some(AccessPreview::Unknown) | None => None,
+            };
             is_identified &= !authenticates || matches!(done, Some(Ok(())));
             match done {
                 None => trial.untried.push(plugin.name),
-                Some(Ok(())) => {}
+                Some(Ok(())) => trial.headers.push((plugin.name, x.request.headers.clone())),
                 Some(Err(reply)) => {
                     let reply = Some(PluginReply {
                         plugin: plugin.name.into(),
@@ -103,10 +115,17 @@ impl Snapshot {
                         break;
                     }
                     trial.unauthorized = reply;
+                    trial.unauthenticated.push(plugin.name);
                 }
             }
         }
         trial
+    }
+
+    fn preview(&self, instance: &Instance, x: &mut Exchange) -> Option<AccessPreview> {
+        let row = self.catalog.get("plugins", &instance.id)?;
+        let row = row.typed::<PluginRow>()?;
+        Some((instance.descriptor.preview)(row.config.as_object()?, x))
     }
 
     /// The number of routes, and those that the request nearly matches, at most `limit`. `selected`

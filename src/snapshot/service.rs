@@ -14,7 +14,7 @@ use crate::model::Service;
 use crate::plugin::Exchange;
 use crate::router::upstream_path;
 use crate::snapshot::RequestRewrite;
-use crate::snapshot::target::{Destination, SelectedAddress};
+use crate::snapshot::target::{AddressPreview, Destination, SelectedAddress};
 use crate::snapshot::upstream_tls::{TlsConfigCache, UpstreamTls, UpstreamTlsOptions};
 
 /// A service, ready for requests.
@@ -136,6 +136,22 @@ impl ServiceEntry {
         {
             return host.into();
         }
+        self.own_host(x)
+    }
+
+    /// The Host header that the first attempt would have.
+    pub fn previewed_host<'a>(&'a self, x: &'a Exchange, next: &'a AddressPreview) -> Cow<'a, str> {
+        let host = x
+            .upstream
+            .host_header
+            .as_deref()
+            .or(next.host_header.as_deref());
+        host.map_or_else(|| self.own_host(x), Cow::Borrowed)
+    }
+
+    #[inline]
+    fn own_host(&self, x: &Exchange) -> Cow<'_, str> {
+        let upstream = &x.upstream;
         let own = upstream.host == *self.service.host
             && upstream.port == self.service.port
             && upstream.scheme == self.service.protocol;

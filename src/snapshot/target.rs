@@ -54,6 +54,8 @@ pub struct AddressPreview {
     /// The address, or for a DNS name, those that take turns. The name itself if no request has
     /// looked it up yet.
     pub addresses: Vec<String>,
+    /// The target's own Host header, if it has one.
+    pub host_header: Option<String>,
     /// Why there is no address.
     pub problem: Option<String>,
 }
@@ -106,6 +108,8 @@ impl AddressSelection {
             Destination::Upstream(balancer) => {
                 match balancer.preview(self.hash, clock::now()) {
                     Ok(next) => {
+                        let is_tls = matches!(x.upstream.scheme.as_str(), "https" | "grpcs");
+                        preview.host_header = Some(next.host_header(is_tls).to_owned());
                         let ip = next.ips.first();
                         preview.addresses = vec![ip.map_or_else(
                             || format!("{}:{}", next.ip, next.port),

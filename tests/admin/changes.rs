@@ -492,3 +492,51 @@ fn values_of_headers_for_other_servers_are_hidden() {
         assert!(!shown.contains("s3cret"), "{path}: {shown}");
     }
 }
+
+#[test]
+fn changes_are_searched_without_their_secrets() {
+    let (node, _) = node_with_consumer();
+    let services = (0..20).map(|number| {
+        let body = json!({"name": format!("shop-{number}"), "host": "a.test"});
+        json!({"method": "POST", "path": "/services", "body": body})
+    });
+    let batch = json!({"requests": services.collect::<Value>()});
+    node.admin.post("/batch", batch).expect(200);
+    let fields = json!({"retries": 1, "port": 81, "write_timeout": 7, "connect_timeout": 7});
+    node.admin.patch("/services/shop-19", fields).expect(200);
+    let key = json!({"key": "s3cret-too"});
+    node.admin
+        .patch("/consumers/anna/key-auth/s3cret-key", key)
+        .expect(200);
+    for (words, expected) in [
+        ("SHOP-19", 2),
+        ("shop-19+write_timeout", 1),
+        ("127.0.0.1+anna", 1),
+        ("key-auths", 2),
+        ("s3cret", 0),
+    ] {
+        let found = changes(&node, &format!("?q={words}"));
+        assert_eq!(found.len(), expected, "{words}: {found:?}");
+    }
+    let first = node.admin.get("/changes?q=shop-19&size=1").expect(200);
+    let second = node
+        .admin
+        .get(first["next"].as_str().expect("another page"));
+    let created = &second.expect(200)["data"][0]["entities"]["services"]["created"];
+    assert_eq!(created, 20);
+}
+
+#[test]
+fn changes_say_which_tool_has_made_them() {
+    let (node, _) = node_with_consumer();
+    let deck = [("User-Agent", "decK/v1.64.0"), JSON[0]];
+    let bob = json!({"username": "bob"}).to_string();
+    node.admin
+        .send("POST", "/consumers", &deck, bob)
+        .expect(201);
+    let synced = changes(&node, "?tool=deck");
+    assert_eq!(synced.len(), 1);
+    assert_eq!(synced[0]["tool"], "deck");
+    assert_eq!(changes(&node, "?tool=none").len(), 2);
+    assert_eq!(node.admin.get("/changes?tool=hammer").status, 400);
+}

@@ -71,6 +71,21 @@ fn changes_and_the_health_of_targets_are_events() {
     assert_eq!(own["addresses"][0]["port"], closed.port());
     let one = node.admin.get("/upstreams/u?health=1").expect(200);
     assert_eq!(one["health"]["targets"][0]["id"], target["id"]);
+    assert!(own["check_ms"].is_f64() && own["addresses"][0].get("transitions").is_none());
+    let path = format!("/upstreams/u/targets/{closed}/healthy");
+    assert_eq!(node.admin.put(&path, Value::Null).status, 204);
+    let one = node.admin.get("/upstreams/u?health=1").expect(200);
+    let address = &one["health"]["targets"][0]["nodes"][0]["addresses"][0];
+    let [failed, marked] = [0, 1].map(|at| &address["transitions"][at]);
+    assert_eq!(
+        (&failed["healthy"], &failed["cause"]),
+        (&json!(false), &json!("connection failed"))
+    );
+    assert_eq!(
+        (&marked["healthy"], &marked["cause"]),
+        (&json!(true), &Value::Null)
+    );
+    assert!(address["known_since"].as_u64() <= failed["at"].as_u64());
 }
 
 /// A user's token.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{JSON, Node, Upstream};
+use crate::support::{JSON, Node, Upstream, certificates};
 
 /// The names of the entities in a list.
 fn names(list: &Value) -> Vec<&str> {
@@ -184,7 +184,7 @@ fn credentials_identify_the_consumer_as_in_a_request() {
     assert_eq!(explained["response"], Value::Null);
     let assumptions = explained["assumptions"].to_string();
     assert!(
-        assumptions.contains("correlation-id, rate-limiting"),
+        assumptions.contains("secrets: rate-limiting."),
         "{assumptions}"
     );
 }
@@ -385,4 +385,131 @@ fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
     let consumers = node.admin.get("/consumers?details=1").expect(200);
     let details = json!({"groups": ["gold"], "credentials": {"key-auth": 1}});
     assert_eq!(consumers["data"][0]["details"], details);
+}
+
+/// The headers that the service would get, as `name: value` in lower case.
+fn forwarded(explained: &Value) -> Vec<String> {
+    let list = explained["headers"]["list"].as_array().expect("headers");
+    let forwarded = list.iter().filter(|header| header["change"] != "removed");
+    let lines = forwarded.map(|header| {
+        let [name, value] = ["name", "value"].map(|key| header[key].as_str().expect("text"));
+        format!("{name}: {value}").to_lowercase()
+    });
+    lines.collect()
+}
+
+#[test]
+fn explained_headers_are_those_that_the_service_gets() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("correlation-id", json!({}));
+    node.add_plugin("key-auth", json!({"hide_credentials": true}));
+    node.add_plugin("rate-limiting", json!({"minute": 1}));
+    let changes = json!({"add": {"headers": ["X-Shop:de"]}, "remove": {"headers": ["Cookie"]}});
+    node.add_plugin("request-transformer", changes);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let key = json!({"key": "s3cret-key"});
+    node.admin.add("/consumers/anna/key-auth", key);
+    let sent = [
+        ("apikey", "s3cret-key"),
+        ("Cookie", "id=s3cret"),
+        ("X-Own", "1"),
+        ("X-Real-IP", "10.0.0.1"),
+    ];
+    let headers: Value = sent.into_iter().collect();
+    let request = json!({"url": format!("http://{}/a", node.proxy.address), "headers": headers});
+    let explained = node.admin.post("/explain", request).expect(200);
+    assert!(!explained.to_string().contains("s3cret"), "{explained}");
+    assert_eq!(explained["headers"]["unknown"], json!(["rate-limiting"]));
+    let transformer = json!({"sets": ["X-Shop"], "removes": ["Cookie"]});
+    assert_eq!(explained["plugins"][3]["headers"], transformer);
+
+    assert_eq!(node.proxy.send("GET", "/a", &sent, "").status, 200);
+    let real = &upstream.requests()[0];
+    let lines = forwarded(&explained);
+    for line in &lines {
+        let (name, value) = line.split_once(": ").expect("a header");
+        let real = real.header(name).expect(name).to_lowercase();
+        let is_known = !["(generated)", "redacted"].contains(&value);
+        assert!(
+            !is_known || name == "x-forwarded-host" || real == value,
+            "{line} is {real}"
+        );
+    }
+    for line in [
+        "x-own: 1",
+        "x-shop: de",
+        "x-consumer-username: anna",
+        "x-real-ip: 127.0.0.1",
+        "kong-request-id: (generated)",
+        "x-kong-request-id: (generated)",
+    ] {
+        assert!(lines.iter().any(|own| own == line), "{line} in {lines:?}");
+    }
+}
+
+#[test]
+fn transformers_with_templates_or_secrets_are_not_explained() {
+    let node = Node::start(&[]);
+    node.admin.add(
+        "/services",
+        json!({"name": "s", "url": "http://127.0.0.1:9"}),
+    );
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
+    let template = json!({"add": {"headers": ["X-A:$(headers.host)"]}});
+    node.add_plugin("request-transformer", template);
+    let secret = json!({"add": {"headers": ["X-B:{vault://env/path}"]}});
+    node.add_plugin("request-transformer-advanced", secret);
+    let explained = node.admin.post("/explain", json!({"url": "/"})).expect(200);
+    let both = json!(["request-transformer", "request-transformer-advanced"]);
+    assert_eq!(explained["headers"]["unknown"], both, "{explained}");
+}
+
+#[test]
+fn an_explanation_names_the_certificate() {
+    let node = Node::start(&[]);
+    let [_, cert, key] = certificates::create(node.prefix(), "*.shop.test")
+        .map(|path| std::fs::read_to_string(path).expect("a file"));
+    let certificate = json!({"cert": cert, "key": key, "snis": ["*.shop.test"]});
+    let id = node.admin.add("/certificates", certificate)["id"].take();
+    let [plain, known, other] = [
+        "http://a.shop.test/",
+        "https://A.shop.test/",
+        "https://b.test/",
+    ]
+    .map(|url| node.admin.post("/explain", json!({"url": url})).expect(200)["tls"].take());
+    assert_eq!(plain, Value::Null);
+    assert_eq!(known["certificate"]["id"], id);
+    assert_eq!(known["certificate"]["sni"], "*.shop.test");
+    assert!(known["certificate"]["details"]["not_after"].is_i64());
+    let default = json!({"server_name": "b.test", "is_default": true, "certificate": null,
+        "asks_for_certificate": false});
+    assert_eq!(other, default);
+
+    let created = node.run(&["admin", "create", "ola", "--role", "operator"]);
+    let token = [("Kong-Admin-Token", created.stdout.trim()), JSON[0]];
+    let request = json!({"url": "https://a.shop.test/"}).to_string();
+    let hidden = node
+        .admin
+        .send("POST", "/explain", &token, request)
+        .expect(200);
+    assert_eq!(hidden["tls"]["is_default"], false);
+    assert_eq!(hidden["tls"]["certificate"], Value::Null);
+}
+
+#[test]
+fn plugins_of_all_scopes_have_summaries() {
+    let node = shop("http://127.0.0.1:9");
+    node.admin.add("/consumer_groups", json!({"name": "gold"}));
+    let limit = json!({"name": "rate-limiting", "config": {"minute": 1000}});
+    node.admin.add("/consumer_groups/gold/plugins", limit);
+    for path in ["/services/payments", "/consumer_groups/gold"] {
+        let list = node
+            .admin
+            .get(&format!("{path}/plugins?details=1"))
+            .expect(200);
+        let details = json!({"summary": "1000/min per consumer", "problem": null});
+        assert_eq!(list["data"][0]["details"], details, "{path}");
+    }
 }

@@ -1,9 +1,9 @@
-//! `?usage=1`: when credentials and consumers were last used.
+//! `?usage=1`: when credentials, consumers and routes were last used.
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Node, Upstream};
+use crate::support::{Node, Upstream, wait_for};
 
 #[test]
 fn the_last_use_of_a_credential_survives_a_restart() {
@@ -39,4 +39,39 @@ fn the_last_use_of_a_credential_survives_a_restart() {
         .get("/consumers/anna/key-auth?usage=1")
         .expect(200);
     assert_eq!(own["data"][0]["last_used"], hour);
+}
+
+#[test]
+fn the_last_use_of_a_route_survives_a_restart() {
+    let upstream = Upstream::start("hello");
+    let mut node = Node::with_route_to(&upstream, &[]);
+    let idle = json!({"name": "idle", "paths": ["/idle"]});
+    node.admin.add("/routes", idle);
+    let used = json!({"name": "used", "paths": ["/used"]});
+    node.admin.add("/routes", used);
+    node.proxy.get("/used");
+    wait_for("the request is counted", || {
+        node.admin.get("/series?of=route&id=used").expect(200)["data"][0]["total"]["requests"] == 1
+    });
+    node.signal(Signal::SIGTERM);
+    assert_eq!(node.exit_code(), Some(0));
+    let node = node.restart();
+    let [used, idle] = ["used", "idle"].map(|name| {
+        node.admin
+            .get(&format!("/routes/{name}?usage=1"))
+            .expect(200)
+    });
+    assert!(
+        used["last_used"].as_u64() >= used["usage_since"].as_u64(),
+        "{used}"
+    );
+    assert_eq!(idle.get("last_used"), Some(&Value::Null));
+    assert_eq!(idle["missing_nodes"], json!([]));
+}
+
+#[test]
+fn a_node_that_counts_no_requests_is_missing_for_routes() {
+    let node = Node::start(&[("traffic_history_size", "0")]);
+    let routes = node.admin.get("/routes?usage=1").expect(200);
+    assert_eq!(routes["missing_nodes"].as_array().map(Vec::len), Some(1));
 }

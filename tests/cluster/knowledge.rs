@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Cluster;
-use crate::support::{Upstream, wait_for};
+use crate::support::{Client, Upstream, wait_for};
 
 #[test]
 fn every_node_tells_what_all_of_them_know() {
@@ -30,6 +30,9 @@ fn every_node_tells_what_all_of_them_know() {
     assert_eq!(request["node"]["name"], "node-0");
     let anna = second.get("/consumers/anna?usage=1").expect(200);
     assert!(anna["last_seen"].is_u64(), "{anna}");
+    wait_for("the route was used", || {
+        second.get("/routes/r?usage=1").expect(200)["last_used"].is_u64()
+    });
     let mut upstreams = Value::Null;
     wait_for("both nodes have the target", || {
         upstreams = second.get("/upstreams?health=1").expect(200);
@@ -42,4 +45,48 @@ fn every_node_tells_what_all_of_them_know() {
         let list = second.get("/requests").expect(200);
         list["missing_nodes"] == json!(["node-0"])
     });
+}
+
+#[test]
+fn every_node_shows_the_load_of_others_and_can_drain_them() {
+    let mut cluster = Cluster::start(2);
+    let [first, second] = [0, 1].map(|at| cluster.nodes[at].admin);
+    first.add("/consumers", json!({"username": "anna"}));
+    let mut nodes = Value::Null;
+    wait_for("the other node has measured", || {
+        nodes = second.get("/cluster/nodes").expect(200);
+        let (own, other) = (
+            nodes["data"][0]["id"].as_str().expect("an ID"),
+            &nodes["data"][1],
+        );
+        other["cpu_percent"].is_f64() && other["round_trip_ms"][own].is_f64()
+    });
+    assert_eq!(nodes["data"][1]["name"], "node-0");
+    assert_eq!(nodes["propagation"]["changes"], 1);
+
+    let id = nodes["data"][1]["id"].as_str().expect("an ID");
+    let (ready, draining) = (
+        format!("/cluster/nodes/{id}/ready"),
+        json!({"status": "draining"}),
+    );
+    assert_eq!(second.post(&ready, draining.clone()).status, 204);
+    let statuses = [first, second].map(|admin| admin.get("/status/ready").status);
+    assert_eq!(statuses, [503, 200]);
+
+    let level = |admin: Client| admin.get("/debug/node/log-level").expect(200)["message"].take();
+    let configured = level(first);
+    let path = format!("/cluster/nodes/{id}/log-level/crit");
+    second.put(&path, json!({"timeout": 2})).expect(200);
+    assert_eq!(
+        [level(first), level(second)],
+        [json!("log level: crit"), configured.clone()]
+    );
+    wait_for("the level is restored", || level(first) == configured);
+    second
+        .put("/debug/cluster/log-level/error", Value::Null)
+        .expect(200);
+    assert_eq!([first, second].map(level), ["log level: error"; 2]);
+
+    cluster.nodes[0].kill();
+    assert_eq!(second.post(&ready, draining).status, 504);
 }

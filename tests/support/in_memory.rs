@@ -21,9 +21,10 @@ use troop::catalog::history::{
     ChangeHistory, ChangedRow, FormerRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
 };
 use troop::catalog::{Catalog, Change, WriteError, Written};
+use troop::http::Headers;
 use troop::kit::cache::response::CacheStatus;
 use troop::kit::cache::{Cache, CacheKey, CachedResponse};
-use troop::plugin::Services;
+use troop::plugin::{Exchange, Services};
 use troop::plugins::PLUGINS;
 use troop::services::counters::Moment;
 use troop::services::traffic::TrafficHistory;
@@ -266,7 +267,8 @@ fn target_health() -> TargetHealth {
         port: 9101,
         weight: 100,
         state: TargetState::Healthy,
-        since: None,
+        transitions: Vec::new(),
+        known_since: 0,
         last_check: None,
     };
     TargetHealth {
@@ -322,6 +324,12 @@ struct FakeRunningNode {
 }
 
 impl RunningNode for FakeRunningNode {
+    fn remove_hop_by_hop(&self, _: &mut Headers) {}
+
+    fn upstream_head(&self, _: &Exchange, _: &str, _: bool) -> Vec<u8> {
+        Vec::new()
+    }
+
     fn connections(&self) -> ConnectionCounts {
         ConnectionCounts {
             accepted: 7,

@@ -484,6 +484,7 @@ impl Driver {
                     alive: self.alive.clone(),
                     traffic: NetworkStats::of(self.mesh.counters()),
                     problems: self.mesh.problems(),
+                    round_trips: self.mesh.round_trips(),
                     unstored: self.unstored.clone(),
                 };
                 let _ = reply.send(overview);

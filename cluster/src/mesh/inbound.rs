@@ -228,9 +228,12 @@ pub(super) async fn process_frame(
             None
         }
         Ok(Frame::Pong { sent, wall }) => {
+            let micros = (shared.started.elapsed().as_micros() as u64).saturating_sub(sent);
+            if let Some(peer) = lock(&shared.peers).get_mut(&from) {
+                peer.round_trip = Some(Duration::from_micros(micros));
+            }
             // assume that the other clock was read halfway between ping and pong
-            let round_trip =
-                (shared.started.elapsed().as_micros() as u64).saturating_sub(sent) / 1_000;
+            let round_trip = micros / 1_000;
             let millis = wall as i64 - (wall_millis().saturating_sub(round_trip / 2)) as i64;
             Some(MeshEvent::ClockOffset { node: from, millis })
         }

@@ -28,6 +28,8 @@ pub(super) struct PeerLink {
     pub queue: mpsc::Sender<Vec<u8>>,
     pub pending_bytes: Arc<AtomicUsize>,
     pub up: bool,
+    /// How long the last ping took.
+    pub round_trip: Option<Duration>,
     /// Notified to connect immediately, when something was heard from the peer.
     pub wake: Arc<Notify>,
     /// Why it cannot be reached at its advertised address, and what is used instead.
@@ -92,6 +94,15 @@ impl PeerLink {
 }
 
 impl Mesh {
+    /// How long the last ping of each connected peer took.
+    pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        let peers = lock(&self.shared.peers);
+        let connected = peers.iter().filter(|(_, peer)| peer.up);
+        connected
+            .filter_map(|(node, peer)| Some((*node, peer.round_trip?)))
+            .collect()
+    }
+
     /// Problems with peers, and with this node's advertised address.
     pub fn problems(&self) -> BTreeMap<NodeId, String> {
         let peers = lock(&self.shared.peers);
@@ -152,6 +163,7 @@ pub(super) fn learn(shared: &Arc<MeshState>, node: NodeId, advertise: &str) {
         uses_our_connection: false,
         dropped: None,
         drop_count: 0,
+        round_trip: None,
     };
     peers.insert(node, peer);
     drop(peers);

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cluster::engine::{Draft, Rejection};
+use cluster::engine::{Acks, Draft, Rejection};
 use cluster::id::RecordKey;
 use cluster::record::RecordVersion;
 use cluster::{ClusterError, NodeStopped};
@@ -159,9 +159,17 @@ impl Replication {
         concern: WriteConcern,
     ) -> Result<WriteReceipt, ClusterError> {
         let origin = Some(origin.text());
-        self.handle
-            .write_as(origin, drafts, concern.acks, concern.timeout)
-            .await
+        let started = Instant::now();
+        let write = (self.handle).write_as(origin, drafts, concern.acks, concern.timeout);
+        let receipt = write.await?;
+        if concern.acks == Acks::All && !receipt.versions.is_empty() {
+            let duration = started.elapsed();
+            let is_late = duration >= concern.timeout && receipt.applied < receipt.members;
+            if is_late || receipt.applied > 1 {
+                self.load.add_change((!is_late).then_some(duration));
+            }
+        }
+        Ok(receipt)
     }
 
     async fn attempt(

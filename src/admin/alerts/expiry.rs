@@ -159,7 +159,8 @@ async fn used(context: &Arc<AdminContext>, credentials: Vec<ExpiringRow>) -> Vec
     let uses = all
         .responses
         .into_iter()
-        .flat_map(|(_, report)| report.uses);
+        .filter_map(|(_, report)| report)
+        .flat_map(|report| report.uses);
     let recent = uses.filter(|(_, hour)| *hour >= first);
     let used: HashSet<String> = recent.map(|(id, _)| id.to_string()).collect();
     let credentials = credentials.into_iter();

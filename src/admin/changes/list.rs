@@ -4,11 +4,13 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
+use super::search::ChangeSearch;
 use super::{read, shown, summary, times};
+use crate::actors::authority::ChangeTool;
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::WriteError;
-use crate::catalog::history::{HistoryFilter, HistoryPosition};
+use crate::catalog::history::{HistoryFilter, HistoryPosition, NO_TOOL};
 use crate::entities::ENTITIES;
 
 /// How many rows of each change the list contains.
@@ -20,8 +22,12 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let filter = filter(&call)?;
     let before = call.query.get("offset").map(position).transpose()?;
     let size = call.query.size()?;
+    let search = ChangeSearch::of(&call)?;
     let found = read(&call, move |history| {
-        let page = history.page(&filter, before, size)?;
+        let page = match search {
+            Some(search) => search.page(history, &filter, before, size)?,
+            None => history.page(&filter, before, size)?,
+        };
         let mut changes = Vec::with_capacity(page.changes.len());
         let mut bytes = 0;
         for change in page.changes {
@@ -85,7 +91,17 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
             Some(id.ok_or_else(|| AdminResponse::message(400, "id: expected an entity's ID"))?)
         }
     };
+    let tool = call.query.get("tool");
+    if let Some(name) = tool.filter(|name| *name != NO_TOOL)
+        && serde_json::from_value::<ChangeTool>(name.into()).is_err()
+    {
+        return Err(AdminResponse::message(
+            400,
+            "tool: expected deck, troop or none",
+        ));
+    }
     Ok(HistoryFilter {
+        tool: tool.map(str::to_owned),
         entity,
         row,
         user: call.query.get("user").map(str::to_owned),

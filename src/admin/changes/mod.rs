@@ -10,6 +10,7 @@
 //! | [`one`] | a change or group, with its rows |
 //! | [`past`] | the configuration at an earlier time |
 //! | [`revert`] | reverts a change or group |
+//! | [`search`] | finds changes by words |
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
 //! | [`times`] | points in time, as clients write them |
@@ -19,6 +20,7 @@ pub mod list;
 mod one;
 pub mod past;
 mod revert;
+mod search;
 pub mod shown;
 pub mod summary;
 pub mod times;

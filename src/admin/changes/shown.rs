@@ -13,7 +13,7 @@ const NAMES: &[&str] = &["name", "target", "group", "prefix", "custom_id"];
 /// A change without its rows. `may_read` says which entities the client may read.
 pub fn change(may_read: impl Fn(&str) -> bool, change: &PastChange) -> Value {
     let mut shown = json!({"id": change.id(), "at": times::format(change.position.0)});
-    for field in ["group", "source", "user", "client", "reverts"] {
+    for field in ["group", "source", "tool", "user", "client", "reverts"] {
         shown[field] = change.origin.get(field).cloned().unwrap_or_default();
     }
     let counts = change

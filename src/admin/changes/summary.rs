@@ -47,6 +47,18 @@ pub fn of(rows: &[ChangedRow], total: usize, schemas: &Schemas) -> Option<String
     Some(text)
 }
 
+/// What a search looks at: the row's entity, ID and name, and what has happened to it.
+pub fn searched(row: &ChangedRow, schemas: &Schemas) -> String {
+    let shown = shown::row(row, schemas, true);
+    let texts = ["entity", "id", "name", "action"].map(|field| shown[field].as_str());
+    let mut texts: Vec<String> = texts.into_iter().flatten().map(str::to_owned).collect();
+    texts.push(row.entity.path().to_owned());
+    if let (Some(before), Some(after)) = (shown["before"].as_object(), shown["after"].as_object()) {
+        compare(before, after, "", &mut texts);
+    }
+    texts.join(" ")
+}
+
 /// Adds a description of each field that differs.
 fn compare(before: &Object, after: &Object, path: &str, fields: &mut Vec<String>) {
     let removed = before.keys().filter(|name| !after.contains_key(*name));

@@ -132,7 +132,9 @@ impl KnownState {
                 let known = context.health.target(upstream.id, target.id);
                 let known = known.into_iter().flat_map(|known| known.addresses);
                 for address in known {
-                    let Some(since) = address.since else { continue };
+                    let Some(since) = address.since() else {
+                        continue;
+                    };
                     let key = (target.id, format!("{}:{}", address.ip, address.port));
                     if !is_first && self.addresses.get(&key) != Some(&since) {
                         let names = (upstream.typed::<Upstream>(), target.typed::<Target>());

@@ -1,6 +1,7 @@
 //! `/cluster`: the state of the cluster. Only available with `cluster = on`.
 
 pub mod history;
+pub mod nodes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,7 +47,14 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
         "DELETE",
         handler(history::release),
     );
+    table.set("/cluster/nodes", "GET", handler(nodes::list));
     table.set("/cluster/nodes/{node}", "DELETE", handler(forget));
+    table.set("/cluster/nodes/{node}/ready", "POST", handler(nodes::drain));
+    table.set(
+        "/cluster/nodes/{node}/log-level/{log_level}",
+        "PUT",
+        handler(nodes::set_log_level),
+    );
     table.set("/cluster/leave", "POST", handler(leave));
 }
 
@@ -55,6 +63,12 @@ fn cluster(call: &AdminRequest) -> Result<Arc<Replication>, AdminResponse> {
         .cluster
         .clone()
         .ok_or_else(AdminResponse::not_found)
+}
+
+/// The node in the path.
+fn node(call: &AdminRequest) -> Result<NodeId, AdminResponse> {
+    let id = call.param("node").parse();
+    id.map_err(|_| AdminResponse::message(400, "expected a node ID"))
 }
 
 fn stopped<E: std::fmt::Display>(error: E) -> AdminResponse {
@@ -235,10 +249,7 @@ async fn barrier(call: AdminRequest) -> AdminResult {
 
 async fn forget(call: AdminRequest) -> AdminResult {
     let cluster = cluster(&call)?;
-    let node: NodeId = call
-        .param("node")
-        .parse()
-        .map_err(|_| AdminResponse::message(400, "expected a node ID"))?;
+    let node = node(&call)?;
     let force = match call.query.get("force").map(AsRef::as_ref) {
         None | Some("false") => false,
         Some("true") => true,

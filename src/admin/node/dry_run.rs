@@ -234,7 +234,7 @@ fn response(
     })
 }
 
-fn add(sums: &mut RequestsByMinute, minutes: &RequestsByMinute) {
+pub fn add(sums: &mut RequestsByMinute, minutes: &RequestsByMinute) {
     for (minute, count) in minutes {
         let sum = sums.entry(*minute).or_default();
         // other nodes can send any number

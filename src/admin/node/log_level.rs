@@ -1,9 +1,13 @@
 //! `/debug/node/log-level`: reads and temporarily changes the log level.
+//! `/debug/cluster/log-level` changes it on all nodes.
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::admin::all_nodes::{self, NodeQuery};
+use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -22,12 +26,12 @@ const DEFAULT_TIMEOUT: u64 = 60;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/debug/node/log-level", "GET", handler(get));
+    table.set("/debug/node/log-level/{log_level}", "PUT", handler(put));
     for pattern in [
-        "/debug/node/log-level/{log_level}",
         "/debug/cluster/log-level/{log_level}",
         "/debug/cluster/control-planes-nodes/log-level/{log_level}",
     ] {
-        table.set(pattern, "PUT", handler(put));
+        table.set(pattern, "PUT", handler(put_on_all_nodes));
     }
 }
 
@@ -39,38 +43,80 @@ async fn get(call: AdminRequest) -> AdminResult {
 }
 
 async fn put(call: AdminRequest) -> AdminResult {
-    if call.context.options.dbless {
-        return Err(AdminResponse::message(
-            405,
-            "cannot change log level when not using a database",
-        ));
+    let change = LogLevelChange::read(&call)?;
+    Ok(change.response(change.clone().respond(&call.context)))
+}
+
+async fn put_on_all_nodes(call: AdminRequest) -> AdminResult {
+    let change = LogLevelChange::read(&call)?;
+    let _turn = all_nodes::turn().await?;
+    let all = all_nodes::ask(&call.context, change.clone()).await;
+    let response = change.response(all.responses.iter().any(|(_, has_changed)| *has_changed));
+    if all.missing.is_empty() {
+        return Ok(response);
     }
-    let name = call.param("log_level");
-    let Ok(level) = LogLevel::read("log_level", name) else {
-        return Err(AdminResponse::message(
-            400,
-            format!("unknown log level: {name}"),
-        ));
-    };
-    if let Some(other) = call.body_fields().find(|name| *name != "timeout") {
-        let message = format!("unknown field '{other}'; the only one is timeout, in seconds");
-        return Err(AdminResponse::message(400, message));
+    let missing = all.missing.join(", ");
+    let message = format!("log level changed, except on nodes that didn't respond: {missing}");
+    Err(AdminResponse::message(504, message))
+}
+
+/// Tells a node to use another log level.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LogLevelChange {
+    level: String,
+    /// 0 keeps the level.
+    timeout: Duration,
+}
+
+impl LogLevelChange {
+    /// The change that the path and the body ask for.
+    pub fn read(call: &AdminRequest) -> Result<Self, AdminResponse> {
+        if call.context.options.dbless {
+            let message = "cannot change log level when not using a database";
+            return Err(AdminResponse::message(405, message));
+        }
+        let name = call.param("log_level");
+        if LogLevel::read("log_level", name).is_err() {
+            let message = format!("unknown log level: {name}");
+            return Err(AdminResponse::message(400, message));
+        }
+        if let Some(other) = call.body_fields().find(|name| *name != "timeout") {
+            let message = format!("unknown field '{other}'; the only one is timeout, in seconds");
+            return Err(AdminResponse::message(400, message));
+        }
+        Ok(Self {
+            level: name.to_owned(),
+            timeout: timeout(call.body_field("timeout"))?,
+        })
     }
-    let timeout = timeout(call.body_field("timeout"))?;
-    let levels = &call.context.log_levels;
-    if levels.current() == level {
-        return Ok(AdminResponse::message(
-            200,
-            format!("log level is already {name}"),
-        ));
+
+    pub fn response(&self, has_changed: bool) -> AdminResponse {
+        match has_changed {
+            true => AdminResponse::message(200, "log level changed"),
+            false => AdminResponse::message(200, format!("log level is already {}", self.level)),
+        }
     }
-    tracing::warn!(
-        level = name,
-        timeout = timeout.as_secs(),
-        "log level changed through the Admin API"
-    );
-    levels.set(level, (!timeout.is_zero()).then_some(timeout));
-    Ok(AdminResponse::message(200, "log level changed"))
+}
+
+impl NodeQuery for LogLevelChange {
+    const NAME: &'static str = "log level";
+    /// Whether the level has changed.
+    type Response = bool;
+
+    fn respond(self, context: &AdminContext) -> bool {
+        let (levels, timeout) = (&context.log_levels, self.timeout);
+        let level = LogLevel::read("log_level", &self.level).ok();
+        let Some(level) = level.filter(|level| *level != levels.current()) else {
+            return false;
+        };
+        tracing::warn!(
+            level = self.level,
+            timeout = timeout.as_secs(),
+            "log level changed through the Admin API"
+        );
+        levels.set(level, (!timeout.is_zero()).then_some(timeout));
+        true
+    }
 }
 
 /// The `timeout` in the body, in seconds; 0 keeps the level.

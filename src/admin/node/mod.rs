@@ -8,6 +8,7 @@ pub mod dry_run;
 pub mod explain;
 pub mod log_level;
 pub mod metrics;
+pub mod near_limit;
 pub mod reachability;
 pub mod requests;
 pub mod root;
@@ -32,6 +33,7 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     explain::endpoints(table);
     log_level::endpoints(table);
     metrics::endpoints(table);
+    near_limit::endpoints(table);
     reachability::endpoints(table);
     requests::endpoints(table);
     root::endpoints(table);

@@ -128,18 +128,20 @@ async fn ready(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::message(status, message))
 }
 
+/// Whether the body asks to start draining, rather than to stop.
+pub fn asks_to_drain(call: &AdminRequest) -> Result<bool, AdminResponse> {
+    match call.body_field("status").and_then(Value::as_str) {
+        Some("draining") => Ok(true),
+        Some("ready") => Ok(false),
+        _ => Err(AdminResponse::message(
+            400,
+            "status must be 'draining' or 'ready'",
+        )),
+    }
+}
+
 async fn drain(call: AdminRequest) -> AdminResult {
-    let draining = match call.body_field("status").and_then(Value::as_str) {
-        Some("draining") => true,
-        Some("ready") => false,
-        _ => {
-            return Err(AdminResponse::message(
-                400,
-                "status must be 'draining' or 'ready'",
-            ));
-        }
-    };
-    call.context.running.drain(draining);
+    call.context.running.drain(asks_to_drain(&call)?);
     Ok(AdminResponse::empty(204))
 }
 

@@ -19,6 +19,17 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
         "A change, with its entities before and after",
     ),
     ("POST", "/changes/{change}/revert", "Revert a change"),
+    ("GET", "/cluster/nodes", "Load and latency of all nodes"),
+    (
+        "PUT",
+        "/cluster/nodes/{node}/log-level/{log_level}",
+        "Change the log level of a node for some time",
+    ),
+    (
+        "POST",
+        "/cluster/nodes/{node}/ready",
+        "Take a node out of load balancers, or back",
+    ),
     (
         "GET",
         "/config",
@@ -48,6 +59,11 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
     ),
     ("GET", "/events", "What has happened, as a list or a stream"),
     ("GET", "/metrics", "Metrics in the format of Prometheus"),
+    (
+        "GET",
+        "/near-limit",
+        "Consumers that have used most of a rate limit in the last hour",
+    ),
     ("GET", "/openapi.json", "This description"),
     (
         "POST",
@@ -202,6 +218,25 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "string",
         "1: with the hour when they were last seen",
     ),
+    (
+        "/routes",
+        "usage",
+        "string",
+        "1: with the hour when they were last used",
+    ),
+    (
+        "/plugins",
+        "details",
+        "string",
+        "1: with a summary of what they do",
+    ),
+    (
+        "/changes",
+        "q",
+        "string",
+        "Words in the author, or in the names and changed fields of entities",
+    ),
+    ("/changes", "tool", "string", "deck, troop or none"),
     (
         "/search",
         "q",

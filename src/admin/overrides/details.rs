@@ -1,5 +1,5 @@
 //! `?details=1` adds to entities what the node knows about them: who can call a route, how many
-//! targets of an upstream are healthy, when a certificate expires.
+//! targets of an upstream are healthy, when a certificate expires, what a plugin does.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,14 +21,24 @@ use crate::admin::table::{EndpointTable, MethodHandler, handler};
 use crate::admin::usage;
 use crate::catalog::Catalog;
 use crate::model::{ConsumerGroupConsumer, Route, Sni, pem};
+use crate::plugin::summary;
+use crate::plugins;
 use crate::snapshot::certificates::find_by_server_name;
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// Collections with details.
-const DETAILED: [(&str, DetailKind); 6] = [
+const DETAILED: [(&str, DetailKind); 11] = [
     ("/consumers", DetailKind::Consumer),
     ("/routes", DetailKind::Route),
     ("/services/{services}/routes", DetailKind::Route),
+    ("/plugins", DetailKind::Plugin),
+    ("/services/{services}/plugins", DetailKind::Plugin),
+    ("/routes/{routes}/plugins", DetailKind::Plugin),
+    ("/consumers/{consumers}/plugins", DetailKind::Plugin),
+    (
+        "/consumer_groups/{consumer_groups}/plugins",
+        DetailKind::Plugin,
+    ),
     ("/upstreams", DetailKind::Upstream),
     ("/certificates", DetailKind::Certificate),
     ("/ca_certificates", DetailKind::Authority),
@@ -40,6 +50,7 @@ static WORKERS: Semaphore = Semaphore::const_new(2);
 enum DetailKind {
     Consumer,
     Route,
+    Plugin,
     Upstream,
     Certificate,
     Authority,
@@ -72,6 +83,7 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
             DetailKind::Consumer => add_credentials(&catalog, &mut body),
             DetailKind::Route if explains => add_access(&context, &mut body),
             DetailKind::Route => {}
+            DetailKind::Plugin => add_summaries(&context, &mut body),
             DetailKind::Upstream => add_health(&context, &mut body),
             DetailKind::Certificate => {
                 add_validity(&mut body);
@@ -138,6 +150,20 @@ fn add_access(context: &AdminContext, body: &mut Value) {
         route["details"] = entry
             .map(|entry| explain::details(snapshot, entry))
             .unwrap_or_default();
+    }
+}
+
+/// What each plugin does, and why this node can't use it.
+fn add_summaries(context: &AdminContext, body: &mut Value) {
+    let problems = context.running.plugin_problems();
+    for plugin in entities(body) {
+        let Some(id) = id(plugin) else { continue };
+        let descriptor = plugin["name"].as_str().and_then(plugins::plugin);
+        let summary = descriptor
+            .zip(plugin["config"].as_object())
+            .map(|(descriptor, config)| summary::of(descriptor, config));
+        let problem = problems.get(&id).map(|problem| &problem.reason);
+        plugin["details"] = json!({"summary": summary, "problem": problem});
     }
 }
 

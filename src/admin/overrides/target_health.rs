@@ -1,5 +1,5 @@
 //! `?health=1` adds the health of all targets to upstreams, as every node sees it: with the last
-//! check and the last change.
+//! check and the last transition. A single upstream also has the earlier ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
 use crate::admin::draft::body_of;
-use crate::admin::health::{AddressHealth, TargetState, word};
+use crate::admin::health::{AddressHealth, TargetHealth, TargetState, word};
 use crate::admin::overrides::details;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -36,6 +36,8 @@ pub fn endpoints(table: &mut EndpointTable) {
 #[derive(Serialize, Deserialize)]
 pub struct TargetHealthQuery {
     upstreams: Vec<Uuid>,
+    #[serde(default)]
+    with_transitions: bool,
 }
 
 /// The health of upstreams on one node.
@@ -67,7 +69,10 @@ impl NodeQuery for TargetHealthQuery {
         let reports = self.upstreams.into_iter().filter_map(|upstream| {
             let balancer = context.health.balancer(upstream)?;
             let rows = catalog.children(Target::entity().name, "upstream", upstream);
-            let targets = rows.filter_map(|row| Some((row.id, target(context, upstream, row.id)?)));
+            let targets = rows.filter_map(|row| {
+                let known = context.health.target(upstream, row.id)?;
+                Some((row.id, target(&known, self.with_transitions)))
+            });
             let targets: HashMap<Uuid, TargetReport> = targets.collect();
             let report = UpstreamReport {
                 healthy: balancer.healthy && targets.values().any(|target| target.available),
@@ -80,32 +85,46 @@ impl NodeQuery for TargetHealthQuery {
     }
 }
 
-fn target(context: &AdminContext, upstream: Uuid, target: Uuid) -> Option<TargetReport> {
-    let known = context.health.target(upstream, target)?;
+fn target(known: &TargetHealth, with_transitions: bool) -> TargetReport {
     let addresses = known.addresses.iter().map(|address| {
         let mut shown = json!({"ip": address.ip, "port": address.port});
         add_history(&mut shown, address.state, Some(address));
+        if with_transitions {
+            add_transitions(&mut shown, address);
+        }
         shown
     });
     let addresses: Vec<Value> = addresses.collect();
-    let last = known.addresses.iter().max_by_key(|address| address.since);
+    let last = known.addresses.iter().max_by_key(|address| address.since());
     let mut shown = json!({"dns": known.dns, "addresses": addresses});
     add_history(&mut shown, known.state, last);
-    Some(TargetReport {
+    TargetReport {
         available: matches!(known.state, TargetState::Healthy | TargetState::ChecksOff),
         shown,
-    })
+    }
 }
 
 /// Adds the state, since when it applies, and the last check. Times are in Unix seconds.
 fn add_history(shown: &mut Value, state: TargetState, address: Option<&AddressHealth>) {
     shown["state"] = word(state).into();
-    shown["since"] = (address.and_then(|address| address.since))
+    shown["since"] = address
+        .and_then(AddressHealth::since)
         .map(|at| at / 1000)
         .into();
     let check = address.and_then(|address| address.last_check);
-    shown["checked_at"] = check.map(|(at, _)| at / 1000).into();
-    shown["check"] = check.map(|(_, result)| result.to_string()).into();
+    shown["checked_at"] = check.map(|(at, ..)| at / 1000).into();
+    shown["check"] = check.map(|(_, result, _)| result.to_string()).into();
+    let duration = check.map(|(.., duration)| duration.as_micros() as f64 / 1000.0);
+    shown["check_ms"] = duration.into();
+}
+
+fn add_transitions(shown: &mut Value, address: &AddressHealth) {
+    let transitions = address.transitions.iter().map(|transition| {
+        let cause = transition.cause.map(|cause| cause.to_string());
+        json!({"at": transition.at / 1000, "healthy": transition.healthy, "cause": cause})
+    });
+    shown["transitions"] = transitions.collect();
+    shown["known_since"] = (address.known_since / 1000).into();
 }
 
 async fn respond(call: AdminRequest, inner: MethodHandler) -> AdminResult {
@@ -121,6 +140,7 @@ async fn respond(call: AdminRequest, inner: MethodHandler) -> AdminResult {
             .iter()
             .filter_map(|upstream| details::id(upstream))
             .collect(),
+        with_transitions: !is_list,
     };
     let _turn = all_nodes::turn().await?;
     let all = all_nodes::ask(&context, query).await;
@@ -159,7 +179,7 @@ fn health(upstream: Uuid, nodes: &[(NodeLabel, UpstreamReports)], catalog: &Cata
         }
         Some(
             json!({"id": row.id, "target": target.target, "weight": target.weight,
-            "healthy_on": healthy_on, "nodes": shown}),
+            "created_at": target.created_at, "healthy_on": healthy_on, "nodes": shown}),
         )
     });
     json!({

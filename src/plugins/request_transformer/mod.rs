@@ -53,12 +53,12 @@ mod config;
 #[cfg(test)]
 mod tests;
 
-use schema::Violations;
+use schema::{Object, Violations};
 
 use crate::kit::transform::ChangeLists;
 use crate::lua::request_changes::{RequestChangeOptions, RequestChanges};
 use crate::plugin::listing::Listing;
-use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin};
+use crate::plugin::{ALL_PROTOCOLS, AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin};
 use config::Config;
 
 pub struct RequestTransformer(RequestChanges);
@@ -110,6 +110,10 @@ impl Plugin for RequestTransformer {
             ..RequestChangeOptions::default()
         };
         Ok(Self(RequestChanges::new(&options, Self::NAME, env)))
+    }
+
+    fn preview(config: &Object, _: &mut Exchange) -> AccessPreview {
+        RequestChanges::preview(config)
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {

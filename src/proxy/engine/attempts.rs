@@ -287,7 +287,7 @@ pub(super) fn refused_body(error: &BodyError) -> Reply {
 }
 
 /// The `Upgrade` header to forward: only websocket over HTTP/1.1.
-fn websocket(x: &Exchange) -> Option<Vec<u8>> {
+pub(super) fn websocket(x: &Exchange) -> Option<Vec<u8>> {
     let headers = &x.request.headers;
     let upgrade = headers.get("upgrade")?;
     let requested = headers

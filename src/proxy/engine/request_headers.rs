@@ -107,6 +107,22 @@ pub fn write_head(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>)
     out.extend_from_slice(b"\r\n");
 }
 
+/// The request line and headers that an upstream would get, for explanations.
+pub fn preview_head(x: &Exchange, host: &str, via: &str, request_id: bool) -> Vec<u8> {
+    let upgrade = super::attempts::websocket(x);
+    let forward = ForwardOptions {
+        host,
+        upgrade: upgrade.as_deref(),
+        request_id,
+        via,
+        body: framing(&x.request),
+        proxy: None,
+    };
+    let mut head = Vec::new();
+    write_head(x, &forward, &mut head);
+    head
+}
+
 /// What happens to a request header when it is forwarded.
 enum HeaderAction {
     Kept,

@@ -28,6 +28,7 @@ use uuid::Uuid;
 use crate::clock;
 use crate::metrics::{MemoryTable, Metrics};
 use crate::services::tasks::Tasks;
+use crate::services::usage::LastUse;
 use clients::ClientTraffic;
 use counts::TrafficCounts;
 use series::TrafficSeries;
@@ -72,6 +73,9 @@ struct AllSeries {
     arriving: mpsc::Receiver<Vec<CountedRequests>>,
     series: AHashMap<TrafficKey, TrafficSeries>,
     clients: ClientTraffic,
+    /// The last hour in which routes had requests, until somebody takes it. Series can't tell, as
+    /// those of quiet routes may be dropped.
+    used_routes: AHashMap<Uuid, u32>,
 }
 
 impl Default for TrafficHistory {
@@ -97,6 +101,7 @@ impl TrafficHistory {
                 arriving,
                 series: AHashMap::new(),
                 clients: ClientTraffic::default(),
+                used_routes: AHashMap::new(),
             }),
         }
     }
@@ -149,6 +154,13 @@ impl TrafficHistory {
         }
     }
 
+    /// The routes that have had requests since the last call.
+    pub fn take_used_routes(&self) -> Vec<LastUse> {
+        let mut all = self.all.lock();
+        all.merge(now());
+        all.used_routes.drain().collect()
+    }
+
     /// Calls `visit` with the requests of all consumers. Nobody waits for it but other readers.
     pub fn visit_clients(&self, visit: impl FnOnce(&ClientTraffic)) {
         let mut all = self.all.lock();
@@ -193,6 +205,9 @@ impl AllSeries {
                 }
             }
             for (key, counts) in sums {
+                if let TrafficKey::Route(id) = key {
+                    self.used_routes.insert(id, (now / 3600) as u32);
+                }
                 self.series.entry(key).or_default().add(&counts, now);
             }
         }

@@ -3,9 +3,12 @@
 
 mod access;
 mod curl;
+mod headers;
 mod request;
 mod shown;
+mod tls;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use schema::EntityType;
@@ -13,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::admin::access::AdminUser;
+use crate::admin::context::AdminContext;
 use crate::admin::not_found;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -21,6 +25,7 @@ use crate::catalog::WriteError;
 use crate::http::path::{Ambiguity, normalize};
 use crate::model::{Consumer, Route};
 use crate::plugin::exchange::{Credential, EntityRef, RequestId};
+use crate::plugin::forwarded::is_forwarded;
 use crate::plugin::{ConfigView, Descriptor, Exchange};
 use crate::settings::AmbiguousPaths;
 use crate::settings::value::SettingValue;
@@ -86,7 +91,7 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
     let setting = setting.as_str().unwrap_or("reject_traversal");
     let ambiguous_paths =
         AmbiguousPaths::read("ambiguous_paths", setting).unwrap_or(AmbiguousPaths::RejectTraversal);
-    let user = call.user.clone();
+    let (user, context) = (call.user.clone(), Arc::clone(&call.context));
     with_snapshot(&call, move |snapshot, configuration| {
         let consumer = consumer(snapshot, &request)?;
         let (request, client) = request.sent()?;
@@ -103,6 +108,7 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
             x.authenticated.consumer = Some(consumer);
         }
         Ok(AdminResponse::ok(&explanation(
+            &context,
             snapshot,
             &mut x,
             ambiguous_paths,
@@ -132,11 +138,15 @@ fn consumer(
 }
 
 fn explanation(
+    context: &AdminContext,
     snapshot: &Snapshot,
     x: &mut Exchange,
     ambiguous_paths: AmbiguousPaths,
     user: Option<&AdminUser>,
 ) -> Value {
+    let sent = x.request.headers.clone();
+    context.running.remove_hop_by_hop(&mut x.request.headers);
+    let received = x.request.headers.clone();
     let found = snapshot.find_route(x);
     let mut prefix = None;
     let entry = found.map(|found| {
@@ -150,7 +160,14 @@ fn explanation(
         .map(|route| shown::considered(snapshot, route))
         .collect();
     let mut request = shown::request(x);
-    let mut assumptions = Vec::new();
+    let handshake = tls::handshake(snapshot, x, user);
+    let mut assumptions = match &handshake {
+        Some(handshake) => tls::assumed(snapshot, handshake),
+        None => Vec::new(),
+    };
+    if sent.iter().any(|(name, _)| is_forwarded(name)) {
+        assumptions.push("The client isn't one of the trusted_ips.".to_owned());
+    }
     if x.authenticated.credential.is_some() {
         assumptions.push("The consumer's credentials are valid.".to_owned());
     }
@@ -168,6 +185,7 @@ fn explanation(
         }
     }
     let entry = entry.as_deref();
+    let passes = response.is_none() && trial.reply.is_none();
     let needs_credentials = trial.unauthorized.is_some();
     let mut authorized_response = trial.reply.as_ref().map(shown::reply);
     if let Some(entry) = entry
@@ -187,7 +205,10 @@ fn explanation(
         groups: &x.authenticated.groups,
     };
     let plugins = snapshot.effective_plugins(entry, client);
+    let mut listed = shown::plugins(snapshot, &plugins);
+    headers::add_effects(&mut listed, &received, &trial);
     let mut explanation = json!({
+        "tls": handshake,
         "request": request,
         "response": response,
         "needs_credentials": needs_credentials,
@@ -196,16 +217,32 @@ fn explanation(
         "route": entry.map(|entry| shown::route(snapshot, &entry.route)),
         "other_routes": considered,
         "route_count": count,
-        "plugins": shown::plugins(snapshot, &plugins),
+        "plugins": listed,
+    "headers": null,
         "disabled_plugins": shown::all(snapshot, &plugins.disabled),
     });
     add_access(&mut explanation, snapshot, entry, &plugins);
     if let Some(service) = entry.and_then(|entry| entry.service.as_ref()) {
         let next = snapshot.select_address(x, service).preview(x);
         explanation["service"] = shown::service(snapshot, service, x, &next);
+        if passes {
+            let host = service.previewed_host(x, &next);
+            explanation["headers"] = json!({
+                "list": headers::compared(context, &sent, x, &host),
+                "unknown": unknown_plugins(snapshot, &trial),
+            });
+        }
     }
     explanation["summary"] = shown::summary(&explanation).into();
     explanation
+}
+
+/// The plugins that may change the headers in ways that aren't known.
+fn unknown_plugins(snapshot: &Snapshot, trial: &PluginTrial) -> BTreeSet<&'static str> {
+    let rewriters = snapshot.rewriters().iter();
+    let rewriters = rewriters.map(|plugin| plugin.descriptor.name);
+    let others = trial.unauthenticated.iter().chain(&trial.untried);
+    rewriters.chain(others.copied()).collect()
 }
 
 /// Whether the user may read the credentials and groups that a plugin compares with the request.
@@ -222,7 +259,7 @@ fn assumed(x: &Exchange, trial: &PluginTrial) -> Vec<String> {
         let names = trial.untried.join(", ");
         assumptions.push(format!(
             "These plugins let the request pass unchanged. They aren't tried, as they could count \
-             it, contact other servers or reveal credentials: {names}."
+             it, contact other servers, run Lua code or reveal secrets: {names}."
         ));
     }
     if matches!(x.request.method.as_str(), "POST" | "PUT" | "PATCH") {

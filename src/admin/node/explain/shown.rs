@@ -180,6 +180,7 @@ pub fn service(
     );
     let mut shown = reference(snapshot, "services", entry.service.id);
     shown["url"] = Redactor::default().hide(&url).into();
+    shown["method"] = x.request.method.as_str().into();
     shown["addresses"] = json!(next.addresses);
     shown["problem"] = json!(next.problem);
     shown["retries"] = entry.retries.into();

@@ -1,0 +1,157 @@
+//! `/cluster/nodes`: what each node says about itself, and commands for one of them.
+
+use std::collections::BTreeMap;
+use std::num::NonZero;
+use std::time::Duration;
+
+use cluster::id::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::cluster;
+use crate::admin::all_nodes::{self, NodeQuery};
+use crate::admin::context::AdminContext;
+use crate::admin::node::log_level::LogLevelChange;
+use crate::admin::node::status;
+use crate::admin::request::AdminRequest;
+use crate::admin::response::{AdminResponse, AdminResult};
+use crate::admin::running_node::{Readiness, resident_memory};
+
+/// Asks a node about itself.
+#[derive(Serialize, Deserialize)]
+pub struct NodeLoadQuery;
+
+#[derive(Serialize, Deserialize)]
+pub struct NodeLoadReport {
+    /// What the Admin API shows.
+    shown: serde_json::Map<String, Value>,
+    /// See [`NodeLoad::changes`](crate::actors::replication::NodeLoad::changes).
+    changes: Vec<Option<Duration>>,
+}
+
+impl NodeQuery for NodeLoadQuery {
+    const NAME: &'static str = "load";
+    type Response = Option<NodeLoadReport>;
+
+    fn respond(self, context: &AdminContext) -> Option<NodeLoadReport> {
+        let cluster = context.cluster.as_ref()?;
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let busy = cluster.load().busy_cores();
+        let overview = cluster.overview();
+        let round_trips = overview.iter().flat_map(|seen| &seen.round_trips);
+        let round_trips: BTreeMap<String, f64> = round_trips
+            .map(|(node, duration)| (node.to_string(), milliseconds(*duration)))
+            .collect();
+        let readiness = context.running.readiness();
+        let shown = json!({
+            "ready": readiness == Readiness::Ready,
+            "draining": readiness == Readiness::Draining,
+            "state": readiness.message(),
+            "log_level": context.log_levels.current().as_str(),
+            "cores": cores,
+            "cpu_percent": busy.map(|busy| (1000.0 * busy / cores as f64).round() / 10.0),
+            "memory": resident_memory(),
+            "connections": context.running.connections().active,
+            "round_trip_ms": round_trips,
+        });
+        Some(NodeLoadReport {
+            shown: shown.as_object()?.clone(),
+            changes: cluster.load().changes(),
+        })
+    }
+}
+
+/// Tells a node to start or stop draining.
+#[derive(Serialize, Deserialize)]
+pub struct DrainCommand(bool);
+
+impl NodeQuery for DrainCommand {
+    const NAME: &'static str = "drain";
+    type Response = ();
+
+    fn respond(self, context: &AdminContext) {
+        let draining = self.0;
+        tracing::warn!(draining, "readiness changed through the Admin API");
+        context.running.drain(draining);
+    }
+}
+
+/// `GET /cluster/nodes`
+pub async fn list(call: AdminRequest) -> AdminResult {
+    let _turn = all_nodes::turn().await?;
+    let all = all_nodes::ask(&call.context, NodeLoadQuery).await;
+    let (mut data, mut changes) = (Vec::new(), Vec::new());
+    for (node, report) in all.responses {
+        let Some(report) = report else { continue };
+        let mut shown = Value::Object(report.shown);
+        shown["id"] = node.id.into();
+        shown["name"] = node.name.into();
+        data.push(shown);
+        changes.extend(report.changes);
+    }
+    Ok(AdminResponse::ok(&json!({
+        "data": data,
+        "propagation": propagation(&changes),
+        "missing_nodes": all.missing,
+    })))
+}
+
+/// How long changes took to be in effect on all live nodes.
+fn propagation(changes: &[Option<Duration>]) -> Value {
+    let mut durations: Vec<Duration> = changes.iter().flatten().copied().collect();
+    durations.sort_unstable();
+    let [p50, p99] = [50, 99].map(|percent| {
+        let rank = (durations.len() * percent).div_ceil(100).checked_sub(1)?;
+        durations.get(rank).copied().map(milliseconds)
+    });
+    let late = changes.len() - durations.len();
+    json!({"changes": changes.len(), "late": late, "p50": p50, "p99": p99})
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1000.0
+}
+
+/// `POST /cluster/nodes/{node}/ready`
+pub async fn drain(call: AdminRequest) -> AdminResult {
+    tell(&call, DrainCommand(status::asks_to_drain(&call)?)).await?;
+    Ok(AdminResponse::empty(204))
+}
+
+/// `PUT /cluster/nodes/{node}/log-level/{log_level}`
+pub async fn set_log_level(call: AdminRequest) -> AdminResult {
+    let change = LogLevelChange::read(&call)?;
+    let has_changed = tell(&call, change.clone()).await?;
+    Ok(change.response(has_changed))
+}
+
+/// Sends a command to the node in the path.
+async fn tell<Q: NodeQuery>(call: &AdminRequest, command: Q) -> Result<Q::Response, AdminResponse> {
+    let cluster = cluster(call)?;
+    let node: NodeId = super::node(call)?;
+    if node == cluster.node() {
+        return Ok(command.respond(&call.context));
+    }
+    let overview = cluster.status().await.map_err(super::stopped)?;
+    if !overview.status.members.contains(&node) && !overview.alive.contains_key(&node) {
+        return Err(AdminResponse::not_found());
+    }
+    let _turn = all_nodes::turn().await?;
+    let response = all_nodes::ask_node(&call.context, node, &command).await;
+    let message = "the node didn't respond, so it may not have received the command";
+    response.ok_or_else(|| AdminResponse::message(504, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_changes_are_counted_by_themselves() {
+        let changes = [Some(9), None, Some(1), Some(2)];
+        let changes = changes.map(|millis| millis.map(Duration::from_millis));
+        let expected = json!({"changes": 4, "late": 1, "p50": 2.0, "p99": 9.0});
+        assert_eq!(propagation(&changes), expected);
+        assert_eq!(propagation(&[])["p50"], Value::Null);
+    }
+}

@@ -1,0 +1,144 @@
+//! `GET /near-limit`: the consumers that have used most of a rate limit in the last hour.
+
+use std::collections::{HashMap, HashSet};
+
+use actix_web::rt::task::spawn_blocking;
+use schema::EntityType;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
+use crate::admin::context::AdminContext;
+use crate::admin::node::{dry_run, explain, series};
+use crate::admin::request::AdminRequest;
+use crate::admin::response::{AdminResponse, AdminResult};
+use crate::admin::table::{EndpointTable, handler};
+use crate::catalog::Catalog;
+use crate::model::{Consumer, PluginRow};
+use crate::plugin::limits::{LimitedClient, RequestLimits, RequestsByMinute};
+use crate::plugins::plugin;
+use crate::services::traffic;
+use crate::snapshot::Snapshot;
+
+/// From this share of a limit on, a consumer is near it.
+const NEAR: f64 = 0.8;
+/// Maximum number of counters that a node returns: those nearest to their limit.
+const MAX_COUNTERS: usize = 1_000;
+
+pub fn endpoints(table: &mut EndpointTable) {
+    table.set("/near-limit", "GET", handler(list));
+}
+
+/// A plugin and a consumer.
+type LimitCounter = (Uuid, Uuid);
+type LimitCounters = Vec<(LimitCounter, RequestsByMinute)>;
+
+/// Asks nodes for the requests that limits per consumer have counted.
+#[derive(Serialize, Deserialize)]
+pub struct NearLimitQuery;
+
+impl NodeQuery for NearLimitQuery {
+    const NAME: &'static str = "near limit";
+    type Response = LimitCounters;
+
+    fn respond(self, context: &AdminContext) -> LimitCounters {
+        let configuration = context.services.configuration.load();
+        let Some(configuration) = configuration.as_ref() else {
+            return Vec::new();
+        };
+        let Some(snapshot) = configuration.as_any().downcast_ref::<Snapshot>() else {
+            return Vec::new();
+        };
+        let routes = snapshot.served_routes();
+        let routes: HashMap<_, _> = routes.map(|entry| (entry.route.id, entry)).collect();
+        let mut counters = HashMap::<LimitCounter, RequestsByMinute>::new();
+        context.services.traffic.visit_clients(|traffic| {
+            for ((route, consumer), minutes) in &traffic.minutes {
+                let (Some(entry), Some(consumer)) = (routes.get(route), *consumer) else {
+                    continue;
+                };
+                let groups = configuration.groups_of(consumer);
+                let plugins = entry.plan.plugins.iter();
+                let picked = plugins.filter_map(|planned| planned.pick(Some(consumer), &groups));
+                for limit in picked.filter(|instance| instance.descriptor.limits.is_some()) {
+                    let sums = counters.entry((limit.id, consumer)).or_default();
+                    for each in minutes {
+                        *sums.entry(each.minute).or_default() += u64::from(each.requests);
+                    }
+                }
+            }
+        });
+        let first = first_minute();
+        let counters = counters.into_iter().filter_map(|(counter, minutes)| {
+            let limits = limits_of(&snapshot.catalog, counter.0)?;
+            Some((limits.peak(&minutes, first)?.0, counter, minutes))
+        });
+        let mut counters: Vec<_> = counters.collect();
+        counters.sort_by(|a, b| b.0.total_cmp(&a.0));
+        let nearest = counters.into_iter().take(MAX_COUNTERS);
+        nearest.map(|(_, key, minutes)| (key, minutes)).collect()
+    }
+}
+
+fn first_minute() -> u32 {
+    ((traffic::now() / 60) as u32).saturating_sub(59)
+}
+
+/// The limits of a plugin, if they are per consumer.
+fn limits_of(catalog: &Catalog, id: Uuid) -> Option<RequestLimits> {
+    let row = catalog.get(PluginRow::entity().name, &id)?;
+    let row = row.typed::<PluginRow>()?;
+    let limits = plugin(&row.name)?.limits?(row.config.as_object()?);
+    (limits.per == LimitedClient::Consumer).then_some(limits)
+}
+
+async fn list(call: AdminRequest) -> AdminResult {
+    series::require_counts(&call)?;
+    explain::may_explain(&call)?;
+    let _turn = all_nodes::turn().await?;
+    let all = all_nodes::ask(&call.context, NearLimitQuery).await;
+    let (catalog, responses) = (call.catalog, all.responses);
+    let data = spawn_blocking(move || nearest(&catalog, &responses)).await;
+    let data = data.map_err(|_| AdminResponse::unexpected())?;
+    let body = json!({"data": data, "missing_nodes": all.missing});
+    Ok(AdminResponse::ok(&body))
+}
+
+/// Each consumer with the limit that it is nearest to, the nearest first.
+fn nearest(catalog: &Catalog, nodes: &[(NodeLabel, LimitCounters)]) -> Vec<Value> {
+    // also by node, if each one counts by itself
+    let mut sums = HashMap::<(LimitCounter, usize), (RequestLimits, RequestsByMinute)>::new();
+    for (at, (_, counters)) in nodes.iter().enumerate() {
+        for (counter, minutes) in counters {
+            let Some(limits) = limits_of(catalog, counter.0) else {
+                continue;
+            };
+            let sum = sums.entry((*counter, if limits.is_shared { 0 } else { at }));
+            let (_, sum) = sum.or_insert((limits, RequestsByMinute::new()));
+            dry_run::add(sum, minutes);
+        }
+    }
+    let first = first_minute();
+    let peaks = sums.iter().filter_map(|((counter, _), (limits, minutes))| {
+        let (share, window) = limits.peak(minutes, first)?;
+        (share >= NEAR).then_some((share, *counter, window))
+    });
+    let mut peaks: Vec<_> = peaks.collect();
+    peaks.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+    let mut listed = HashSet::new();
+    peaks.retain(|(_, (_, consumer), _)| listed.insert(*consumer));
+    let shown = peaks
+        .into_iter()
+        .filter_map(|(share, (plugin, id), window)| {
+            let consumer = catalog.get(Consumer::entity().name, &id)?;
+            Some(json!({
+                "consumer": {"id": id, "name": consumer.name()},
+                "plugin": {"id": plugin},
+                "percent": (100.0 * share).round() as u64,
+                "limit": window.requests,
+                "window": window.seconds,
+            }))
+        });
+    shown.collect()
+}
