@@ -15,7 +15,6 @@
     startClock,
   } from "./live.svelte";
   import Changes from "./pages/Changes.svelte";
-  import Cluster from "./pages/Cluster.svelte";
   import Collection from "./pages/Collection.svelte";
   import Entity from "./pages/Entity.svelte";
   import Overview from "./pages/Overview.svelte";
@@ -244,11 +243,11 @@
         {:else if first === "services" && isList}<Services />
         {:else if first === "plugins" && isList}<Plugins />
         {:else if first === "changes"}<Changes />
-        {:else if first === "cluster"}<Cluster />
         {:else if first === "requests"}<Request />
-        {:else if ["explain", "new", "create", "edit"].includes(first)}
+        {:else if ["cluster", "explain", "new", "create", "edit"].includes(first)}
           {#await import("./forms") then forms}
             {#if first === "explain"}<forms.Explain />
+            {:else if first === "cluster"}<forms.Cluster />
             {:else if first === "new"}<forms.New />
             {:else}<forms.Create />{/if}
           {:catch}{@render outdated()}{/await}

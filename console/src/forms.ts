@@ -1,6 +1,9 @@
-// Forms, which most views don't need: a file of their own, loaded with the first of them.
+// Forms and other parts that most views don't need: a file of their own, loaded with the first.
 
+export { default as Cluster } from "./pages/Cluster.svelte";
 export { default as Create } from "./pages/Create.svelte";
 export { default as Explain } from "./pages/Explain.svelte";
 export { default as New } from "./pages/New.svelte";
+export { default as Conflicts } from "./parts/Conflicts.svelte";
 export { default as Editor } from "./parts/Editor.svelte";
+export { default as Targets } from "./parts/Targets.svelte";

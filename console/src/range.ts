@@ -38,3 +38,8 @@ export function timeRange(): TimeRange {
 export function showRange(from: number, until: number): void {
   go(withQuery({ range: `${Math.floor(from)}-${Math.ceil(until)}` }), true);
 }
+
+/** `1 h`. Empty if the range doesn't end now. */
+export function rangeName(): string {
+  return RANGES.find(([id]) => id === timeRange().id)?.[1] ?? "";
+}

@@ -205,9 +205,55 @@ test("the console waits for a node to join, and resolves a conflict", async (t) 
 
   const keep = page.getByRole("button", { name: "Keep gw-1 version" });
   await keep.waitFor();
+  await page.getByRole("link", { name: "Changes" }).first().click();
+  await page.getByRole("link", { name: /Conflicts\s1/ }).click();
+  await keep.waitFor();
   assert.deepEqual(await problems(page), []);
   await keep.click();
   await page.getByText("No conflicts").waitFor();
   assert.equal((await first.get("/services/shop")).retries, 1);
   await close(page);
+});
+
+test("one node shows the load and the targets of another, and drains it", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all(nodes.map(ready));
+  const healthchecks = {
+    active: {
+      healthy: { interval: 0.5, successes: 1 },
+      unhealthy: { interval: 0.5, tcp_failures: 1 },
+    },
+  };
+  const target = `127.0.0.1:${await freePort()}`;
+  await nodes[0].add("/upstreams", { name: "pool", healthchecks });
+  await nodes[0].add("/upstreams/pool/targets", { target });
+
+  for (const width of [390, 1440]) {
+    const page = await open(browser, nodes[0], "/upstreams/pool", { width });
+    await page.getByRole("row", { name: /unhealthy: connection failed 2 of 2 nodes/ }).waitFor();
+    await page.getByRole("button", { name: `Unhealthy ${target}` }).click();
+    const other = page.getByRole("listitem").filter({ hasText: "gw-2" });
+    await other.getByText(/Unhealthy: connection failed · .* ago/).waitFor();
+    await other.getByText(/Last check: Connection failed · \d+ s ago/).waitFor();
+    await other.getByRole("img", { name: /^unknown from .*, unhealthy from/ }).waitFor();
+    assert.deepEqual(await problems(page), []);
+
+    await page.goto(`${nodes[0].console}/cluster`);
+    await page.getByText(/Propagation time\s+· p99/).waitFor();
+    await page.locator(".matrix").getByRole("row", { name: /gw-2 \d/ }).waitFor();
+    const row = page.getByRole("table", { name: "Nodes" }).getByRole("row", { name: /gw-2.*\d%/ });
+    page.once("dialog", (dialog) => dialog.accept());
+    await row.getByRole("button", { name: "Drain" }).click();
+    await row.getByRole("button", { name: "Stop draining" }).waitFor();
+    assert.equal((await fetch(`${nodes[1].admin}/status/ready`)).status, 503);
+    assert.deepEqual(await problems(page), []);
+    await row.getByRole("button", { name: "Stop draining" }).click();
+    await ready(nodes[1]);
+
+    const level = width === 390 ? "error" : "crit";
+    await row.getByRole("combobox").selectOption(level);
+    await page.getByText(`Log level ${level} for 10 minutes`).waitFor();
+    assert.equal((await nodes[1].get("/debug/node/log-level")).message, `log level: ${level}`);
+    await close(page);
+  }
 });

@@ -52,6 +52,7 @@ const PAGES = [
   "/services/payments",
   "/routes/checkout",
   "/routes/checkout/edit",
+  "/services?view=unused",
   "/upstreams",
   "/upstreams/pool",
   "/consumers",
@@ -66,6 +67,7 @@ const PAGES = [
   "/changes",
   "/cluster",
   "/explain?url=http%3A%2F%2Flocalhost%2Fcheckout",
+  "/explain?url=https%3A%2F%2Flocalhost%2Fcheckout",
   "/new",
 ];
 
@@ -244,6 +246,65 @@ test("an explanation shows how the request changes on its way", async () => {
   await page.locator(".diff .a", { hasText: /GET (\/v3)?\/cart/ }).waitFor();
   await page.getByRole("row", { name: /key-auth .* 401 No API key found/ }).waitFor();
   await page.getByText(/aren't tried.*rate-limiting/).waitFor();
+  await close(page);
+});
+
+test("an explanation has the TLS step, and the headers that the service gets", async () => {
+  await gateway.add("/services/payments/routes", { name: "tagged", paths: ["/tagged"] });
+  const config = { add: { headers: ["X-Shop:de"] } };
+  await gateway.add("/routes/tagged/plugins", { name: "request-transformer", config });
+  const page = await open("/explain?url=https%3A%2F%2Fshop.test%2Ftagged");
+  await page.getByText("The default certificate, as no SNI matches shop.test").waitFor();
+  await page.getByRole("row", { name: /request-transformer .* Sets X-Shop/ }).waitFor();
+  await page.locator(".diff .a", { hasText: "X-Shop: de" }).waitFor();
+  await page.locator(".diff .d", { hasText: "Host: shop.test" }).waitFor();
+  await page.getByText("Changes by these plugins are unknown: key-auth").waitFor();
+  await close(page);
+});
+
+test("changes of decK and manual ones have their own tabs", async () => {
+  const headers = { "Content-Type": "application/json", "User-Agent": "decK/v1.64.0" };
+  const body = JSON.stringify({ name: "synced" });
+  await fetch(`${gateway.admin}/upstreams`, { method: "POST", headers, body });
+  const page = await open("/changes?q=upstreams+created");
+  await page.getByRole("link", { name: "decK 1" }).click();
+  await page.getByRole("row", { name: /Upstream pool created/ }).waitFor({ state: "hidden" });
+  await page.getByRole("row", { name: /Upstream synced created.* decK/ }).waitFor();
+  await page.getByRole("link", { name: "Manual 1" }).click();
+  await page.getByRole("row", { name: /Upstream pool created/ }).waitFor();
+  assert.equal(await page.locator("[data-row]").count(), 1);
+  await close(page);
+});
+
+test("a group's plugins have summaries, and a consumer near its limit is listed", async () => {
+  const limit = { name: "rate-limiting", config: { day: 1 } };
+  await gateway.add("/consumer_groups/partners/plugins", limit);
+  await gateway.add("/consumer_groups/partners/consumers", { consumer: "client-9" });
+  await gateway.add("/consumers/client-9/key-auth", { key: "key-of-9" });
+  await gateway.add("/services/payments/routes", { name: "daily", paths: ["/daily"] });
+  await fetch(`${gateway.proxy}/daily?apikey=key-of-9`);
+  const page = await open("/consumer_groups/partners");
+  await page.getByRole("row", { name: /rate-limiting 1\/day per consumer/ }).waitFor();
+  while (!(await gateway.get("/near-limit")).data.length) await page.waitForTimeout(100);
+  await page.goto(`${gateway.console}/consumers?view=near`);
+  await page.getByRole("row", { name: /client-9 100% of 1\/day/ }).waitFor();
+  assert.deepEqual(await problems(page), []);
+  await close(page);
+});
+
+test("routes without traffic for 30 days are listed", async () => {
+  const node = await start();
+  for (const name of ["used", "unused"]) await node.add("/routes", { name, paths: [`/${name}`] });
+  const page = await open("/services?view=unused", { node });
+  await page.getByText("Uses are recorded since").waitFor();
+  await page.getByRole("link", { name: /No traffic for 30 days\s0/ }).waitFor();
+  await fetch(`${node.proxy}/used`);
+  while (!(await node.get("/routes/used?usage=1")).last_used) await page.waitForTimeout(100);
+  await page.clock.setFixedTime(Date.now() + 31 * 86_400_000);
+  await page.reload();
+  await page.getByRole("row", { name: /unused .* Not seen/ }).waitFor();
+  await page.getByRole("link", { name: /No traffic for 30 days\s1/ }).waitFor();
+  node.stop();
   await close(page);
 });
 

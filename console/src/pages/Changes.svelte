@@ -1,11 +1,11 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { get, post, type ApiError, type Row } from "../api.svelte";
+  import { allowed, get, oneAtATime, post, type ApiError, type Row } from "../api.svelte";
   import { csv, download, plain } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy } from "../live.svelte";
-  import { author, matches, summary } from "../parts/changes";
+  import { author, person, summary } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -15,12 +15,16 @@
   import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, to, withQuery } from "../router.svelte";
-  import { keepFresh, say } from "../state.svelte";
+  import { keepFresh, node, say } from "../state.svelte";
 
-  /** How many changes are loaded at once: to be listed, and to be searched. */
+  /** How many changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
-  const VIEWS: [view: string, name: string, has: (change: Row) => boolean][] = [
-    ["", "All", () => true],
+  const MANUAL = "&tool=none&source=admin_api";
+  /** The gateway applies the filter of a view, if it has one. */
+  const VIEWS: [view: string, name: string, has: (change: Row) => boolean, filter?: string][] = [
+    ["", "All", () => true, ""],
+    ["manual", "Manual", (change) => change.source === "admin_api" && !change.tool, MANUAL],
+    ["deck", "decK", (change) => change.tool === "deck", "&tool=deck"],
     [
       "problems",
       "Before a problem",
@@ -28,6 +32,9 @@
     ],
     ["reverts", "Reverts", (change) => !!change.reverts],
   ];
+  const view = $derived(VIEWS.find(([name]) => name === place.query.view) ?? VIEWS[0]);
+  const isClustered = $derived(node.info?.configuration.cluster === true);
+  const showsConflicts = $derived(isClustered && place.query.view === "conflicts");
   /** The newest change is shown until another one is chosen. */
   let newest = $state("");
   const id = $derived(place.segments[1] ?? newest);
@@ -54,17 +61,21 @@
   /** Why the user may not read the history. */
   let denial = $state("");
 
-  const FILTERS = ["entity", "user", "source"];
+  const FILTERS = ["q", "entity", "user", "source"];
   const filter = $derived(FILTERS.filter((name) => place.query[name]));
-  /** The gateway applies filters, but searches and views are only about what is loaded. */
-  const isSearch = $derived(!!(place.query.q || place.query.view));
-  const isFiltered = $derived(isSearch || filter.length > 0);
-  const address = $derived(
+  /** Whether only some of the changes that are loaded are shown. */
+  const isPartial = $derived(view[3] === undefined);
+  const isFiltered = $derived(!!view[0] || filter.length > 0);
+  /** The address of the changes in all views. */
+  const whole = $derived(
     `/changes?${new URLSearchParams([
-      ["size", String(isSearch ? SEARCHED : SIZE)],
+      ["size", String(isPartial ? SEARCHED : SIZE)],
       ...filter.map((name) => [name, place.query[name]]),
     ])}`,
   );
+  const address = $derived(whole + (view[3] ?? ""));
+  /** The changes in all views, if there are few enough to count them. */
+  let counted: Row[] | null = $state.raw(null);
   /** The address that the changes are from. */
   let source = $state("");
   /** The users and sources that have been seen, as `user=anna`, with their names. */
@@ -81,22 +92,33 @@
   }
 
   $effect(() => {
-    for (const change of changes) authors[keyOf(change)] = author(change);
-    if (chosenAuthor) authors[chosenAuthor] = author(place.query);
+    for (const change of changes) authors[keyOf(change)] = person(change);
+    if (chosenAuthor) authors[chosenAuthor] = person(place.query);
   });
 
-  keepFresh(async () => {
+  const load = oneAtATime(async () => {
     const from = address;
-    const page = await get(from).catch((failure: ApiError) => {
+    const addresses = [...new Set([from, whole])];
+    const [page, all = page] = await Promise.all(addresses.map(get)).catch((failure: ApiError) => {
       if (failure.status === 403) denial = failure.message;
       throw failure;
     });
     if (from !== address) return;
     denial = "";
     changes = page.data;
+    counted = all.next ? null : all.data;
     [next, since, isLoaded] = [page.next ?? "", page.since, true];
     source = from;
   });
+  keepFresh(() => {
+    void address;
+    return load();
+  });
+
+  let conflicts: Row[] = $state.raw([]);
+  keepFresh(async () => {
+    if (isClustered) conflicts = (await allowed(get("/cluster/conflicts"), { data: [] })).data;
+  }, 30);
   keepFresh(async () => {
     const wanted = id;
     if (!wanted) return;
@@ -118,19 +140,23 @@
     next = page.next ?? "";
   }
 
-  const searched = $derived(changes.filter((change) => matches(change, place.query.q ?? "")));
-  const view = $derived(VIEWS.find(([name]) => name === place.query.view) ?? VIEWS[0]);
-  const found = $derived(searched.filter(view[2]));
-  const tabs = $derived(
-    VIEWS.map(([name, title, has]) => ({
+  const found = $derived(changes.filter(view[2]));
+  const tabs = $derived([
+    ...VIEWS.map(([name, title, has]) => ({
       name: title,
       href: withQuery({ view: name }, to("changes")),
-      isCurrent: name === view[0],
-      count: name && isLoaded && !next ? searched.filter(has).length : undefined,
+      isCurrent: name === view[0] && !showsConflicts,
+      count: name ? counted?.filter(has).length : undefined,
     })),
-  );
+    ...(isClustered ? ["conflicts"] : []).map((name) => ({
+      name: "Conflicts",
+      href: withQuery({ view: name }, to("changes")),
+      isCurrent: showsConflicts,
+      count: conflicts.length,
+    })),
+  ]);
   $effect(() => {
-    void [source, place.query.q, view];
+    void [source, view];
     newest = untrack(() => entries[0]?.id ?? "");
   });
 
@@ -188,7 +214,10 @@
 </Top>
 <PastConfig bind:this={past} />
 <Tabs {tabs} label="Views" />
-<div class={["cols wide-left fill", { selected: place.segments[1] }]}>
+{#if showsConflicts}
+  {#await import("../forms") then { Conflicts }}<Conflicts {conflicts} />{/await}
+{/if}
+<div class={["cols wide-left fill", { selected: place.segments[1] }]} hidden={showsConflicts}>
   <div class="master">
     <div class="bar">
       <Filter label="Search by name, field or person" />
@@ -222,7 +251,7 @@
       <thead>
         <tr>
           <th scope="col" class="w3">Time</th><th scope="col">Change</th>
-          <th scope="col" class="w4 c1">By</th>
+          <th scope="col" class="w5 c1">By</th>
         </tr>
       </thead>
       <tbody>
@@ -253,7 +282,9 @@
       </div>
     {:else if isLoaded && !entries.length}
       <div class="void">
-        <h2>{isFiltered ? "No such changes" : "No changes yet"}</h2>
+        <h2>
+          {!isFiltered ? "No changes yet" : next ? "No such recent changes" : "No such changes"}
+        </h2>
         {#if isFiltered}
           <p><a class="btn" href={to("changes")}>Show all changes</a></p>
         {/if}
@@ -261,7 +292,7 @@
     {/if}
     <p class="bar dim small">
       {#if next}<button type="button" class="btn" onclick={more}>Earlier changes</button>
-        {#if isSearch}Searched the latest {count(changes.length, "change")}{/if}
+        {#if isPartial}Searched the latest {count(changes.length, "change")}{/if}
       {:else if since}This node knows all changes since {utc(since)}{/if}
     </p>
   </div>

@@ -3,7 +3,8 @@
   import { capitalized, count, duration, number, rate } from "../format";
   import { outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
-  import Conflict from "../parts/Conflict.svelte";
+  import Conflicts from "../parts/Conflicts.svelte";
+  import RoundTrips from "../parts/RoundTrips.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import { keepFresh, node, say, sayError } from "../state.svelte";
@@ -49,6 +50,7 @@
 
   let logLevel = $state("");
   keepFresh(async () => {
+    if (isClustered) return;
     const found = await allowed(get("/debug/node/log-level"), { message: "" });
     logLevel = found.message.replace("log level: ", "");
   }, 30);
@@ -56,7 +58,20 @@
   let loads: Record<string, number | null> = $state.raw({});
   keepFresh(async () => (loads = await loadByNode()), SECONDS);
 
-  const nodes: Row[] = $derived(cluster?.nodes ?? []);
+  /** What the nodes say about themselves. Those that don't respond are missing. */
+  let reports: Row[] = $state.raw([]);
+  let propagation = $state.raw<Row | null>(null);
+  keepFresh(async () => {
+    if (!isClustered) return;
+    const found: Row = await get("/cluster/nodes").catch(() => ({ data: [] }));
+    [reports, propagation] = [found.data.sort(byName), found.propagation];
+  }, SECONDS);
+
+  function byName(a: Row, b: Row): number {
+    return (a.name ?? a.id).localeCompare(b.name ?? b.id, "en", { numeric: true });
+  }
+
+  const nodes: Row[] = $derived(cluster?.nodes.toSorted(byName) ?? []);
   const lost = $derived(nodes.filter((each) => !each.alive).length);
   const behind = $derived(nodes.filter((each) => each.alive && each.lag > 0).length);
   const answer = $derived(
@@ -82,15 +97,16 @@
     }
   }
 
-  function drain() {
-    if (!isReady) return change("POST", "/status/ready", { status: "ready" }, "No longer drained");
-    if (!confirm(`Tell load balancers to stop sending requests to ${ownName()}?`)) return;
-    return change("POST", "/status/ready", { status: "draining" }, `Draining ${ownName()}`);
+  /** `path` is that of a node's readiness. */
+  function drain(path: string, name: string, isDraining: boolean) {
+    if (isDraining) return change("POST", path, { status: "ready" }, `Stopped draining ${name}`);
+    if (!confirm(`Tell load balancers to stop sending requests to ${name}?`)) return;
+    return change("POST", path, { status: "draining" }, `Draining ${name}`);
   }
 
-  function setLogLevel(level: string) {
+  function setLogLevel(path: string, level: string) {
     const done = `Log level ${level} for ${LOG_MINUTES} minutes`;
-    return change("PUT", `/debug/node/log-level/${level}`, { timeout: LOG_MINUTES * 60 }, done);
+    return change("PUT", `${path}/log-level/${level}`, { timeout: LOG_MINUTES * 60 }, done);
   }
 
   async function forget(member: Row) {
@@ -103,6 +119,17 @@
     }
   }
 </script>
+
+{#snippet levels(path: string, current: string, label: string)}
+  <select
+    class="btn"
+    aria-label={label}
+    value={current}
+    onchange={(event) => setLogLevel(path, event.currentTarget.value)}
+  >
+    {#each new Set([...LOG_LEVELS, current]) as level}<option>{level}</option>{/each}
+  </select>
+{/snippet}
 
 <Top title={isClustered ? "Cluster" : "Node"} />
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
@@ -117,6 +144,16 @@
         <dt>Entities per node</dt>
         <dd>{number(cluster.records)}</dd>
       </div>
+      {#if propagation?.changes}
+        <div class="figure" title="Until a change is in effect on all nodes that respond">
+          <dt>
+            Propagation time
+            {#if propagation.p99 !== null}· p99 {duration(propagation.p99)}{/if}
+            {#if propagation.late}· <span class="warn">{propagation.late} late</span>{/if}
+          </dt>
+          <dd>{propagation.p50 === null ? "–" : number(propagation.p50)}<small>ms</small></dd>
+        </div>
+      {/if}
       <div class="figure">
         <dt>Unresolved conflicts</dt>
         <dd class={{ warn: cluster.conflicts }}>{number(cluster.conflicts)}</dd>
@@ -126,7 +163,7 @@
         <dd class={{ warn: cluster.quarantined.length }}>{cluster.quarantined.length}</dd>
       </div>
     {/if}
-    {#if status}
+    {#if status && !isClustered}
       <div class="figure">
         <dt>Requests since the start</dt>
         <dd>{number(status.server.total_requests)}</dd>
@@ -143,45 +180,61 @@
   </dl>
 </div>
 {#if cluster}
-  <table>
+  <table class="members">
     <caption class="hidden">Nodes</caption>
     <thead>
       <tr>
         <th scope="col">Node</th><th scope="col" class="flex c1">Address</th>
-        <th scope="col" class="c1">Version</th><th scope="col" class="c2">Configuration</th>
-        <th scope="col" class="num c1">Requests/s</th><th scope="col" class="num">Lag</th><th
-          scope="col"
-          class="num c1"
-        >
-          Clock offset
-        </th>
+        <th scope="col" class="c2">Version</th><th scope="col" class="c2">Configuration</th>
+        <th scope="col" class="num c1">Lag</th><th scope="col" class="num c1">Requests/s</th>
+        <th scope="col" class="num">CPU</th><th scope="col" class="num c2">Memory</th>
+        <th scope="col" class="num c2">Clock offset</th><th scope="col">Log level</th>
         <th scope="col"><span class="hidden">Actions</span></th>
       </tr>
     </thead>
     <tbody>
       {#each nodes as each (each.id)}
+        {const report = $derived(reports.find(({ id }) => each.alive && id === each.id))}
+        {const isUsed = $derived(report ? report.ready : each.ready)}
+        {const path = $derived(`/cluster/nodes/${each.id}`)}
         <tr>
-          <td>
+          <td class="name">
             <span class="row">
               <Status
-                is={!each.alive ? "bad" : each.ready ? "ok" : "warn"}
-                label={!each.alive ? "unhealthy" : each.ready ? "healthy" : "not ready"}
+                is={!each.alive ? "bad" : isUsed ? "ok" : "warn"}
+                label={!each.alive ? "unhealthy" : isUsed ? "healthy" : "not ready"}
               />
-              <b class="m">{each.name ?? each.id}</b>
-              {#if each.self}<span class="chip">Connected</span>{/if}
+              <b class="m cut">{each.name ?? each.id}</b>
+              {#if each.self}<span class="chip wide">Connected</span>{/if}
+              {#if report?.draining}<span class="chip warn wide">Draining</span>{/if}
             </span>
           </td>
           <td class={["flex c1", { dim: !each.last_error, bad: each.last_error }]}>
             {each.last_error ?? each.address ?? ""}
           </td>
-          <td class="c1">{each.version ?? "–"}</td>
+          <td class="c2">{each.version ?? "–"}</td>
           <td class="c2"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>
+          <td class="num c1">{each.lag === null ? "–" : duration(each.lag)}</td>
           <td class="num c1">{each.alive ? rate(loads[each.id] ?? 0) : "–"}</td>
-          <td class="num">{each.lag === null ? "–" : duration(each.lag)}</td>
-          <td class="num c1 dim">{each.clock_offset_ms ?? "–"} ms</td>
+          <td class="num" title={report ? `Of ${count(report.cores, "core")}` : undefined}>
+            {report && report.cpu_percent !== null ? `${number(report.cpu_percent)}%` : "–"}
+          </td>
+          <td class="num c2">{report ? `${number(report.memory / 2 ** 20)} MiB` : "–"}</td>
+          <td class="num c2 dim">{each.clock_offset_ms ?? "–"} ms</td>
           <td>
+            {#if report}{@render levels(path, report.log_level, `Log level of ${each.name}`)}{/if}
+          </td>
+          <td class="num">
             {#if !each.alive}
               <button type="button" class="link small" onclick={() => forget(each)}>Remove</button>
+            {:else if report?.ready || report?.draining}
+              <button
+                type="button"
+                class="link small"
+                onclick={() => drain(`${path}/ready`, each.name, report.draining)}
+              >
+                {report.draining ? "Stop draining" : "Drain"}
+              </button>
             {/if}
           </td>
         </tr>
@@ -189,12 +242,22 @@
     </tbody>
   </table>
 {/if}
-<div class="cols rule fill">
+{#if cluster}
+  <div class="beside joined">
+    <Conflicts {conflicts} />
+    {#if reports.length > 1}<RoundTrips nodes={reports} />{/if}
+  </div>
+{/if}
+<div class={["rule fill", { cols: !isClustered }]}>
   <section class="region">
     <div class="head">
       <h2>This node</h2>
-      {#if isReady || /drain/i.test(readiness)}
-        <button type="button" class="btn end" onclick={drain}>
+      {#if !isClustered && (isReady || /drain/i.test(readiness))}
+        <button
+          type="button"
+          class="btn end"
+          onclick={() => drain("/status/ready", ownName(), !isReady)}
+        >
           {isReady ? "Drain" : "Stop draining"}
         </button>
       {/if}
@@ -217,16 +280,7 @@
           <dt>Log level</dt>
           <dd>
             {#if node.info.configuration.troop_store === "off"}{logLevel}
-            {:else}
-              <select
-                class="btn"
-                aria-label="Log level"
-                value={logLevel}
-                onchange={(event) => setLogLevel(event.currentTarget.value)}
-              >
-                {#each new Set([...LOG_LEVELS, logLevel]) as level}<option>{level}</option>{/each}
-              </select>
-            {/if}
+            {:else}{@render levels("/debug/node", logLevel, "Log level")}{/if}
           </dd>
         {/if}
         <dt>ID</dt>
@@ -234,18 +288,13 @@
       </dl>
     {/if}
   </section>
-  <section class="region">
-    {#if cluster}
-      <div class="head"><h2>Conflicts</h2></div>
-      {#each conflicts as conflict (conflict.id + conflict.stamp + conflict.reason)}
-        <Conflict {conflict} />
-      {:else}<p class="dim">No conflicts</p>{/each}
-    {:else}
+  {#if !isClustered}
+    <section class="region">
       <div class="head"><h2>Cluster</h2></div>
       <p class="mid">
-        This node works by itself. Nodes with <code>cluster = on</code> and the same secret share their
-        configuration and rate limits.
+        This node works by itself. Nodes with <code>cluster = on</code> and the same secret share
+        their configuration and rate limits.
       </p>
-    {/if}
-  </section>
+    </section>
+  {/if}
 </div>

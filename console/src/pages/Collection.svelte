@@ -1,7 +1,7 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, date, expiry, hoursAgo, nameOf, percent, rate, utc } from "../format";
+  import { count, date, elapsed, expiry, hoursAgo, nameOf, percent, rate, utc } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
   import { EXPORTED, exportSelected } from "../parts/export";
@@ -34,9 +34,13 @@
   );
 
   const YEAR = 365;
+  const WINDOWS: Record<number, string> = { 1: "s", 60: "min", 3_600: "h", 86_400: "day" };
   const INACTIVE = 90 * 86_400;
+  /** The entries of `/near-limit`, by consumer. */
+  let near: Map<string, Row> = $state.raw(new Map());
   /** Views of consumers. `since` is when the gateway began to record uses. */
   const VIEWS: Record<string, [string, (row: Row, since: number) => boolean]> = {
+    near: ["Near limit", (row) => near.has(row.id)],
     inactive: [
       "Inactive for 90 days",
       (row, since) =>
@@ -55,7 +59,16 @@
   let since = $state(0);
   keepFresh(async () => {
     if (!isOwn) return;
+    const isNear = view === VIEWS.near;
     if (isConsumers) since = (await get("/consumers?size=1&usage=1")).usage_since;
+    if (isNear) {
+      // without counts of requests, nobody is known to be near a limit
+      const { data } = await get("/near-limit").catch((failure) => {
+        sayError(failure);
+        return { data: [] };
+      });
+      near = new Map(data.map((entry: Row) => [entry.consumer.id, entry]));
+    }
     loaded = await all(`/${kind.path}?${query.slice(1)}`);
   });
   const SORTS: Record<string, (row: Row) => string | number> = {
@@ -89,6 +102,12 @@
   keepFresh(async () => {
     if (isConsumers) traffic = await allowed(loadOverview("consumer"), null);
   }, 30);
+
+  /** `95% of 600/min` */
+  function usedBy(row: Row): string {
+    const { percent, limit, window } = near.get(row.id) ?? {};
+    return `${percent}% of ${limit}/${WINDOWS[window] ?? elapsed(window)}`;
+  }
 
   /** `2 key-auth, jwt` */
   function credentialsOf(row: Row): string {
@@ -132,6 +151,9 @@
     const changed: Column = { title: "Changed", class: "w3 c1", field: "updated_at", cell: time };
     switch (kind.path) {
       case "consumers":
+        if (view === VIEWS.near) {
+          return [named, { title: "Peak in the last hour", cell: used, text: usedBy }, tagged];
+        }
         return [
           { ...named, title: "Consumer" },
           {
@@ -199,6 +221,10 @@
 {/snippet}
 {#snippet time(row: Row)}<span class="dim"><Time at={row.updated_at} /></span>{/snippet}
 {#snippet seen(row: Row)}<span class="dim">{hoursAgo(row.last_seen)}</span>{/snippet}
+{#snippet used(row: Row)}
+  {const { percent, plugin } = $derived(near.get(row.id) ?? {})}
+  <a class={{ warn: percent >= 100 }} href={to("plugins", plugin?.id)}>{usedBy(row)}</a>
+{/snippet}
 {#snippet groups(row: Row)}
   {#each row.details?.groups ?? [] as group}<span class="chip">{group}</span>
   {:else}<span class="dim">–</span>{/each}
@@ -259,7 +285,10 @@
 {#snippet empty()}
   {#if view}
     <h2>No such consumers</h2>
-    {#if view === VIEWS.inactive}<p class="mid">Uses are recorded since {date(since)}.</p>{/if}
+    {#if view === VIEWS.inactive}<p class="mid">Uses are recorded since {date(since)}.</p>
+    {:else if view === VIEWS.near}
+      <p class="mid">Nobody has used 80% of a rate limit in the last hour.</p>
+    {/if}
   {:else}
     <h2>No {kind.many.toLowerCase().replace("ca ", "CA ")} yet</h2>
     <p><a class="btn solid" href={to("create", kind.path)}>Create {kind.one}</a></p>

@@ -21,7 +21,6 @@
   import Replace from "../parts/Replace.svelte";
   import Routes from "../parts/Routes.svelte";
   import Status from "../parts/Status.svelte";
-  import Targets from "../parts/Targets.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, to } from "../router.svelte";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
@@ -171,7 +170,11 @@
     {#if hasTraffic}
       <div class="rule"><Activity scope={SCOPES[kind.path]} {row} /></div>
     {/if}
-    {#if kind.path === "upstreams"}<div class="rule"><Targets upstream={row} /></div>{/if}
+    {#if kind.path === "upstreams"}
+      {#await import("../forms") then { Targets }}
+        <div class="rule"><Targets upstream={row} /></div>
+      {/await}
+    {/if}
     <div class="cols wide-left rule fill">
       <div>
         {#if kind.path === "services"}<Routes service={row} />{/if}

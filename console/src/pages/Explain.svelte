@@ -1,6 +1,7 @@
 <script lang="ts">
   import { get, post, type ApiError, type Row } from "../api.svelte";
-  import { capitalized, duration, nameOf } from "../format";
+  import { diff, type DiffLine } from "../document";
+  import { capitalized, date, duration, expiry, nameOf } from "../format";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -58,12 +59,36 @@
     }
   }
 
-  /** Where a request goes, and what it asks for. */
-  function lines(address: string): string {
-    const [, origin, target] = address.match(/^(\w+:\/\/[^/]*)(.*)/) ?? [];
-    return `${origin}\n${found!.request.method} ${target || "/"}`;
+  const KINDS = { kept: "c", removed: "d", added: "a" } as const;
+
+  /** How the request changes on its way: where it goes, what it asks for, and its headers. */
+  function changes({ request, service, headers }: Row): DiffLine[] {
+    const [before, after] = [request, service].map(({ method, url }) => {
+      const [, origin, target] = url.match(/^(\w+:\/\/[^/]*)(.*)/) ?? [];
+      return `${origin}\n${method} ${target || "/"}`;
+    });
+    const own = ((headers?.list ?? []) as Row[]).map(({ name, value, change }) => ({
+      kind: KINDS[change as keyof typeof KINDS],
+      text: `${name}: ${value}`,
+    }));
+    const lines = before === after ? before.split("\n").map(kept) : diff(before, after);
+    return [...lines, ...own];
   }
 
+  function kept(text: string): DiffLine {
+    return { kind: "c", text };
+  }
+
+  /** `Sets X-Shop, removes Cookie` */
+  function effect({ name, headers, summary }: Row): string {
+    const changes = Object.entries<string[]>(headers ?? {}).filter(([, names]) => names.length);
+    const text = changes.map(([verb, names]) => `${verb} ${names.join(", ")}`).join("; ");
+    const isUnknown = found!.headers?.unknown.includes(name);
+    return capitalized(text) || [summary, isUnknown && "not tried"].filter(Boolean).join(" · ");
+  }
+
+  /** The number of the step that selects the route. */
+  const first = $derived(found?.tls ? 2 : 1);
   const running: Row[] = $derived(found?.plugins.filter((plugin: Row) => plugin.id) ?? []);
   /** The plugin that responds instead of the service. */
   const responder = $derived(found?.response?.plugin);
@@ -144,8 +169,31 @@
         </span>
       </p>
       <ol class="steps">
+        {#if found.tls}
+          {const { server_name: name, certificate, ...tls } = $derived(found.tls)}
+          {const validity = $derived(expiry(certificate ?? {}))}
+          <li>
+            {@render step(1, "TLS", "", validity.is === "bad")}
+            <p class="mid">
+              {#if certificate}
+                Certificate
+                <a class="m" href={to("certificates", certificate.id)}>{certificate.sni}</a>,
+                selected by SNI.
+                {#if certificate.details}
+                  <span class={{ [validity.is]: validity.is !== "ok" }}>
+                    {validity.is === "bad" ? "Expired" : "Expires"}
+                    {date(certificate.details.not_after)}.
+                  </span>
+                {/if}
+              {:else if !tls.is_default}A certificate for <b class="m">{name}</b>, selected by SNI.
+              {:else if name}The default certificate, as no SNI matches <b class="m">{name}</b>.
+              {:else}The default certificate, as clients send no SNI for IP addresses.{/if}
+              {#if tls.asks_for_certificate}The client is asked for its certificate.{/if}
+            </p>
+          </li>
+        {/if}
         <li>
-          {@render step(1, "Route", `${found.route_count} routes considered`, !found.route)}
+          {@render step(first, "Route", `${found.route_count} routes considered`, !found.route)}
           <table class="inset">
             <caption class="hidden">Routes considered</caption>
             <thead>
@@ -177,7 +225,7 @@
         </li>
         <li>
           {@render step(
-            2,
+            first + 1,
             "Plugins",
             found.access.summary,
             !!responder || running.some((plugin) => plugin.problem),
@@ -191,7 +239,7 @@
                     scope="col"
                     class="flex"
                   >
-                    Configuration
+                    Effect on this request
                   </th>
                 </tr>
               </thead>
@@ -200,10 +248,12 @@
                   <tr>
                     <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
                     <td class="c1 dim">{scopeOf(plugin, found.route?.id)}</td>
-                    <td class={["flex", { bad: plugin.problem || plugin.name === responder }]}>
+                    <td
+                      class={["flex wrapped", { bad: plugin.problem || plugin.name === responder }]}
+                    >
                       {#if !plugin.problem && plugin.name === responder}
                         <b>{found.response.status}</b> {found.response.reason ?? ""}
-                      {:else}{plugin.problem ?? plugin.summary ?? ""}{/if}
+                      {:else}{plugin.problem ?? effect(plugin)}{/if}
                     </td>
                   </tr>
                 {/each}
@@ -213,7 +263,7 @@
         </li>
         <li>
           {@render step(
-            3,
+            first + 2,
             found.service ? "Service" : "Response",
             found.service && found.response ? "Not reached" : "",
             !!found.service?.problem || (!!found.response && !responder),
@@ -242,7 +292,12 @@
       {#if found.service}
         <section class="region">
           <div class="head"><h2>Upstream request</h2></div>
-          <Diff before={lines(found.request.url)} after={lines(found.service.url)} />
+          <Diff lines={changes(found)} />
+          {#if found.headers?.unknown.length}
+            <p class="dim small spaced">
+              Changes by these plugins are unknown: {found.headers.unknown.join(", ")}
+            </p>
+          {/if}
           <dl class="facts spaced">
             <dt>Connect timeout</dt>
             <dd>{duration(found.service.timeouts.connect)}</dd>

@@ -5,7 +5,6 @@
   import Filter from "../parts/Filter.svelte";
   import List, { type Column } from "../parts/List.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
-  import Settings from "../parts/Settings.svelte";
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
@@ -67,7 +66,7 @@
     </a>{" "}
   {:else}<span class="dim">All routes</span>{/each}
 {/snippet}
-{#snippet settings(row: Row)}<span class="dim"><Settings plugin={row} /></span>{/snippet}
+{#snippet settings(row: Row)}<span class="dim">{row.details?.summary}</span>{/snippet}
 {#snippet time(row: Row)}<span class="dim"><Time at={row.updated_at} /></span>{/snippet}
 {#snippet empty()}
   <h2>No plugins in use yet</h2>
@@ -118,7 +117,7 @@
   />
 </div>
 {#if isList}
-  <List path="/plugins" {columns} one="plugin" sort="name" {empty} />
+  <List path="/plugins" query="&details=1" {columns} one="plugin" sort="name" {empty} />
 {:else if available.length}
   {#each shelves as [group, plugins]}
     <section class="shelf">

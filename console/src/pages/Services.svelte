@@ -1,8 +1,8 @@
 <script lang="ts">
   import { innerWidth } from "svelte/reactivity/window";
-  import { all, allowed, post, type Row } from "../api.svelte";
+  import { all, allowed, get, post, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, nameOf, number, percent, rate } from "../format";
+  import { count, date, hoursAgo, nameOf, number, percent, rate } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
@@ -21,21 +21,28 @@
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
   import { RowWindow } from "../parts/window.svelte";
+  import { rangeName } from "../range";
   import { place, to, withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
 
   const WEEK = 7 * 86_400;
-  const VIEWS: [string, string, (route: Row) => boolean][] = [
+  const MONTH = 30 * 86_400;
+  const VIEWS = $derived<[string, string, (route: Row) => boolean][]>([
     ["", "All", () => true],
     ["failing", "Failing", (route) => problemOf(route.id)?.is === "bad"],
     ["public", "Public", (route) => route.details?.access.public],
     ["unlimited", "No rate limit", (route) => route.details && !route.details.rate_limit],
-    ["idle", "No traffic", (route) => route.details && isIdle(route)],
+    [
+      "idle",
+      `No traffic ${rangeName() ? `for ${rangeName()}` : "in this range"}`,
+      (route) => route.details && isIdle(route),
+    ],
+    ["unused", "No traffic for 30 days", isUnused],
     ["changed", "Changed this week", (route) => route.updated_at > Date.now() / 1000 - WEEK],
     ["disabled", "Disabled", isDisabled],
-  ];
+  ]);
   /** These need details, which roles that only include some entities don't get. */
   const DETAILED = ["public", "unlimited", "idle"];
 
@@ -80,6 +87,27 @@
   /** Whether a route has had no requests in the time range, as far as this is certain. */
   function isIdle(route: Row): boolean {
     return !!traffic && isWholeList(traffic) && !loads.has(route.id);
+  }
+
+  /** When routes last had a request, since when that is known, and which nodes can't say it. */
+  let usage = $state.raw({
+    last: new Map<string, number>(),
+    since: Infinity,
+    missing: [] as string[],
+  });
+  keepFresh(async () => {
+    const [{ usage_since: since, missing_nodes: missing }, rows] = await Promise.all([
+      get("/routes?usage=1&size=1"),
+      all("/routes?usage=1"),
+    ]);
+    usage = { last: new Map(rows.map((row) => [row.id, row.last_used])), since, missing };
+  }, 300);
+
+  function isUnused(route: Row): boolean {
+    if (!usage.last.has(route.id) || loads.has(route.id)) return false;
+    // the end of the hour
+    const last = (usage.last.get(route.id) ?? Math.max(route.created_at, usage.since)) + 3_600;
+    return last < Date.now() / 1000 - MONTH;
   }
 
   const byId = $derived(new Map(services.map((service) => [service.id, service])));
@@ -132,6 +160,7 @@
   const found = $derived(q ? routes.filter((route) => matches(route, words)) : routes);
   const chosen = $derived(VIEWS.find(([name]) => name === (place.query.view ?? "")) ?? VIEWS[0]);
   const shownRoutes = $derived(found.filter(chosen[2]));
+  const showsUse = $derived(["idle", "unused"].includes(chosen[0]));
 
   /** Services without routes are only shown if nothing is filtered. */
   const isWhole = $derived(!q && !chosen[0]);
@@ -236,6 +265,9 @@
       <Icon name="download" />Export YAML
     </button>
   </div>
+  {#if chosen[0] === "unused" && usage.missing.length}
+    <p class="note warn gap-x">Requests to {usage.missing.join(", ")} may be missing.</p>
+  {/if}
   <table class="fixed">
     <caption class="hidden">Services and their routes</caption>
     <thead>
@@ -248,7 +280,7 @@
         <th scope="col" class="num load c1">Requests/s</th>
         <th scope="col" class="num share">Failed</th>
         <th scope="col" class="num share c3">p95</th>
-        <th scope="col" class="w3 c2">Changed</th>
+        <th scope="col" class="w3 c2">{showsUse ? "Last used" : "Changed"}</th>
       </tr>
     </thead>
     <tbody {@attach view.watch}>
@@ -306,7 +338,10 @@
             <td class="num c3">
               {load && load.total.p95 !== null ? `${number(load.total.p95)} ms` : "–"}
             </td>
-            <td class="c2 dim"><Time at={route.updated_at} /></td>
+            <td class="c2 dim">
+              {#if showsUse}{hoursAgo(usage.last.get(route.id) ?? null)}
+              {:else}<Time at={route.updated_at} />{/if}
+            </td>
           </tr>
         {:else}
           {const health = $derived(upstreams.get(service?.host))}
@@ -356,6 +391,7 @@
   {/if}
   <p class="bar dim small" role="status">
     {#if isLoaded}{count(services.length, "service")}, {count(shownRoutes.length, "route")}{/if}
+    {#if showsUse && usage.last.size}· Uses are recorded since {date(usage.since)}{/if}
     <span class="grow"></span>
     <span class="wide">
       <kbd>J</kbd> <kbd>K</kbd> Navigate &nbsp; <kbd>X</kbd> Select &nbsp; <kbd>↵</kbd> Open

@@ -1,8 +1,9 @@
 <script lang="ts">
-  import { diff } from "../document";
+  import { diff, type DiffLine } from "../document";
 
-  let { before, after }: { before: string; after: string } = $props();
-  const lines = $derived(diff(before, after));
+  /** How two texts differ, or lines that are already compared. */
+  let props: { before: string; after: string } | { lines: DiffLine[] } = $props();
+  const lines = $derived("lines" in props ? props.lines : diff(props.before, props.after));
   const words = { a: "added", d: "removed", c: "" };
 </script>
 

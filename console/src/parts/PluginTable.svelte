@@ -4,7 +4,6 @@
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import Icon from "./Icon.svelte";
   import { scopeOf } from "./scopes";
-  import Settings from "./Settings.svelte";
 
   /** The plugins of an entity. For a route, those of all scopes, in the order in which they run. */
   let { path, id, scope }: { path: string; id: string; scope: string } = $props();
@@ -19,9 +18,13 @@
 
   keepFresh(async () => {
     const found = scope === "route" ? await allowed(get(`${path}/effective`), null) : null;
-    lines = found ? effective(found) : (await all(`${path}/plugins`)).map((plugin) => ({ plugin }));
+    lines = found ? effective(found) : (await all(`${path}/plugins?details=1`)).map(own);
     isLoaded = true;
   });
+
+  function own({ details, ...plugin }: Row): Line {
+    return { plugin: { ...plugin, problem: details?.problem }, note: details?.summary };
+  }
 
   function effective(found: Row): Line[] {
     const running: Row[] = found.plugins.filter((plugin: Row) => plugin.id);
@@ -74,7 +77,7 @@
             {#if scope === "route"}<td>{order ?? "–"}</td>{/if}
             <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
             <td class={["flex", { bad: plugin.problem }]}>
-              {#if plugin.problem || note}{plugin.problem || note}{:else}<Settings {plugin} />{/if}
+              {plugin.problem || note}
             </td>
             {#if scope === "route"}<td class="c1 dim">{scopeOf(plugin, id)}</td>{/if}
             <td>

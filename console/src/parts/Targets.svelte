@@ -1,14 +1,18 @@
 <script lang="ts">
   import { get, request, type Row } from "../api.svelte";
-  import { elapsed, percent, rate } from "../format";
+  import { capitalized, duration, elapsed, percent, rate } from "../format";
   import { clock } from "../live.svelte";
+  import { rangeName } from "../range";
   import { to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import { loadTraffic, RECENT, type Series } from "../traffic";
   import Delete from "./Delete.svelte";
+  import HealthEvents from "./HealthEvents.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
   import TargetTraffic from "./TargetTraffic.svelte";
+  import Timeline from "./Timeline.svelte";
+  import { described } from "./timeline";
 
   /** The targets of an upstream, their health on all nodes, and their requests. */
   let { upstream }: { upstream: Row } = $props();
@@ -22,13 +26,21 @@
   let passed = $state(1);
   let targets: Row[] = $state.raw([]);
   let isLoaded = $state(false);
+  let hasChecks = $state(false);
+  let missing: string[] = $state.raw([]);
+  /** The ID of the target whose nodes are listed. */
+  let opened = $state("");
   const path = $derived(`/upstreams/${upstream.id}`);
   const query = $derived(`?upstreams=${encodeURIComponent(upstream.name)}&schema=targets`);
-  const total = $derived(targets.reduce((sum, target) => sum + target.weight, 0));
+  const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
   keepFresh(async () => {
-    targets = (await get(`${path}?health=1`)).health.targets;
-    isLoaded = true;
+    const { health } = await get(`${path}?health=1`);
+    targets = health.targets.sort((a: Row, b: Row) =>
+      a.target.localeCompare(b.target, "en", { numeric: true }),
+    );
+    for (const { nodes } of targets) nodes.sort((a: Row, b: Row) => a.name.localeCompare(b.name));
+    [hasChecks, missing, isLoaded] = [health.checks, health.missing_nodes, true];
   }, 5);
   keepFresh(async () => {
     const traffic = await loadTraffic("target", { size: "1000" }, RECENT);
@@ -42,6 +54,11 @@
     const [first = "HEALTHCHECKS_OFF"] = states;
     if (states.size < 2) return STATES[first] ?? ["off", first];
     return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
+  }
+
+  /** Unhealthy targets get no requests. */
+  function weightOf(target: Row): number {
+    return target.healthy_on ? target.weight : 0;
   }
 
   /** The IP addresses and ports of a target, on all nodes. */
@@ -63,13 +80,27 @@
     return load;
   }
 
-  /** `connection failed, 2 s ago` */
-  function lastCheck({ nodes }: Row): string {
-    const checked: Row[] = nodes.filter((each: Row) => each.check);
-    const last = checked.sort((a, b) => b.checked_at - a.checked_at)[0];
-    return last ? `${last.check}, ${elapsed(clock.now - last.checked_at)} ago` : "–";
+  /** `Connection failed · 2 s ago`, `200 · 3 ms · 2 s ago`. Problems come first. */
+  function lastCheck(nodes: Row[]): string {
+    const rank = (each: Row) => Number(each.state === "UNHEALTHY");
+    const checked = nodes.filter((each) => each.check);
+    const last = checked.sort((a, b) => rank(b) - rank(a) || b.checked_at - a.checked_at)[0];
+    if (!last) return "";
+    const took = /^(\d|connected)/.test(last.check) ? ` · ${duration(last.check_ms)}` : "";
+    return `${capitalized(last.check)}${took} · ${elapsed(clock.now - last.checked_at)} ago`;
   }
 
+  /** `Unhealthy: timeout, 5 min ago` */
+  function lastTransition({ state, addresses }: Row): string {
+    const all: Row[] = addresses.flatMap((address: Row) => address.transitions ?? []);
+    const last = all.sort((a, b) => a.at - b.at).at(-1);
+    const isCurrent = last && state === (last.healthy ? "HEALTHY" : "UNHEALTHY");
+    if (!isCurrent) return STATES[state]?.[1] ?? state;
+    const text = described({ healthy: last.healthy, cause: last.cause });
+    return `${capitalized(text)} · ${elapsed(clock.now - last.at)} ago`;
+  }
+
+  const isClustered = $derived(targets.some((target) => target.nodes.length > 1));
   const addresses = $derived(targets.flatMap(addressesOf));
   const unhealthy = $derived(targets.filter((target) => stateOf(target)[0] === "bad"));
 
@@ -86,6 +117,7 @@
 <section class="region">
   <div class="head">
     <h2>Targets</h2>
+    {#if missing.length}<span class="warn small">Without {missing.join(", ")}</span>{/if}
     <a class="btn end" href={to("create", "targets") + query}><Icon name="plus" />Add target</a>
   </div>
   {#if targets.length}
@@ -93,7 +125,11 @@
       <caption class="hidden">Targets</caption>
       <thead>
         <tr>
-          <th scope="col" class="flex">Target</th><th scope="col">Health</th>
+          <th scope="col">Target</th>
+          {#if isClustered}<th scope="col" class="c1">Nodes</th>{/if}
+          <th scope="col" class="flex c1">
+            {hasChecks && rangeName() ? `Last ${rangeName()}` : "Health"}
+          </th>
           <th scope="col" class="c2">Last check</th>
           <th scope="col" class="num c1">Requests/s</th><th scope="col" class="num c1">Failed</th>
           <th scope="col" class="num c1">Weight</th><th scope="col" class="num c2">Share</th>
@@ -105,46 +141,43 @@
           {const [state, label] = $derived(stateOf(target))}
           {const load = $derived(loadOf(target))}
           <tr>
-            <td class="flex"><code class={{ bad: state === "bad" }}>{target.target}</code></td>
             <td>
-              <span class="row">
-                <Status is={state} {label} />{label}
-                {#if target.nodes.length > 1}
-                  <span class="cells" aria-hidden="true">
-                    {#each target.nodes as each}
-                      <i
-                        class={STATES[each.state]?.[0]}
-                        title="{each.name ?? each.id}: {STATES[each.state]?.[1]}"
-                      ></i>
-                    {/each}
-                  </span>
-                {/if}
-              </span>
+              <button
+                type="button"
+                class="row disclosure"
+                aria-expanded={opened === target.id}
+                onclick={() => (opened = opened === target.id ? "" : target.id)}
+              >
+                <Status is={state} {label} />
+                <code class={["cut", { bad: state === "bad" }]}>{target.target}</code>
+              </button>
             </td>
-            <td class="c2 dim">{lastCheck(target)}</td>
+            {#if isClustered}
+              <td class="c1">
+                <span class="cells" role="img" aria-label={label}>
+                  {#each target.nodes as each}
+                    <i
+                      class={STATES[each.state]?.[0]}
+                      title="{each.name}: {STATES[each.state]?.[1]}"
+                    ></i>
+                  {/each}
+                </span>
+              </td>
+            {/if}
+            <td class="flex c1">
+              {#if hasChecks && target.nodes.some((each: Row) => each.addresses.length)}
+                <Timeline {target} nodes={target.nodes} />
+              {:else}<span class={state === "bad" ? "bad" : "dim"}>{label}</span>{/if}
+            </td>
+            <td class={["c2 check", state === "bad" || state === "warn" ? state : "dim"]}>
+              {lastCheck(target.nodes) || "–"}
+            </td>
             <td class="num c1">{rate(load.requests / passed)}</td>
             <td class="num c1 dim">{percent(load.failed, load.requests)}%</td>
             <td class="num c1">{target.weight}</td>
-            <td class="num c2 dim">{total ? Math.round((100 * target.weight) / total) : 0}%</td>
+            <td class="num c2 dim">{total ? Math.round((100 * weightOf(target)) / total) : 0}%</td>
             <td class="num">
               <span class="row actions">
-                {#if state === "bad" || state === "warn"}
-                  <button
-                    type="button"
-                    class="link small wide"
-                    onclick={() => run(target, "PUT", "/healthy")}
-                  >
-                    Mark healthy
-                  </button>
-                {:else if state === "ok"}
-                  <button
-                    type="button"
-                    class="link small wide"
-                    onclick={() => run(target, "PUT", "/unhealthy")}
-                  >
-                    Mark unhealthy
-                  </button>
-                {/if}
                 <button
                   type="button"
                   class="link small"
@@ -163,6 +196,36 @@
               </span>
             </td>
           </tr>
+          {#if opened === target.id}
+            <tr class="opened">
+              <td colspan={isClustered ? 9 : 8}>
+                <ul aria-label="{target.target} on each node">
+                  {#each target.nodes as each (each.id)}
+                    <li>
+                      <b class="m cut">{each.name}</b>
+                      <Timeline {target} nodes={[each]} />
+                      <span class={{ bad: STATES[each.state]?.[0] === "bad" }}>
+                        {lastTransition(each)}
+                      </span>
+                      <span class="dim">
+                        {each.check ? `Last check: ${lastCheck([each])}` : "No active check yet"}
+                      </span>
+                    </li>
+                  {/each}
+                </ul>
+                {#if hasChecks}
+                  {const action = $derived(state === "ok" ? "unhealthy" : "healthy")}
+                  <button
+                    type="button"
+                    class="btn"
+                    onclick={() => run(target, "PUT", `/${action}`)}
+                  >
+                    Mark {action}
+                  </button>
+                {/if}
+              </td>
+            </tr>
+          {/if}
         {/each}
       </tbody>
     </table>
@@ -170,4 +233,9 @@
     <p class="dim">No targets. Services that use this upstream respond with 503.</p>
   {/if}
 </section>
-{#if addresses.length}<TargetTraffic {addresses} unhealthy={unhealthy.flatMap(addressesOf)} />{/if}
+<div class="beside">
+  {#if addresses.length}
+    <TargetTraffic {addresses} unhealthy={unhealthy.flatMap(addressesOf)} />
+  {/if}
+  {#if hasChecks && targets.length}<HealthEvents {targets} />{/if}
+</div>

@@ -28,21 +28,16 @@ export function summary(change: Row): string {
 
 const SOURCES: Record<string, string> = { admin_api: "Admin API", declarative: "File" };
 
-export function author(change: Row): string {
+const TOOLS: Record<string, string> = { deck: "decK", troop: "troop" };
+
+/** The user who has made a change, or else its source. */
+export function person(change: Row): string {
   return change.user ?? SOURCES[change.source] ?? String(change.source ?? "").replaceAll("_", " ");
 }
 
-/** Whether each word is in the summary of a change, its author, or one of its first entities. */
-export function matches(change: Row, search: string): boolean {
-  if (!search) return true;
-  const entities = ((change.first ?? []) as Row[]).flatMap((row) => [noun(row.entity), row.name]);
-  const text = [summary(change), author(change), change.client, ...entities]
-    .join(" ")
-    .toLowerCase();
-  return search
-    .toLowerCase()
-    .split(/\s+/)
-    .every((word) => text.includes(word));
+/** `anna`, `decK · ci-release` */
+export function author(change: Row): string {
+  return [TOOLS[change.tool], change.user].filter(Boolean).join(" · ") || person(change);
 }
 
 export interface Edit {

@@ -1,0 +1,69 @@
+// The health of targets over time. Targets are those of `GET /upstreams/{upstream}?health=1`.
+
+import type { Row } from "../api.svelte";
+import type { TimeRange } from "../range";
+
+export type PastHealth = "ok" | "warn" | "bad" | "unknown";
+
+/** Nodes notice the same thing within this time, in seconds. */
+const TOGETHER = 60;
+
+/** Whether an address was unhealthy at any time of a period. */
+function wasUnhealthy({ transitions = [], state }: Row, from: number, until: number): boolean {
+  if (!transitions.length) return state === "UNHEALTHY";
+  const before = transitions.findLast((each: Row) => each.at < from);
+  if (before ? !before.healthy : transitions[0].healthy) return true;
+  return transitions.some((each: Row) => !each.healthy && each.at >= from && each.at < until);
+}
+
+/** For each part of a time range: `bad` if all addresses were unhealthy on all of these nodes. */
+export function timeline(target: Row, nodes: Row[], range: TimeRange, parts: number): PastHealth[] {
+  const addresses: Row[] = nodes.flatMap((node) => node.addresses);
+  const length = (range.until - range.from) / parts;
+  return Array.from({ length: parts }, (_, at) => {
+    const [from, until] = [range.from + at * length, range.from + (at + 1) * length];
+    // the clocks of the browser and the gateway can differ
+    const end = range.isLive && at === parts - 1 ? Infinity : until;
+    const known = addresses.filter(
+      (each) =>
+        each.state !== "HEALTHCHECKS_OFF" && Math.max(each.known_since, target.created_at) < end,
+    );
+    const unhealthy = known.filter((each) => wasUnhealthy(each, from, end)).length;
+    if (!known.length) return "unknown";
+    return !unhealthy ? "ok" : unhealthy === known.length ? "bad" : "warn";
+  });
+}
+
+export interface HealthEvent {
+  at: number;
+  target: Row;
+  healthy: boolean;
+  cause: string | null;
+  /** The IDs of the nodes that have noticed it. */
+  nodes: Set<string>;
+}
+
+/** When targets became healthy or unhealthy, newest first. */
+export function eventsOf(targets: Row[]): HealthEvent[] {
+  const events = targets.flatMap((target) => {
+    const transitions = (target.nodes as Row[]).flatMap(({ id, addresses }) =>
+      addresses.flatMap((address: Row) =>
+        (address.transitions ?? []).map((each: Row) => ({ ...each, id })),
+      ),
+    );
+    const own: HealthEvent[] = [];
+    for (const { at, healthy, cause, id } of transitions.sort((a, b) => a.at - b.at)) {
+      const last = own.findLast((event) => event.healthy === healthy);
+      if (last && at - last.at < TOGETHER && !last.nodes.has(id)) last.nodes.add(id);
+      else own.push({ at, target, healthy, cause, nodes: new Set([id]) });
+    }
+    return own.reverse();
+  });
+  return events.sort((a, b) => b.at - a.at);
+}
+
+/** `unhealthy: 503`, `marked healthy` */
+export function described({ healthy, cause }: { healthy: boolean; cause: string | null }): string {
+  const state = healthy ? "healthy" : "unhealthy";
+  return cause ? `${state}: ${cause}` : `marked ${state}`;
+}
