@@ -28,6 +28,8 @@ pub enum Readiness {
     Removed,
     /// Changes of other nodes cannot be stored, so the configuration is outdated.
     NotStored,
+    /// PostgreSQL has changes that the node can't read, so the configuration is outdated.
+    NotFollowing,
     /// The store's file was deleted: requests are handled with the configuration in memory, but
     /// changes are rejected.
     NoStore,
@@ -46,6 +48,7 @@ impl Readiness {
             Self::Joining => "waiting for the configuration of the cluster",
             Self::Removed => "the node was removed from the cluster",
             Self::NotStored => "changes of other nodes cannot be stored; the log has the reason",
+            Self::NotFollowing => "changes of other nodes cannot be read from PostgreSQL",
             Self::NoStore => {
                 "the configuration store was deleted: save the configuration, restart the node, \
                     and load the configuration again"
@@ -66,7 +69,7 @@ pub trait RunningNode: Send + Sync {
     fn readiness(&self) -> Readiness;
 
     /// Why the node may lack changes that other nodes have made, such as those of users.
-    fn outdated(&self) -> Option<&'static str> {
+    fn outdated(&self) -> Option<String> {
         None
     }
 
@@ -74,8 +77,13 @@ pub trait RunningNode: Send + Sync {
     /// ends it.
     fn drain(&self, draining: bool);
 
-    /// Whether the store can be written and its file still exists.
+    /// Whether PostgreSQL responds, or the store's file still exists.
     fn store_reachable(&self) -> bool;
+
+    /// Why the store can't be used.
+    fn store_problem(&self) -> Option<String> {
+        None
+    }
 
     /// Stored rows that this version cannot read, so that they are not in effect: entity, ID and
     /// reason.

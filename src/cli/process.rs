@@ -287,6 +287,7 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<()> {
         Readiness::Joining,
         Readiness::Removed,
         Readiness::NotStored,
+        Readiness::NotFollowing,
         Readiness::NoStore,
         Readiness::RejectsAll,
     ];

@@ -40,8 +40,11 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// Why the node isn't synchronized with its cluster, unless it is or has none.
+    /// Why the node isn't synchronized with the other nodes, unless it is or there are none.
     fn out_of_sync(&self) -> Option<Readiness> {
+        if let Some(postgres) = &self.postgres {
+            return postgres.behind().map(|_| Readiness::NotFollowing);
+        }
         let replication = self.replication.as_ref();
         let replication = replication.filter(|replication| !replication.is_ready())?;
         let overview = replication.overview();
@@ -89,12 +92,17 @@ impl RunningNode for LocalNode {
         }
     }
 
-    fn outdated(&self) -> Option<&'static str> {
-        match &self.postgres {
-            Some(postgres) => (!postgres.has_caught_up())
-                .then_some("it could not read PostgreSQL since its start; the log has the reason"),
-            None => self.out_of_sync().map(Readiness::message),
+    fn outdated(&self) -> Option<String> {
+        if let Some(postgres) = &self.postgres {
+            if let Some(error) = postgres.behind() {
+                return Some(error.to_string());
+            }
+            if !postgres.has_caught_up() {
+                let reason = "it could not read PostgreSQL since its start; the log has the reason";
+                return Some(reason.to_owned());
+            }
         }
+        Some(self.out_of_sync()?.message().to_owned())
     }
 
     fn drain(&self, draining: bool) {
@@ -107,8 +115,15 @@ impl RunningNode for LocalNode {
 
     fn store_reachable(&self) -> bool {
         match &self.postgres {
-            Some(postgres) => postgres.is_available(),
+            Some(postgres) => postgres.is_reachable(),
             None => self.store.file_exists(),
+        }
+    }
+
+    fn store_problem(&self) -> Option<String> {
+        match &self.postgres {
+            Some(postgres) => Some(postgres.behind().or(postgres.problem())?.to_string()),
+            None => (!self.store.file_exists()).then(|| Readiness::NoStore.message().to_owned()),
         }
     }
 

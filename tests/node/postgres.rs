@@ -172,6 +172,9 @@ fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
     node.admin.add("/consumers", json!({"username": "anna"}));
     server.query("CREATE TABLE backup AS TABLE troop_state");
     node.admin.add("/consumers", json!({"username": "ben"}));
+    node.admin
+        .patch("/consumers/ben", json!({"custom_id": "1"}))
+        .expect(200);
     server.query(
         "DELETE FROM troop_state; INSERT INTO troop_state TABLE backup; \
          DELETE FROM troop_entities WHERE fields->>'username' = 'ben'; \
@@ -186,6 +189,18 @@ fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
         rejected.text()
     );
     assert_eq!(node.admin.get("/consumers/ben").status, 200);
+    // a restore alone must not take all nodes out
+    assert_eq!(node.status.get("/status/ready").status, 200);
+
+    // the database still has an earlier version than the node
+    let other = server.node(&[]);
+    other.admin.delete("/consumers/anna").expect(204);
+    wait_for("the node is not ready", || {
+        node.status.responds_with(503, "/status/ready")
+    });
+    let reason = node.status.get("/status/ready").text();
+    assert!(reason.contains("was changed since"), "{reason}");
+    assert_eq!(node.admin.get("/consumers/anna").status, 503);
     // after a restart, the database decides
     let node = node.restart();
     assert_eq!(node.admin.get("/consumers/ben").status, 404);

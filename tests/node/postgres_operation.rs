@@ -60,6 +60,50 @@ fn the_database_is_encrypted_with_a_key_that_can_be_replaced() {
     let reason = refused.text();
     assert!(reason.contains("add it to encryption_keys"), "{reason}");
     assert!(outdated.log().contains("which is missing"));
+    assert_eq!(outdated.admin.get("/consumers").status, 503);
+    let ready = outdated.status.get("/status/ready").expect(503);
+    assert!(ready.to_string().contains("which is missing"), "{ready}");
+    let status = outdated.status.get("/status").expect(200);
+    assert_eq!(status["database"]["reachable"], true);
+    assert!(!outdated.run(&["health"]).success);
+
+    // it recovers when it can read the database again
+    drop(latest);
+    let _node = node.restart_with(&[("encryption_keys", format!("{old}, {new}"))]);
+    wait_for("the node has caught up", || {
+        outdated.admin.is_ok("/consumers/ben")
+    });
+    assert_eq!(outdated.status.get("/status/ready").status, 200);
+}
+
+#[test]
+fn all_nodes_stay_ready_while_a_key_is_replaced_as_documented() {
+    let (old, new) = ("o".repeat(32), "n".repeat(32));
+    let server = PostgresServer::start();
+    let start = || server.node(&[("encryption_keys", &old)]);
+    let (mut one, mut other) = (start(), start());
+    let steps = [format!("{old}, {new}"), format!("{new}, {old}"), new];
+    for (number, keys) in steps.iter().flat_map(|keys| [keys, keys]).enumerate() {
+        let done = |log: String| log.matches("uses the first of encryption_keys").count();
+        wait_for("the node has encrypted everything", || {
+            done(one.log()) > number / 2
+        });
+        (other, one) = (
+            one.restart_with(&[("encryption_keys", keys.clone())]),
+            other,
+        );
+        wait_for("the node has encrypted everything again", || {
+            done(other.log()) > number / 2 + 1
+        });
+        for (writer, reader, name) in [(&one, &other, "anna"), (&other, &one, "ben")] {
+            let path = format!("/consumers/{name}-{number}");
+            writer.admin.put(&path, json!({})).expect(200);
+            wait_for("the other node follows", || reader.admin.is_ok(&path));
+        }
+    }
+    for node in [one, other] {
+        assert!(!node.log().contains("cannot follow"));
+    }
 }
 
 /// Raises the error of a server whose disk is full.
@@ -96,6 +140,9 @@ fn a_database_that_refuses_changes_is_the_reason_for_503() {
             added.status == 503 && added.text().contains(reason)
         });
         assert_eq!(node.admin.get("/status/ready").status, 200);
+        wait_for("the alert gives the reason", || {
+            node.admin.get("/alerts").text().contains(reason)
+        });
         server.query(accept);
         server.query("SELECT pg_reload_conf()");
         wait_for("changes are accepted again", || add().status == 201);

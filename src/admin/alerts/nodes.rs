@@ -70,14 +70,13 @@ pub fn targets(
 
 /// Nodes that can't store changes.
 pub fn stores(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
-    let failing = reports.iter().filter(|(_, report)| !report.is_writable);
-    let alerts = failing.map(|(node, _)| {
+    let alerts = reports.iter().filter_map(|(node, report)| {
+        let reason = report.store_problem.clone()?;
         let mut alert = Alert::new(AlertRule::Store, AlertEntity::node(node), known);
         alert.severity = AlertSeverity::Failing;
         alert.message = format!("{} can't store changes", node.name);
-        let detail = "requests are handled, but changes are rejected; the log has the reason";
-        alert.detail = Some(detail.to_owned());
-        alert
+        alert.detail = Some(reason);
+        Some(alert)
     });
     alerts.collect()
 }
@@ -254,7 +253,6 @@ mod tests {
 
     fn unhealthy(is_available: bool) -> NodeReport {
         NodeReport {
-            is_writable: true,
             upstreams: vec![UnhealthyUpstream {
                 id: Uuid::from_u128(1),
                 is_available,
@@ -272,10 +270,7 @@ mod tests {
         let upstream = Row::new(Upstream::entity(), Uuid::from_u128(1), body);
         let catalog = Catalog::of([upstream.into()]);
         let known = AlertList::default();
-        let healthy = NodeReport {
-            is_writable: true,
-            ..NodeReport::default()
-        };
+        let healthy = NodeReport::default();
         for (reports, severity, message) in [
             (
                 vec![(node("a"), unhealthy(true)), (node("b"), healthy)],
@@ -296,9 +291,14 @@ mod tests {
 
     #[test]
     fn a_store_that_fails_is_an_alert_at_once() {
-        let reports = [(node("a"), NodeReport::default())];
+        let report = NodeReport {
+            store_problem: Some("it is full".to_owned()),
+            ..NodeReport::default()
+        };
+        let reports = [(node("a"), report)];
         let alerts = stores(&reports, &AlertList::default());
         assert_eq!(alerts[0].message, "gw-a can't store changes");
+        assert_eq!(alerts[0].detail.as_deref(), Some("it is full"));
         assert!(stores(&[(node("a"), unhealthy(true))], &AlertList::default()).is_empty());
     }
 

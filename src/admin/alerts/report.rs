@@ -26,8 +26,8 @@ pub struct ReportQuery;
 /// The report of a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Whether changes of the configuration can be stored.
-    pub is_writable: bool,
+    /// Why changes of the configuration can't be stored.
+    pub store_problem: Option<String>,
     /// All routes with recent requests.
     pub routes: Vec<(Uuid, RouteTraffic)>,
     /// Upstreams with unhealthy targets.
@@ -72,7 +72,7 @@ impl NodeQuery for ReportQuery {
 
     fn respond(self, context: &AdminContext) -> NodeReport {
         NodeReport {
-            is_writable: context.running.store_reachable(),
+            store_problem: context.running.store_problem(),
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),

@@ -125,6 +125,11 @@ async fn ready(call: AdminRequest) -> AdminResult {
         let global: Vec<_> = global.map(ToString::to_string).collect();
         message = format!("{message}: {}", global.join("; "));
     }
+    if readiness == Readiness::NotFollowing
+        && let Some(reason) = running.store_problem()
+    {
+        message = format!("{message}: {reason}");
+    }
     Ok(AdminResponse::message(status, message))
 }
 

@@ -47,6 +47,13 @@ pub enum PostgresError {
             db_export`"
     )]
     LostChanges,
+    /// The same, and it was changed since.
+    #[error(
+        "the database lacks changes that this node has and was changed since, as if an older \
+            backup had been restored. Restart this node to use the database's configuration. To \
+            keep this node's, save it first with `troop config db_export`"
+    )]
+    Diverged,
     #[error("cannot read {entity} {id} in the database: {source}")]
     Undecryptable {
         entity: String,
@@ -113,6 +120,11 @@ impl PostgresError {
     /// Whether the server still responds to queries that change nothing.
     pub fn prevents_writes(&self) -> bool {
         matches!(self, Self::ReadOnly { .. } | Self::Full { .. })
+    }
+
+    /// Whether a node that gets this error when it reads new changes has stopped following them.
+    pub fn prevents_following(&self) -> bool {
+        !self.is_transient() && !matches!(self, Self::Locked | Self::LostChanges)
     }
 
     /// Whether another attempt may succeed on a new connection, which may lead to another server.

@@ -16,6 +16,10 @@ pub struct PostgresHealth {
     /// Whether a task notices when PostgreSQL is available again.
     is_watched: AtomicBool,
     has_caught_up: AtomicBool,
+    /// Why the node can't read changes that the database has.
+    behind: Mutex<Option<PostgresError>>,
+    /// The database's time when the node last read it, in milliseconds since the Unix epoch.
+    read_at: Mutex<Option<i64>>,
 }
 
 struct Outage {
@@ -26,8 +30,41 @@ struct Outage {
 }
 
 impl PostgresHealth {
-    pub fn is_available(&self) -> bool {
-        self.outage.lock().is_none()
+    /// Whether PostgreSQL responds, even if it can't be used.
+    pub fn is_reachable(&self) -> bool {
+        !self
+            .problem()
+            .is_some_and(|error| error.is_lost_connection())
+    }
+
+    /// Why PostgreSQL can't be used.
+    pub fn problem(&self) -> Option<PostgresError> {
+        let outage = self.outage.lock();
+        outage.as_ref().map(|outage| outage.error.clone())
+    }
+
+    /// Why the node can't read changes that it knows the database to have. This outlasts outages.
+    pub fn behind(&self) -> Option<PostgresError> {
+        self.behind.lock().clone()
+    }
+
+    /// The database has changes that can't be read. Commands and nodes that are starting fail or
+    /// read everything instead.
+    pub(super) fn fell_behind(&self, error: &PostgresError) {
+        if self.is_watched.load(Ordering::Relaxed)
+            && self.behind.lock().replace(error.clone()).is_none()
+        {
+            tracing::error!(%error, "cannot follow the changes of other nodes; this node is not \
+                ready, and its Admin API is closed");
+        }
+    }
+
+    pub(super) fn read_at(&self) -> Option<i64> {
+        *self.read_at.lock()
+    }
+
+    pub(super) fn set_read_at(&self, time: i64) {
+        *self.read_at.lock() = Some(time);
     }
 
     /// Whether the node has had the database's configuration since its start, not only its copy.
@@ -38,6 +75,9 @@ impl PostgresHealth {
     /// The database's configuration is in effect on this node.
     pub(super) fn caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Release);
+        if self.behind.lock().take().is_some() {
+            tracing::info!("following the changes of other nodes again");
+        }
     }
 
     /// The version that is in effect on this node.
@@ -73,6 +113,13 @@ impl PostgresHealth {
     /// PostgreSQL responds.
     pub(super) fn reached(&self) {
         self.recover_from(PostgresError::is_lost_connection);
+    }
+
+    /// The database has the same version as this node, for example after another restore.
+    pub(super) fn matches(&self) {
+        self.recover_from(|error| {
+            matches!(error, PostgresError::LostChanges | PostgresError::Diverged)
+        });
     }
 
     /// Changes were read, but not written.
@@ -141,9 +188,9 @@ mod tests {
     #[test]
     fn changes_fail_immediately_only_during_known_outages() {
         let health = PostgresHealth::default();
-        assert!(health.is_available());
+        assert!(health.is_reachable());
         health.failed(&unavailable());
-        assert!(!health.is_available());
+        assert!(!health.is_reachable());
         assert_eq!(health.known_outage(Duration::ZERO), None);
         health.watch();
         assert_eq!(health.known_outage(Duration::ZERO), Some(unavailable()));
@@ -162,8 +209,8 @@ mod tests {
         health.failed(&PostgresError::Full { server });
         health.reached();
         health.read();
-        assert!(!health.is_available());
+        assert!(health.problem().is_some() && health.is_reachable());
         health.written();
-        assert!(health.is_available());
+        assert_eq!(health.problem(), None);
     }
 }

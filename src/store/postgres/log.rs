@@ -183,6 +183,27 @@ pub async fn commit_at(
     })
 }
 
+/// Whether a database that lacks changes of a node also has some that the node lacks. `read_at` is
+/// the database's time when the node last read it, if it has since its start.
+pub async fn has_diverged(
+    server: &PostgresServer,
+    connection: &mut PgConnection,
+    known: Position,
+    latest: Position,
+    read_at: Option<i64>,
+) -> Result<bool, PostgresError> {
+    if known.database == latest.database && known.version <= latest.version {
+        return Ok(true);
+    }
+    // a backup only has changes from before the node's last read; 1 ms makes up for rounding
+    let query = sqlx::query_scalar(
+        "SELECT EXISTS (SELECT FROM troop_changes \
+         WHERE version = $1 AND extract(epoch FROM at) * 1000 > $2::bigint + 1)",
+    );
+    let query = query.bind(latest.version).bind(read_at.unwrap_or(0));
+    server.within(query.fetch_one(connection)).await
+}
+
 /// All entities.
 async fn everything(
     server: &PostgresServer,

@@ -239,17 +239,47 @@ impl PostgresStore {
         let begin = sqlx::raw_sql(begin).execute(&mut *connection);
         server.within(begin).await?;
         let state = log::state(server, connection, lock).await?;
-        schema::check_last(&state.migration)?;
-        let mut new = log::changes_since(server, connection, known, state.position).await?;
-        if new.is_none() && state.is_replica {
-            // it may still receive them
-            let server = server.name.clone();
-            return Err(PostgresError::ReadOnly { server });
+        let new = self.read_changes(server, connection, known, &state).await;
+        match &new {
+            Ok(_) => self.health.set_read_at(state.now),
+            Err(error) if error.prevents_following() && known != Some(state.position) => {
+                self.health.fell_behind(error);
+            }
+            Err(_) => {}
         }
-        if let Some(new) = &mut new
-            && new.complete
-            && self.history_limits.is_some()
-        {
+        let new = new?;
+        if !lock {
+            let end = sqlx::raw_sql("COMMIT").execute(connection);
+            server.within(end).await?;
+        }
+        Ok(new)
+    }
+
+    /// The changes up to `state`. Call it in the transaction that has read it.
+    async fn read_changes(
+        &self,
+        server: &PostgresServer,
+        connection: &mut PgConnection,
+        known: Option<Position>,
+        state: &log::DatabaseState,
+    ) -> Result<NewChanges, PostgresError> {
+        schema::check_last(&state.migration)?;
+        let latest = state.position;
+        let Some(mut new) = log::changes_since(server, connection, known, latest).await? else {
+            if state.is_replica {
+                // it may still receive them
+                let server = server.name.clone();
+                return Err(PostgresError::ReadOnly { server });
+            }
+            let read_at = self.health.read_at();
+            if let Some(known) = known
+                && log::has_diverged(server, connection, known, latest, read_at).await?
+            {
+                return Err(PostgresError::Diverged);
+            }
+            return Err(PostgresError::LostChanges);
+        };
+        if new.complete && self.history_limits.is_some() {
             // the node's history stays if it certainly is the beginning of the database's
             let mut after = None;
             if let Some(known) = known {
@@ -258,11 +288,7 @@ impl PostgresStore {
             }
             new.history = Some(history::read(server, connection, after).await?);
         }
-        if !lock {
-            let end = sqlx::raw_sql("COMMIT").execute(connection);
-            server.within(end).await?;
-        }
-        new.ok_or(PostgresError::LostChanges)
+        Ok(new)
     }
 
     /// The same on the session's connection, with more attempts if the server is restarting.
@@ -298,7 +324,7 @@ impl PostgresStore {
     /// What a node starts with. The database decides, even if this node has later changes.
     async fn read_first(&self, session: &mut DatabaseSession) -> Result<NewChanges, PostgresError> {
         match self.read_patiently(session, false).await {
-            Err(PostgresError::LostChanges) => {
+            Err(PostgresError::LostChanges | PostgresError::Diverged) => {
                 tracing::warn!(
                     "the database lacks changes that this node has, as if an older backup had been \
                         restored; using the database's configuration"

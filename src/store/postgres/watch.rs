@@ -98,6 +98,7 @@ async fn check(
     let has_changed = health.position() != Some(state.position);
     if !has_changed {
         health.caught_up();
+        health.matches();
     }
     health.reached();
     let behind = state.now - (asked + answered) / 2;
