@@ -36,6 +36,20 @@ spec:
           annotations:
             summary: "{{ $labels.instance }} cannot write to its disk"
             description: The node still serves requests, but rejects configuration changes. Check whether the disk is full. The log has the reason.
+        - alert: TroopDatastoreUnreachable
+          expr: kong_datastore_reachable{job="troop"} == 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.instance }} cannot reach its configuration store"
+            description: PostgreSQL does not respond, or the store's file was deleted. The node still serves requests, but rejects configuration changes and misses those of other nodes.
+        - alert: TroopStoreUnusable
+          expr: troop_alerts{job="troop",rule="store"} == 1 unless on (job, instance) kong_datastore_reachable{job="troop"} == 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.name }} cannot use its configuration store"
+            description: The node rejects configuration changes, and is not ready if it cannot read those of other nodes. GET /alerts or GET /status/ready has the reason.
         - alert: TroopStoreErrors
           expr: increase(troop_store_errors_total{job="troop"}[15m]) > 3
           labels: {severity: warning}
