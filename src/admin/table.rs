@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::admin::body::AcceptedFormats;
 use crate::admin::request::AdminRequest;
-use crate::admin::response::AdminResult;
+use crate::admin::response::{AdminResponse, AdminResult};
 
 /// Handles a method of an endpoint.
 pub type MethodHandler =
@@ -36,6 +36,9 @@ pub struct Endpoint {
     /// Whether requests only read and change the configuration. They can be tried, be part of a
     /// batch, and depend on the version of an entity.
     pub is_transactional: bool,
+    /// Whether it only says that Troop lacks a feature of Kong. This needs no permission, as
+    /// clients such as decK rely on the response.
+    pub is_unsupported: bool,
     methods: BTreeMap<&'static str, MethodHandler>,
 }
 
@@ -114,6 +117,21 @@ impl EndpointTable {
     /// Declares that requests at this path only read and change the configuration.
     pub fn make_transactional(&mut self, pattern: &str) {
         self.endpoint(pattern).is_transactional = true;
+    }
+
+    /// Rejects these methods of a path for all users, because Troop lacks a feature of Kong.
+    pub fn unsupported(
+        &mut self,
+        pattern: &str,
+        methods: &[&'static str],
+        status: u16,
+        message: &'static str,
+    ) {
+        let reject = handler(move |_| async move { Err(AdminResponse::message(status, message)) });
+        let endpoint = self.endpoint(pattern);
+        endpoint.is_unsupported = true;
+        let methods = methods.iter().map(|method| (*method, Arc::clone(&reject)));
+        endpoint.methods = methods.collect();
     }
 
     /// Reads the bodies of DELETE requests at this path.
@@ -271,7 +289,6 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::response::AdminResponse;
 
     fn table(patterns: &[&str]) -> EndpointTable {
         let mut table = EndpointTable::default();

@@ -216,7 +216,9 @@ async fn api_response(
     let Some(handler) = endpoint.handler(request.method()) else {
         return Err(AdminResponse::method_not_allowed());
     };
-    if let Some(user) = sender {
+    if let Some(user) = sender
+        && !endpoint.is_unsupported
+    {
         let catalog = service.context.catalog.load();
         user.authorize(request.method(), &endpoint.pattern, &params, &catalog)?;
     }
@@ -266,7 +268,9 @@ async fn api_response(
     // the client decides how long its body takes, and the users may have changed since its headers
     let (user, before) = authenticate(request, service).await?;
     sender.clone_from(&user);
-    if let Some(user) = &user {
+    if let Some(user) = &user
+        && !endpoint.is_unsupported
+    {
         user.authorize(request.method(), &endpoint.pattern, &params, &before)?;
     }
     let admission = service.has_users.then(|| Admission {

@@ -60,13 +60,21 @@ fn every_endpoint_needs_a_token_and_a_permission() {
     let role = json!({"name": "nothing"});
     root.send("POST", "/rbac/roles", role).expect(201);
     let nobody = add_user(&node, Some(&root), "nobody", "nothing");
+    let unsupported = Regex::new("/filter-chains|^/routes/none/filters/|^/clustering/");
+    let unsupported = unsupported.expect("a regex");
     let variable = Regex::new(r"\{\w+\}").expect("a regex");
     for pattern in endpoints(&root) {
         let path = variable.replace_all(&pattern, "none");
         let options = node.admin.send("OPTIONS", &path, &[], "");
         let methods = options.header("allow").expect("methods").to_owned();
         for method in methods.split(", ").filter(|method| *method != "OPTIONS") {
-            for (token, status) in [(None, 401), (Some(&nobody.token), 403)] {
+            // decK relies on these responses
+            let rejected = match &*path {
+                "/status/dns" => 501,
+                path if unsupported.is_match(path) => 400,
+                _ => 403,
+            };
+            for (token, status) in [(None, 401), (Some(&nobody.token), rejected)] {
                 let headers = token.map(|token| ("Kong-Admin-Token", token.as_str()));
                 let headers: Vec<_> = headers.into_iter().collect();
                 let response = node.admin.send(method, &path, &headers, "");

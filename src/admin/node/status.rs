@@ -10,7 +10,8 @@ use crate::admin::table::{EndpointTable, handler};
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/status", "GET", handler(status));
-    table.set("/status/dns", "GET", handler(dns));
+    let legacy = "not implemented with the legacy DNS client";
+    table.unsupported("/status/dns", &["GET"], 501, legacy);
     table.put(
         "/status/ready",
         [("GET", handler(ready)), ("POST", handler(drain))],
@@ -101,13 +102,6 @@ fn size(bytes: u64, query: &QueryParams) -> Result<Value, AdminResponse> {
         }
     };
     Ok(format!("{:.scale$} {name}", bytes as f64 / divisor).into())
-}
-
-async fn dns(_: AdminRequest) -> AdminResult {
-    Err(AdminResponse::message(
-        501,
-        "not implemented with the legacy DNS client",
-    ))
 }
 
 async fn ready(call: AdminRequest) -> AdminResult {

@@ -4,6 +4,8 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
 
+const DISABLED: &str = "this endpoint is only available when wasm is enabled";
+
 pub fn endpoints(table: &mut EndpointTable) {
     let collections = [
         "/filter-chains",
@@ -11,25 +13,18 @@ pub fn endpoints(table: &mut EndpointTable) {
         "/routes/{routes}/filter-chains",
     ];
     for path in collections {
-        table.put(path, [("GET", handler(reject)), ("POST", handler(reject))]);
-        let methods = ["GET", "PUT", "PATCH", "DELETE"].map(|method| (method, handler(reject)));
-        table.put(&format!("{path}/{{filter_chains}}"), methods);
+        table.unsupported(path, &["GET", "POST"], 400, DISABLED);
+        let element = format!("{path}/{{filter_chains}}");
+        table.unsupported(&element, &["GET", "PUT", "PATCH", "DELETE"], 400, DISABLED);
     }
     for path in [
         "/routes/{routes}/filters/all",
         "/routes/{routes}/filters/enabled",
         "/routes/{routes}/filters/disabled",
     ] {
-        table.set(path, "GET", handler(reject));
+        table.unsupported(path, &["GET"], 400, DISABLED);
     }
     table.set("/schemas/filters/{name}", "GET", handler(schema));
-}
-
-async fn reject(_: AdminRequest) -> AdminResult {
-    Err(AdminResponse::message(
-        400,
-        "this endpoint is only available when wasm is enabled",
-    ))
 }
 
 async fn schema(call: AdminRequest) -> AdminResult {
