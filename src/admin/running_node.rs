@@ -33,6 +33,8 @@ pub enum Readiness {
     /// The store's file was deleted: requests are handled with the configuration in memory, but
     /// changes are rejected.
     NoStore,
+    /// The user of the setting `password` doesn't exist yet.
+    NoFirstUser,
     /// The node can't use a plugin that applies to all requests, so it rejects them.
     RejectsAll,
     /// The node was told not to accept new traffic.
@@ -53,6 +55,7 @@ impl Readiness {
                 "the configuration store was deleted: save the configuration, restart the node, \
                     and load the configuration again"
             }
+            Self::NoFirstUser => "creating the first user of the Admin API",
             Self::RejectsAll => {
                 "all requests are rejected because this node can't use a plugin that applies to \
                     them"

@@ -77,7 +77,7 @@ fn open_log(settings: &Settings) -> anyhow::Result<File> {
 fn has_started(process: &Child, settings: &Settings) -> bool {
     let running = pid_file::running(settings);
     matches!(running, Ok(Some(pid)) if u32::try_from(pid) == Ok(process.id()))
-        && must_not_be(settings, &[Readiness::Joining]).is_ok()
+        && must_not_be(settings, &[Readiness::Joining, Readiness::NoFirstUser]).is_ok()
 }
 
 /// What a process that has ended wrote to the log.

@@ -289,6 +289,7 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<()> {
         Readiness::NotStored,
         Readiness::NotFollowing,
         Readiness::NoStore,
+        Readiness::NoFirstUser,
         Readiness::RejectsAll,
     ];
     must_not_be(settings, &unhealthy)

@@ -4,25 +4,74 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use schema::{EntityType, Object, json};
+use tokio::sync::watch;
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
 use crate::admin::AdminContext;
 use crate::admin::access::is_set_up;
 use crate::admin::access::roles::BuiltInRole;
-use crate::catalog::Change;
+use crate::catalog::{Catalog, Change};
 use crate::model::{RbacUser, RbacUserRole};
+use crate::settings::Settings;
 
 /// The name that Kong gives to this user.
 const NAME: &str = "kong_admin";
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How many failures are normal while a cluster starts: its configuration isn't there yet, or
-/// another node creates the user at the same time.
+/// How many failures are normal while a cluster starts: a node still merges its configuration, or
+/// another one creates the user at the same time.
 const QUIET_FAILURES: u32 = 10;
+/// How long a node without a cluster waits for the user before it opens its ports.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether the node still waits for the user before it is ready.
+#[derive(Clone)]
+pub struct FirstUser {
+    is_awaited: watch::Sender<bool>,
+}
+
+impl FirstUser {
+    pub fn new(settings: &Settings) -> Self {
+        let is_awaited = watch::Sender::new(settings.password.is_some());
+        Self { is_awaited }
+    }
+
+    pub fn is_pending(&self, catalog: &Catalog) -> bool {
+        *self.is_awaited.borrow() && !is_set_up(catalog)
+    }
+
+    /// Waits until the user exists, or can't be created for now.
+    pub async fn wait(&self) {
+        // only fails without a sender
+        let _ = self.is_awaited.subscribe().wait_for(|is| !*is).await;
+    }
+
+    /// Starts creating the user, if the settings have a password.
+    pub async fn start(&self, context: &Arc<AdminContext>, settings: &Settings) {
+        let Some(password) = settings.password.clone() else {
+            return;
+        };
+        let (own, is_awaited) = (Arc::clone(context), self.is_awaited.clone());
+        actix_rt::spawn(async move {
+            create(&own, &password, &is_awaited).await;
+            is_awaited.send_replace(false);
+        });
+        // in a cluster, this node must first know whether there are users
+        if context.cluster.is_none() {
+            let _ = timeout(START_TIMEOUT, self.wait()).await;
+        }
+    }
+}
 
 /// Creates the user unless there is one with a role. Retries until it succeeds.
-pub async fn create(context: Arc<AdminContext>, password: String) {
+async fn create(context: &AdminContext, password: &str, is_awaited: &watch::Sender<bool>) {
+    if let Some(cluster) = &context.cluster
+        && cluster.handle().ready().await.is_err()
+    {
+        return;
+    }
     // the same on all nodes of a cluster, which start at the same time
     let id = Uuid::new_v5(&Uuid::NAMESPACE_OID, b"troop first user");
     let Some(role) = BuiltInRole::find("super-admin") else {
@@ -56,6 +105,8 @@ pub async fn create(context: Arc<AdminContext>, password: String) {
                 failures += 1;
                 if failures % QUIET_FAILURES == 0 {
                     tracing::warn!(%error, "cannot create the first user of the Admin API yet");
+                    // a store that rejects changes must not keep the proxy out of service
+                    is_awaited.send_replace(false);
                 }
                 tokio::time::sleep(PAUSE).await;
             }

@@ -12,6 +12,7 @@ use crate::actors::replication::Replication;
 use crate::admin::running_node::{ConnectionCounts, Readiness, RunningNode};
 use crate::catalog::Catalog;
 use crate::metrics::Metrics;
+use crate::node::first_user::FirstUser;
 use crate::plugin::unusable::{PluginProblem, PluginProblems};
 use crate::proxy::server::ConnectionCounters;
 use crate::snapshot::Snapshot;
@@ -31,6 +32,7 @@ pub struct LocalNode {
     pub replication: Option<Arc<Replication>>,
     /// Whether the node was told not to accept new traffic.
     pub draining: AtomicBool,
+    pub first_user: FirstUser,
     pub store: Arc<StoreHealth>,
     /// `None` if the node doesn't share a database with others.
     pub postgres: Option<Arc<PostgresHealth>>,
@@ -40,6 +42,14 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
+    /// Why the node's configuration is incomplete, if it is.
+    fn incomplete(&self) -> Option<Readiness> {
+        self.out_of_sync().or_else(|| {
+            let is_pending = self.first_user.is_pending(&self.catalog.load());
+            is_pending.then_some(Readiness::NoFirstUser)
+        })
+    }
+
     /// Why the node isn't synchronized with the other nodes, unless it is or there are none.
     fn out_of_sync(&self) -> Option<Readiness> {
         if let Some(postgres) = &self.postgres {
@@ -79,7 +89,7 @@ impl RunningNode for LocalNode {
             Readiness::NoStore
         } else if self.dbless && !self.catalog.load().is_configured() {
             Readiness::NoConfiguration
-        } else if let Some(readiness) = self.out_of_sync() {
+        } else if let Some(readiness) = self.incomplete() {
             readiness
         } else if self
             .plugin_problems()
@@ -102,7 +112,7 @@ impl RunningNode for LocalNode {
                 return Some(reason.to_owned());
             }
         }
-        Some(self.out_of_sync()?.message().to_owned())
+        Some(self.incomplete()?.message().to_owned())
     }
 
     fn drain(&self, draining: bool) {

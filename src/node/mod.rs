@@ -137,16 +137,12 @@ pub fn run(settings: Settings, started: impl FnOnce() + 'static) -> Result<(), S
                 ssl = listen.ssl, "listening")
             });
         }
-        match node.readiness() {
-            None => started(),
-            Some(mut ready) => {
-                actix_rt::spawn(async move {
-                    if ready.wait_for(|ready| *ready).await.is_ok() {
-                        started();
-                    }
-                });
+        let ready = node.ready();
+        actix_rt::spawn(async move {
+            if ready.await {
+                started();
             }
-        }
+        });
         Ok(node.serve().await)
     });
     if matches!(ended, Ok(false)) {

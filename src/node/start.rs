@@ -14,8 +14,7 @@ use nix::unistd::geteuid;
 use parking_lot::Mutex;
 use schema::validate::UnknownName;
 use tokio::sync::mpsc;
-use tokio::sync::watch;
-use tokio::time::{Instant, interval_at, timeout};
+use tokio::time::{Instant, interval_at};
 
 use crate::actors::authority::{Authority, Dbless};
 use crate::actors::catalog::{Configuration, PublishSnapshot, load};
@@ -47,7 +46,7 @@ use crate::node::crash::Crash;
 use crate::node::database;
 use crate::node::declared::{DeclaredConfig, store_declared};
 use crate::node::encrypt_again::encrypt_again;
-use crate::node::first_user;
+use crate::node::first_user::FirstUser;
 use crate::node::local_node::{LocalNode, watch};
 use crate::node::metrics::NodeMetrics;
 use crate::node::pid_file::PidFile;
@@ -79,9 +78,6 @@ const APPLY_BUCKETS: &[f64] = &[
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 ];
 
-/// How long the start waits for the first user of the Admin API.
-const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// How long to wait for requests to the Admin API and status API when the node stops.
 const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -107,6 +103,7 @@ pub struct Node {
     save_usage: Arc<SaveUsage>,
     redis: RedisConnections,
     replication: Option<Arc<Replication>>,
+    first_user: FirstUser,
     /// Detects crashes.
     _crash: Crash,
     /// The actors' thread. Runs as long as the node.
@@ -342,12 +339,14 @@ impl Node {
 
         let shares = descriptors::share();
         let counters = Arc::new(ConnectionCounters::new(shares.clients));
+        let first_user = FirstUser::new(&settings);
         let running = Arc::new(LocalNode {
             counters: Arc::clone(&counters),
             catalog: configuration.current(),
             dbless,
             replication: replication.clone(),
             draining: AtomicBool::new(false),
+            first_user: first_user.clone(),
             store: Arc::clone(&writing),
             postgres: postgres.as_ref().map(|postgres| postgres.health()),
             snapshot: Arc::clone(&snapshot),
@@ -415,14 +414,7 @@ impl Node {
             let again = encrypt_again(Arc::clone(&encrypted), postgres.clone(), keys);
             actix_rt::spawn(again);
         }
-        if let Some(password) = settings.password.clone() {
-            let creating = first_user::create(Arc::clone(&context), password);
-            let creating = actix_rt::spawn(creating);
-            // in a cluster, this node must first know whether there are users
-            if replication.is_none() {
-                let _ = timeout(FIRST_USER_TIMEOUT, creating).await;
-            }
-        }
+        first_user.start(&context, &settings).await;
         if let Some(warning) = context.options.access.warning(&context.catalog.load()) {
             tracing::warn!("{warning}");
         }
@@ -506,6 +498,7 @@ impl Node {
             save_usage,
             redis,
             replication,
+            first_user,
             _crash: crash,
             actors,
             admin: context,
@@ -517,11 +510,17 @@ impl Node {
         })
     }
 
-    /// Becomes true when a cluster node has the cluster's configuration.
-    pub fn readiness(&self) -> Option<watch::Receiver<bool>> {
-        self.replication
-            .as_ref()
-            .map(|replication| replication.readiness())
+    /// Waits until the node has its cluster's configuration and its first user. Returns false if
+    /// it stops before.
+    pub fn ready(&self) -> impl Future<Output = bool> + use<> {
+        let (replication, first_user) = (self.replication.clone(), self.first_user.clone());
+        async move {
+            first_user.wait().await;
+            match replication {
+                Some(replication) => replication.handle().ready().await.is_ok(),
+                None => true,
+            }
+        }
     }
 
     /// Runs until the node is told to stop, then finishes in-flight requests. Returns whether no

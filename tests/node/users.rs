@@ -117,6 +117,18 @@ fn the_backup_of_a_cluster_with_users_can_be_restored() {
 }
 
 #[test]
+fn a_node_is_only_ready_when_its_first_user_exists() {
+    let [listen] = free_ports().map(|address| address.to_string());
+    let password = [("password", "the-password")];
+    let node = Node::start(&[&clustered(&listen)[..], &password].concat());
+    wait_for("the node is ready", || node.status.is_ok("/status/ready"));
+    assert_eq!(status_with(&node.admin, "the-password"), 200);
+    // only the start waits for it
+    assert!(node.run(&["admin", "delete", "kong_admin"]).success);
+    assert_eq!(node.status.get("/status/ready").status, 200);
+}
+
+#[test]
 fn the_first_user_can_come_from_the_environment() {
     let node = Node::start(&[("password", "the-password"), ("database", "off")]);
     assert_eq!(node.admin.get("/services").status, 401);

@@ -34,12 +34,19 @@ pub async fn require_current_users(
 ) -> Result<(), AdminResponse> {
     let (running, started) = (&context.running, Instant::now());
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    while let Some(reason) = running.outdated() {
+    loop {
+        // first, so that a node that becomes ready in between is not rejected
+        let readiness = running.readiness();
+        let Some(reason) = running.outdated() else {
+            break;
+        };
         let is_off = context.options.access.options.enforcement == Some(RbacEnforcement::Off);
-        if is_off || reads && is_about_status(request, context) {
+        // without its first user, the node would reject the right token
+        let can_authenticate = readiness != Readiness::NoFirstUser;
+        if is_off || reads && can_authenticate && is_about_status(request, context) {
             break;
         }
-        let waits = reads && running.readiness() == Readiness::Joining;
+        let waits = reads && matches!(readiness, Readiness::Joining | Readiness::NoFirstUser);
         if !waits || started.elapsed() >= JOIN_TIMEOUT {
             let message = format!("the node may not have the current configuration: {reason}");
             let hint = "use another node, or `troop` commands on this node's machine";
