@@ -75,6 +75,19 @@ impl Change {
         }
     }
 
+    /// The kind of the row whose version the change depends on.
+    pub fn conditional_entity(&self) -> Option<&'static EntitySchema> {
+        let Self::If(_, change) = self else {
+            return None;
+        };
+        match &**change {
+            Self::Upsert { entity, .. }
+            | Self::Update { entity, .. }
+            | Self::Delete { entity, .. } => Some(*entity),
+            _ => None,
+        }
+    }
+
     /// Whether validating it can take long enough for others to notice.
     pub fn is_large(&self) -> bool {
         match self {

@@ -4,6 +4,7 @@ mod authority;
 mod changes;
 mod chaos;
 mod commands;
+mod conditions;
 mod deletions;
 mod history;
 mod knowledge;

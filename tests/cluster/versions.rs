@@ -108,6 +108,7 @@ fn draft(kind: &str, id: &str, body: &Value, parents: Vec<RecordKey>) -> Draft {
         unique: Vec::new(),
         body: Some(body.to_string().as_bytes().into()),
         expect: None,
+        claims_version: false,
     }
 }
 

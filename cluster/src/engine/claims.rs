@@ -1,5 +1,7 @@
 //! Checks whether new unique values are available. A write asks the live peers and waits at most a
 //! quarter of a second.
+//!
+//! The right to replace a version of a record is claimed like such a value.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +16,8 @@ use crate::wire::{CHUNK, TakenValue, WantedValue};
 const RESERVE_FOR: u64 = 5_000;
 /// Maximum number of reserved values.
 const MAX_RESERVED: usize = 100_000;
+/// The field in claims of versions. No record has it.
+const VERSION: &str = "_version";
 
 /// A value that a node is about to use.
 #[derive(Debug)]
@@ -42,6 +46,32 @@ pub(super) struct ClaimRound {
 
 fn value(wanted: &WantedValue) -> UniqueValue {
     (wanted.field.clone(), wanted.value.clone())
+}
+
+/// The claim to replace a version of a record. Its values sort like the record's versions.
+pub(super) fn version_claim(key: &RecordKey, version: RecordVersion) -> WantedValue {
+    let RecordVersion { life, stamp } = version;
+    let (millis, counter, node) = (stamp.millis(), stamp.counter(), stamp.node.0);
+    WantedValue {
+        key: key.clone(),
+        field: VERSION.into(),
+        value: format!("{key} {life:016x}{millis:012x}{counter:04x}{node:032x}").into(),
+    }
+}
+
+impl ValueReservation {
+    /// Whether the value is reserved for another record or, if it is a version, another write.
+    fn excludes(&self, wanted: &WantedValue) -> bool {
+        self.key != wanted.key || &*wanted.field == VERSION
+    }
+}
+
+/// The response to a write that can't have a value.
+fn rejection(WantedValue { key, field, value }: WantedValue) -> EngineResponse {
+    match &*field {
+        VERSION => EngineResponse::Rejected(Rejection::Conflict(key)),
+        _ => EngineResponse::Taken { key, field, value },
+    }
 }
 
 /// The start of each message's values.
@@ -77,8 +107,12 @@ impl ClaimRound {
 }
 
 impl Engine {
-    /// The other record that owns a value.
-    fn other_owner(&self, wanted: &WantedValue) -> Option<&RecordKey> {
+    /// The other record that owns a value, or the record that already has a later version.
+    fn other_owner<'a>(&'a self, wanted: &'a WantedValue) -> Option<&'a RecordKey> {
+        if &*wanted.field == VERSION {
+            let current = version_claim(&wanted.key, self.replica.version(&wanted.key));
+            return (current.value > wanted.value).then_some(&wanted.key);
+        }
         let owner = self.replica.owner(&value(wanted));
         owner.filter(|owner| **owner != wanted.key)
     }
@@ -96,18 +130,13 @@ impl Engine {
             let value = value(wanted);
             let owned = self
                 .other_owner(wanted)
-                .is_some_and(|owner| !write.gives_up(owner, &value));
+                .is_some_and(|owner| *owner == wanted.key || !write.gives_up(owner, &value));
             let reserved = self
                 .reservations
                 .get(&value)
-                .is_some_and(|r| r.key != wanted.key && (r.ours || r.until > now.mono));
+                .is_some_and(|r| r.excludes(wanted) && (r.ours || r.until > now.mono));
             if owned || reserved || !seen.insert(value) {
-                let (key, field, value) = (
-                    wanted.key.clone(),
-                    wanted.field.clone(),
-                    wanted.value.clone(),
-                );
-                return self.respond(write.ticket, EngineResponse::Taken { key, field, value });
+                return self.respond(write.ticket, rejection(wanted.clone()));
             }
         }
         if self.reservations.len() + wanted.len() > MAX_RESERVED {
@@ -185,7 +214,7 @@ impl Engine {
             let owner = self.other_owner(wanted);
             // if a node asks for the same value for another record, it has given up the first one
             let other = self.reservations.get(&value).filter(|other| {
-                other.key != wanted.key && other.until > now.mono && other.stamp.node != stamp.node
+                other.excludes(wanted) && other.until > now.mono && other.stamp.node != stamp.node
             });
             let (reject, beaten) = match other {
                 // the peer was first and this node is still asking, so this node loses
@@ -264,14 +293,9 @@ impl Engine {
             };
             if let Some(WantedValue { key, field, value }) = round.taken {
                 self.cancel_claim(&round.write);
-                self.respond(
-                    round.write.ticket,
-                    EngineResponse::Taken {
-                        key: self.key_of(&round.wanted, &field, &value).unwrap_or(key),
-                        field,
-                        value,
-                    },
-                );
+                let key = self.key_of(&round.wanted, &field, &value).unwrap_or(key);
+                let response = rejection(WantedValue { key, field, value });
+                self.respond(round.write.ticket, response);
                 continue;
             }
             for value in &round.write.reserved {

@@ -33,6 +33,7 @@ fn draft(id: &str) -> Draft {
         unique: vec![],
         body: Some(b"{}".as_slice().into()),
         expect: None,
+        claims_version: false,
     }
 }
 

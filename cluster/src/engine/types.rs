@@ -178,6 +178,9 @@ pub struct Draft {
     /// The version that the writer has seen. The write is rejected if it has changed. A deletion
     /// that expects [`RecordVersion::NONE`] also applies to records of members that are not live.
     pub expect: Option<RecordVersion>,
+    /// Whether live peers must confirm `expect`, like a new unique value. Of concurrent writes that
+    /// claim the same version, only one succeeds.
+    pub claims_version: bool,
 }
 
 impl Draft {
@@ -189,6 +192,7 @@ impl Draft {
             unique: Vec::new(),
             body: None,
             expect: None,
+            claims_version: false,
         }
     }
 }

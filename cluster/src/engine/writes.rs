@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::claims::version_claim;
 use super::*;
 use crate::clock::Stamp;
 use crate::record::{Claim, MAX_BODY, MAX_LINKS, Record, RecordFields};
@@ -183,9 +184,13 @@ impl Engine {
         }
     }
 
-    /// The unique values of a write that its entities do not have yet.
+    /// The unique values of a write that its entities do not have yet, and the versions that it
+    /// claims.
     fn new_values(&self, drafts: &[Draft]) -> Vec<WantedValue> {
-        let mut wanted = Vec::new();
+        let claiming = drafts.iter().filter(|draft| draft.claims_version);
+        let mut wanted: Vec<WantedValue> = claiming
+            .filter_map(|draft| Some(version_claim(&draft.key, draft.expect?)))
+            .collect();
         for draft in drafts.iter().filter(|draft| draft.body.is_some()) {
             let here = self.replica.get(&draft.key);
             for unique in &draft.unique {

@@ -174,6 +174,7 @@ pub fn draft(id: &str, body: &str) -> Draft {
         unique: vec![],
         body: Some(body.as_bytes().into()),
         expect: None,
+        claims_version: false,
     }
 }
 

@@ -65,6 +65,7 @@ pub fn draft(row: &Row) -> Draft {
         unique,
         body: Some(body_of(row)),
         expect: None,
+        claims_version: false,
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A change is planned against the configuration in effect on this node and validated like in Kong.
 //! The cluster only accepts it if none of the affected records have changed since; otherwise it is
-//! planned again.
+//! planned again. For conditional changes, the live nodes must confirm this too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +26,9 @@ const MAX_ATTEMPTS: u32 = 20;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// The pauses of conditional changes double up to this, so that they outlast the write of another
+/// node that has claimed the same version, or its claim if that node has crashed.
+const MAX_CONDITIONAL_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a plan cannot be written.
 pub(super) enum AttemptError {
@@ -65,7 +68,7 @@ impl Authority for Replication {
             ));
         }
         let deletes = matches!(change, Change::Delete { .. });
-        let mut caught_up = false;
+        let (mut caught_up, mut delay) = (false, RETRY_DELAY);
         for _ in 0..MAX_ATTEMPTS {
             let attempt = self.attempt(change.clone(), &origin, concern).await;
             // the entity may exist, but not have arrived on this node yet
@@ -88,7 +91,10 @@ impl Authority for Replication {
             match attempt {
                 Ok(done) => return Ok(done),
                 Err(AttemptError::Rejected(error)) => return Err(error),
-                Err(AttemptError::Conflict) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(AttemptError::Conflict) => tokio::time::sleep(delay).await,
+            }
+            if change.conditional_entity().is_some() {
+                delay = MAX_CONDITIONAL_DELAY.min(delay * 2);
             }
         }
         Err(WriteError::unavailable(
@@ -172,6 +178,7 @@ impl Replication {
     ) -> Result<(Written, Option<WriteReceipt>), AttemptError> {
         let catalog = self.configuration.catalog();
         let schemas = self.configuration.schemas().clone();
+        let conditional = change.conditional_entity();
         let planned = validate(
             Arc::clone(&catalog),
             self.configuration.schemas(),
@@ -182,7 +189,11 @@ impl Replication {
         if plan.edits.is_empty() {
             return Ok((plan.written(), None));
         }
-        let drafts = self.drafts(&catalog, &plan).await?;
+        let mut drafts = self.drafts(&catalog, &plan).await?;
+        for draft in &mut drafts {
+            draft.claims_version =
+                conditional.is_some_and(|entity| *draft.key.kind == *entity.name);
+        }
         let receipt = self.commit(drafts, origin, concern).await;
         let receipt = receipt.map_err(|error| AttemptError::of(error, &plan.edits))?;
         origin.log(&plan.edits);

@@ -35,6 +35,7 @@ impl Simulation {
                     unique: vec![],
                     body: None,
                     expect: None,
+                    claims_version: false,
                 }],
                 Acks::None,
             );
@@ -52,6 +53,7 @@ impl Simulation {
                 unique: vec![],
                 body: None,
                 expect: None,
+                claims_version: false,
             };
         }
         let parents = if kind == "route" {
@@ -88,6 +90,7 @@ impl Simulation {
             unique,
             body: Some(body.into()),
             expect: None,
+            claims_version: false,
         }
     }
 

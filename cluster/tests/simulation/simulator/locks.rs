@@ -16,6 +16,7 @@ fn draft(kind: &str, id: &str, parents: Vec<RecordKey>, alive: bool) -> Draft {
         unique: vec![],
         body,
         expect: None,
+        claims_version: false,
     }
 }
 

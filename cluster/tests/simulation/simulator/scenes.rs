@@ -10,6 +10,7 @@ fn draft(id: &str, body: Option<&str>) -> Draft {
         unique: vec![],
         body,
         expect: None,
+        claims_version: false,
     }
 }
 
