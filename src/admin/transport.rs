@@ -280,6 +280,7 @@ async fn api_response(
         method: request.method().clone(),
         pattern: endpoint.pattern.clone(),
         params: params.clone(),
+        is_clustered: cluster.is_some(),
     });
     let command = header_text(request, HeaderName::from_static(COMMAND_HEADER));
     let writing = Arc::new(WriteOptions {

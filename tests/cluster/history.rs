@@ -70,13 +70,6 @@ fn the_history_of_a_record_shows_who_wrote_it_and_why_it_is_not_in_effect() {
             None
         );
     }
-    let user = json!({"name": "anna", "user_token": "t"});
-    let user = a.admin.add("/rbac/users", user);
-    let shown = &history(a, "rbac_users", id(&user))[0]["body"];
-    assert_eq!(
-        (&shown["name"], &shown["user_token"]),
-        (&json!("anna"), &json!("******"))
-    );
     b.admin.delete("/consumers/one");
     cluster.meet();
     for (kind, id) in [
@@ -406,4 +399,19 @@ fn an_entity_that_cannot_be_merged_is_removed_from_the_joining_node() {
             .admin
             .try_send("POST", "/consumers", JSON, b"{\"username\": \"new\"}");
     assert_eq!(response.expect("a response").status, 201);
+}
+
+#[test]
+fn the_history_of_a_user_hides_the_token() {
+    let mut cluster = Cluster::start(0);
+    cluster.add_with(&[("enforce_rbac", "off")]);
+    cluster.meet();
+    let node = &cluster.nodes[0];
+    let user = json!({"name": "anna", "user_token": "t"});
+    let user = node.admin.add("/rbac/users", user);
+    let shown = &history(node, "rbac_users", id(&user))[0]["body"];
+    assert_eq!(
+        (&shown["name"], &shown["user_token"]),
+        (&json!("anna"), &json!("******"))
+    );
 }

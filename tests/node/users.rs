@@ -117,6 +117,25 @@ fn the_backup_of_a_cluster_with_users_can_be_restored() {
 }
 
 #[test]
+fn the_open_admin_api_of_a_cluster_cannot_create_users() {
+    let [listen] = free_ports().map(|address| address.to_string());
+    let node = Node::start(&clustered(&listen));
+    wait_for("the node is ready", || node.status.is_ok("/status/ready"));
+    let user = json!({"name": "eve", "roles": "super-admin"});
+    let role = json!({"method": "POST", "path": "/rbac/roles", "body": {"name": "all"}});
+    for (path, body) in [
+        ("/rbac/users", user),
+        ("/rbac/roles", json!({"name": "all"})),
+        ("/batch", json!({"requests": [role]})),
+    ] {
+        let rejected = node.admin.post(path, body);
+        assert!(rejected.status >= 400, "{path}: {}", rejected.text());
+    }
+    assert_eq!(node.admin.get("/rbac/users").expect(200)["data"], json!([]));
+    assert_eq!(node.admin.get("/rbac/roles/all").status, 404);
+}
+
+#[test]
 fn a_node_is_only_ready_when_its_first_user_exists() {
     let [listen] = free_ports().map(|address| address.to_string());
     let password = [("password", "the-password")];

@@ -18,7 +18,7 @@ use crate::admin::response::AdminResponse;
 use crate::admin::running_node::Readiness;
 use crate::admin::table::PathParams;
 use crate::admin::transport::is_local_request;
-use crate::catalog::{Catalog, Plan, WriteError};
+use crate::catalog::{Catalog, Plan, WriteError, is_access_control};
 use crate::model::RbacUser;
 use crate::settings::value::RbacEnforcement;
 
@@ -80,6 +80,7 @@ pub struct Admission {
     /// The path of its endpoint.
     pub pattern: String,
     pub params: PathParams,
+    pub is_clustered: bool,
 }
 
 impl std::fmt::Debug for Admission {
@@ -89,6 +90,23 @@ impl std::fmt::Debug for Admission {
 }
 
 impl Admission {
+    /// Fails if a request without a token changes the users of a cluster, unless the settings say
+    /// that none is needed. Nodes that have lost their disks look like a new cluster, and their
+    /// users would be valid when the protected nodes return.
+    fn check_anonymous(&self, plan: &Plan) -> Result<(), WriteError> {
+        let mut edits = plan.edits.iter();
+        if self.is_clustered
+            && self.access.options.enforcement.is_none()
+            && edits.any(|edit| is_access_control(edit.entity()))
+        {
+            return Err(WriteError::forbidden(
+                "in a cluster, only users can change users and roles; create the first one with \
+                 `troop admin create` on a node, or with the setting password",
+            ));
+        }
+        Ok(())
+    }
+
     /// The user with the permissions in this configuration, if the request is still permitted.
     fn current_user(&self, user: &AdminUser, catalog: &Catalog) -> Option<AdminUser> {
         let [then, row] = [&*self.catalog, catalog].map(|catalog| {
@@ -112,7 +130,7 @@ impl ChangeGuard for Admission {
         };
         match &self.user {
             None if self.access.is_enforced(before) => Err(revoked()),
-            None => Ok(()),
+            None => self.check_anonymous(plan),
             Some(user) if has_same_access(&self.catalog, before) => user.check(before, plan),
             Some(user) => {
                 let user = self.current_user(user, before).ok_or_else(revoked)?;
