@@ -21,6 +21,7 @@ use super::catalog::Configuration;
 use crate::catalog::secret::{RemoteSecret, RemoteSecrets};
 use crate::catalog::vault::{VaultError, Vaults, process_variable};
 use crate::catalog::{Catalog, Change, WriteError, Written};
+use crate::model::VaultKind;
 use crate::plugin::Services;
 use aws::AwsSecrets;
 use azure::AzureSecrets;
@@ -68,7 +69,7 @@ pub struct SecretCache {
     changes: watch::Sender<()>,
     entries: Mutex<HashMap<RemoteSecret, SecretEntry>>,
     /// By kind and configuration.
-    vaults: Mutex<HashMap<(Arc<str>, Arc<str>), Arc<RemoteVault>>>,
+    vaults: Mutex<HashMap<(VaultKind, Arc<str>), Arc<RemoteVault>>>,
 }
 
 /// When a secret was fetched and used.
@@ -180,17 +181,17 @@ impl SecretCache {
     }
 
     fn vault(&self, secret: &RemoteSecret) -> Result<Arc<RemoteVault>, VaultFailure> {
-        let key = (Arc::clone(&secret.kind), Arc::clone(&secret.config));
+        let key = (secret.kind, Arc::clone(&secret.config));
         if let Some(vault) = self.vaults.lock().get(&key) {
             return Ok(Arc::clone(vault));
         }
         let http = self.services.http.clone();
-        let source: Box<dyn SecretSource> = match &*secret.kind {
-            "hcv" => Box::new(HashicorpSecrets::new(read(&secret.config)?, http)),
-            "aws" => Box::new(AwsSecrets::new(&read(&secret.config)?, http)?),
-            "gcp" => Box::new(GoogleSecrets::new(read(&secret.config)?, http)),
-            "azure" => Box::new(AzureSecrets::new(read(&secret.config)?, http)),
-            _ => return Err("this version does not support the vault".into()),
+        let source: Box<dyn SecretSource> = match secret.kind {
+            VaultKind::Hashicorp => Box::new(HashicorpSecrets::new(read(&secret.config)?, http)),
+            VaultKind::Aws => Box::new(AwsSecrets::new(&read(&secret.config)?, http)?),
+            VaultKind::Gcp => Box::new(GoogleSecrets::new(read(&secret.config)?, http)),
+            VaultKind::Azure => Box::new(AzureSecrets::new(read(&secret.config)?, http)),
+            VaultKind::Env => return Err("the environment is not on another server".into()),
         };
         let vault = Arc::new(RemoteVault {
             source,
@@ -213,7 +214,7 @@ impl SecretCache {
                 Ok(value.into())
             }
             Err(failure) => {
-                let (vault, resource) = (&*secret.kind, &*secret.resource);
+                let (vault, resource) = (secret.kind.name(), &*secret.resource);
                 entry.next = Some(now + PAUSE.max(Duration::from_secs(lifetimes.neg_ttl)));
                 let limit = Duration::from_secs(lifetimes.ttl + lifetimes.resurrect_ttl);
                 if entry.fetched.is_some_and(|fetched| now - fetched < limit) {

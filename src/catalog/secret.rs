@@ -9,6 +9,7 @@ use schema::{Object, Value};
 
 use super::vault::{Environment, Vaults, is_reference};
 use super::{Catalog, Change, Edit, Row};
+use crate::model::VaultKind;
 
 /// How long the last value of a secret is used if its vault has `resurrect_ttl` unset, in seconds.
 /// Also the longest time for all lifetimes.
@@ -21,8 +22,7 @@ const REFERRING: [&str; 2] = ["plugins", "certificates"];
 /// Identifies a secret. Has no `Debug`, because the configuration contains credentials.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct RemoteSecret {
-    /// The vault's kind, such as `hcv`.
-    pub kind: Arc<str>,
+    pub kind: VaultKind,
     /// The vault's configuration as JSON, without the lifetimes.
     pub config: Arc<str>,
     pub resource: Arc<str>,

@@ -11,7 +11,7 @@ use schema::{Field, FieldKind, Object, RecordSchema, Value};
 
 use super::Catalog;
 use super::secret::{RemoteSecret, RemoteSecrets, SecretLifetimes};
-use crate::model;
+use crate::model::{self, VaultKind};
 
 /// Why a reference cannot be resolved. The messages start with Kong's and name the environment
 /// variable.
@@ -76,18 +76,19 @@ pub struct Vaults<'a> {
 }
 
 struct ConfiguredVault {
-    kind: String,
+    /// `None` if only a later version knows it.
+    kind: Option<VaultKind>,
     /// `Err` if it refers to a secret that doesn't exist.
     config: Result<Object, VaultError>,
 }
 
 /// What a reference can set for vaults on other servers. Other options, such as the host, would
 /// send the vault's credentials to a server that the author of the reference chooses.
-fn is_option(kind: &str, name: &str) -> bool {
+fn is_option(kind: VaultKind, name: &str) -> bool {
     match name {
         "ttl" | "neg_ttl" | "resurrect_ttl" => true,
-        "region" => kind == "aws",
-        "project_id" => kind == "gcp",
+        "region" => kind == VaultKind::Aws,
+        "project_id" => kind == VaultKind::Gcp,
         _ => false,
     }
 }
@@ -110,7 +111,7 @@ impl<'a> Vaults<'a> {
             let body = row.object();
             if let (Some(prefix), Some(kind)) = (text(&body, "prefix"), text(&body, "name")) {
                 let vault = ConfiguredVault {
-                    kind: kind.to_owned(),
+                    kind: VaultKind::find(kind),
                     config: vaults.configuration(kind, &body),
                 };
                 configured.insert(prefix.to_owned(), vault);
@@ -135,7 +136,9 @@ impl<'a> Vaults<'a> {
 
     /// Whether there is a vault on another server.
     pub fn has_remote(&self) -> bool {
-        self.configured.values().any(|vault| vault.kind != "env")
+        self.configured
+            .values()
+            .any(|vault| vault.kind != Some(VaultKind::Env))
     }
 
     /// The secret that a reference is about, if it is on another server.
@@ -146,16 +149,21 @@ impl<'a> Vaults<'a> {
     fn secret(&self, reference: &VaultReference<'_>) -> Result<Option<RemoteSecret>, VaultError> {
         let Some(vault) = self.configured.get(reference.vault) else {
             return match reference.vault {
-                "env" => Ok(None),
+                name if name == VaultKind::Env.name() => Ok(None),
                 other => Err(VaultError::NoVault(other.to_owned())),
             };
         };
-        if vault.kind == "env" {
-            return Ok(None);
-        }
+        let kind = match vault.kind {
+            Some(VaultKind::Env) => return Ok(None),
+            Some(kind) => kind,
+            None => {
+                let reason = "this version does not support the vault";
+                return Err(VaultError::NoRemoteValue(reason.into()));
+            }
+        };
         let mut config = vault.config.clone()?;
         for (name, value) in &reference.options {
-            if !is_option(&vault.kind, name) || !value.chars().all(is_word) {
+            if !is_option(kind, name) || !value.chars().all(is_word) {
                 return Err(VaultError::Option((*name).to_owned()));
             }
             let number = value.parse::<u64>().map(Value::from);
@@ -164,7 +172,7 @@ impl<'a> Vaults<'a> {
         }
         let lifetimes = SecretLifetimes::take(&mut config);
         Ok(Some(RemoteSecret {
-            kind: vault.kind.as_str().into(),
+            kind,
             config: Value::Object(config).to_string().into(),
             resource: reference.resource.as_str().into(),
             version: reference.version.map(Arc::from),

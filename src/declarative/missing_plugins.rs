@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use schema::{EntityType, Field, FieldKind, ValidationContext, json};
 
 use super::{Document, located};
@@ -86,26 +87,36 @@ fn warnings(
     located(text, messages.collect())
 }
 
-/// For a document that is only invalid because of missing plugins: a line that says how to use it.
-/// Otherwise empty. `how` says what to do with the names, such as `add --without-plugins `.
+/// For a document with missing plugins: a line that says how to use it. Otherwise empty. `how` says
+/// what to do with the names, such as `add --without-plugins `.
 pub fn advice<E>(
     schemas: &Schemas,
     how: &str,
     load: impl FnOnce(&ValidationContext) -> Result<Document, E>,
 ) -> String {
-    // a misspelled plugin should be corrected instead
-    let tolerant = accepting(schemas, |name| {
-        unavailable(name).is_some_and(|why| !matches!(why, UnavailablePlugin::Misspelt(_)))
+    // collected while loading, as a document with other errors has no rows
+    let missing = Arc::new(Mutex::new(BTreeSet::new()));
+    let found = Arc::clone(&missing);
+    let tolerant = accepting(schemas, move |name| match unavailable(name) {
+        // a misspelled plugin should be corrected instead
+        None | Some(UnavailablePlugin::Misspelt(_)) => false,
+        Some(_) => {
+            found.lock().insert(name.to_owned());
+            true
+        }
     });
-    let Ok(document) = load_without(&tolerant, None, load) else {
-        return String::new();
+    let rest = match load_without(&tolerant, None, load) {
+        Ok(_) => "The rest is valid. ",
+        Err(_) => "",
     };
-    let names = document.rows.iter().filter_map(|row| plugin_name(row));
-    let mut names: BTreeSet<String> = names.filter(|name| is_missing(name)).collect();
+    let mut names = std::mem::take(&mut *missing.lock());
+    if names.is_empty() {
+        return String::new();
+    }
     names.extend(schemas.without_plugins.iter().cloned());
     format!(
-        "\nThe rest is valid. To leave these plugins out, {how}{}; requests that they would reject \
-            are then proxied",
+        "\n{rest}To leave out the missing plugins, {how}{}; requests that they would reject are \
+            then proxied",
         Vec::from_iter(names).join(",")
     )
 }

@@ -37,7 +37,9 @@ pub use upstream::{
     Active, ActiveHealthy, ActiveUnhealthy, Healthchecks, Passive, PassiveHealthy,
     PassiveUnhealthy, Upstream,
 };
-pub use vault::{AwsVault, AzureVault, EnvVault, GcpVault, HashicorpVault, VAULTS, Vault, vault};
+pub use vault::{
+    AwsVault, AzureVault, EnvVault, GcpVault, HashicorpVault, Vault, VaultKind, vault,
+};
 
 /// The gateway's own entities, parents before children.
 pub fn entities() -> Vec<&'static EntitySchema> {

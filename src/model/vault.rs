@@ -155,8 +155,40 @@ pub struct AzureVault {
     pub resurrect_ttl: Option<u64>,
 }
 
-/// The available kinds of vaults.
-pub const VAULTS: &[&str] = &["env", "hcv", "aws", "gcp", "azure"];
+/// An available kind of vault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum VaultKind {
+    Env,
+    Hashicorp,
+    Aws,
+    Gcp,
+    Azure,
+}
+
+impl VaultKind {
+    pub const ALL: [Self; 5] = [
+        Self::Env,
+        Self::Hashicorp,
+        Self::Aws,
+        Self::Gcp,
+        Self::Azure,
+    ];
+
+    /// As in the field `name` of a vault.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Env => "env",
+            Self::Hashicorp => "hcv",
+            Self::Aws => "aws",
+            Self::Gcp => "gcp",
+            Self::Azure => "azure",
+        }
+    }
+
+    pub fn find(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+}
 
 /// What each way to log in to HashiCorp Vault requires.
 const LOGINS: [(&str, &str); 3] = [
@@ -167,19 +199,18 @@ const LOGINS: [(&str, &str); 3] = [
 
 fn of_kind(name: &str, _: &ValidationContext) -> Option<Subschema> {
     let mut checks = Vec::new();
-    let config = match name {
-        "env" => EnvVault::record(),
-        "hcv" => {
+    let config = match VaultKind::find(name)? {
+        VaultKind::Env => EnvVault::record(),
+        VaultKind::Hashicorp => {
             checks.extend(LOGINS.map(|(method, field)| {
                 let is = Condition::eq(method);
                 Check::conditional("config.auth_method", is, field, Condition::Required)
             }));
             HashicorpVault::record()
         }
-        "aws" => AwsVault::record(),
-        "gcp" => GcpVault::record(),
-        "azure" => AzureVault::record(),
-        _ => return None,
+        VaultKind::Aws => AwsVault::record(),
+        VaultKind::Gcp => GcpVault::record(),
+        VaultKind::Azure => AzureVault::record(),
     };
     Some(Subschema {
         config: Some(config),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::model::{VAULTS, pem};
+use crate::model::{VaultKind, pem};
 use crate::plugins::{self, UnavailablePlugin};
 use crate::settings::value::{ClientVerification, Database, Role};
 use crate::settings::{Settings, enterprise, source};
@@ -220,10 +220,10 @@ fn plugins(settings: &Settings, errors: &mut Vec<String>) {
         .iter()
         .filter(|name| !matches!(name.as_str(), "bundled" | "off"))
     {
-        if !VAULTS.contains(&name.as_str()) {
+        if VaultKind::find(name).is_none() {
             errors.push(format!(
                 "vaults: '{name}' is not part of this release; available: {}",
-                VAULTS.join(", ")
+                VaultKind::ALL.map(VaultKind::name).join(", ")
             ));
         }
     }

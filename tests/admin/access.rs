@@ -657,3 +657,23 @@ fn access_can_be_enforced_before_there_are_users() {
         401
     );
 }
+
+#[test]
+fn built_in_roles_are_paginated_like_others() {
+    let node = InMemoryNode::start();
+    for name in ["a", "b", "c"] {
+        node.admin.add("/rbac/roles", json!({"name": name}));
+    }
+    let all = node.admin.get("/rbac/roles").expect(200)["data"].clone();
+    for size in 1..=7 {
+        let (mut roles, mut next) = (Vec::new(), json!(format!("/rbac/roles?size={size}")));
+        while let Some(path) = next.as_str() {
+            let page = node.admin.get(path).expect(200);
+            let data = page["data"].as_array().expect("a list");
+            assert!((1..=size).contains(&data.len()), "{page}");
+            roles.extend(data.iter().cloned());
+            next = page["next"].clone();
+        }
+        assert_eq!(Value::from(roles), all, "size {size}");
+    }
+}

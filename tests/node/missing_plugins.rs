@@ -41,6 +41,25 @@ fn all_missing_plugins_are_listed_with_their_lines() {
 }
 
 #[test]
+fn other_errors_do_not_hide_how_to_leave_out_missing_plugins() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
+    for (right, wrong, names) in [
+        ("audit-trail", "key-aut", "company-login;"),
+        (
+            "paths: [/catalog]",
+            "pahts: [/catalog]",
+            "audit-trail,company-login;",
+        ),
+    ] {
+        let path = folder.write("kong.yml", file(&upstream).replace(right, wrong));
+        let errors = troop(&["config", "parse", &path], &[]).stderr;
+        let advice = format!("add --without-plugins {names}");
+        assert!(errors.contains(&advice), "{errors}");
+        assert!(!errors.contains("The rest is valid"), "{errors}");
+    }
+}
+
+#[test]
 fn routes_of_missing_plugins_stay_closed() {
     let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
     let path = folder.write("kong.yml", file(&upstream));

@@ -264,17 +264,28 @@ fn deletion(entity: &'static EntitySchema, id: Uuid) -> Change {
     }
 }
 
-/// The built-in roles come first.
+/// The built-in roles come first. They have no tags.
 async fn list_roles(call: AdminRequest) -> AdminResult {
-    let asked = page::requested(&call)?;
-    let built_in_roles = match call.query.get("offset") {
-        None => BuiltInRole::all().iter().map(built_in).collect(),
-        Some(_) => Vec::new(),
+    let mut asked = page::requested(&call)?;
+    let all = BuiltInRole::all();
+    let first = match call.query.get("offset") {
+        _ if asked.tags.is_some() => None,
+        None => Some(0),
+        Some(_) => all.iter().position(|role| role.id == asked.from),
     };
+    if first.is_some() {
+        asked.from = Uuid::nil();
+    }
+    let built_in_roles = &all[first.unwrap_or(all.len())..];
     let rows = call.catalog.page(RbacRole::entity().name, &asked);
-    let texts = built_in_roles.iter().map(Value::to_string);
-    let texts = texts.chain(rows.rows.iter().map(|row| row.text().to_owned()));
-    let next = page::next(&call, "/rbac/roles", rows.next);
+    let built_in_roles = built_in_roles
+        .iter()
+        .map(|role| (role.id, built_in(role).to_string()));
+    let custom = rows.rows.iter().map(|row| (row.id, row.text().to_owned()));
+    let roles: Vec<(Uuid, String)> = built_in_roles.chain(custom).collect();
+    let next = roles.get(asked.size).map(|(id, _)| *id).or(rows.next);
+    let next = page::next(&call, "/rbac/roles", next);
+    let texts = roles.into_iter().take(asked.size).map(|(_, text)| text);
     Ok(AdminResponse::raw(
         200,
         page::list(texts.map(Into::into), next),
