@@ -90,6 +90,7 @@ impl Replication {
                 unique: Vec::new(),
                 body: Some(body.into()),
                 expect: Some(record.map_or(RecordVersion::NONE, |record| record.version)),
+                claims_version: false,
             };
             match self
                 .handle
