@@ -287,7 +287,9 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<()> {
         Readiness::Joining,
         Readiness::Removed,
         Readiness::NotStored,
+        Readiness::NotFollowing,
         Readiness::NoStore,
+        Readiness::NoFirstUser,
         Readiness::RejectsAll,
     ];
     must_not_be(settings, &unhealthy)

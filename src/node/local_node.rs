@@ -13,6 +13,7 @@ use crate::admin::running_node::{ConnectionCounts, Readiness, RunningNode};
 use crate::catalog::Catalog;
 use crate::http::Headers;
 use crate::metrics::Metrics;
+use crate::node::first_user::FirstUser;
 use crate::node::options::PRODUCT;
 use crate::plugin::Exchange;
 use crate::plugin::unusable::{PluginProblem, PluginProblems};
@@ -35,6 +36,7 @@ pub struct LocalNode {
     pub replication: Option<Arc<Replication>>,
     /// Whether the node was told not to accept new traffic.
     pub draining: AtomicBool,
+    pub first_user: FirstUser,
     pub store: Arc<StoreHealth>,
     /// `None` if the node doesn't share a database with others.
     pub postgres: Option<Arc<PostgresHealth>>,
@@ -44,8 +46,19 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// Why the node isn't synchronized with its cluster, unless it is or has none.
+    /// Why the node's configuration is incomplete, if it is.
+    fn incomplete(&self) -> Option<Readiness> {
+        self.out_of_sync().or_else(|| {
+            let is_pending = self.first_user.is_pending(&self.catalog.load());
+            is_pending.then_some(Readiness::NoFirstUser)
+        })
+    }
+
+    /// Why the node isn't synchronized with the other nodes, unless it is or there are none.
     fn out_of_sync(&self) -> Option<Readiness> {
+        if let Some(postgres) = &self.postgres {
+            return postgres.behind().map(|_| Readiness::NotFollowing);
+        }
         let replication = self.replication.as_ref();
         let replication = replication.filter(|replication| !replication.is_ready())?;
         let overview = replication.overview();
@@ -88,7 +101,7 @@ impl RunningNode for LocalNode {
             Readiness::NoStore
         } else if self.dbless && !self.catalog.load().is_configured() {
             Readiness::NoConfiguration
-        } else if let Some(readiness) = self.out_of_sync() {
+        } else if let Some(readiness) = self.incomplete() {
             readiness
         } else if self
             .plugin_problems()
@@ -101,12 +114,17 @@ impl RunningNode for LocalNode {
         }
     }
 
-    fn outdated(&self) -> Option<&'static str> {
-        match &self.postgres {
-            Some(postgres) => (!postgres.has_caught_up())
-                .then_some("it could not read PostgreSQL since its start; the log has the reason"),
-            None => self.out_of_sync().map(Readiness::message),
+    fn outdated(&self) -> Option<String> {
+        if let Some(postgres) = &self.postgres {
+            if let Some(error) = postgres.behind() {
+                return Some(error.to_string());
+            }
+            if !postgres.has_caught_up() {
+                let reason = "it could not read PostgreSQL since its start; the log has the reason";
+                return Some(reason.to_owned());
+            }
         }
+        Some(self.incomplete()?.message().to_owned())
     }
 
     fn drain(&self, draining: bool) {
@@ -119,8 +137,15 @@ impl RunningNode for LocalNode {
 
     fn store_reachable(&self) -> bool {
         match &self.postgres {
-            Some(postgres) => postgres.is_available(),
+            Some(postgres) => postgres.is_reachable(),
             None => self.store.file_exists(),
+        }
+    }
+
+    fn store_problem(&self) -> Option<String> {
+        match &self.postgres {
+            Some(postgres) => Some(postgres.behind().or(postgres.problem())?.to_string()),
+            None => (!self.store.file_exists()).then(|| Readiness::NoStore.message().to_owned()),
         }
     }
 

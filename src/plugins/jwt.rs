@@ -272,7 +272,9 @@ impl Jwt {
             _ => return Err(self.unauthorized("Multiple tokens provided").into()),
         };
         let known = self.verified.get(text).filter(|(_, claims)| {
-            let current = x.configuration.find::<JwtSecret>("key", &claims.credential.key);
+            let current = x
+                .configuration
+                .find::<JwtSecret>("key", &claims.credential.key);
             current.is_some_and(|current| Arc::ptr_eq(&current, &claims.credential))
         });
         let (token, claims) = match known {

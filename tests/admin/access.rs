@@ -60,13 +60,21 @@ fn every_endpoint_needs_a_token_and_a_permission() {
     let role = json!({"name": "nothing"});
     root.send("POST", "/rbac/roles", role).expect(201);
     let nobody = add_user(&node, Some(&root), "nobody", "nothing");
+    let unsupported = Regex::new("/filter-chains|^/routes/none/filters/|^/clustering/");
+    let unsupported = unsupported.expect("a regex");
     let variable = Regex::new(r"\{\w+\}").expect("a regex");
     for pattern in endpoints(&root) {
         let path = variable.replace_all(&pattern, "none");
         let options = node.admin.send("OPTIONS", &path, &[], "");
         let methods = options.header("allow").expect("methods").to_owned();
         for method in methods.split(", ").filter(|method| *method != "OPTIONS") {
-            for (token, status) in [(None, 401), (Some(&nobody.token), 403)] {
+            // decK relies on these responses
+            let rejected = match &*path {
+                "/status/dns" => 501,
+                path if unsupported.is_match(path) => 400,
+                _ => 403,
+            };
+            for (token, status) in [(None, 401), (Some(&nobody.token), rejected)] {
                 let headers = token.map(|token| ("Kong-Admin-Token", token.as_str()));
                 let headers: Vec<_> = headers.into_iter().collect();
                 let response = node.admin.send(method, &path, &headers, "");
@@ -648,4 +656,24 @@ fn access_can_be_enforced_before_there_are_users() {
         node.admin.post("/rbac/users", json!({"name": "x"})).status,
         401
     );
+}
+
+#[test]
+fn built_in_roles_are_paginated_like_others() {
+    let node = InMemoryNode::start();
+    for name in ["a", "b", "c"] {
+        node.admin.add("/rbac/roles", json!({"name": name}));
+    }
+    let all = node.admin.get("/rbac/roles").expect(200)["data"].clone();
+    for size in 1..=7 {
+        let (mut roles, mut next) = (Vec::new(), json!(format!("/rbac/roles?size={size}")));
+        while let Some(path) = next.as_str() {
+            let page = node.admin.get(path).expect(200);
+            let data = page["data"].as_array().expect("a list");
+            assert!((1..=size).contains(&data.len()), "{page}");
+            roles.extend(data.iter().cloned());
+            next = page["next"].clone();
+        }
+        assert_eq!(Value::from(roles), all, "size {size}");
+    }
 }
