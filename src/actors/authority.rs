@@ -82,6 +82,10 @@ pub trait ChangeGuard: std::fmt::Debug + Send + Sync {
 #[serde(rename_all = "snake_case")]
 pub enum ChangeSource {
     AdminApi,
+    /// The Admin API, at the address of the console.
+    Console,
+    /// A user who has ended a session of the console.
+    SignOut,
     /// The settings `declarative_config` and `declarative_config_string`.
     DeclarativeConfig,
     /// `config db_import`.

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use crate::actors::authority::{
     Authority, ChangeOrigin, Dbless, WriteConcern, WriteReceipt, validate_limited,
 };
+use crate::admin::access::AdminUser;
 use crate::admin::changes::shown;
 use crate::admin::context::AdminContext;
 use crate::admin::node::config;
@@ -22,6 +23,7 @@ use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::MethodHandler;
 use crate::catalog::history::{ChangedRow, same};
 use crate::catalog::{Catalog, Change, Schemas, WriteError, Written};
+use crate::snapshot::reach;
 
 /// Maximum number of rows in the response to a dry run.
 const MAX_SHOWN: usize = 1_000;
@@ -156,6 +158,10 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
+    let public = made_public(&draft, user.clone()).await?;
+    if !public.is_empty() {
+        tried["made_public"] = public.into();
+    }
     if response.body.len() <= MAX_RESPONSE {
         tried["response"] = body_of(&response);
     }
@@ -174,6 +180,29 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         tried["config"] = document.into();
     }
     Ok(AdminResponse::ok(&tried))
+}
+
+/// The names of the routes that no longer need a credential in a draft.
+async fn made_public(
+    draft: &DraftNode,
+    user: Option<Arc<AdminUser>>,
+) -> Result<Vec<String>, AdminResponse> {
+    let before = Arc::clone(&draft.authority.before);
+    let after = draft.context.catalog.load_full();
+    let deciding = ["plugins", "routes", "consumers"];
+    if deciding.iter().all(|name| before.same_rows(&after, name)) {
+        return Ok(Vec::new());
+    }
+    let names = actix_web::rt::task::spawn_blocking(move || {
+        let routes = reach::made_public(&before, &after).into_iter();
+        let mut names: Vec<String> = routes
+            .filter(|route| user.iter().all(|user| user.may_read_row(route, &after)))
+            .map(|route| route.name().unwrap_or_else(|| route.id.to_string()))
+            .collect();
+        names.sort();
+        names
+    });
+    names.await.map_err(|_| AdminResponse::unexpected())
 }
 
 /// The JSON body of a response, as a part of another one.

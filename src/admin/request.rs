@@ -55,6 +55,8 @@ pub struct AdminRequest {
 pub struct WriteOptions {
     /// The command that makes the changes, if the client names it.
     pub command: Option<Uuid>,
+    /// Whether the request was sent to the console's address.
+    pub is_from_console: bool,
     /// Only for cluster nodes.
     pub concern: WriteConcern,
     /// What permitted the request. `None` on the control socket, and for the parts of a batch.
@@ -104,7 +106,11 @@ impl AdminRequest {
 
     /// Who makes the changes of this call.
     pub fn origin(&self) -> ChangeOrigin {
-        let mut origin = ChangeOrigin::new(ChangeSource::AdminApi, self.client);
+        let source = match self.write_options.is_from_console {
+            true => ChangeSource::Console,
+            false => ChangeSource::AdminApi,
+        };
+        let mut origin = ChangeOrigin::new(source, self.client);
         origin.user = self.user.as_ref().map(|user| user.name.clone());
         origin.guard = match &self.write_options.admission {
             Some(admission) => Some(Arc::clone(admission) as Arc<_>),

@@ -280,6 +280,7 @@ async fn api_response(
     let command = header_text(request, HeaderName::from_static(COMMAND_HEADER));
     let writing = Arc::new(WriteOptions {
         command: command.and_then(|id| id.parse().ok()),
+        is_from_console: service.console.is_some(),
         concern,
         admission: admission.map(Arc::new),
         ..WriteOptions::default()

@@ -120,6 +120,9 @@ pub trait ChangeHistory: Send + Sync {
     /// The first rows of a change.
     fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError>;
 
+    /// The row of a change that has this ID.
+    fn row(&self, change: &PastChange, id: Uuid) -> Result<Option<ChangedRow>, WriteError>;
+
     /// The rows that were changed after a time, as they were then; `None` for those that did not
     /// exist.
     fn rows_at(&self, time: u64) -> Result<Vec<FormerRow>, WriteError>;

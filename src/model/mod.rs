@@ -25,8 +25,8 @@ pub use enterprise::remove_enterprise_fields;
 pub use key::{Key, KeySet, PemPair};
 pub use plugin::PluginRow;
 pub use rbac::{
-    BUILT_IN_ROLES, RBAC_ACTIONS, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUser,
-    RbacUserRole, token_ident,
+    BUILT_IN_ROLES, RBAC_ACTIONS, RbacEndedSession, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
+    RbacUser, RbacUserRole, token_ident,
 };
 pub use regex::{pattern_error, patterns_error};
 pub use route::{AddressAndPort, EXPRESSIONS, Route, TRADITIONAL};
@@ -61,6 +61,7 @@ pub fn entities() -> Vec<&'static EntitySchema> {
         RbacUserRole::entity(),
         RbacRoleEndpoint::entity(),
         RbacRoleEntity::entity(),
+        RbacEndedSession::entity(),
     ]
 }
 
@@ -72,6 +73,17 @@ pub const WORKSPACE: &str = "default";
 /// Formats bytes in hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
+}
+
+/// A number for people: `72190` as `72,190`.
+pub fn grouped(number: impl std::fmt::Display) -> String {
+    let mut text = number.to_string();
+    let mut at = text.bytes().take_while(u8::is_ascii_digit).count();
+    while at > 3 {
+        at -= 3;
+        text.insert(at, ',');
+    }
+    text
 }
 
 #[cfg(test)]

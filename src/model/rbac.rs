@@ -143,6 +143,16 @@ pub struct RbacRoleEntity {
     pub created_at: i64,
 }
 
+/// A session of the console whose user has signed out. Kept until the session would have expired.
+#[derive(Clone, Debug, Deserialize, Entity)]
+#[entity(name = "rbac_ended_sessions", ttl, not_exported, no_admin_api)]
+pub struct RbacEndedSession {
+    #[field(auto)]
+    pub id: Id,
+    #[field(auto, timestamp)]
+    pub created_at: i64,
+}
+
 impl RbacUser {
     /// Whether this may be the user of a token with this [`token_ident`].
     pub fn may_have(&self, ident: &str) -> bool {

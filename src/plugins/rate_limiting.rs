@@ -92,6 +92,7 @@ use serde_json::{Map, Value};
 use crate::http::Headers;
 use crate::kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use crate::kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
+use crate::model::grouped;
 use crate::plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use crate::plugin::listing::Listing;
 use crate::plugin::{
@@ -205,7 +206,7 @@ impl Plugin for RateLimiting {
     fn summary(config: &Object) -> Option<String> {
         let limits = Period::ALL.into_iter().filter_map(|period| {
             let limit = config.get(period.name()).filter(|limit| !limit.is_null())?;
-            Some(format!("{limit}/{}", period.unit()))
+            Some(format!("{}/{}", grouped(limit), period.unit()))
         });
         let limits: Vec<_> = limits.collect();
         let by = config.get("limit_by").and_then(Value::as_str);

@@ -115,48 +115,64 @@ impl Snapshot {
 
     /// Who can call a route with these plugins.
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
+        let terminates = |anonymous: &str| {
+            let configuration: &dyn ConfigView = self;
+            let consumer = configuration.consumer(anonymous);
+            consumer.is_some_and(|consumer| self.plan_of(entry).terminates(consumer.id))
+        };
+        let mut access = RouteAccess::of(plugins.descriptors(), terminates);
+        for restriction in plugins.summaries(Purpose::Restriction) {
+            access.summary.push_str(&format!("; {restriction}"));
+        }
+        access
+    }
+
+    fn plan_of<'a>(&'a self, entry: Option<&'a RouteEntry>) -> &'a PluginPlan {
+        entry.map_or(&self.global, |entry| &entry.plan)
+    }
+}
+
+impl RouteAccess {
+    /// The credentials that these plugins ask for. `terminates` says whether requests without one
+    /// are rejected if they belong to this anonymous consumer: the usual way to accept one of
+    /// several credentials.
+    pub(super) fn of<'a>(
+        plugins: impl Iterator<Item = (&'a PluginRow, &'static Descriptor)>,
+        terminates: impl Fn(&str) -> bool,
+    ) -> Self {
         let (mut required, mut optional, mut rejects_others) = (Vec::new(), Vec::new(), false);
-        for (row, descriptor) in plugins.descriptors() {
+        for (row, descriptor) in plugins {
             let Purpose::Authentication(credential) = descriptor.purpose else {
                 continue;
             };
             match row.config.get("anonymous").and_then(Value::as_str) {
                 Some(anonymous) if !anonymous.is_empty() => {
                     optional.push(credential);
-                    rejects_others |= self.terminates(self.plan_of(entry), anonymous);
+                    rejects_others |= terminates(anonymous);
                 }
                 _ => required.push(credential),
             }
         }
         let is_public = required.is_empty() && !rejects_others;
-        let mut summary = match (required.is_empty(), rejects_others, optional.is_empty()) {
+        let summary = match (required.is_empty(), rejects_others, optional.is_empty()) {
             (false, ..) => required.join(" and "),
             (true, true, _) => optional.join(" or "),
             (true, false, false) => format!("public, {} optional", optional.join(" or ")),
             (true, false, true) => "public".to_owned(),
         };
-        for restriction in plugins.summaries(Purpose::Restriction) {
-            summary.push_str(&format!("; {restriction}"));
-        }
-        RouteAccess { is_public, summary }
+        Self { is_public, summary }
     }
+}
 
-    fn plan_of<'a>(&'a self, entry: Option<&'a RouteEntry>) -> &'a PluginPlan {
-        entry.map_or(&self.global, |entry| &entry.plan)
-    }
+/// The plugin that rejects the requests of an anonymous consumer.
+pub(super) const TERMINATION: &str = "request-termination";
 
-    /// Whether requests without credentials, which belong to the consumer `anonymous`, are
-    /// rejected: the usual way to accept one of several credentials.
-    fn terminates(&self, plan: &PluginPlan, anonymous: &str) -> bool {
-        let configuration: &dyn ConfigView = self;
-        let Some(consumer) = configuration.consumer(anonymous) else {
-            return false;
-        };
-        let mut terminations = plan
-            .plugins
-            .iter()
-            .filter(|planned| planned.name == "request-termination");
-        terminations.any(|planned| planned.pick(Some(consumer.id), &[]).is_some())
+impl PluginPlan {
+    /// Whether all requests of this consumer are rejected.
+    pub(super) fn terminates(&self, consumer: Uuid) -> bool {
+        let plugins = self.plugins.iter();
+        let mut terminations = plugins.filter(|planned| planned.name == TERMINATION);
+        terminations.any(|planned| planned.pick(Some(consumer), &[]).is_some())
     }
 }
 

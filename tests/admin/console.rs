@@ -94,6 +94,64 @@ fn users_sign_in_with_their_token() {
     }
 }
 
+#[test]
+fn signing_out_ends_the_session() {
+    let (node, console) = node(&[("password", "first-token")]);
+    let sign_in = || {
+        let token = [("Authorization", "Bearer first-token")];
+        let signed_in = console.send("POST", "/session", &token, "");
+        let session = signed_in.expect(200)["session"].clone();
+        let cookie = signed_in.header("set-cookie").expect("a cookie");
+        let cookie = cookie.split(';').next().expect("a value").to_owned();
+        (session.as_str().expect("a session").to_owned(), cookie)
+    };
+    let ((session, cookie), other) = (sign_in(), sign_in());
+    let both = [("X-Troop-Session", &*session), ("Cookie", &*cookie)];
+    assert_eq!(console.send("DELETE", "/session", &both, "").status, 204);
+
+    let (id, _) = session.split_once('.').expect("an ID");
+    let renamed = [&session, &cookie].map(|part| part.replacen(id, "other", 1));
+    for [session, cookie] in [[session.clone(), cookie], renamed] {
+        let state = with_session(&console, &session, &cookie, "/session");
+        assert_eq!(state.expect(200)["user"], Value::Null);
+        let headers = [("X-Troop-Session", &*session), ("Cookie", &*cookie)];
+        let services = console.send("GET", "/api/services", &headers, "");
+        assert_eq!(services.status, 401);
+    }
+    let state = with_session(&console, &other.0, &other.1, "/session");
+    assert_eq!(state.expect(200)["roles"], json!(["super-admin"]));
+    let token = [("Kong-Admin-Token", "first-token")];
+    let changes = node.admin.send("GET", "/changes", &token, "");
+    assert!(!changes.text().contains("session"), "it can't be reverted");
+}
+
+#[test]
+fn dry_runs_name_the_routes_that_become_public() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "pay", "host": "a"}));
+    for name in ["one", "two", "own"] {
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        admin.add("/services/pay/routes", route);
+    }
+    let id = "11111111-1111-4111-8111-111111111111";
+    let shared = json!({"id": id, "name": "key-auth"});
+    admin.add("/services/pay/plugins", shared);
+    admin.add("/routes/own/plugins", json!({"name": "jwt"}));
+    admin.add("/consumers", json!({"username": "guest"}));
+    let tried = |body: Value| {
+        let response = admin.patch(&format!("/plugins/{id}?dry_run=1"), body);
+        response.expect(200)["made_public"].clone()
+    };
+    let anonymous = json!({"config": {"anonymous": "guest"}});
+    assert_eq!(tried(json!({"enabled": false})), json!(["one", "two"]));
+    assert_eq!(tried(anonymous.clone()), json!(["one", "two"]));
+    assert_eq!(tried(json!({"tags": ["a"]})), Value::Null);
+    let termination = json!({"name": "request-termination"});
+    admin.add("/consumers/guest/plugins", termination);
+    assert_eq!(tried(anonymous), Value::Null);
+}
+
 fn details(admin: &Client, path: &str) -> Value {
     admin.get(path).expect(200)["details"].clone()
 }

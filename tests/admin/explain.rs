@@ -257,7 +257,7 @@ fn the_plugins_of_a_route_are_listed_with_their_meaning() {
         fallback["access"],
         json!({"public": true, "summary": "public"})
     );
-    assert_eq!(fallback["rate_limit"], "1000/min per consumer");
+    assert_eq!(fallback["rate_limit"], "1,000/min per consumer");
     assert_eq!(node.admin.get("/routes/none/effective").status, 404);
 }
 

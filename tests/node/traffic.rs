@@ -56,6 +56,8 @@ fn an_alert_names_the_route_that_fails_and_the_change_before() {
 
         let timeout = json!({"read_timeout": 50});
         node.admin.patch("/services/payments", timeout).expect(200);
+        let tags = json!({"tags": ["shop"]});
+        node.admin.patch("/routes/slow", tags).expect(200);
         let mut alerts = Value::Null;
         wait_for("the route is an alert", || {
             alerts = node.admin.get("/alerts").expect(200)["data"].clone();
@@ -68,7 +70,7 @@ fn an_alert_names_the_route_that_fails_and_the_change_before() {
         assert_eq!(alert["entity"]["name"], "slow");
         assert_eq!(alert["extent"]["status"], 504);
         let change = &alert["change"];
-        assert_eq!(change["summary"], "payments read_timeout 60000 → 50");
+        assert_eq!(change["summary"], "payments read_timeout 60,000 → 50 ms");
         assert!(change["at"].as_str() <= alert["since"].as_str(), "{alert}");
         let revert = format!("/changes/{}/revert", change["id"].as_str().expect("an ID"));
         node.admin.post(&revert, json!({})).expect(200);

@@ -252,6 +252,10 @@ impl ChangeHistory for NoHistory {
         Ok(Vec::new())
     }
 
+    fn row(&self, _: &PastChange, _: Uuid) -> Result<Option<ChangedRow>, WriteError> {
+        Ok(None)
+    }
+
     fn rows_at(&self, _: u64) -> Result<Vec<FormerRow>, WriteError> {
         Ok(Vec::new())
     }

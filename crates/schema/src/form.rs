@@ -68,7 +68,7 @@ fn title(name: &str) -> String {
 
 /// The unit of a number or a list of numbers, from the first sentence of its description: `Timeout,
 /// in seconds`, `The number of seconds ...` or `Seconds until ...`.
-fn unit(field: &Field) -> Option<&'static str> {
+pub fn unit(field: &Field) -> Option<&'static str> {
     let kind = match &field.kind {
         FieldKind::Array(of) | FieldKind::Set(of) => &of.kind,
         kind => kind,

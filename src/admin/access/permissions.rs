@@ -175,6 +175,16 @@ impl AdminPermissions {
         self.verdict(action, path) == Some(true)
     }
 
+    /// Whether an action can be permitted anywhere in a collection.
+    pub fn may_permit(&self, action: AdminAction, collection: &str) -> bool {
+        let mut rules = self.endpoints.iter().filter(|rule| !rule.negative);
+        rules.any(|rule| {
+            let first = rule.segments.iter().flatten().next();
+            rule.actions.iter().any(|known| known == action.as_str())
+                && (first.is_none_or(|first| first == "*") || rule.is_below(collection))
+        })
+    }
+
     /// What the most specific rule says. Of equally specific ones, negative rules win.
     fn verdict(&self, action: AdminAction, path: &[NamedSegment]) -> Option<bool> {
         let rules = self.endpoints.iter();

@@ -168,6 +168,14 @@ pub fn roles_of(catalog: &Catalog, user: Uuid) -> impl Iterator<Item = Uuid> {
     roles.filter_map(|row| Some(row.typed::<RbacUserRole>()?.role))
 }
 
+/// The name of the role with this ID.
+pub fn name_of(catalog: &Catalog, role: Uuid) -> Option<String> {
+    match BuiltInRole::all().iter().find(|known| known.id == role) {
+        Some(built_in) => Some(built_in.name.to_owned()),
+        None => catalog.get(RbacRole::entity().name, &role)?.name(),
+    }
+}
+
 /// The endpoint permissions of a role with a row.
 pub fn endpoints_of(catalog: &Catalog, role: Uuid) -> impl Iterator<Item = &Row> {
     let rows = catalog.children(RbacRoleEndpoint::entity().name, "role", role);

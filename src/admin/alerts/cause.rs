@@ -11,13 +11,15 @@ use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, Row, Schemas, WriteError};
-use crate::model::{PluginRow, Upstream};
+use crate::model::{PluginRow, Route, Service, Upstream};
 
 /// How long before a problem a change can be, in milliseconds.
 pub const MAX_DISTANCE: u64 = 120_000;
 /// How many changes are considered: the last ones, and the first rows of each.
 const MAX_CHANGES: usize = 100;
 const MAX_ROWS: usize = 500;
+/// Fields without an effect on requests.
+const LABELS: [&str; 4] = ["tags", "instance_name", "created_at", "updated_at"];
 
 /// A change and its rows.
 pub struct EarlierChange {
@@ -64,17 +66,38 @@ impl EarlierChange {
     }
 
     /// The change as the Admin API shows it, if it affects requests in this scope.
-    pub fn affecting(&self, scope: &RouteScope, schemas: &Schemas) -> Option<Value> {
-        let row = self.rows.iter().find(|row| scope.is_affected_by(row))?;
+    pub fn affecting(
+        &self,
+        scope: &RouteScope,
+        catalog: &Catalog,
+        schemas: &Schemas,
+    ) -> Option<Value> {
+        let mut rows = self.rows.iter();
+        let row = rows.find(|row| scope.is_affected_by(row) && affects_requests(row))?;
         let mut change = shown::change(|_| true, &self.change);
         if let Some(change) = change.as_object_mut() {
             change.remove("entities");
         }
         let entity = shown::row(row, schemas, false);
-        change["summary"] = summary::of(std::slice::from_ref(row), 1, schemas).into();
+        change["summary"] = summary::of(std::slice::from_ref(row), 1, catalog, schemas).into();
         change["entity"] = json!({"kind": row.entity.path(), "id": row.id, "name": entity["name"]});
         Some(change)
     }
+}
+
+/// Whether more has changed than what describes an entity to people.
+fn affects_requests(changed: &ChangedRow) -> bool {
+    let (Some(before), Some(after)) = (&changed.before, &changed.after) else {
+        return true;
+    };
+    let [before, after] = [before, after].map(|row| {
+        // services refer to upstreams by name
+        let is_label = [Route::entity().name, Service::entity().name].contains(&row.schema.name);
+        let mut fields = row.object();
+        fields.retain(|name, _| !(LABELS.contains(&name.as_str()) || is_label && name == "name"));
+        fields
+    });
+    before != after
 }
 
 /// What can affect the requests to a route: itself, its service, upstream and targets, and plugins.
@@ -136,7 +159,7 @@ mod tests {
     use schema::EntitySchema;
 
     use super::*;
-    use crate::model::{Route, Service, Target};
+    use crate::model::Target;
 
     fn row(entity: &'static EntitySchema, body: Value) -> Arc<Row> {
         let id = body["id"].as_str().and_then(|id| id.parse().ok());
@@ -176,7 +199,8 @@ mod tests {
         let service = row(Service::entity(), service);
         let upstream = row(Upstream::entity(), json!({"id": id(3), "name": "up"}));
         let rows = [&route, &service, &upstream].map(Arc::clone);
-        let scope = RouteScope::of(&route, &Catalog::of(rows));
+        let catalog = Catalog::of(rows);
+        let scope = RouteScope::of(&route, &catalog);
         let schemas = Schemas::bare();
         let target = json!({"id": id(4), "target": "a:1", "upstream": {"id": id(3)}});
         for related in [
@@ -186,7 +210,7 @@ mod tests {
             row(PluginRow::entity(), json!({"id": id(5), "name": "cors"})),
         ] {
             let name = related.schema.name;
-            let found = change(related, None).affecting(&scope, &schemas);
+            let found = change(related, None).affecting(&scope, &catalog, &schemas);
             assert!(found.is_some(), "{name}");
         }
         let consumers = json!({"id": id(6), "name": "cors", "consumer": {"id": id(9)}});
@@ -194,14 +218,17 @@ mod tests {
             row(Route::entity(), json!({"id": id(7), "paths": ["/"]})),
             row(PluginRow::entity(), consumers),
         ] {
-            assert_eq!(change(other, None).affecting(&scope, &schemas), None);
+            assert_eq!(
+                change(other, None).affecting(&scope, &catalog, &schemas),
+                None
+            );
         }
         let mut faster = service.object();
         faster.insert("read_timeout".to_owned(), 3.into());
         let faster = row(Service::entity(), faster.into());
-        let found = change(faster, Some(service)).affecting(&scope, &schemas);
+        let found = change(faster, Some(service)).affecting(&scope, &catalog, &schemas);
         let found = found.expect("the service is behind the route");
-        assert_eq!(found["summary"], "payments read_timeout 60 → 3");
+        assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
         assert_eq!(found["entity"]["kind"], "services");
     }
 }

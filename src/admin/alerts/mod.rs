@@ -153,8 +153,11 @@ pub struct Alert {
     pub detail: Option<String>,
     /// Measured numbers, which depend on the rule.
     pub extent: Value,
-    /// The change before the problem.
+    /// The last change before the problem that can have caused it.
     pub change: Option<Value>,
+    /// Such changes before that one, newest first.
+    #[serde(default)]
+    pub other_changes: Vec<Value>,
 }
 
 impl Alert {
@@ -165,6 +168,7 @@ impl Alert {
         Self {
             since: before.map_or_else(row::now, |before| before.since),
             change: before.and_then(|before| before.change.clone()),
+            other_changes: before.map_or_else(Vec::new, |before| before.other_changes.clone()),
             id,
             rule,
             severity: AlertSeverity::Warning,
@@ -369,18 +373,16 @@ fn is_visible(call: &AdminRequest, alert: &Alert) -> bool {
 fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let mut shown = json!(alert);
     shown["since"] = times::format(alert.since).into();
-    let kind = alert.change.as_ref().and_then(|change| {
-        let kind = change["entity"]["kind"].as_str()?;
-        entities::ENTITIES
-            .iter()
-            .find(|entity| entity.path() == kind)
-    });
     let user = call.user.as_ref();
-    if user.is_some_and(|user| !user.may_get(&["changes"]))
-        || kind.is_none_or(|entity| !call.may_read(entity.name))
-    {
-        shown["change"] = Value::Null;
-    }
+    let reads_history = user.is_none_or(|user| user.may_get(&["changes"]));
+    let changes = alert.change.iter().chain(&alert.other_changes);
+    let mut readable = changes.filter(|change| {
+        let mut entities = entities::ENTITIES.iter();
+        let entity = entities.find(|entity| change["entity"]["kind"] == entity.path());
+        reads_history && entity.is_some_and(|entity| call.may_read(entity.name))
+    });
+    shown["change"] = readable.next().cloned().unwrap_or_default();
+    shown["other_changes"] = readable.cloned().collect();
     shown
 }
 

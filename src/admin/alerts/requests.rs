@@ -8,14 +8,14 @@ use schema::EntityType;
 use serde_json::json;
 use uuid::Uuid;
 
-use super::cause::{self, EarlierChange, RouteScope};
+use super::cause::{self, RouteScope};
 use super::report::{NodeReport, RouteTraffic};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, MAX_ALERTS, alert_id};
 use crate::admin::all_nodes::NodeLabel;
 use crate::admin::context::AdminContext;
 use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
 use crate::catalog::{Catalog, Row};
-use crate::model::Route;
+use crate::model::{Route, grouped};
 use crate::services::traffic;
 use crate::services::traffic::counts::{FAILURES, TrafficCounts};
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
@@ -29,6 +29,8 @@ const MIN_REJECTED: u64 = 50;
 const MIN_USUAL: u64 = 100;
 /// How many periods are looked at for the extent of problems.
 const MAX_QUERIES: usize = 16;
+/// How many changes an alert names besides the last one.
+const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
 
@@ -162,6 +164,7 @@ async fn find_starts(
     let query = TrafficQuery {
         of: TrafficSubject::Route,
         ids: Some(ids),
+        upstream: None,
         resolution: 0,
         first: last.saturating_sub(RESOLUTIONS[0].steps as u32),
         last,
@@ -180,32 +183,23 @@ async fn find_starts(
     let new = unusual.iter_mut().filter(|route| route.is_new);
     for (route, start) in new.zip(starts) {
         let scope = RouteScope::of(route.row, catalog);
-        let end = start + step * 1000;
+        // until the end of the step in which the problem began
+        let period = start.saturating_sub(cause::MAX_DISTANCE)..start + step * 1000;
+        let possible = changes.iter();
+        let possible = possible.filter(|change| period.contains(&change.at()));
+        let mut earlier = possible.filter_map(|change| {
+            let shown = change.affecting(&scope, catalog, &context.schemas)?;
+            Some((change.at(), shown))
+        });
         route.alert.since = start;
-        if let Some((change, shown)) = earlier(context, &changes, &scope, start, end) {
+        if let Some((at, shown)) = earlier.next() {
             // in the same step, failures before the change were the usual ones
-            route.alert.since = start.max(change.at());
+            route.alert.since = start.max(at);
             route.alert.change = Some(shown);
+            let others = earlier.take(MAX_OTHER_CHANGES);
+            route.alert.other_changes = others.map(|(_, shown)| shown).collect();
         }
     }
-}
-
-/// The last change before the end of the step in which a problem began.
-fn earlier<'a>(
-    context: &AdminContext,
-    changes: &'a [EarlierChange],
-    scope: &RouteScope,
-    start: u64,
-    end: u64,
-) -> Option<(&'a EarlierChange, serde_json::Value)> {
-    let first = start.saturating_sub(cause::MAX_DISTANCE);
-    let mut possible = changes.iter();
-    possible.find_map(|change| {
-        let shown = (first..end)
-            .contains(&change.at())
-            .then(|| change.affecting(scope, &context.schemas))??;
-        Some((change, shown))
-    })
 }
 
 /// The first step of the current problem. A single better step doesn't end it.
@@ -257,6 +251,7 @@ async fn totals(
         let query = TrafficQuery {
             of: TrafficSubject::Route,
             ids: Some(ids.collect()),
+            upstream: None,
             resolution,
             first,
             last: u32::MAX,
@@ -319,19 +314,6 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
 fn percent(share: f64) -> f64 {
     let decimals = if share < 0.01 { 100.0 } else { 10.0 };
     (share * 100.0 * decimals).round() / decimals
-}
-
-/// `72190` as `72,190`.
-fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 #[cfg(test)]

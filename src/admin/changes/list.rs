@@ -25,10 +25,20 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         let mut changes = Vec::with_capacity(page.changes.len());
         let mut bytes = 0;
         for change in page.changes {
-            let rows = match bytes < MAX_BYTES {
+            let mut rows = match bytes < MAX_BYTES {
                 true => history.rows(&change, ROWS)?,
                 false => Vec::new(),
             };
+            // the row that the client asks for comes first
+            if let Some(id) = filter.row
+                && !rows.is_empty()
+            {
+                let own = match rows.iter().position(|row| row.id == id) {
+                    Some(at) => Some(rows.remove(at)),
+                    None => history.row(&change, id)?,
+                };
+                rows = own.into_iter().chain(rows).take(ROWS).collect();
+            }
             let versions = rows.iter().flat_map(|row| [&row.before, &row.after]);
             bytes += versions
                 .flatten()
@@ -49,7 +59,8 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         let counts = change.rows.iter();
         let counts = counts.filter(|(entity, _)| call.may_read(entity));
         let total: u32 = counts.flat_map(|(_, counts)| counts).sum();
-        item["summary"] = summary::of(&rows, total as usize, &call.context.schemas).into();
+        item["summary"] =
+            summary::of(&rows, total as usize, &call.catalog, &call.context.schemas).into();
         let rows = rows
             .iter()
             .map(|row| shown::row(row, &call.context.schemas, false));

@@ -1,32 +1,52 @@
-//! Changes in a few words: `payments read_timeout 60000 → 3000`.
+//! Changes in a few words: `payments read_timeout 60,000 → 3,000 ms`.
 
-use schema::{Object, Value};
+use schema::{Field, FieldKind, Object, RecordSchema, Value, form, validate};
 
 use super::shown;
-use crate::catalog::Schemas;
 use crate::catalog::history::ChangedRow;
+use crate::catalog::{Catalog, Row, Schemas};
+use crate::model::grouped;
 use crate::services::secret_fields::HIDDEN;
 
 /// Fields that change by themselves.
 const AUTOMATIC: [&str; 2] = ["created_at", "updated_at"];
+/// What other rows belong to, and what it is called.
+const OWNERS: [(&str, &str); 5] = [
+    ("routes", "route"),
+    ("services", "service"),
+    ("consumers", "consumer"),
+    ("consumer_groups", "group"),
+    ("upstreams", "upstream"),
+];
 /// How many fields are named.
 const MAX_FIELDS: usize = 2;
 /// Maximum length of a value, in bytes.
 const MAX_VALUE: usize = 40;
 
 /// Describes a change by its first rows. `total` is the number of all of its rows. `None` if no row
-/// is known.
-pub fn of(rows: &[ChangedRow], total: usize, schemas: &Schemas) -> Option<String> {
+/// is known. `catalog` has the names of what the rows belong to.
+pub fn of(
+    rows: &[ChangedRow],
+    total: usize,
+    catalog: &Catalog,
+    schemas: &Schemas,
+) -> Option<String> {
     let first = rows.first()?;
     let shown = shown::row(first, schemas, true);
     let noun = first.entity.name.replace('_', " ");
     let noun = noun.strip_suffix('s').unwrap_or(&noun);
     let id = first.id.to_string();
     let name = shown["name"].as_str().unwrap_or(&id[..8]);
+    let version = first.after.as_ref().or(first.before.as_ref());
+    let place = version.map(|row| place(row, rows, catalog));
+    let name = format!("{name}{}", place.unwrap_or_default());
     let mut text = match (shown["before"].as_object(), shown["after"].as_object()) {
         (Some(before), Some(after)) => {
             let mut fields = Vec::new();
-            compare(before, after, "", &mut fields);
+            let subschema = validate::find_subschema(first.entity, after, &schemas.context());
+            let config = subschema.ok().flatten().and_then(|part| part.config);
+            let record = Some(first.entity.record);
+            compare([before, after], record, config, "", &mut fields);
             let rest = fields.len().saturating_sub(MAX_FIELDS);
             fields.truncate(MAX_FIELDS);
             let more = match rest {
@@ -42,13 +62,43 @@ pub fn of(rows: &[ChangedRow], total: usize, schemas: &Schemas) -> Option<String
         }
     };
     if total > 1 {
-        text.push_str(&format!("; {} more", total - 1));
+        text.push_str(&format!("; {} more", grouped(total - 1)));
     }
     Some(text)
 }
 
-/// Adds a description of each field that differs.
-fn compare(before: &Object, after: &Object, path: &str, fields: &mut Vec<String>) {
+/// Where a plugin, credential or the like belongs: ` on service payments`. What was deleted
+/// together with it is in `rows`.
+fn place(row: &Row, rows: &[ChangedRow], catalog: &Catalog) -> String {
+    if OWNERS.iter().any(|(owner, _)| *owner == row.schema.name) {
+        return String::new();
+    }
+    let owners = row.parents().into_iter().filter_map(|(entity, id)| {
+        let (_, noun) = OWNERS.iter().find(|(owner, _)| *owner == entity)?;
+        let deleted = rows.iter().find(|other| other.id == id);
+        let deleted = deleted.and_then(|other| other.before.as_ref());
+        let owner = catalog.get(entity, &id).or(deleted);
+        let name = owner.and_then(|owner| owner.name());
+        let name = name.unwrap_or_else(|| id.to_string()[..8].to_owned());
+        Some(format!("{noun} {name}"))
+    });
+    let owners = owners.collect::<Vec<_>>().join(" and ");
+    match (row.schema.name == "plugins", owners.is_empty()) {
+        (true, true) => " on all routes".to_owned(),
+        (true, false) => format!(" on {owners}"),
+        (false, true) => String::new(),
+        (false, false) => format!(" of {owners}"),
+    }
+}
+
+/// Adds a description of each field that differs. `config` is the schema of a plugin's own fields.
+fn compare(
+    [before, after]: [&Object; 2],
+    record: Option<&RecordSchema>,
+    config: Option<&RecordSchema>,
+    path: &str,
+    fields: &mut Vec<String>,
+) {
     let removed = before.keys().filter(|name| !after.contains_key(*name));
     for name in after.keys().chain(removed) {
         let [old, new] = [before, after].map(|version| version.get(name).unwrap_or(&Value::Null));
@@ -56,16 +106,39 @@ fn compare(before: &Object, after: &Object, path: &str, fields: &mut Vec<String>
             continue;
         }
         let field = format!("{path}{name}");
+        let known = record.and_then(|record| record.get(name));
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
-                compare(old, new, &format!("{field}."), fields);
+                let inner: Option<&RecordSchema> = match known.map(|known| &known.kind) {
+                    Some(FieldKind::Record(inner)) => Some(inner),
+                    _ => config,
+                };
+                compare([old, new], inner, None, &format!("{field}."), fields);
             }
             _ if new.as_str().is_some_and(|text| text.starts_with(HIDDEN)) => {
                 fields.push(format!("{field} changed"));
             }
-            _ => fields.push(format!("{field} {} → {}", short(old), short(new))),
+            _ => fields.push(format!("{field} {}", values(old, new, known))),
         }
     }
+}
+
+/// `60,000 → 200 ms`
+fn values(old: &Value, new: &Value, field: Option<&Field>) -> String {
+    let is_port = field.is_some_and(|field| field.name.ends_with("port"));
+    let [mut before, mut after] = [old, new].map(|value| match value {
+        Value::Number(number) if !is_port => grouped(number),
+        value => short(value),
+    });
+    if let Some(unit) = field.and_then(form::unit) {
+        let last = match new.is_null() {
+            true => &mut before,
+            false => &mut after,
+        };
+        last.push(' ');
+        last.push_str(unit);
+    }
+    format!("{before} → {after}")
 }
 
 fn short(value: &Value) -> String {
@@ -104,7 +177,7 @@ mod tests {
             after,
             missed: false,
         };
-        of(&[row], total, &Schemas::bare()).expect("a row")
+        of(&[row], total, &Catalog::of([]), &Schemas::bare()).expect("a row")
     }
 
     #[test]

@@ -6,9 +6,11 @@
 //! | module | contents |
 //! |---|---|
 //! | [`files`] | the files of the page |
+//! | [`restrictions`] | what the signed-in user may not do, and who may |
 //! | [`session`] | keeps users signed in |
 
 mod files;
+mod restrictions;
 mod session;
 
 use std::sync::Arc;
@@ -107,7 +109,7 @@ fn prepare(
         query => format!("{path}?{query}"),
     };
     let target: Uri = target.parse().map_err(|_| AdminResponse::not_found())?;
-    let token = session::token(request.headers());
+    let token = session::token(request.headers(), &service.context.catalog.load());
     let token = token.and_then(|token| HeaderValue::from_str(&token).ok());
     let name = HeaderName::from_bytes(service.context.options.access.options.header.as_bytes());
     let headers = request.headers_mut();

@@ -3,23 +3,32 @@
 //! The browser has the user's token in an encrypted cookie, and the page has the key, which it
 //! sends in a header. Browsers send cookies to all ports of a host, so that services behind the
 //! gateway may get the cookie too, but it's useless to them. Scripts can't read it, and other sites
-//! can't use it. Nodes remember nothing, so a session works on all nodes of a cluster.
+//! can't use it. Nodes only store the sessions that have ended, so a session works on all nodes of
+//! a cluster. Decrypting also takes the stored hash of the token, so that both parts of an ended
+//! session don't reveal the token.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::HttpRequest;
 use actix_web::http::header::{self, HeaderMap};
 use actix_web::http::{Method, Uri};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
-use aws_lc_rs::rand;
+use aws_lc_rs::{hmac, rand};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use schema::{EntityType, Object};
 use serde_json::json;
 use time::OffsetDateTime;
+use uuid::Uuid;
 
-use super::check_caller;
+use super::{check_caller, restrictions};
+use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
+use crate::admin::access::{AdminUser, roles};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::transport::{AdminService, header_text};
+use crate::catalog::{Catalog, Change, RowKey};
+use crate::model::{RbacEndedSession, RbacUser};
 
 /// The header with the page's part of a session: the ID of its cookie, a dot, and the key.
 const SESSION_HEADER: &str = "x-troop-session";
@@ -32,7 +41,7 @@ pub async fn respond(request: &HttpRequest, service: &AdminService, base: &str) 
     match *request.method() {
         Method::GET => status(request, service).await,
         Method::POST => sign_in(request, service, base).await,
-        Method::DELETE => Ok(sign_out(request, base)),
+        Method::DELETE => sign_out(request, service, base).await,
         _ => Err(AdminResponse::method_not_allowed()),
     }
 }
@@ -45,25 +54,31 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
             &json!({"needs_token": false, "user": null}),
         ));
     }
-    let user = match token(request.headers()) {
-        Some(token) => match user_name(request, service, &token).await {
-            Ok(name) => Some(name),
-            Err(rejection) if rejection.status == 401 => None,
+    let catalog = service.context.catalog.load_full();
+    let mut body = json!({"needs_token": true, "user": null});
+    if let Some(token) = token(request.headers(), &catalog) {
+        match authenticate(request, service, &token).await {
+            Ok(user) => {
+                let own = roles::roles_of(&catalog, user.id);
+                body["roles"] = own.filter_map(|id| roles::name_of(&catalog, id)).collect();
+                body["restricted"] = restrictions::of(&user, &catalog);
+                body["user"] = user.name.as_str().into();
+            }
+            Err(rejection) if rejection.status == 401 => {}
             Err(rejection) => return Err(rejection),
-        },
-        None => None,
-    };
-    Ok(AdminResponse::ok(
-        &json!({"needs_token": true, "user": user}),
-    ))
+        }
+    }
+    Ok(AdminResponse::ok(&body))
 }
 
 async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResult {
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
         .unwrap_or_default();
-    let user = user_name(request, service, token).await?;
-    let session = ConsoleSession::new(token, now()).ok_or_else(AdminResponse::unexpected)?;
+    let user = authenticate(request, service, token).await?;
+    let session = stored_hash(&service.context.catalog.load(), user.id)
+        .and_then(|hash| ConsoleSession::new(token, user.id, &hash, now()))
+        .ok_or_else(AdminResponse::unexpected)?;
     let origin = header_text(request, header::ORIGIN).and_then(|origin| origin.parse::<Uri>().ok());
     let is_secure = origin.is_some_and(|origin| origin.scheme_str() == Some("https"));
     let cookie = format!(
@@ -73,41 +88,71 @@ async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> A
         LIFETIME.as_secs(),
         if is_secure { "; Secure" } else { "" }
     );
-    let body = json!({"user": user, "session": format!("{}.{}", session.id, session.key)});
+    let body = json!({"user": user.name, "session": format!("{}.{}", session.id, session.key)});
     Ok(AdminResponse::ok(&body)
         .header("Set-Cookie", cookie)
         .header("Cache-Control", "no-store"))
 }
 
-fn sign_out(request: &HttpRequest, base: &str) -> AdminResponse {
+async fn sign_out(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResult {
     let response = AdminResponse::empty(204);
-    match ConsoleSession::of(request.headers()) {
-        Some(session) => {
-            let cookie = format!("{}=; Path={base}; Max-Age=0", session.cookie_name());
-            response.header("Set-Cookie", cookie)
-        }
-        None => response,
+    let Some(session) = ConsoleSession::of(request.headers()) else {
+        return Ok(response);
+    };
+    let context = &service.context;
+    // only valid sessions, or anybody could fill the store
+    let is_valid = token(request.headers(), &context.catalog.load()).is_some();
+    if is_valid {
+        let ended = Change::Upsert {
+            entity: RbacEndedSession::entity(),
+            key: RowKey::Id(session.row_id()),
+            scope: None,
+            input: Object::from_iter([("ttl".to_owned(), LIFETIME.as_secs().into())]),
+        };
+        let client = request.peer_addr().map(|client| client.ip().to_canonical());
+        let origin = ChangeOrigin::new(ChangeSource::SignOut, client);
+        let concern = WriteConcern::default();
+        context.authority.decide(ended, origin, concern).await?;
     }
+    let cookie = format!("{}=; Path={base}; Max-Age=0", session.cookie_name());
+    Ok(response.header("Set-Cookie", cookie))
 }
 
-/// The name of the user with this token.
-async fn user_name(
+/// The user with this token.
+async fn authenticate(
     request: &HttpRequest,
     service: &AdminService,
     token: &str,
-) -> Result<String, AdminResponse> {
+) -> Result<Arc<AdminUser>, AdminResponse> {
     let context = &service.context;
     let (catalog, client) = (context.catalog.load_full(), request.peer_addr());
     let client = client.map(|client| client.ip());
     let counters = &context.services.counters;
     let access = &context.options.access;
     let user = access.authenticate(Some(token), client, &catalog, counters);
-    Ok(user.await?.name.clone())
+    user.await
 }
 
-/// The token of the user who has sent a request.
-pub fn token(headers: &HeaderMap) -> Option<String> {
-    ConsoleSession::of(headers)?.token(now())
+/// The token of the user who has sent a request, unless the session has ended.
+pub fn token(headers: &HeaderMap, catalog: &Catalog) -> Option<String> {
+    let session = ConsoleSession::of(headers)?;
+    let ended = catalog.get(RbacEndedSession::entity().name, &session.row_id());
+    if ended.is_some() {
+        return None;
+    }
+    session.token(|user| stored_hash(catalog, user), now())
+}
+
+/// The hash of a user's token, which only nodes know.
+fn stored_hash(catalog: &Catalog, user: Uuid) -> Option<String> {
+    let row = catalog.get(RbacUser::entity().name, &user)?;
+    Some(row.typed::<RbacUser>()?.user_token.clone())
+}
+
+fn cipher(key: &[u8], stored_hash: &str) -> Option<RandomizedNonceKey> {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+    let key = hmac::sign(&key, stored_hash.as_bytes());
+    RandomizedNonceKey::new(&AES_256_GCM, key.as_ref()).ok()
 }
 
 fn now() -> u64 {
@@ -119,24 +164,25 @@ struct ConsoleSession {
     /// Tells the cookies of several sessions apart, such as those of nodes on the same host.
     id: String,
     key: String,
+    /// The user's ID, a nonce, and the encrypted time of expiry and token.
     sealed_token: String,
 }
 
 impl ConsoleSession {
-    fn new(token: &str, now: u64) -> Option<Self> {
+    fn new(token: &str, user: Uuid, stored_hash: &str, now: u64) -> Option<Self> {
         let (mut id, mut key) = ([0; 6], [0; 32]);
         rand::fill(&mut id).ok()?;
         rand::fill(&mut key).ok()?;
         let mut text = (now + LIFETIME.as_secs()).to_be_bytes().to_vec();
         text.extend(token.as_bytes());
-        let cipher = RandomizedNonceKey::new(&AES_256_GCM, &key).ok()?;
-        let nonce = cipher
+        let nonce = cipher(&key, stored_hash)?
             .seal_in_place_append_tag(Aad::empty(), &mut text)
             .ok()?;
+        let sealed = [&user.as_bytes()[..], &nonce.as_ref()[..], &text].concat();
         Some(Self {
             id: URL_SAFE_NO_PAD.encode(id),
             key: URL_SAFE_NO_PAD.encode(key),
-            sealed_token: URL_SAFE_NO_PAD.encode([&nonce.as_ref()[..], &text].concat()),
+            sealed_token: URL_SAFE_NO_PAD.encode(sealed),
         })
     }
 
@@ -169,14 +215,20 @@ impl ConsoleSession {
         format!("troop_session_{}", self.id)
     }
 
+    /// Identifies the session once it has ended. Clients could change all other parts.
+    fn row_id(&self) -> Uuid {
+        Uuid::new_v5(&Uuid::NAMESPACE_OID, self.key.as_bytes())
+    }
+
     /// `None` if the parts don't belong together, or the session has expired.
-    fn token(&self, now: u64) -> Option<String> {
-        let key = URL_SAFE_NO_PAD.decode(&self.key).ok()?;
+    fn token(&self, stored_hash: impl Fn(Uuid) -> Option<String>, now: u64) -> Option<String> {
+        // HMAC pads short keys with zeros, so one key would have several lengths
+        let key: [u8; 32] = URL_SAFE_NO_PAD.decode(&self.key).ok()?.try_into().ok()?;
         let sealed = URL_SAFE_NO_PAD.decode(&self.sealed_token).ok()?;
+        let (user, sealed) = sealed.split_first_chunk::<16>()?;
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let mut text = sealed.to_vec();
-        let cipher = RandomizedNonceKey::new(&AES_256_GCM, &key).ok()?;
-        let text = cipher
+        let text = cipher(&key, &stored_hash(Uuid::from_bytes(*user))?)?
             .open_in_place(Nonce::from(nonce), Aad::empty(), &mut text)
             .ok()?;
         let (expires, token) = text.split_first_chunk()?;
@@ -192,6 +244,10 @@ mod tests {
 
     use super::*;
 
+    fn stored(user: Uuid) -> Option<String> {
+        user.is_nil().then(|| "hash".to_owned())
+    }
+
     fn headers(session: &ConsoleSession) -> HeaderMap {
         let mut headers = HeaderMap::new();
         let cookies = format!("a=b; {}={}", session.cookie_name(), session.sealed_token);
@@ -205,28 +261,29 @@ mod tests {
 
     #[test]
     fn a_token_needs_both_parts_of_its_session() {
-        let session = ConsoleSession::new("s3cret", 100).expect("a session");
+        let session = ConsoleSession::new("s3cret", Uuid::nil(), "hash", 100).expect("a session");
         assert!(!session.sealed_token.contains("s3cret"));
         let found = ConsoleSession::of(&headers(&session)).expect("a session");
-        assert_eq!(found.token(100).as_deref(), Some("s3cret"));
+        assert_eq!(found.token(stored, 100).as_deref(), Some("s3cret"));
+        assert_eq!(found.token(|_| Some("other".to_owned()), 100), None);
         for part in [header::COOKIE.as_str(), SESSION_HEADER] {
             let mut headers = headers(&session);
             headers.remove(part);
             assert!(ConsoleSession::of(&headers).is_none(), "{part}");
         }
-        let other = ConsoleSession::new("s3cret", 100).expect("a session");
+        let other = ConsoleSession::new("s3cret", Uuid::nil(), "hash", 100).expect("a session");
         let mixed = ConsoleSession {
             key: other.key,
             ..session
         };
-        assert_eq!(mixed.token(100), None);
+        assert_eq!(mixed.token(stored, 100), None);
     }
 
     #[test]
     fn sessions_expire() {
-        let session = ConsoleSession::new("s3cret", 100).expect("a session");
+        let session = ConsoleSession::new("s3cret", Uuid::nil(), "hash", 100).expect("a session");
         let end = 100 + LIFETIME.as_secs();
-        assert!(session.token(end - 1).is_some());
-        assert_eq!(session.token(end), None);
+        assert!(session.token(stored, end - 1).is_some());
+        assert_eq!(session.token(stored, end), None);
     }
 }

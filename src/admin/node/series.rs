@@ -16,7 +16,7 @@ use crate::admin::context::AdminContext;
 use crate::admin::request::{self, AdminRequest};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
-use crate::model::{Consumer, Route, Service};
+use crate::model::{Consumer, Route, Service, Upstream};
 use crate::services::traffic::counts::{FAILURES, TrafficCounts};
 use crate::services::traffic::series::RESOLUTIONS;
 use crate::services::traffic::{self, TrafficKey};
@@ -79,7 +79,7 @@ impl TrafficSubject {
             (Self::Service, TrafficKey::Service(id))
             | (Self::Route, TrafficKey::Route(id))
             | (Self::Consumer, TrafficKey::Consumer(id)) => Some(id.to_string()),
-            (Self::Target, TrafficKey::Target(address)) => Some(address.to_string()),
+            (Self::Target, TrafficKey::Target(_, address)) => Some(address.to_string()),
             _ => None,
         }
     }
@@ -90,7 +90,8 @@ impl TrafficSubject {
             Self::Service => request::uuid(id).map(TrafficKey::Service),
             Self::Route => request::uuid(id).map(TrafficKey::Route),
             Self::Consumer => request::uuid(id).map(TrafficKey::Consumer),
-            Self::Target => id.parse::<SocketAddr>().ok().map(TrafficKey::Target),
+            // an address has a series for each host
+            Self::Target => None,
         }
     }
 }
@@ -101,6 +102,8 @@ pub struct TrafficQuery {
     pub of: TrafficSubject,
     /// Only these series.
     pub ids: Option<Vec<String>>,
+    /// Of targets, only the requests for the upstream with this name.
+    pub upstream: Option<String>,
     /// One of the [`RESOLUTIONS`], and the first and last step.
     pub resolution: usize,
     pub first: u32,
@@ -132,13 +135,20 @@ impl NodeQuery for TrafficQuery {
     fn respond(self, context: &AdminContext) -> Self::Response {
         let keys = match (self.of, &self.ids) {
             (TrafficSubject::All | TrafficSubject::Node, _) => Some(vec![TrafficKey::Node]),
+            (TrafficSubject::Target, _) | (_, None) => None,
             (of, Some(ids)) => Some(ids.iter().filter_map(|id| of.key(id)).collect()),
-            (_, None) => None,
         };
+        let upstream = self.upstream.as_deref().map(traffic::host_hash);
         let mut found = Vec::new();
         let traffic = &context.services.traffic;
         traffic.visit(keys.as_deref(), |key, series| {
             let Some(id) = self.of.id(key) else { return };
+            if let TrafficKey::Target(host, _) = key
+                && (upstream.is_some_and(|upstream| upstream != *host)
+                    || self.ids.as_ref().is_some_and(|ids| !ids.contains(&id)))
+            {
+                return;
+            }
             let mut result = FoundSeries::default();
             for (step, counts) in series.steps(self.resolution, self.first, self.last) {
                 result.total.add(&counts);
@@ -274,6 +284,7 @@ async fn series(call: AdminRequest) -> AdminResult {
     let mut query = TrafficQuery {
         of,
         ids: ids(&call, of)?,
+        upstream: upstream(&call, of)?,
         resolution: period.resolution,
         first: period.first,
         last: period.last,
@@ -355,6 +366,25 @@ fn response(
     }))
 }
 
+/// The name of the upstream that the client names.
+fn upstream(call: &AdminRequest, of: TrafficSubject) -> Result<Option<String>, AdminResponse> {
+    let Some(text) = call.query.get("upstream") else {
+        return Ok(None);
+    };
+    if of != TrafficSubject::Target {
+        return Err(AdminResponse::message(400, "upstream: only for targets"));
+    }
+    let entity = Upstream::entity();
+    let key = request::key(entity, text)?;
+    match call.catalog.select(entity.name, &key, None) {
+        Some(row) => Ok(row.name()),
+        None => {
+            let message = format!("upstream: '{text}' not found");
+            Err(AdminResponse::message(404, message))
+        }
+    }
+}
+
 /// The IDs of the series that the client names.
 fn ids(call: &AdminRequest, of: TrafficSubject) -> Result<Option<Vec<String>>, AdminResponse> {
     let mut ids = Vec::new();
@@ -372,11 +402,11 @@ fn ids(call: &AdminRequest, of: TrafficSubject) -> Result<Option<Vec<String>>, A
                 row.id.to_string()
             }
             None if of == TrafficSubject::Target => {
-                of.key(text).ok_or_else(|| {
+                let address = text.parse::<SocketAddr>().map_err(|_| {
                     let message = "id: expected an IP address and a port, such as 10.0.0.1:80";
                     AdminResponse::message(400, message)
                 })?;
-                text.to_owned()
+                address.to_string()
             }
             None => {
                 let message = "id: only for services, routes, targets and consumers";

@@ -101,7 +101,8 @@ pub fn id(entity: &Value) -> Option<Uuid> {
     entity["id"].as_str()?.parse().ok()
 }
 
-/// The names of each consumer's groups, and how many credentials of each kind it has.
+/// The names of each consumer's groups, how many credentials of each kind it has, and when the
+/// first of them expires.
 fn add_credentials(catalog: &Catalog, body: &mut Value) {
     let kinds: Vec<_> = usage::credentials().collect();
     for consumer in entities(body) {
@@ -117,6 +118,12 @@ fn add_credentials(catalog: &Catalog, body: &mut Value) {
             if count > 0 {
                 details["credentials"][kind.nested_path()] = count.into();
             }
+        }
+        let credentials = kinds
+            .iter()
+            .flat_map(|kind| catalog.children(kind.name, "consumer", id));
+        if let Some(first) = credentials.filter_map(|row| row.expires()).min() {
+            details["expires_at"] = (first / 1000).into();
         }
         consumer["details"] = details;
     }

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use crate::plugin::exchange::{Attempt, EntityRef, ResponseSource};
 use crate::plugin::{ConfigView, Exchange};
 use crate::services::traffic::counts::TrafficCounts;
-use crate::services::traffic::{CountedRequests, TrafficHistory, TrafficKey};
+use crate::services::traffic::{CountedRequests, TrafficHistory, TrafficKey, host_hash};
 
 /// Maximum number of combinations. When there are more, they are sent early.
 const MAX_CELLS: usize = 4096;
@@ -38,6 +38,7 @@ pub struct TrafficRecorder {
 struct CellKey {
     /// The address of the route's data, which is in memory anyway; 0 without a route.
     route: usize,
+    /// For retried attempts, the hash of their host instead.
     consumer: u128,
     target: u128,
     port: u16,
@@ -57,7 +58,7 @@ struct TrafficCell {
     _configuration: Option<Arc<dyn ConfigView>>,
     route: Option<Uuid>,
     service: Option<Uuid>,
-    target: Option<SocketAddr>,
+    target: Option<TrafficKey>,
     counts: TrafficCounts,
 }
 
@@ -103,7 +104,7 @@ impl TrafficRecorder {
             _configuration: Some(Arc::clone(&x.configuration)),
             route: x.route.as_ref().map(|route| route.id),
             service: x.service.as_ref().map(|service| service.id),
-            target: x.attempts.last().map(address),
+            target: x.attempts.last().map(|attempt| target(x, attempt)),
             counts: TrafficCounts::default(),
         });
         let by_gateway = x.source == ResponseSource::Gateway;
@@ -122,7 +123,7 @@ impl TrafficRecorder {
             );
         }
         if x.attempts.len() > 1 {
-            count_retried(&mut cells, &x.attempts);
+            count_retried(&mut cells, x);
         }
         if cells.len() >= MAX_CELLS {
             drop(cells);
@@ -164,20 +165,22 @@ fn weight(number: u64) -> u64 {
     }
 }
 
-fn address(attempt: &Attempt) -> SocketAddr {
-    SocketAddr::new(attempt.ip, attempt.port)
+fn target(x: &Exchange, attempt: &Attempt) -> TrafficKey {
+    let address = SocketAddr::new(attempt.ip, attempt.port);
+    TrafficKey::Target(host_hash(&x.upstream.host), address)
 }
 
 /// Counts all attempts except the last one.
-fn count_retried(cells: &mut AHashMap<CellKey, TrafficCell>, attempts: &[Attempt]) {
-    for pair in attempts.windows(2) {
+fn count_retried(cells: &mut AHashMap<CellKey, TrafficCell>, x: &Exchange) {
+    for pair in x.attempts.windows(2) {
         let [attempt, next] = pair else { continue };
         let key = CellKey {
             route: RETRIED,
+            consumer: host_hash(&x.upstream.host).into(),
             ..CellKey::of_target(attempt)
         };
         let cell = cells.entry(key).or_default();
-        cell.target = Some(address(attempt));
+        cell.target = Some(target(x, attempt));
         let status = attempt.failure.or(attempt.status);
         cell.counts.count(status.unwrap_or(502), false);
         let took = next.balancer_started - attempt.started;
@@ -188,7 +191,7 @@ fn count_retried(cells: &mut AHashMap<CellKey, TrafficCell>, attempts: &[Attempt
 impl TrafficCell {
     fn counted(self, key: CellKey) -> CountedRequests {
         let mut keys = SmallVec::new();
-        keys.extend(self.target.map(TrafficKey::Target));
+        keys.extend(self.target);
         if key.route != RETRIED {
             keys.push(TrafficKey::Node);
             keys.extend(self.service.map(TrafficKey::Service));
@@ -244,6 +247,7 @@ mod tests {
         for _ in 0..3 {
             let mut x = exchange("GET", "/", &[]);
             x.route = Some(route.clone());
+            x.upstream.host = "pool".to_owned();
             x.source = ResponseSource::Upstream;
             x.response.status = 200;
             x.timing.upstream_started = Some(x.timing.started);
@@ -252,7 +256,7 @@ mod tests {
         }
         recorder.reject(400);
         drop(recorder);
-        let target = |port| TrafficKey::Target(([127, 0, 0, 1], port).into());
+        let target = |port| TrafficKey::Target(host_hash("pool"), ([127, 0, 0, 1], port).into());
         assert_eq!(counted(&traffic, target(1)), [3, 3]);
         assert_eq!(counted(&traffic, target(2)), [3, 0]);
         assert_eq!(counted(&traffic, TrafficKey::Route(ROUTE)), [3, 0]);

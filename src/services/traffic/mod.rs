@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock;
 use crate::metrics::{MemoryTable, Metrics};
@@ -46,8 +47,9 @@ pub enum TrafficKey {
     Node,
     Service(Uuid),
     Route(Uuid),
-    /// The address that requests were sent to.
-    Target(SocketAddr),
+    /// The upstream or other host that requests were for, as a [`host_hash`], and the address that
+    /// they were sent to.
+    Target(u64, SocketAddr),
     Consumer(Uuid),
 }
 
@@ -78,6 +80,11 @@ impl Default for TrafficHistory {
     fn default() -> Self {
         Self::new(0)
     }
+}
+
+/// Stands for the name of an upstream or other host in a [`TrafficKey`].
+pub fn host_hash(host: &str) -> u64 {
+    xxh3_64(host.as_bytes())
 }
 
 /// The time in seconds since the Unix epoch. The same on all nodes of a cluster.

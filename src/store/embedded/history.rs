@@ -40,8 +40,8 @@ const ROW_OVERHEAD: u64 = 100;
 /// commit adds more.
 const PRUNED: u64 = 1_000;
 /// Sources of changes that are not part of the history: tokens and sessions that plugins create,
-/// the deletion of expired rows, and copying a whole database.
-const LEFT_OUT: &[&str] = &["plugin", "expiry", "copy"];
+/// the deletion of expired rows, copying a whole database, and ended sessions of the console.
+const LEFT_OUT: &[&str] = &["plugin", "expiry", "copy", "sign_out"];
 
 /// How much of the history to keep.
 pub(super) struct HistoryLimits {

@@ -20,6 +20,42 @@ use crate::entities;
 const MAX_READ: usize = 20_000;
 
 impl Embedded {
+    /// The first rows of a change, or only those with an ID.
+    fn changed_rows(
+        &self,
+        change: &PastChange,
+        id: Option<Uuid>,
+        size: usize,
+    ) -> Result<Vec<ChangedRow>, WriteError> {
+        let number = change.position.1;
+        self.read_history(|read| {
+            let rows = read.open_table(CHANGED_ROWS)?;
+            let mut found = Vec::new();
+            for entry in rows.range((number, 0)..=(number, u32::MAX))? {
+                if found.len() == size {
+                    break;
+                }
+                let (_, bytes) = entry?;
+                let row = DecodedChange::decode(bytes.value()).ok_or_else(damaged)?;
+                if id.is_some_and(|id| id.as_u128() != row.id) {
+                    continue;
+                }
+                // a later version may have saved others
+                let Some(entity) = entities::entity(row.entity) else {
+                    continue;
+                };
+                found.push(ChangedRow {
+                    entity,
+                    id: Uuid::from_u128(row.id),
+                    before: decoded(row.entity, row.id, row.before, &self.encryption)?,
+                    after: decoded(row.entity, row.id, row.after, &self.encryption)?,
+                    missed: row.missed,
+                });
+            }
+            Ok(found)
+        })
+    }
+
     fn read_history<T: Default>(
         &self,
         work: impl FnOnce(&ReadTransaction) -> Result<T, DatabaseFailure>,
@@ -121,27 +157,11 @@ impl ChangeHistory for Embedded {
     }
 
     fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError> {
-        let number = change.position.1;
-        self.read_history(|read| {
-            let rows = read.open_table(CHANGED_ROWS)?;
-            let mut found = Vec::new();
-            for entry in rows.range((number, 0)..=(number, u32::MAX))?.take(size) {
-                let (_, bytes) = entry?;
-                let row = DecodedChange::decode(bytes.value()).ok_or_else(damaged)?;
-                // a later version may have saved others
-                let Some(entity) = entities::entity(row.entity) else {
-                    continue;
-                };
-                found.push(ChangedRow {
-                    entity,
-                    id: Uuid::from_u128(row.id),
-                    before: decoded(row.entity, row.id, row.before, &self.encryption)?,
-                    after: decoded(row.entity, row.id, row.after, &self.encryption)?,
-                    missed: row.missed,
-                });
-            }
-            Ok(found)
-        })
+        self.changed_rows(change, None, size)
+    }
+
+    fn row(&self, change: &PastChange, id: Uuid) -> Result<Option<ChangedRow>, WriteError> {
+        Ok(self.changed_rows(change, Some(id), 1)?.pop())
     }
 
     fn rows_at(&self, time: u64) -> Result<Vec<FormerRow>, WriteError> {

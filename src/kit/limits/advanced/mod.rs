@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::http::Headers;
 use crate::kit::redis_options::RedisOptions;
+use crate::model::grouped;
 use crate::plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use crate::plugin::{Env, Reply};
 use crate::services::counters::{Moment, Period};
@@ -48,7 +49,7 @@ pub fn summary(config: &Object) -> Option<String> {
     let [limits, windows] = ["limit", "window_size"].map(|field| config.get(field)?.as_array());
     let pairs = limits?.iter().zip(windows?);
     let texts: Vec<_> = pairs
-        .map(|(limit, window)| format!("{limit} in {window} s"))
+        .map(|(limit, window)| format!("{} in {} s", grouped(limit), grouped(window)))
         .collect();
     (!texts.is_empty()).then(|| texts.join(", "))
 }
