@@ -14,7 +14,6 @@
     ownName,
     startClock,
   } from "./live.svelte";
-  import Changes from "./pages/Changes.svelte";
   import Cluster from "./pages/Cluster.svelte";
   import Collection from "./pages/Collection.svelte";
   import Entity from "./pages/Entity.svelte";
@@ -23,6 +22,7 @@
   import Request from "./pages/Request.svelte";
   import Services from "./pages/Services.svelte";
   import SignIn from "./pages/SignIn.svelte";
+  import Confirm from "./parts/Confirm.svelte";
   import Icon, { type IconName } from "./parts/Icon.svelte";
   import Messages from "./parts/Messages.svelte";
   import Pending from "./parts/Pending.svelte";
@@ -112,8 +112,7 @@
   }
 
   async function leave() {
-    await signOut().catch(sayError);
-    node.info = null;
+    await signOut().then(() => (node.info = null), sayError);
   }
 
   // the menu of phones closes when another page opens
@@ -214,7 +213,10 @@
           {node.info.version} API
         </p>
         <div class="row">
-          <span class="grow cut">{connection.user ?? ""}</span>
+          <span class="grow cut">
+            {connection.user ?? ""}
+            {#if connection.user}<br /><span class="dim">{connection.roles.join(", ")}</span>{/if}
+          </span>
           {#if connection.user}
             <button type="button" class="icon" aria-label="Sign out" onclick={leave}>
               <Icon name="leave" />
@@ -243,12 +245,12 @@
         {#if first === ""}<Overview />
         {:else if first === "services" && isList}<Services />
         {:else if first === "plugins" && isList}<Plugins />
-        {:else if first === "changes"}<Changes />
         {:else if first === "cluster"}<Cluster />
         {:else if first === "requests"}<Request />
-        {:else if ["explain", "new", "create", "edit"].includes(first)}
+        {:else if ["changes", "explain", "new", "create", "edit"].includes(first)}
           {#await import("./forms") then forms}
             {#if first === "explain"}<forms.Explain />
+            {:else if first === "changes"}<forms.Changes />
             {:else if first === "new"}<forms.New />
             {:else}<forms.Create />{/if}
           {:catch}{@render outdated()}{/await}
@@ -276,6 +278,7 @@
   <Search bind:this={search} />
   <Shortcuts search={() => search?.open()} />
   <Messages />
+  <Confirm />
 {:else}
   <main class="alone slow">
     <div class="brand">{@render brand()}</div>

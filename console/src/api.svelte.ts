@@ -33,6 +33,9 @@ export const connection = $state({
   /** Whether the sign-in page is needed. */
   needsToken: false,
   user: null as string | null,
+  roles: [] as string[],
+  /** By collection and action, the roles that may do what this user may not. */
+  restricted: {} as Record<string, Record<string, string[]>>,
   /** Counts this page's own changes, so that lists are loaded again. */
   changes: 0,
 });
@@ -172,6 +175,7 @@ export async function allowed<T>(reading: Promise<T>, otherwise: T): Promise<T> 
 export async function checkSession(): Promise<void> {
   const [state] = await exchange(`${base}session`, { headers: sessionHeader() });
   connection.user = state.user;
+  [connection.roles, connection.restricted] = [state.roles ?? [], state.restricted ?? {}];
   connection.needsToken = state.needs_token && !state.user;
 }
 
@@ -181,8 +185,7 @@ export async function signIn(token: string): Promise<void> {
   localStorage.setItem(SESSION, state.session);
   // what another user has opened isn't for this one
   if (connection.user && connection.user !== state.user) location.reload();
-  connection.user = state.user;
-  connection.needsToken = false;
+  await checkSession();
   connection.changes++;
 }
 

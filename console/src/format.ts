@@ -19,6 +19,11 @@ export function number(value: number): string {
   return decimals[value < 10 ? 1 : 0].format(value);
 }
 
+/** With separators, but not rounded: `900,000`, `0.125` */
+export function grouped(value: number): string {
+  return String(value).replace(/^\d+/, (digits) => digits.replace(/\B(?=(\d{3})+$)/g, ","));
+}
+
 /** `1 route`, `4 routes` */
 export function count(value: number, one: string, many = `${one}s`): string {
   return `${number(value)} ${value === 1 ? one : many}`;

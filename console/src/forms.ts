@@ -1,5 +1,6 @@
-// Forms, which most views don't need: a file of their own, loaded with the first of them.
+// Forms and other parts that most views don't need: a file of their own, loaded with the first.
 
+export { default as Changes } from "./pages/Changes.svelte";
 export { default as Create } from "./pages/Create.svelte";
 export { default as Explain } from "./pages/Explain.svelte";
 export { default as New } from "./pages/New.svelte";

@@ -3,7 +3,7 @@
 
 import { ApiError, post, type Row } from "./api.svelte";
 
-const UUID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
+export const UUID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
 
 /** Whether a text may be a key or token, which must not become a part of an address. */
 export function maybeSecret(text: string): boolean {
@@ -11,6 +11,18 @@ export function maybeSecret(text: string): boolean {
     /^[\w+/=.~$-]{16,}$/.test(text) && /\d/.test(text) && /[a-z]/i.test(text) && !UUID.test(text)
   );
 }
+
+/**
+ * What may be in an address of a request to explain. Keys are sent in queries, before the host, and
+ * in the headers of a curl command.
+ */
+export function shareable(request: string): string {
+  if (request.startsWith("curl ")) return "";
+  return request.replace(/[?#][^]*/, "").replace(/^(\w+:\/\/)?[^/]*@/, "$1");
+}
+
+/** The whole request that the search hands over to Explain. */
+export const handedOver = { request: "" };
 
 /** A new random key of 128 bits. */
 export function newSecret(): string {

@@ -1,6 +1,7 @@
 // The entities that the console has pages for. Their fields come from the gateway's schemas.
 
 import type { Row } from "./api.svelte";
+import { UUID } from "./keys";
 import { to } from "./router.svelte";
 
 export interface Kind {
@@ -46,11 +47,23 @@ export function kindOf(pathOrSchema: string): Kind | undefined {
   return kinds.find((kind) => kind.path === pathOrSchema || kind.schema === pathOrSchema);
 }
 
+/** Edits of these can be shared as a link. Others have keys, which must not be in addresses. */
+export const SHARED = ["services", "routes", "upstreams", "plugins"];
+
+/** Browsers resolve `.` and `..`, even if they are escaped. */
+export function isPathSegment(name: string): boolean {
+  return !/^\.{0,2}$/.test(name);
+}
+
+/** What stands for a row in paths: its name if possible, or else its ID. */
+export function keyOf(pathOrSchema: string, row: Row): string {
+  const name = row[kindOf(pathOrSchema)?.key ?? ""] ?? "";
+  return isPathSegment(name) && !UUID.test(name) ? name : row.id;
+}
+
 /** The page of a row. */
 export function pageOf(pathOrSchema: string, row: Row): string {
-  const kind = kindOf(pathOrSchema);
-  const name = kind?.key && row[kind.key];
-  return to(kind?.path ?? pathOrSchema, name || row.id);
+  return to(kindOf(pathOrSchema)?.path ?? pathOrSchema, keyOf(pathOrSchema, row));
 }
 
 /** What rows without a page of their own are called. */

@@ -23,6 +23,8 @@ export interface Problem {
   since: number;
   /** The change that came just before. */
   change: Row | null;
+  /** Those before it, newest first. */
+  otherChanges?: Row[];
 }
 
 class Health {
@@ -94,8 +96,10 @@ function ofAlert(alert: Row): Problem {
     section,
     message: alert.message,
     detail: alert.detail ?? "",
-    since: seconds(alert.since),
+    // what expires says when, which is what matters
+    since: alert.extent?.expires ? 0 : seconds(alert.since),
     change: alert.change,
+    otherChanges: alert.other_changes,
   };
 }
 

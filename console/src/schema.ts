@@ -1,7 +1,7 @@
 // Kong's schemas, which describe the fields of all entities and plugins, with Troop's details.
 
 import { get, type Row } from "./api.svelte";
-import { duration } from "./format";
+import { duration, grouped } from "./format";
 
 export interface Field {
   name: string;
@@ -234,8 +234,11 @@ const MAX_LENGTH = 200;
 export function readable(field: Field, value: unknown): string {
   if (field.encrypted) return "••••••••";
   if (typeof value === "number" && field.unit) {
-    return field.unit === "ms" ? duration(value) : `${value} ${field.unit}`.replace(" %", "%");
+    return field.unit === "ms"
+      ? duration(value)
+      : `${grouped(value)} ${field.unit}`.replace(" %", "%");
   }
+  if (typeof value === "number" && !field.name.endsWith("port")) return grouped(value);
   const plain = shown(value);
   return plain.length > MAX_LENGTH ? `${plain.slice(0, MAX_LENGTH)}…` : plain;
 }
@@ -285,7 +288,10 @@ export function placed(fields: Field[], errors: unknown): Row {
   const paths = checkedPaths(fields);
   const named = (words: string[] | null) =>
     (words ?? []).flatMap((word) => paths.find((path) => `.${path}`.endsWith(`.${word}`)) ?? []);
+  const hasOwn = Object.keys(result).length > 0;
   for (const message of [ofChecks].flat() as string[]) {
+    // the field that the condition requires has an error that says more
+    if (hasOwn && message.startsWith("failed conditional validation")) continue;
     const quoted = named(message.match(/(?<=')[\w.]+(?=')/g));
     const [first, ...others] = quoted.length ? quoted : named(message.match(/\w+/g)).slice(0, 1);
     if (first) mark(result, first, message);

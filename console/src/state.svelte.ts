@@ -105,15 +105,27 @@ export function proxyUrl(): string {
   return `${scheme}://${location.hostname}:${plain.match(/:(\d+)/)?.[1]}`;
 }
 
+/** Whether something has been loaded, and why the last attempt has failed. */
+export interface Loading {
+  isDone: boolean;
+  error: string;
+}
+
 /** Calls `load` now, after own changes, when the page becomes visible, and regularly. */
-export function keepFresh(load: () => Promise<unknown>, everySeconds = 0): void {
+export function keepFresh(load: () => Promise<unknown>, everySeconds = 0): Loading {
+  const loading = $state({ isDone: false, error: "" });
+  const run = () =>
+    load().then(
+      () => Object.assign(loading, { isDone: true, error: "" }),
+      (error: Error) => (loading.error = error.message),
+    );
   $effect(() => {
     void connection.changes;
-    void load().catch(() => {});
+    void run();
   });
   $effect(() => {
     const refresh = () => {
-      if (document.visibilityState === "visible") void load().catch(() => {});
+      if (document.visibilityState === "visible") void run();
     };
     addEventListener("visibilitychange", refresh);
     const timer = everySeconds ? setInterval(refresh, everySeconds * 1000) : 0;
@@ -122,4 +134,5 @@ export function keepFresh(load: () => Promise<unknown>, everySeconds = 0): void 
       clearInterval(timer);
     };
   });
+  return loading;
 }

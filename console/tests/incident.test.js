@@ -92,11 +92,13 @@ test("on call: the overview names the change that broke one of 500 routes, and r
     await traffic.begun;
     assert.equal(traffic.failedAt, 0);
     await node.send("PATCH", `/services/${name}`, { read_timeout: TIMEOUT });
+    await node.send("PATCH", `/routes/${name}-api`, { tags: ["shop"] });
 
     const incident = page.locator(".alert.first", { hasText: `${name}-api is returning 504` });
-    const cause = incident.getByText(`read_timeout 60000 → ${TIMEOUT}`).first();
+    const cause = incident.getByText(`read_timeout 60 s → ${TIMEOUT} ms`).first();
     await cause.waitFor({ timeout: GOAL });
     assert.ok(Date.now() - traffic.failedAt < GOAL, "the cause is visible in time");
+    await incident.getByText("No response within 0.1 s (read_timeout)").waitFor();
     const revert = incident.getByRole("button", { name: "Revert change" });
     const { y, height } = await revert.boundingBox();
     assert.ok(y + height < 900 - 56, "the way back is visible without scrolling");
@@ -110,6 +112,41 @@ test("on call: the overview names the change that broke one of 500 routes, and r
     await traffic.stop();
     await close(page);
   }
+});
+
+test("a failure stays first after a revert, with the changes before that one", async (t) => {
+  const [node, service] = [await start(), await slowService()];
+  t.after(() => {
+    node.stop();
+    service.close();
+  });
+  const url = `http://127.0.0.1:${service.address().port}/slow`;
+  await node.add("/services", { name: "pay", url, retries: 0 });
+  await node.add("/services/pay/routes", { name: "checkout", paths: ["/"] });
+  // a warning
+  const healthchecks = { passive: { unhealthy: { tcp_failures: 1 } } };
+  await node.add("/upstreams", { name: "pool", healthchecks });
+  for (const port of [8, 9])
+    await node.add("/upstreams/pool/targets", { target: `127.0.0.1:${port}` });
+  await node.send("PUT", "/upstreams/pool/targets/127.0.0.1:9/unhealthy");
+  await node.send("PATCH", "/services/pay", { read_timeout: TIMEOUT });
+  await node.send("PATCH", "/routes/checkout", { preserve_host: true });
+  const traffic = load(node, ["/"]);
+  t.after(traffic.stop);
+
+  const page = await open(browser, node, "/");
+  await page.getByText("1 route failing, 1 warning").waitFor({ timeout: GOAL });
+  const incident = page.locator(".alert:first-child.first.bad");
+  const confirm = page.getByRole("button", { name: "Revert", exact: true });
+  await incident.getByRole("button", { name: "Revert change" }).click();
+  await confirm.click();
+  await incident.getByText(/^Reverted .* ago$/).waitFor();
+  assert.deepEqual(await problems(page), []);
+  await incident.getByRole("button", { name: "Revert pay read_timeout 60,000 → 100 ms" }).click();
+  await confirm.click();
+  await incident.getByText("Reverted", { exact: true }).waitFor();
+  assert.equal((await node.get("/services/pay")).read_timeout, 60_000);
+  await close(page);
 });
 
 /** For each node of a cluster, a function that starts it. */

@@ -229,7 +229,7 @@ test("changes are found by text, entity and person", async () => {
   await gateway.add("/consumers", { username: "latest" });
   const page = await open("/changes");
   await page.getByRole("searchbox").fill("POOL slots");
-  await page.getByRole("link", { name: /pool slots \d+ → 77/ }).waitFor();
+  await page.getByRole("link", { name: /pool slots [\d,]+ → 77/ }).waitFor();
   assert.equal(await page.locator("[data-row]").count(), 1);
   await page.getByRole("combobox", { name: "Person" }).selectOption({ label: "Admin API" });
   await page.getByRole("combobox", { name: "Kind of entity" }).selectOption("routes");

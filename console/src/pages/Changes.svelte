@@ -7,6 +7,7 @@
   import { causedBy } from "../live.svelte";
   import { author, matches, summary } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
+  import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
   import Impact from "../parts/Impact.svelte";
@@ -14,6 +15,7 @@
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
+  import { needs } from "../roles";
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, say } from "../state.svelte";
 
@@ -85,7 +87,7 @@
     if (chosenAuthor) authors[chosenAuthor] = author(place.query);
   });
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const from = address;
     const page = await get(from).catch((failure: ApiError) => {
       if (failure.status === 403) denial = failure.message;
@@ -251,7 +253,9 @@
         <h2>Your role doesn't include the history</h2>
         <p class="mid">{denial}</p>
       </div>
-    {:else if isLoaded && !entries.length}
+    {:else if !isLoaded || (loading.error && !entries.length)}
+      <div class="region"><Empty {loading} /></div>
+    {:else if !entries.length}
       <div class="void">
         <h2>{isFiltered ? "No such changes" : "No changes yet"}</h2>
         {#if isFiltered}
@@ -273,7 +277,12 @@
           <h2 class="big cut">
             {shown.total === 1 ? nameOf(shown.rows[0]) : count(shown.total, "entity", "entities")}
           </h2>
-          <button type="button" class="btn solid" onclick={() => revert(false)}>
+          <button
+            type="button"
+            class="btn solid"
+            onclick={() => revert(false)}
+            {@attach needs("create", "changes")}
+          >
             <Icon name="revert" />Revert
           </button>
         </div>

@@ -30,10 +30,11 @@
     try {
       status = await get("/status");
       if (isClustered) {
-        cluster = await get("/cluster/status");
-        conflicts = cluster.conflicts
+        const found = await get("/cluster/status");
+        conflicts = found.conflicts
           ? (await allowed(get("/cluster/conflicts"), { data: [] })).data
           : [];
+        cluster = found;
       }
       error = "";
     } catch (failure) {

@@ -4,6 +4,7 @@
   import { count, date, expiry, hoursAgo, nameOf, percent, rate, utc } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
+  import Empty from "../parts/Empty.svelte";
   import { EXPORTED, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -15,6 +16,7 @@
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
+  import { needs } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, loadOverview, type Series, type Traffic } from "../traffic";
@@ -35,12 +37,19 @@
 
   const YEAR = 365;
   const INACTIVE = 90 * 86_400;
+  const EXPIRING = 30 * 86_400;
+  /** Views of more consumers than this are only counted when one is open. */
+  const COUNTED = 1_000;
   /** Views of consumers. `since` is when the gateway began to record uses. */
   const VIEWS: Record<string, [string, (row: Row, since: number) => boolean]> = {
     inactive: [
       "Inactive for 90 days",
       (row, since) =>
         (row.last_seen ?? Math.max(row.created_at, since)) < Date.now() / 1000 - INACTIVE,
+    ],
+    expiring: [
+      "Expiring credentials",
+      (row) => row.details.expires_at < Date.now() / 1000 + EXPIRING,
     ],
     locked: ["No credentials", (row) => !Object.keys(row.details.credentials).length],
   };
@@ -53,8 +62,18 @@
   );
   let loaded: Row[] | null = $state.raw(null);
   let since = $state(0);
-  keepFresh(async () => {
-    if (!isOwn) return;
+  /** How many entities each related kind has. */
+  const totals: Record<string, number | undefined> = $state({});
+  keepFresh(() =>
+    Promise.all(
+      related.map(async ({ path }) => {
+        totals[path] = (await allowed(get(`/${path}?size=1&total=1`), {})).total;
+      }),
+    ),
+  );
+  const isCounted = $derived(isConsumers && (totals.consumers ?? Infinity) <= COUNTED);
+  const loading = keepFresh(async () => {
+    if (!isOwn && !isCounted) return void (loaded = null);
     if (isConsumers) since = (await get("/consumers?size=1&usage=1")).usage_since;
     loaded = await all(`/${kind.path}?${query.slice(1)}`);
   });
@@ -268,7 +287,7 @@
 
 <Top title={kind.many}>
   {#if isConsumers}<Range />{/if}
-  <a class="btn solid" href={to("create", kind.path)}>
+  <a class="btn solid" href={to("create", kind.path)} {@attach needs("create", kind.path)}>
     <Icon name="plus" />New<span class="wide">{kind.one}</span>
   </a>
 </Top>
@@ -279,13 +298,15 @@
       name: other.many,
       href: to(other.path),
       isCurrent: other === kind && !view,
+      count: totals[other.path],
     })),
     ...Object.entries(kind.section === "consumers" ? VIEWS : {}).map(([key, own]) => ({
       name: own[0],
       href: `${to("consumers")}?view=${key}`,
       isCurrent: own === view,
+      count: loaded?.filter((row) => own[1](row, since)).length,
     })),
-  ].map((tab) => ({ ...tab, count: tab.isCurrent && total >= 0 ? total : undefined }))}
+  ].map((tab) => ({ ...tab, count: tab.isCurrent && total >= 0 ? total : tab.count }))}
 >
   <SavedViews />
 </Tabs>
@@ -317,6 +338,7 @@
     </button>
   </p>
 {/if}
+{#if own === null}<Empty {loading} title={kind.many} />{/if}
 {#key view}
   <List
     path="/{kind.path}"

@@ -1,7 +1,7 @@
 <script lang="ts">
-  import { get, request, type Row } from "../api.svelte";
+  import { get, request, type ApiError, type Row } from "../api.svelte";
   import { nameOf, timeOfDay } from "../format";
-  import { kindOf, pageOf, type Kind } from "../kinds";
+  import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { problemOf } from "../live.svelte";
   import Access from "../parts/Access.svelte";
   import Activity from "../parts/Activity.svelte";
@@ -23,7 +23,8 @@
   import Status from "../parts/Status.svelte";
   import Targets from "../parts/Targets.svelte";
   import Top from "../parts/Top.svelte";
-  import { go, place, to } from "../router.svelte";
+  import { needs, restriction } from "../roles";
+  import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
 
   /** An entity with everything that belongs to it, or its form. */
@@ -49,13 +50,22 @@
   let row = $state.raw<Row | null>(null);
   let error = $state("");
 
+  /** Once the entity is known, it is found by its ID, as its name may change. */
+  let id = "";
   keepFresh(async () => {
     try {
-      row = await get(`${path}?details=1`);
-      error = "";
+      row = await get(`${id ? `/${kind.path}/${id}` : path}?details=1`);
+      [id, error] = [row.id, ""];
     } catch (failure) {
-      if (!row) error = (failure as Error).message;
+      const { status, message } = failure as ApiError;
+      // a form keeps its edits
+      if (status === 404 && !isEdited) row = null;
+      if (!row) error = message;
     }
+  });
+  $effect(() => {
+    if (!row || isEdited || [row.id, keyOf(kind.path, row)].includes(key)) return;
+    replace(withQuery({}, [pageOf(kind.path, row), action].filter(Boolean).join("/")));
   });
 
   const scope = $derived(
@@ -89,7 +99,7 @@
 
   async function enable(enabled: boolean) {
     try {
-      const [, response] = await request("PATCH", path, { enabled });
+      const [, response] = await request("PATCH", `/${kind.path}/${id}`, { enabled });
       await saySaved(enabled ? "Enabled" : "Disabled", row!.id, response);
     } catch (failure) {
       sayError(failure);
@@ -98,7 +108,7 @@
 </script>
 
 <Top title={isBelow ? "Edit" : name} path={crumbs}>
-  {#if hasTraffic || (kind.path === "upstreams" && !isEdited)}<Range />{/if}
+  {#if !error && (hasTraffic || (kind.path === "upstreams" && !isEdited))}<Range />{/if}
 </Top>
 {#if error}
   <div class="void">
@@ -138,15 +148,24 @@
         </a>
       {/if}
       {#if typeof row.enabled === "boolean" && !isEdited}
-        <button type="button" class="btn" onclick={() => enable(!row!.enabled)}>
+        <button
+          type="button"
+          class="btn"
+          onclick={() => enable(!row!.enabled)}
+          {@attach needs("update", path)}
+        >
           {row.enabled ? "Disable" : "Enable"}
         </button>
       {/if}
       {#if kind.path === "certificates" && !isEdited}
         <Replace {row} />
       {/if}
-      {#if !isEdited}
-        <a class="btn" href={to(kind.path, key, "edit")}><Icon name="edit" />Edit</a>
+      {#if !isEdited && restriction("update", path) && SHARED.includes(kind.path)}
+        <a class="btn" href={to(kind.path, key, "edit")}><Icon name="edit" />Suggest an edit</a>
+      {:else if !isEdited}
+        <a class="btn" href={to(kind.path, key, "edit")} {@attach needs("update", path)}>
+          <Icon name="edit" />Edit
+        </a>
       {/if}
       <Delete path="/{kind.path}/{row.id}" one={kind.one} {row} done={() => go(back)} />
     </div>
@@ -190,4 +209,4 @@
       </section>
     </div>
   {/if}
-{/if}
+{:else}<div class="region"><p class="sk"></p></div>{/if}

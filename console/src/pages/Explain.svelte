@@ -1,6 +1,7 @@
 <script lang="ts">
   import { get, post, type ApiError, type Row } from "../api.svelte";
   import { capitalized, duration, nameOf } from "../format";
+  import { handedOver, shareable } from "../keys";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -11,7 +12,8 @@
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { METHODS } from "../schema";
 
-  const asked = place.query.url ?? "";
+  const isHandedOver = place.query.url === shareable(handedOver.request);
+  const asked = isHandedOver ? handedOver.request : (place.query.url ?? "");
   let url = $state(asked);
   let method = $state(place.query.method ?? "GET");
   let headers: { name: string; value: string }[] = $state([]);
@@ -49,7 +51,7 @@
     if (client) body.client_ip = client;
     if (consumer) body.consumer = consumer;
     // headers may be secret, so they aren't in the address
-    if (!isCurl) replace(withQuery({ url: url.trim(), method, route: "" }));
+    replace(withQuery({ url: shareable(url.trim()), method: isCurl ? "" : method, route: "" }));
     try {
       found = await post("/explain", body);
     } catch (failure) {

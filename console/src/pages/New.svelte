@@ -3,7 +3,7 @@
   import { ApiError, connection, post, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { curl, yaml } from "../document";
-  import { duration } from "../format";
+  import { duration, grouped } from "../format";
   import { newSecret } from "../keys";
   import { pageOf } from "../kinds";
   import Copy from "../parts/Copy.svelte";
@@ -88,7 +88,7 @@
     if (limit) {
       const config: Row = { [period]: limit, limit_by: plugin ? "consumer" : "ip" };
       if (node.info?.configuration.cluster) config.policy = "cluster";
-      const text = `${limit}/${period} per ${plugin ? "consumer" : "IP address"}`;
+      const text = `${grouped(limit)}/${period} per ${plugin ? "consumer" : "IP address"}`;
       const body = { name: "rate-limiting", config };
       list.push({ path: `${service}/plugins`, body, kind: "Plugin", text });
     }
@@ -299,11 +299,14 @@
             <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}
           </span> ·
         {:else if path || host}<span class="ok"><Icon name="check" /> Available</span> ·{/if}
-        <code>{ownPath === "/" ? "" : ownPath}/7</code> is forwarded as
-        <code>{keepsPath && ownPath !== "/" ? ownPath : ""}/7</code> ·
-        <button type="button" class="link" onclick={() => (keepsPath = !keepsPath)}>
-          {keepsPath ? "Remove the path" : "Keep full path"}
-        </button>
+        {#if ownPath === "/"}Without a path, the route matches all paths
+        {:else}
+          {const prefix = $derived(ownPath.replace(/\/$/, ""))}
+          <code>{prefix}/7</code> is forwarded as <code>{keepsPath ? prefix : ""}/7</code> ·
+          <button type="button" class="link" onclick={() => (keepsPath = !keepsPath)}>
+            {keepsPath ? "Remove the path" : "Keep full path"}
+          </button>
+        {/if}
       </p>
     </fieldset>
     <fieldset class="ask" disabled={!!created}>

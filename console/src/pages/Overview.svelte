@@ -3,6 +3,7 @@
   import { count } from "../format";
   import { noun } from "../kinds";
   import { health, isCurrent, outage, ownName } from "../live.svelte";
+  import Empty from "../parts/Empty.svelte";
   import History from "../parts/History.svelte";
   import Review from "../parts/Review.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -13,6 +14,7 @@
   import Stale from "../parts/Stale.svelte";
   import Top from "../parts/Top.svelte";
   import TopRoutes from "../parts/TopRoutes.svelte";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
   import { loadMarks, loadTraffic, type Mark, type Traffic } from "../traffic";
@@ -22,7 +24,7 @@
   let isCounted = $state(true);
   let marks: Mark[] = $state.raw([]);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const measure = "requests,failed,rejected,p95,gateway_p95";
     traffic = await allowed(loadTraffic("all", { measure }), null);
     isCounted = traffic !== null;
@@ -48,7 +50,9 @@
 
 <Top title="Overview" path={[]}>
   <Range />
-  <a class="btn" href={to("new")}><Icon name="plus" />New<span class="wide">service</span></a>
+  <a class="btn" href={to("new")} {@attach needs("create", "services")}>
+    <Icon name="plus" />New<span class="wide">service</span>
+  </a>
 </Top>
 <div class="pad answer" role="status"><h2 class="big">{answer}</h2></div>
 {#if health.problems.length}
@@ -59,6 +63,7 @@
     {#if traffic}
       <Lanes {traffic} {marks} />
       <Stale {traffic} />
+    {:else if loading.error}<Empty {loading} />
     {:else}<div class="lanes"></div>{/if}
   </section>
 {/if}

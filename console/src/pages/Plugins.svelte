@@ -2,6 +2,7 @@
   import { all, type Row } from "../api.svelte";
   import { nameOf } from "../format";
   import { kindOf } from "../kinds";
+  import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import List, { type Column } from "../parts/List.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
@@ -28,7 +29,7 @@
 
   let used: Row[] = $state.raw([]);
   let available: Row[] = $state.raw([]);
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     available = await availablePlugins();
     used = await all("/plugins");
   });
@@ -97,13 +98,13 @@
         name: "Available",
         href: withQuery({ view: "", sort: "" }),
         isCurrent: !isList,
-        count: available.length,
+        count: available.length || undefined,
       },
       {
         name: "In use",
         href: withQuery({ view: "used" }),
         isCurrent: isList,
-        count: used.length,
+        count: loading.isDone ? used.length : undefined,
       },
     ]}
   >
@@ -140,4 +141,4 @@
       <p><a class="btn" href={withQuery({ q: "" })}>Clear search</a></p>
     </div>
   {/each}
-{/if}
+{:else}<div class="region"><Empty {loading} /></div>{/if}

@@ -16,10 +16,11 @@
   ];
   let request = $state.raw<Row | null>(null);
   let error = $state("");
+  let isGone = $state(false);
 
   get(`/requests/${encodeURIComponent(id)}`).then(
     (found) => (request = found),
-    (failure) => (error = failure.message),
+    (failure) => ([error, isGone] = [failure.message, failure.status === 404]),
   );
 
   const title = $derived(request ? `${request.method} ${request.path}` : "Request");
@@ -34,7 +35,8 @@
 </script>
 
 <Top {title} path={[["Services & routes", to("services")]]} />
-{#if error}
+{#if error && !isGone}<p class="note bad gap-x" role="alert">{error}</p>
+{:else if error}
   <div class="void">
     <h1>This request isn't known any more</h1>
     <p class="mid">The gateway remembers the latest requests that failed or were rejected.</p>

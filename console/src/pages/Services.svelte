@@ -1,4 +1,6 @@
 <script lang="ts">
+  import { untrack } from "svelte";
+  import { SvelteSet } from "svelte/reactivity";
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, post, type Row } from "../api.svelte";
   import { csv, download } from "../document";
@@ -21,6 +23,7 @@
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
   import { RowWindow } from "../parts/window.svelte";
+  import { needs } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh, sayError } from "../state.svelte";
@@ -41,7 +44,7 @@
 
   /** As many as style.css shows. */
   const width = $derived(innerWidth.current ?? 0);
-  const columns = $derived(width > 1560 ? 8 : width > 1320 ? 7 : width > 900 ? 6 : 3);
+  const columns = $derived(width > 1320 ? 8 : width > 900 ? 6 : 3);
 
   let services: Row[] = $state.raw([]);
   let routes: Row[] = $state.raw([]);
@@ -136,6 +139,13 @@
   /** Services without routes are only shown if nothing is filtered. */
   const isWhole = $derived(!q && !chosen[0]);
 
+  /** The services whose routes are hidden. Another search or view shows them again. */
+  const folded = new SvelteSet<string | undefined>();
+  $effect(() => {
+    void [q, chosen];
+    untrack(() => folded.clear());
+  });
+
   /** Services as headings, followed by their routes. */
   const lines: { service?: Row | null; route?: Row; count?: number }[] = $derived.by(() => {
     if (isFlat) return shownRoutes.map((route) => ({ route }));
@@ -150,7 +160,7 @@
     if (groups.has("")) headings.push([null, groups.get("")!]);
     return headings.flatMap(([service, own]) => [
       { service, count: own.length },
-      ...own.map((route) => ({ route })),
+      ...(folded.has(service?.id) ? [] : own).map((route) => ({ route })),
     ]);
   });
   const visible = $derived(lines.slice(view.first, view.last));
@@ -199,7 +209,9 @@
 
 <Top title="Services & routes">
   <Range />
-  <a class="btn solid" href={to("new")}><Icon name="plus" />New<span class="wide">service</span></a>
+  <a class="btn solid" href={to("new")} {@attach needs("create", "services")}>
+    <Icon name="plus" />New<span class="wide">service</span>
+  </a>
 </Top>
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 {#if isLoaded && !services.length && !routes.length}
@@ -247,7 +259,7 @@
         <th scope="col" class="limit c1">Rate limit</th>
         <th scope="col" class="num load c1">Requests/s</th>
         <th scope="col" class="num share">Failed</th>
-        <th scope="col" class="num share c3">p95</th>
+        <th scope="col" class="num share c2">p95</th>
         <th scope="col" class="w3 c2">Changed</th>
       </tr>
     </thead>
@@ -303,7 +315,7 @@
             <td class={["num", problem?.is === "bad" ? "bad b" : "dim"]}>
               {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
             </td>
-            <td class="num c3">
+            <td class="num c2">
               {load && load.total.p95 !== null ? `${number(load.total.p95)} ms` : "–"}
             </td>
             <td class="c2 dim"><Time at={route.updated_at} /></td>
@@ -314,6 +326,15 @@
             {#if service}<Pick path="services" row={service} />{:else}<td class="pick"></td>{/if}
             <td colspan={columns}>
               <span class="row">
+                <button
+                  type="button"
+                  class="icon"
+                  aria-label="Routes of {service ? nameOf(service) : 'no service'}"
+                  aria-expanded={!folded.has(service?.id)}
+                  onclick={() => folded.delete(service?.id) || folded.add(service?.id)}
+                >
+                  <Icon name={folded.has(service?.id) ? "right" : "down"} />
+                </button>
                 {#if service}
                   <a class="b cut" href={pageOf("services", service)}>{nameOf(service)}</a>
                   {#if !service.enabled}<span class="chip">Disabled</span>{/if}
@@ -340,7 +361,8 @@
       <Gap rows={lines.length - view.last} />
     </tbody>
   </table>
-  {#if isLoaded && !lines.length}
+  {#if !isLoaded && !error}<div class="region"><p class="sk"></p></div>
+  {:else if isLoaded && !lines.length}
     <div class="void">
       <h2>
         {isUrl ? "No route gets this request" : `No routes match ${q ? `“${q}”` : "this view"}`}

@@ -4,6 +4,7 @@
   import { capitalized, count, nameOf, number } from "../format";
   import { pageOf } from "../kinds";
   import { keepFresh } from "../state.svelte";
+  import Empty from "./Empty.svelte";
 
   /** The routes that a consumer can call, and how often. */
   let { consumer }: { consumer: Row } = $props();
@@ -23,7 +24,7 @@
     return result === "denied" ? 2 : access.public ? 1 : 0;
   }
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const found: Row[] = (await allowed(get(`/consumers/${consumer.id}/access`), { data: [] }))
       .data;
     routes = found.sort(
@@ -82,4 +83,4 @@
       </tbody>
     </table>
   </section>
-{/if}
+{:else}<Empty {loading} title="Access" />{/if}

@@ -14,6 +14,7 @@
     type Traffic,
   } from "../traffic";
   import Chart from "./Chart.svelte";
+  import Empty from "./Empty.svelte";
   import Flow from "./Flow.svelte";
   import Marks from "./Marks.svelte";
   import Stale from "./Stale.svelte";
@@ -28,7 +29,7 @@
   let marks: Mark[] = $state.raw([]);
   let service = $state.raw<Row | null>(null);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     traffic = await loadTraffic(scope, { id: row.id, measure: MEASURE });
   }, 5);
   keepFresh(async () => {
@@ -46,7 +47,7 @@
     return a.map((value, at) => (value === null ? null : value + (b[at] ?? 0)));
   }
 
-  /** From the bottom: failures, client errors, and all others. */
+  /** From the bottom: failures, client errors, and successful requests. */
   const requests: Line[] = $derived.by(() => {
     if (!traffic) return [];
     const [all, errors, failed] = ["requests", "client_errors", "failed"].map((name) =>
@@ -55,7 +56,7 @@
     const both = sum(errors, failed);
     const others = all.map((value, at) => (value === null ? null : value - (both[at] ?? 0)));
     return [
-      { label: "Others", values: all, shown: others, color: "--c-2xx", fill: "--c-2xx" },
+      { label: "Successful", values: all, shown: others, color: "--c-2xx", fill: "--c-2xx" },
       { label: "4xx", values: both, shown: errors, color: "--c-4xx", fill: "--c-4xx" },
       { label: "5xx", values: failed, color: "--c-5xx", fill: "--c-5xx" },
     ];
@@ -104,4 +105,4 @@
   </div>
 {:else if traffic}
   <section class="region"><p class="dim">No requests in this time</p></section>
-{/if}
+{:else}<Empty {loading} title="Requests" />{/if}

@@ -3,12 +3,13 @@
   import { capitalized, count, nameOf } from "../format";
   import { pageOf } from "../kinds";
   import { keepFresh } from "../state.svelte";
+  import Empty from "./Empty.svelte";
 
   /** How an upstream chooses and checks its targets, and which services use it. */
   let { upstream }: { upstream: Row } = $props();
 
   let services: Row[] = $state.raw([]);
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const where = encodeURIComponent(`host=${upstream.name}`);
     services = await allowed(all(`/services?where=${where}&sort=name`), []);
   });
@@ -50,7 +51,7 @@
     <dd>
       {#each services as service, at (service.id)}
         {at ? ", " : ""}<a class="m" href={pageOf("services", service)}>{nameOf(service)}</a>
-      {:else}<span class="dim">No service</span>{/each}
+      {:else}<Empty {loading}><span class="dim">No service</span></Empty>{/each}
     </dd>
   </dl>
 </section>

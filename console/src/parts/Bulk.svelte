@@ -1,8 +1,10 @@
 <script lang="ts">
   import { request, type Row } from "../api.svelte";
   import { deleted, refreshed, rejection, retagged, switched, type BatchedRequest } from "../bulk";
+  import { madePublic } from "../confirm.svelte";
   import { plain } from "../document";
   import { capitalized, count, nameOf } from "../format";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { counted, selection, type Selected } from "../selection.svelte";
   import { saySaved } from "../state.svelte";
@@ -30,6 +32,7 @@
   let requests: BatchedRequest[] = $state.raw([]);
   let affected: Row[] = $state.raw([]);
   let total = $state(0);
+  let opened = $state("");
   let problem: { message: string; hint?: string } | null = $state.raw(null);
   let isReady = $state(false);
   /** The selected rows as they were when the dialog was opened. */
@@ -89,6 +92,7 @@
         : { rows: [], total: 0 };
       if (own !== turn) return;
       [requests, affected, total, isReady] = [found, tried.rows, tried.total, true];
+      opened = madePublic(tried);
     } catch (failure) {
       if (own === turn) showProblem(failure);
     }
@@ -125,18 +129,49 @@
   <div class="savebar picked" role="group" aria-label="Selected rows">
     <span class="m" role="status">{text} selected</span>
     <span class="row wrap">
-      <button type="button" class="btn" data-first onclick={() => open("tag")}>Tag</button>
+      <button
+        type="button"
+        class="btn"
+        data-first
+        onclick={() => open("tag")}
+        {@attach needs("update", selected[0].path)}
+      >
+        Tag
+      </button>
       {#if canHavePlugins}
-        <a class="btn" href="{to('plugins')}?for=selection">Add plugin</a>
+        <a class="btn" href="{to('plugins')}?for=selection" {@attach needs("create", "plugins")}>
+          Add plugin
+        </a>
       {/if}
       {#if canSwitch}
-        <button type="button" class="btn" onclick={() => open("disable")}>Disable</button>
-        <button type="button" class="btn" onclick={() => open("enable")}>Enable</button>
+        <button
+          type="button"
+          class="btn"
+          onclick={() => open("disable")}
+          {@attach needs("update", selected[0].path)}
+        >
+          Disable
+        </button>
+        <button
+          type="button"
+          class="btn"
+          onclick={() => open("enable")}
+          {@attach needs("update", selected[0].path)}
+        >
+          Enable
+        </button>
       {/if}
       {#if exportRows}
         <button type="button" class="btn" onclick={() => exportRows(selected)}>Export YAML</button>
       {/if}
-      <button type="button" class="btn risk" onclick={() => open("delete")}>Delete</button>
+      <button
+        type="button"
+        class="btn risk"
+        onclick={() => open("delete")}
+        {@attach needs("delete", selected[0].path)}
+      >
+        Delete
+      </button>
     </span>
     <button
       type="button"
@@ -188,6 +223,7 @@
       </div>
     {:else if total}
       <p class="mid" role="status">{summary}</p>
+      {#if opened}<p class="note warn">{opened}</p>{/if}
       <div class="preview">
         {#each affected.slice(0, SHOWN) as row (row.id)}
           {#if action === "delete"}<p class="cut">{nameOf(row)}</p>

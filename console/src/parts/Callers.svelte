@@ -1,25 +1,21 @@
 <script lang="ts">
-  import { get, type ApiError, type Row } from "../api.svelte";
+  import { get, type Row } from "../api.svelte";
   import { capitalized } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import Empty from "./Empty.svelte";
   import Time from "./Time.svelte";
 
   /** The consumers in the recent requests of a route or service. */
   let { scope, id }: { scope: string; id: string } = $props();
 
   /** The requests of each consumer, the newest first. */
-  let callers: Row[][] | null = $state.raw(null);
-  let error = $state("");
+  let callers: Row[][] = $state.raw([]);
 
-  keepFresh(async () => {
-    try {
-      const found: Row[] = (await get(`/requests?${scope}=${id}&size=1000`)).data;
-      const known = found.filter((each) => each.consumer).sort((a, b) => b.at.localeCompare(a.at));
-      [callers, error] = [[...Map.groupBy(known, (each) => each.consumer.id).values()], ""];
-    } catch (failure) {
-      if (!callers) error = (failure as ApiError).message;
-    }
+  const loading = keepFresh(async () => {
+    const found: Row[] = (await get(`/requests?${scope}=${id}&size=1000`)).data;
+    const known = found.filter((each) => each.consumer).sort((a, b) => b.at.localeCompare(a.at));
+    callers = [...Map.groupBy(known, (each) => each.consumer.id).values()];
   }, 15);
 </script>
 
@@ -28,8 +24,7 @@
     <h2>Recent consumers</h2>
     <span class="dim small">From errors and a sample of other requests</span>
   </div>
-  {#if error}<p class="dim">{error}</p>
-  {:else if callers?.length}
+  {#if callers.length}
     <table class="inset">
       <caption class="hidden">Recent consumers</caption>
       <thead>
@@ -63,5 +58,5 @@
         {/each}
       </tbody>
     </table>
-  {:else if callers}<p class="dim">No recent request has a consumer</p>{/if}
+  {:else}<Empty {loading}><p class="dim">No recent request has a consumer</p></Empty>{/if}
 </section>

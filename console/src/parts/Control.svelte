@@ -6,6 +6,7 @@
   import Fields from "./Fields.svelte";
   import Icon from "./Icon.svelte";
   import MapInput from "./MapInput.svelte";
+  import NumberInput, { numberProblem } from "./NumberInput.svelte";
   import Reference from "./Reference.svelte";
 
   /** The input of a field. Its schema decides which. */
@@ -31,6 +32,7 @@
   const isReference = $derived(String(value).startsWith("{vault://"));
   let isShown = $state(false);
   let json = $state("");
+  let jsonError = $state("");
 
   function toggle(choice: unknown, isOn: boolean) {
     const others = (value ?? []).filter((each: unknown) => each !== choice);
@@ -53,11 +55,12 @@
     input.setSelectionRange(value.lastIndexOf("/") + 1, value.length - 1);
   }
 
-  function readJson() {
+  function readJson(text: string) {
+    [json, jsonError] = [text, ""];
     try {
-      value = json.trim() ? JSON.parse(json) : null;
-    } catch {
-      value = json;
+      value = text.trim() ? JSON.parse(text) : null;
+    } catch (error) {
+      jsonError = `Expected JSON: ${(error as Error).message}`;
     }
   }
 </script>
@@ -101,17 +104,16 @@
   <input type="checkbox" role="switch" class="switch" {id} bind:checked={value} />
 {:else if field.type === "number" || field.type === "integer"}
   <span class="with-unit">
-    <input
-      type="number"
+    <NumberInput
       class="input short"
-      step={field.type === "integer" ? 1 : "any"}
       {id}
-      aria-invalid={isWrong}
+      {isWrong}
       aria-label={label}
       placeholder={placeholder || "–"}
-      bind:value={() => value, (next) => (value = next ?? null)}
+      bind:value
     />{#if field.unit}<span class="dim small">{field.unit}</span>{/if}
   </span>
+  {#if numberProblem(value)}<p class="err" role="alert">{numberProblem(value)}</p>{/if}
 {:else if field.type === "foreign"}
   <Reference {id} reference={field.reference!} {isWrong} bind:value />
 {:else if field.type === "map"}
@@ -196,9 +198,10 @@
     rows="4"
     spellcheck="false"
     {id}
-    aria-invalid={isWrong}
+    aria-invalid={isWrong || !!jsonError}
+    data-unreadable={jsonError || undefined}
     aria-label="{label} as JSON"
     value={json || (value == null ? "" : JSON.stringify(value, null, 2))}
-    oninput={(event) => (json = event.currentTarget.value)}
-    onchange={readJson}></textarea>
+    oninput={(event) => readJson(event.currentTarget.value)}></textarea>
+  {#if jsonError}<p class="err">{jsonError}</p>{/if}
 {/if}

@@ -1,10 +1,13 @@
 <script lang="ts">
   import { all, allowed, get, request, type Row } from "../api.svelte";
   import { elapsed, hoursAgo, masked } from "../format";
+  import { keyOf, pageOf } from "../kinds";
+  import { needs } from "../roles";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import Copy from "./Copy.svelte";
   import Delete from "./Delete.svelte";
+  import Empty from "./Empty.svelte";
   import Rotate from "./Rotate.svelte";
 
   /** The credentials and groups of a consumer. The kinds come from the gateway. */
@@ -20,9 +23,11 @@
   let acls: Row[] = $state.raw([]);
   let choices: Row[] = $state.raw([]);
   const path = $derived(`/consumers/${consumer.id}`);
-  const owner = $derived(consumer.username ?? consumer.id);
+  const owner = $derived(keyOf("consumers", consumer));
 
-  keepFresh(async () => {
+  /** Whether the user may not read some kinds. */
+  let isPartial = $state(false);
+  const loading = keepFresh(async () => {
     if (!kinds.length) {
       const endpoints: string[] = (await get("/endpoints")).data;
       kinds = endpoints.flatMap((endpoint) => {
@@ -33,11 +38,14 @@
     }
     const lists = await Promise.all(
       kinds.map(async (kind) => {
-        const rows = await allowed(all(`${path}/${kind.path}?usage=1`), []);
-        return rows.map((row) => ({ path: kind.path, row }));
+        const rows = await allowed(all(`${path}/${kind.path}?usage=1`), null);
+        return rows?.map((row) => ({ path: kind.path, row }));
       }),
     );
-    credentials = lists.flat();
+    credentials = lists.flatMap((rows) => rows ?? []);
+    isPartial = lists.includes(undefined);
+  });
+  const joined = keepFresh(async () => {
     groups = await allowed(all(`${path}/consumer_groups`), []);
     acls = await allowed(all(`${path}/acls`), []);
     choices = await allowed(all("/consumer_groups"), []);
@@ -73,6 +81,7 @@
     <select
       class="btn end"
       aria-label="Add credential"
+      {@attach needs("create", path)}
       onchange={(event) => go(form(event.currentTarget.value))}
     >
       <option value="">Add credential</option>
@@ -105,7 +114,9 @@
                 {#if isSecret && "ttl" in row}
                   <Rotate path="{path}/{kind}" {row} label={masked(text)} />
                 {/if}
-                <a class="link small" href={form(kind, row.id)}>Edit</a>
+                <a class="link small" href={form(kind, row.id)} {@attach needs("update", path)}>
+                  Edit
+                </a>
                 <Delete
                   isSmall
                   path="{path}/{kind}/{row.id}"
@@ -119,12 +130,23 @@
         {/each}
       </tbody>
     </table>
-  {:else}<p class="dim">No credentials yet</p>{/if}
+  {:else}
+    <Empty {loading}>
+      <p class="dim">
+        {isPartial ? "Your role doesn't include credentials" : "No credentials yet"}
+      </p>
+    </Empty>
+  {/if}
 </section>
 <section class="region">
   <div class="head">
     <h2>Groups</h2>
-    <select class="btn end" aria-label="Add to group" onchange={join}>
+    <select
+      class="btn end"
+      aria-label="Add to group"
+      onchange={join}
+      {@attach needs("create", path)}
+    >
       <option value="">Add to group</option>
       {#each choices.filter((each) => !groups.some((own) => own.id === each.id)) as group}
         <option value={group.id}>{group.name}</option>
@@ -135,12 +157,13 @@
   <p class="row wrap">
     {#each groups as group (group.id)}
       <span class="chip">
-        <a href={to("consumer_groups", group.name)}>{group.name}</a>
+        <a href={pageOf("consumer_groups", group)}>{group.name}</a>
         <button
           type="button"
           class="link"
           aria-label="Remove from {group.name}"
           onclick={() => leave("consumer_groups", group)}
+          {@attach needs("delete", path)}
         >
           ×
         </button>
@@ -154,11 +177,14 @@
           class="link"
           aria-label="Remove from {acl.group}"
           onclick={() => leave("acls", acl)}
+          {@attach needs("delete", path)}
         >
           ×
         </button>
       </span>
     {/each}
-    {#if !groups.length && !acls.length}<span class="dim">In no group</span>{/if}
   </p>
+  {#if !groups.length && !acls.length}
+    <Empty loading={joined}><p class="dim">In no group</p></Empty>
+  {/if}
 </section>

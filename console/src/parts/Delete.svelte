@@ -1,7 +1,9 @@
 <script lang="ts">
   import { all, allowed, request, type Row } from "../api.svelte";
+  import { madePublic, reachOf } from "../confirm.svelte";
   import { count, nameOf, rate } from "../format";
   import { noun } from "../kinds";
+  import { needs } from "../roles";
   import { release } from "../router.svelte";
   import { saySaved } from "../state.svelte";
   import { loadTraffic, RECENT } from "../traffic";
@@ -24,6 +26,8 @@
   let users: Row[] = $state.raw([]);
   /** Requests per second in the last minutes. */
   let load = $state(0);
+  /** What the deletion means for routes. */
+  let effects: string[] = $state.raw([]);
   let error = $state("");
   let isReady = $state(false);
 
@@ -42,7 +46,7 @@
   }
 
   async function open() {
-    [affected, users, error, isReady] = [[], [], "", false];
+    [affected, users, effects, error, isReady] = [[], [], [], "", false];
     dialog.showModal();
     void loadRate().catch(() => (load = 0));
     try {
@@ -52,7 +56,9 @@
         method: "DELETE",
         path: each,
       }));
-      affected = (await request("POST", "/batch?dry_run=1", { requests }))[0].rows;
+      const [tried] = await request("POST", "/batch?dry_run=1", { requests });
+      affected = tried.rows;
+      effects = [one === "plugin" ? await reachOf(row) : "", madePublic(tried)].filter(Boolean);
       if (one === "upstream") {
         const services = await allowed(all("/services"), []);
         users = services.filter((service) => service.host === row.name);
@@ -77,7 +83,12 @@
   }
 </script>
 
-<button type="button" class={isSmall ? "link small" : "btn risk"} onclick={open}>
+<button
+  type="button"
+  class={isSmall ? "link small" : "btn risk"}
+  onclick={open}
+  {@attach needs("delete", path)}
+>
   Delete{#if isSmall}<span class="hidden"> {nameOf(row)}</span>{/if}
 </button>
 <dialog bind:this={dialog} aria-label="Delete {one}">
@@ -85,6 +96,7 @@
   {#if error}<p class="note bad" role="alert">{error}</p>
   {:else if others.length}<p class="mid">This also deletes {others.join(" and ")}.</p>
   {:else if isReady}<p class="mid">Nothing else is deleted.</p>{/if}
+  {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#if load}<p class="note warn">
       This {one} has had {rate(load)} requests/s in the last 5 minutes.
     </p>{/if}

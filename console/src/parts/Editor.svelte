@@ -2,9 +2,11 @@
   import { onMount, tick } from "svelte";
   import { ApiError, connection, get, request, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
+  import { confirmed } from "../confirm.svelte";
   import { curl, deck, parse, yaml } from "../document";
   import { count, nameOf } from "../format";
-  import { kindOf, pageOf, type Kind } from "../kinds";
+  import { kindOf, pageOf, SHARED, type Kind } from "../kinds";
+  import { lookUp } from "../references";
   import { protect, release } from "../router.svelte";
   import {
     availablePlugins,
@@ -25,7 +27,7 @@
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
-  import { adminUrl, nameBy } from "../state.svelte";
+  import { adminUrl, nameBy, node } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
@@ -68,8 +70,6 @@
   }: Props = $props();
 
   const SCOPE = ["route", "service", "consumer", "consumer_group"];
-  /** Edits of these can be shared as a link. Others have keys, which must not be in addresses. */
-  const SHARED = ["services", "routes", "upstreams", "plugins"];
   const EDIT = "#edit=";
 
   let fields: Field[] = $state.raw([]);
@@ -92,7 +92,7 @@
   /** Whether a link has filled in the form. */
   let isShared = $state(false);
   let hasDryRun = $state(false);
-  let small: HTMLElement | undefined = $state();
+  let root: HTMLElement | undefined = $state();
   let version = "";
 
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
@@ -125,6 +125,13 @@
   const invalid = $derived(messagesOf(errors).length);
   const canShare = $derived(
     !isNew && changed > 0 && SHARED.includes(kind.path) && !hasSecrets(fields, body),
+  );
+
+  /** Says so if a plugin has no scope. */
+  const everywhere = $derived(
+    plugin && isReady && !targets.length && !parent && !SCOPE.some((name) => doc[name])
+      ? `Global: all ${node.counts.routes > 1 ? count(node.counts.routes, "route") : "routes"}`
+      : "",
   );
 
   /** What the form shows together. A plugin's own fields come first. */
@@ -164,7 +171,7 @@
     if (location.hash.startsWith(EDIT)) readLink();
     isReady = true;
     await tick();
-    small?.querySelector<HTMLElement>("input, select, textarea, button")?.focus();
+    if (only) root?.querySelector<HTMLElement>("input, select, textarea, button")?.focus();
     const available = plugin ? await availablePlugins().catch(() => []) : [];
     hasDryRun = available.some((each) => each.name === plugin && each.dry_run);
   }
@@ -185,7 +192,7 @@
   }
 
   function show(next: typeof format) {
-    if (textError && next !== format) return;
+    if ((textError || focusUnreadable()) && next !== format) return;
     format = next;
     text = next === "json" ? JSON.stringify(snapshot, null, 2) : current;
   }
@@ -202,12 +209,53 @@
     }
   }
 
+  /** Goes to the first input whose text can't be saved, and returns whether there is one. */
+  function focusUnreadable(): boolean {
+    return focus("[data-unreadable]");
+  }
+
+  function focus(selector: string): boolean {
+    const found = root?.querySelector<HTMLElement>(selector);
+    for (let fold = found; fold; fold = fold.parentElement) {
+      if (fold instanceof HTMLDetailsElement) fold.open = true;
+    }
+    found?.focus();
+    found?.scrollIntoView({ block: "center" });
+    return !!found;
+  }
+
+  /** Replaces the names of other entities by their IDs. Unknown ones are errors of their fields. */
+  async function resolve() {
+    for (const { name, reference } of fields) {
+      // people may type on meanwhile
+      while (reference && doc[name]?.name !== undefined && !doc[name].id) {
+        const typed = String(doc[name].name);
+        const found = await lookUp(reference, typed).catch(({ message }: Error) => {
+          throw new ApiError(400, { message, fields: { [name]: message } });
+        });
+        if (String(doc[name]?.name) === typed) doc[name] = found;
+      }
+    }
+  }
+
+  /** Plugins and routes decide who has access. A new plugin can replace a stricter one. */
+  async function isConfirmed(): Promise<boolean> {
+    if (isNew) {
+      const change: [string, string, Row] = ["POST", creation.path, creation.body];
+      return !body.config?.anonymous || confirmed(`Add ${plugin}`, change);
+    }
+    const decides = ["plugins", "routes"].includes(kind.path);
+    return !decides || confirmed("Save changes", ["PATCH", path, body]);
+  }
+
   async function save() {
-    if (isSaving || textError) return;
-    if (!isNew && !changed) return discard();
+    if (isSaving || !isReady || textError || focusUnreadable()) return;
     isSaving = true;
     [errors, problem, clashes, holder] = [{}, null, [], null];
     try {
+      await resolve();
+      if (!isNew && !changed) return discard();
+      if (!(await isConfirmed())) return;
       const headers: Record<string, string> = version ? { "If-Match": version } : {};
       const [row, response] = isNew
         ? await request("POST", creation.path, creation.body)
@@ -265,10 +313,7 @@
     problem = message || hint ? { message, hint } : null;
     if (isUnique) void findHolder(wrong);
     await tick();
-    const first = document.querySelector<HTMLElement>(
-      ".editor :is([aria-invalid=true], [data-invalid])",
-    );
-    (first ?? document.querySelector<HTMLElement>(".editor .note.bad"))?.focus();
+    if (!focus("[aria-invalid=true], [data-invalid]")) focus(".note.bad");
   }
 
   async function findHolder(values: Row) {
@@ -336,7 +381,7 @@
 
 {#if only}
   <!-- svelte-ignore a11y_no_static_element_interactions -->
-  <div class="editor in-place stack" bind:this={small} onkeydown={smallKeys}>
+  <div class="editor in-place stack" bind:this={root} onkeydown={smallKeys}>
     {@render notes()}
     {#if isReady}
       <Fields id="entity" {fields} bind:value={doc} {errors} saved={before} />
@@ -352,7 +397,7 @@
     </div>
   </div>
 {:else}
-  <div class="editor cols wide-left fill rule">
+  <div class="editor cols wide-left fill rule" bind:this={root}>
     <section class="region" aria-label="Configuration">
       {@render notes()}
       {#if isShared}
@@ -376,6 +421,7 @@
       {:else if format === "form"}
         {#each sections as { title, fields: own, isConfig }}
           {#if title}<h2 class="part">{title}</h2>{/if}
+          {#if everywhere && title === "Applies to"}<p class="note warn">{everywhere}</p>{/if}
           {#if isConfig}
             <Fields
               id="config"
@@ -453,7 +499,7 @@
         <Status is="bad" label="Error" />{count(invalid, "invalid field")}
       </span>
     {/if}
-    <span class="grow"></span>
+    <span class="grow cut warn">{invalid ? "" : everywhere}</span>
     {#if canShare}<Copy label="Copy as link" text={link} />{/if}
     <button type="button" class="btn plain" onclick={discard}>
       {isEdited ? "Discard" : "Cancel"}

@@ -3,6 +3,7 @@
   import type { Row } from "../api.svelte";
   import { count, date, expiry } from "../format";
   import { kindOf } from "../kinds";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
   import { nameBy, saySaved } from "../state.svelte";
@@ -69,6 +70,7 @@
       aria-label="Edit {title}"
       disabled={!!edited}
       onclick={() => (edited = name)}
+      {@attach needs("update", schema)}
     >
       <Icon name="edit" />
     </button>

@@ -3,13 +3,14 @@
   import { capitalized, number, timeOfDay, utc } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import Empty from "./Empty.svelte";
 
   /** The latest requests of a route, service or consumer that failed or were rejected. */
   let { scope, id, isNarrow = false }: { scope: string; id: string; isNarrow?: boolean } = $props();
   const SIZE = 10;
   let requests: Row[] = $state.raw([]);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const address = `/requests?${scope}=${id}&size=${SIZE}&outcome=`;
     const [failed, rejected] = await Promise.all(
       ["failed", "rejected"].map((outcome) => allowed(get(address + outcome), { data: [] })),
@@ -53,4 +54,4 @@
       </tbody>
     </table>
   </section>
-{/if}
+{:else}<Empty {loading} title="Recent errors" />{/if}

@@ -5,6 +5,7 @@
   import { initial, isGroup, isNeeded, messagesOf, same, shown, type Field } from "../schema";
   import Control from "./Control.svelte";
   import Icon from "./Icon.svelte";
+  import NumberInput, { numberProblem } from "./NumberInput.svelte";
   import Status from "./Status.svelte";
 
   /** The fields of a record. Those that nobody needs are folded, with their defaults. */
@@ -44,6 +45,11 @@
     .sort((a, b) => position(a) - position(b) || 0);
   const rest = others.filter((field) => !chosen.includes(field));
   let isOpen = $state(untrack(() => id === "config" && !chosen.length));
+  /** Inputs stay when they are folded again, with what is typed into them. */
+  let hasBeenOpen = $state(false);
+  $effect(() => {
+    if (isOpen) hasBeenOpen = true;
+  });
   const isWrong = $derived(rest.some((field) => errors?.[field.name]));
   const defaults = $derived(
     rest
@@ -81,7 +87,11 @@
 {/snippet}
 {#snippet row(field: Field)}
   {const problem = $derived(errors?.[field.name])}
-  {const texts = $derived([problem].flat().filter((text) => typeof text === "string"))}
+  {const texts = $derived(
+    field.fields || field.elements?.fields
+      ? [problem].flat().filter((text) => typeof text === "string")
+      : messagesOf(problem),
+  )}
   <div class={["field", { edited: isEdited(field) }]}>
     {#if isGroup(field)}
       <span class="label">{@render name(field)}</span>
@@ -112,18 +122,18 @@
       <div class="periods">
         {#each own as field (field.name)}
           <label class={{ edited: isEdited(field) }}>
-            <input
-              type="number"
+            <NumberInput
               class="input"
-              step="any"
               placeholder="–"
-              aria-invalid={!!errors?.[field.name]}
-              bind:value={() => value[field.name], (next) => (value[field.name] = next ?? null)}
+              isWrong={!!errors?.[field.name]}
+              bind:value={value[field.name]}
             />{field.name}
           </label>
         {/each}
       </div>
-      {@render wrong(messagesOf(own.map((field) => errors?.[field.name])))}
+      {@render wrong(
+        messagesOf(own.map(({ name }) => numberProblem(value[name]) || errors?.[name])),
+      )}
     </div>
   </div>
 {/each}
@@ -134,7 +144,7 @@
       <Icon name="right" /><span>{rest.length} more {rest.length === 1 ? "field" : "fields"}</span>
       <span class="dim cut">{defaults && `Defaults: ${defaults}`}</span>
     </summary>
-    {#if isOpen || isWrong}
+    {#if hasBeenOpen || isWrong}
       {#each rest as field, at (field.name)}
         {#if field.group !== rest[at - 1]?.group}<h2 class="part">
             {field.group ?? "Others"}

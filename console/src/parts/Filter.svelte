@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { shareable } from "../keys";
   import { place, replace, withQuery } from "../router.svelte";
   import Icon from "./Icon.svelte";
 
@@ -21,7 +22,8 @@
   }
 
   function search(event: Event & { currentTarget: HTMLInputElement }) {
-    replace(withQuery({ q: event.currentTarget.value }));
+    const text = event.currentTarget.value;
+    replace(withQuery({ q: /^\s*https?:\/\//.test(text) ? shareable(text.trim()) : text }));
   }
 </script>
 

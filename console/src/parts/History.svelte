@@ -4,6 +4,7 @@
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { author, summary } from "./changes";
+  import Empty from "./Empty.svelte";
   import Status from "./Status.svelte";
   import Time from "./Time.svelte";
 
@@ -19,7 +20,7 @@
   let none = $state("");
   let changes: Row[] = $state.raw([]);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
     const pages = await Promise.all(
       filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
@@ -43,7 +44,7 @@
         <span class="dim small"><Time at={change.at} /></span>
         <a class="cut" href={to("changes", change.id)}>
           {#if causedBy([change.id])}<Status is="bad" label="followed by a problem" />{/if}
-          {summary(change)}
+          {summary(change, ids)}
         </a>
         <span class="dim small">{author(change)}</span>
       </div>
@@ -51,4 +52,4 @@
   </section>
 {:else if isAlone && none}
   <section class="region"><p class="dim">{none}</p></section>
-{/if}
+{:else}<Empty {loading} title="Recent changes" />{/if}

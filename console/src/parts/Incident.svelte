@@ -1,9 +1,10 @@
 <script lang="ts">
   import { allowed, get, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { elapsed, seconds, timeOfDay, utc } from "../format";
+  import { capitalized, elapsed, seconds, timeOfDay, utc } from "../format";
   import { clock, type Problem } from "../live.svelte";
   import { to } from "../router.svelte";
+  import { schemaOf } from "../schema";
   import { keepFresh } from "../state.svelte";
   import { ends, latest, loadTraffic, markOf, rates, split, type Mark } from "../traffic";
   import { author, edits, summary, type Edit } from "./changes";
@@ -24,9 +25,20 @@
 
   const change = $derived(problem.change);
   const measure = $derived(problem.kind === "routes" ? MEASURES[problem.rule] : undefined);
-  const reverted = $derived(
-    marks.findLast(({ reverts }) => reverts && [change?.id, change?.group].includes(reverts)),
-  );
+  const reverted = $derived(revertOf(change));
+
+  function revertOf(some: Row | null): Mark | undefined {
+    return marks.findLast(({ reverts }) => reverts && [some?.id, some?.group].includes(reverts));
+  }
+
+  /** Why most of the recent requests have failed or were rejected. */
+  let reason = $state("");
+  keepFresh(async () => {
+    if (!measure) return;
+    const found = await get(`/requests?route=${problem.entity}&outcome=${measure}&size=20`);
+    const alike = [...Map.groupBy(found.data as Row[], (request) => request.reason).values()];
+    reason = alike.sort((a, b) => b.length - a.length)[0]?.[0].reason ?? "";
+  }, 15);
 
   const earlier = $derived(change ? problem.since - seconds(change.at) : 0);
   let drawing = $state.raw<Drawing | null>(null);
@@ -61,9 +73,12 @@
     if (!id || id === asked) return;
     asked = id;
     void allowed(get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
-      ({ rows: [row], total }: Row) => {
+      async ({ rows: [row], total }: Row) => {
         if (total !== 1 || !row.before || !row.after) return;
-        [edited, values] = [row.name ?? row.entity, edits(row.before, row.after)];
+        // the summary of a plugin also says where it is
+        if (row.entity === "plugins") return;
+        const fields = await schemaOf(row.entity).catch(() => []);
+        [edited, values] = [row.name ?? row.entity, edits(fields, row.before, row.after)];
       },
       () => (asked = ""),
     );
@@ -96,6 +111,7 @@
   </span>
   <div class="about">
     <div class="stack">
+      {#if reason}<p class="m">{capitalized(reason)}</p>{/if}
       {#if problem.detail}<p class="mid">{problem.detail}</p>{/if}
       {#if change}
         <p>
@@ -124,6 +140,14 @@
           </ul>
         {:else}<p class="m">{summary(change)}</p>{/if}
         {#if reverted}<p class="dim">This stays here until requests no longer fail.</p>{/if}
+        {#each problem.otherChanges ?? [] as other (other.id)}
+          <div>
+            <span class="dim">Before that, at {timeOfDay(other.at)}:</span>
+            <a href={to("changes", other.id)}>{summary(other)}</a>
+            {#if revertOf(other)}<span class="chip ok">Reverted</span>
+            {:else}<Revert id={other.id} summary={summary(other)} />{/if}
+          </div>
+        {/each}
       {/if}
     </div>
     {#if drawing}

@@ -184,6 +184,7 @@
       <Gap rows={total - view.last} />
     </tbody>
   </table>
-  {#if total > 0}<p class="bar dim small" role="status">{count(total, one, many)}</p>{/if}
+  {#if total > 0}<p class="bar dim small" role="status">{count(total, one, many)}</p>
+  {:else if !error}<div class="region"><p class="sk"></p></div>{/if}
 {/if}
 <Bulk {exportRows} />

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { tick, untrack } from "svelte";
   import type { Row } from "../api.svelte";
-  import { initial, type Field } from "../schema";
+  import { initial, same, type Field } from "../schema";
   import Control from "./Control.svelte";
   import Icon from "./Icon.svelte";
 
@@ -17,6 +17,12 @@
   let pairs = $state(
     untrack(() => Object.entries(value ?? {}).map(([name, of]) => ({ name, of }))),
   );
+
+  /** Pairs that a map can't have. */
+  function problemOf({ name, of }: Row, at: number): string {
+    if (name) return pairs.findIndex((pair) => pair.name === name) < at ? "This name is taken" : "";
+    return same(values, of, initial(values)) ? "" : "This value needs a name";
+  }
 
   async function add() {
     pairs.push({ name: "", of: initial(values) });
@@ -35,12 +41,15 @@
 
 <div class="stack">
   {#each pairs as pair, at}
+    {const problem = $derived(problemOf(pair, at))}
     <div class="pair">
       <input
         class="input short"
         id="{id}-name-{at}"
         aria-label="Name {at + 1}"
         placeholder="Name"
+        aria-invalid={!!problem}
+        data-unreadable={problem || undefined}
         bind:value={pair.name}
       />
       <div class="grow">
@@ -55,6 +64,7 @@
         <Icon name="cross" />
       </button>
     </div>
+    {#if problem}<p class="err">{problem}</p>{/if}
   {/each}
   <p>
     <button type="button" class="btn" {id} onclick={add}><Icon name="plus" />Add</button>

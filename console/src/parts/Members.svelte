@@ -2,7 +2,9 @@
   import { all, request, type Row } from "../api.svelte";
   import { nameOf, number } from "../format";
   import { pageOf } from "../kinds";
+  import { needs } from "../roles";
   import { keepFresh, sayError } from "../state.svelte";
+  import Empty from "./Empty.svelte";
   import Reference from "./Reference.svelte";
 
   /** The consumers in a group. */
@@ -13,12 +15,12 @@
   let members: Row[] = $state.raw([]);
   const path = $derived(`/consumer_groups/${group.id}/consumers`);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     members = await all(path);
   });
 
-  async function add(consumer: Row | null) {
-    if (consumer) await request("POST", path, { consumer: consumer.id }).catch(sayError);
+  async function add(consumer: Row) {
+    await request("POST", path, { consumer: consumer.id }).catch(sayError);
   }
 
   async function remove(consumer: Row) {
@@ -29,7 +31,7 @@
 <section class="region">
   <div class="head">
     <h2>Members</h2>
-    <span class="dim small">{number(members.length)}</span>
+    {#if loading.isDone}<span class="dim small">{number(members.length)}</span>{/if}
   </div>
   <p class="row wrap">
     {#each members.slice(0, SHOWN) as member (member.id)}
@@ -40,6 +42,7 @@
           class="link"
           aria-label="Remove {nameOf(member)}"
           onclick={() => remove(member)}
+          {@attach needs("delete", path)}
         >
           ×
         </button>
@@ -49,15 +52,11 @@
       <span class="dim">and {number(members.length - SHOWN)} more</span>
     {/if}
   </p>
+  {#if !members.length}<Empty {loading}><p class="dim">No members yet</p></Empty>{/if}
   <div class="spaced">
     <label class="hidden" for="member">Add consumer</label>
     {#key members}
-      <Reference
-        id="member"
-        reference="consumers"
-        placeholder="Add consumer"
-        bind:value={() => null, add}
-      />
+      <Reference id="member" reference="consumers" placeholder="Add consumer" chosen={add} />
     {/key}
   </div>
 </section>

@@ -1,7 +1,10 @@
 <script lang="ts">
   import { allowed, all, get, request, type Row } from "../api.svelte";
+  import { confirmed, reachOf } from "../confirm.svelte";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
+  import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
   import { scopeOf } from "./scopes";
   import Settings from "./Settings.svelte";
@@ -15,12 +18,10 @@
     note?: string;
   }
   let lines: Line[] = $state.raw([]);
-  let isLoaded = $state(false);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const found = scope === "route" ? await allowed(get(`${path}/effective`), null) : null;
     lines = found ? effective(found) : (await all(`${path}/plugins`)).map((plugin) => ({ plugin }));
-    isLoaded = true;
   });
 
   function effective(found: Row): Line[] {
@@ -40,9 +41,17 @@
     ];
   }
 
-  async function enable(plugin: Row, enabled: boolean) {
+  /** The switch only moves once the change is saved. */
+  async function toggle(event: Event, plugin: Row) {
+    event.preventDefault();
+    const enabled = plugin.enabled === false;
+    const change: [string, string, Row] = ["PATCH", `/plugins/${plugin.id}`, { enabled }];
     try {
-      const [, response] = await request("PATCH", `/plugins/${plugin.id}`, { enabled });
+      // only the plugins of a route's page can have a wider scope
+      const reach = plugin.scope ? await reachOf(plugin.scope) : "";
+      const action = `${enabled ? "Enable" : "Disable"} ${plugin.name}`;
+      if (!(await confirmed(action, change, reach))) return;
+      const [, response] = await request(...change);
       await saySaved(`${enabled ? "Enabled" : "Disabled"} ${plugin.name}`, plugin.id, response);
     } catch (error) {
       sayError(error);
@@ -54,7 +63,9 @@
   <div class="head">
     <h2>Plugins</h2>
     {#if scope === "route"}<span class="dim small">In execution order</span>{/if}
-    <a class="btn end" href="{to('plugins')}?{scope}={id}"><Icon name="plus" />Add plugin</a>
+    <a class="btn end" href="{to('plugins')}?{scope}={id}" {@attach needs("create", "plugins")}>
+      <Icon name="plus" />Add plugin
+    </a>
   </div>
   {#if lines.length}
     <table class="inset">
@@ -84,12 +95,13 @@
                 class="switch"
                 aria-label="{plugin.name} enabled"
                 checked={plugin.enabled ?? true}
-                onchange={(event) => enable(plugin, event.currentTarget.checked)}
+                onclick={(event) => toggle(event, plugin)}
+                {@attach needs("update", "plugins")}
               />
             </td>
           </tr>
         {/each}
       </tbody>
     </table>
-  {:else if isLoaded}<p class="dim">No plugins</p>{/if}
+  {:else}<Empty {loading}><p class="dim">No plugins</p></Empty>{/if}
 </section>

@@ -18,11 +18,13 @@
   function isReverted({ change }: Problem): boolean {
     return !!change && (reverted.includes(change.id) || reverted.includes(change.group));
   }
-  /** What is still to do comes first, then what was reverted last. */
-  const problems = $derived([
-    ...health.problems.filter((problem) => !isReverted(problem)),
-    ...health.problems.filter(isReverted).sort((a, b) => b.since - a.since),
-  ]);
+  /** Failures come first. Among equals, what is still to do, then what was reverted last. */
+  const problems = $derived(
+    [
+      ...health.problems.filter((problem) => !isReverted(problem)),
+      ...health.problems.filter(isReverted).sort((a, b) => b.since - a.since),
+    ].sort((a, b) => a.is.localeCompare(b.is)),
+  );
   const shown = $derived(isWhole ? problems : problems.slice(0, MAX));
   const first = $derived(problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "");
 </script>

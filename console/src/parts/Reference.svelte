@@ -1,15 +1,19 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { get, type Row } from "../api.svelte";
   import { nameOf } from "../format";
   import { kindOf } from "../kinds";
+  import { candidates, lookUp } from "../references";
 
   /** Chooses another entity by its name. */
   interface Props {
     id: string;
     reference: string;
-    value: Row | null;
+    value?: Row | null;
+    /** Whether the form shows an error for it. */
     isWrong?: boolean;
     placeholder?: string;
+    chosen?: (entity: Row) => void;
   }
   let {
     id,
@@ -17,36 +21,52 @@
     value = $bindable(),
     isWrong = false,
     placeholder = "None",
+    chosen,
   }: Props = $props();
 
-  const kind = $derived(kindOf(reference));
-  const path = $derived(kind?.path ?? reference);
   let text = $state("");
   let options: Row[] = $state.raw([]);
   let problem = $state("");
+  /** The ID or name that the text stands for. */
+  let shown: string | undefined;
 
   $effect(() => {
-    const chosen = value?.id;
-    if (!chosen) text = "";
-    else
-      get(`/${path}/${chosen}`).then(
-        (row) => (text = nameOf(row)),
-        () => (text = chosen),
-      );
+    const key = value?.id ?? value?.name;
+    if (key === shown) return;
+    [shown, text] = [key, key ?? ""];
+    if (!untrack(() => value?.id)) return;
+    get(`/${kindOf(reference)?.path ?? reference}/${key}`).then(
+      (row) => key === shown && (text = nameOf(row)),
+      () => {},
+    );
   });
 
+  function set(next: Row | null) {
+    shown = next?.id ?? next?.name;
+    value = next;
+  }
+
   async function search() {
-    const q = encodeURIComponent(text);
-    options = (await get(`/${path}?size=20&total=1&q=${q}`).catch(() => ({ data: [] }))).data;
+    options = await candidates(reference, text).catch(() => []);
+  }
+
+  function edit({ currentTarget }: { currentTarget: HTMLInputElement }) {
+    [text, problem] = [currentTarget.value, ""];
+    const name = text.trim();
+    const known = options.filter((row) => nameOf(row) === name);
+    set(known.length === 1 ? { id: known[0].id } : name ? { name } : null);
+    void search();
   }
 
   async function choose() {
-    problem = "";
-    if (!text.trim()) return void (value = null);
-    const known = options.find((row) => nameOf(row) === text);
-    const row = known ?? (await get(`/${path}/${encodeURIComponent(text)}`).catch(() => null));
-    if (row) value = { id: row.id };
-    else problem = `There is no ${kind?.one ?? reference} called ${text}`;
+    const name = value?.name;
+    try {
+      const found = name && (await lookUp(reference, name));
+      if (found && name === shown) set(found);
+      if (value?.id) chosen?.(value);
+    } catch (error) {
+      if (name === shown) problem = (error as Error).message;
+    }
   }
 </script>
 
@@ -57,12 +77,12 @@
   autocomplete="off"
   {placeholder}
   aria-invalid={isWrong || !!problem}
-  bind:value={text}
+  value={text}
   onfocus={search}
-  oninput={search}
+  oninput={edit}
   onchange={choose}
 />
 <datalist id="{id}-options">
   {#each options as row}<option value={nameOf(row)}></option>{/each}
 </datalist>
-{#if problem}<p class="err" role="alert">{problem}</p>{/if}
+{#if problem && !isWrong}<p class="err" role="alert">{problem}</p>{/if}

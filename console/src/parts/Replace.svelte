@@ -2,6 +2,7 @@
   import { request, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { date } from "../format";
+  import { needs } from "../roles";
   import { saySaved } from "../state.svelte";
   import Status from "./Status.svelte";
 
@@ -108,7 +109,7 @@
   }
 </script>
 
-<button type="button" class="btn" onclick={open}>Replace</button>
+<button type="button" class="btn" onclick={open} {@attach needs("update", path)}>Replace</button>
 <dialog class="bulk" bind:this={dialog} aria-label="Replace certificate">
   <form class="stack" onsubmit={run}>
     <h2>Replace certificate</h2>

@@ -3,12 +3,13 @@
   import { count, expiry } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import Empty from "./Empty.svelte";
 
   /** What people look at to find out who can call the services, and for how long. */
   let routes = $state.raw<Row[] | null>(null);
   let certificates: Row[] = $state.raw([]);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     [routes, certificates] = await Promise.all([
       allowed(all("/routes?details=1"), null),
       allowed(all("/certificates?details=1"), []),
@@ -42,4 +43,4 @@
       {/if}
     </ul>
   </section>
-{/if}
+{:else}<Empty {loading} title="Access" />{/if}

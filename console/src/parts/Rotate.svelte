@@ -3,6 +3,7 @@
   import { rejection } from "../bulk";
   import { masked } from "../format";
   import { newSecret } from "../keys";
+  import { needs } from "../roles";
   import { saySaved } from "../state.svelte";
   import Copy from "./Copy.svelte";
 
@@ -56,7 +57,7 @@
   }
 </script>
 
-<button type="button" class="link small" onclick={open}>
+<button type="button" class="link small" onclick={open} {@attach needs("update", path)}>
   Rotate<span class="hidden"> {label}</span>
 </button>
 <dialog bind:this={dialog} aria-label="Rotate key">

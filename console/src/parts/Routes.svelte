@@ -1,23 +1,23 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
   import { nameOf, percent, rate } from "../format";
-  import { pageOf } from "../kinds";
+  import { keyOf, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { average, loadOverview, type Traffic } from "../traffic";
+  import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
 
   /** The routes of a service. */
   let { service }: { service: Row } = $props();
   let routes: Row[] = $state.raw([]);
-  let isLoaded = $state(false);
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const found = await all(`/services/${service.id}/routes?details=1`);
     routes = found.sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
-    isLoaded = true;
   });
   let traffic = $state.raw<Traffic | null>(null);
   keepFresh(async () => (traffic = await loadOverview("route")), 10);
@@ -28,7 +28,8 @@
     <h2>Routes</h2>
     <a
       class="btn end"
-      href="{to('create', 'routes')}?services={encodeURIComponent(nameOf(service))}"
+      href="{to('create', 'routes')}?services={encodeURIComponent(keyOf('services', service))}"
+      {@attach needs("create", "routes")}
     >
       <Icon name="plus" />Add route
     </a>
@@ -72,5 +73,7 @@
         {/each}
       </tbody>
     </table>
-  {:else if isLoaded}<p class="dim">No routes, so the service gets no requests</p>{/if}
+  {:else}
+    <Empty {loading}><p class="dim">No routes, so the service gets no requests</p></Empty>
+  {/if}
 </section>

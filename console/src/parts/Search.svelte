@@ -1,7 +1,7 @@
 <script lang="ts">
   import { get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
-  import { maybeSecret, ownerOf } from "../keys";
+  import { handedOver, maybeSecret, ownerOf, shareable } from "../keys";
   import { kindOf, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { go, to } from "../router.svelte";
@@ -65,7 +65,7 @@
             group: "Actions",
             name: "Explain this request",
             text: q,
-            address: `${to("explain")}?url=${encodeURIComponent(q.trim())}`,
+            address: `${to("explain")}?url=${encodeURIComponent(shareable(q.trim()))}`,
             icon: "explain" as const,
           },
         ]
@@ -100,6 +100,7 @@
     clearTimeout(timer);
     [chosen, note] = [0, ""];
     const wanted = q.trim();
+    if (isRequest) handedOver.request = wanted;
     if (!wanted || isRequest) return void ([found, similar] = [[], ""]);
     timer = window.setTimeout(load, 40);
   }
@@ -107,7 +108,9 @@
   const load = oneAtATime(async () => {
     const wanted = q.trim();
     if (!wanted || isRequest) return;
-    const result = await get(`/search?q=${encodeURIComponent(wanted)}&size=12`).catch(() => null);
+    const result = await get(`/search?q=${encodeURIComponent(wanted)}&size=12`).catch(
+      (error: Error) => void (note = `The search has failed: ${error.message}`),
+    );
     if (q.trim() !== wanted || !result) return;
     // entities of the same kind belong together, in the order of their best match
     const groups = Map.groupBy((result.data as Row[]).map(hit), ({ group }) => group);

@@ -3,10 +3,16 @@
   import { keepFresh } from "../state.svelte";
   import { ends, loadTraffic, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
+  import Empty from "./Empty.svelte";
   import Stale from "./Stale.svelte";
 
   /** The requests to each address of an upstream, stacked. `unhealthy` are drawn in amber. */
-  let { addresses, unhealthy }: { addresses: string[]; unhealthy: string[] } = $props();
+  interface Props {
+    upstream: string;
+    addresses: string[];
+    unhealthy: string[];
+  }
+  let { upstream, addresses, unhealthy }: Props = $props();
 
   /** More can't be told apart. */
   const MAX_LINES = 12;
@@ -14,10 +20,11 @@
 
   let traffic = $state.raw<Traffic | null>(null);
   const ids = $derived(addresses.join(" "));
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const options = ids.split(" ").map((id) => ["id", id]);
     traffic = await loadTraffic("target", [
       ...options,
+      ["upstream", upstream],
       ["measure", "requests"],
       ["size", String(MAX_LINES)],
     ]);
@@ -49,4 +56,4 @@
     />
     <Stale {traffic} />
   </section>
-{/if}
+{:else}<Empty {loading} title="Requests" />{/if}

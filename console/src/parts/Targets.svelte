@@ -2,10 +2,12 @@
   import { get, request, type Row } from "../api.svelte";
   import { elapsed, percent, rate } from "../format";
   import { clock } from "../live.svelte";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import { loadTraffic, RECENT, type Series } from "../traffic";
   import Delete from "./Delete.svelte";
+  import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
   import TargetTraffic from "./TargetTraffic.svelte";
@@ -21,17 +23,15 @@
   let loads: Map<string, Series> = $state.raw(new Map());
   let passed = $state(1);
   let targets: Row[] = $state.raw([]);
-  let isLoaded = $state(false);
   const path = $derived(`/upstreams/${upstream.id}`);
   const query = $derived(`?upstreams=${encodeURIComponent(upstream.name)}&schema=targets`);
-  const total = $derived(targets.reduce((sum, target) => sum + target.weight, 0));
+  const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     targets = (await get(`${path}?health=1`)).health.targets;
-    isLoaded = true;
   }, 5);
   keepFresh(async () => {
-    const traffic = await loadTraffic("target", { size: "1000" }, RECENT);
+    const traffic = await loadTraffic("target", { upstream: upstream.id, size: "1000" }, RECENT);
     loads = new Map(traffic.data.map((series) => [series.id, series]));
     passed = traffic.until - traffic.from;
   }, 10);
@@ -42,6 +42,11 @@
     const [first = "HEALTHCHECKS_OFF"] = states;
     if (states.size < 2) return STATES[first] ?? ["off", first];
     return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
+  }
+
+  /** Unhealthy targets get no requests. */
+  function weightOf(target: Row): number {
+    return stateOf(target)[0] === "bad" ? 0 : target.weight;
   }
 
   /** The IP addresses and ports of a target, on all nodes. */
@@ -86,7 +91,9 @@
 <section class="region">
   <div class="head">
     <h2>Targets</h2>
-    <a class="btn end" href={to("create", "targets") + query}><Icon name="plus" />Add target</a>
+    <a class="btn end" href={to("create", "targets") + query} {@attach needs("create", path)}>
+      <Icon name="plus" />Add target
+    </a>
   </div>
   {#if targets.length}
     <table class="inset">
@@ -125,7 +132,7 @@
             <td class="num c1">{rate(load.requests / passed)}</td>
             <td class="num c1 dim">{percent(load.failed, load.requests)}%</td>
             <td class="num c1">{target.weight}</td>
-            <td class="num c2 dim">{total ? Math.round((100 * target.weight) / total) : 0}%</td>
+            <td class="num c2 dim">{total ? Math.round((100 * weightOf(target)) / total) : 0}%</td>
             <td class="num">
               <span class="row actions">
                 {#if state === "bad" || state === "warn"}
@@ -133,6 +140,7 @@
                     type="button"
                     class="link small wide"
                     onclick={() => run(target, "PUT", "/healthy")}
+                    {@attach needs("update", path)}
                   >
                     Mark healthy
                   </button>
@@ -141,6 +149,7 @@
                     type="button"
                     class="link small wide"
                     onclick={() => run(target, "PUT", "/unhealthy")}
+                    {@attach needs("update", path)}
                   >
                     Mark unhealthy
                   </button>
@@ -149,10 +158,17 @@
                   type="button"
                   class="link small"
                   onclick={() => run(target, "PATCH", "", { weight: target.weight ? 0 : 100 })}
+                  {@attach needs("update", path)}
                 >
                   {target.weight ? "Drain" : "Use again"}
                 </button>
-                <a class="link small" href={to("edit", "targets", target.id) + query}>Edit</a>
+                <a
+                  class="link small"
+                  href={to("edit", "targets", target.id) + query}
+                  {@attach needs("update", path)}
+                >
+                  Edit
+                </a>
                 <Delete
                   isSmall
                   path="{path}/targets/{target.id}"
@@ -166,8 +182,14 @@
         {/each}
       </tbody>
     </table>
-  {:else if isLoaded}
-    <p class="dim">No targets. Services that use this upstream respond with 503.</p>
+  {:else}
+    <Empty {loading}>
+      <p class="dim">No targets. Services that use this upstream respond with 503.</p>
+    </Empty>
   {/if}
 </section>
-{#if addresses.length}<TargetTraffic {addresses} unhealthy={unhealthy.flatMap(addressesOf)} />{/if}
+{#if addresses.length}<TargetTraffic
+    upstream={upstream.id}
+    {addresses}
+    unhealthy={unhealthy.flatMap(addressesOf)}
+  />{/if}

@@ -6,6 +6,7 @@
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { average, loadTraffic, rates, type Series, type Traffic } from "../traffic";
+  import Empty from "./Empty.svelte";
   import Spark from "./Spark.svelte";
   import Status from "./Status.svelte";
 
@@ -24,7 +25,7 @@
     return total.requests < MIN_REQUESTS ? 0 : total.failed / total.requests;
   }
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const options = { measure: "requests,failed", sort: "-failed", size: CANDIDATES };
     const found = await loadTraffic("route", options);
     const order = (a: Series, b: Series) =>
@@ -91,4 +92,4 @@
       </tbody>
     </table>
   </section>
-{/if}
+{:else}<Empty {loading} title="Routes" />{/if}

@@ -1,11 +1,43 @@
 // Changes in a few words.
 
 import type { Row } from "../api.svelte";
-import { capitalized, nameOf } from "../format";
+import { capitalized, count, nameOf, number } from "../format";
 import { noun } from "../kinds";
+import { readable, type Field } from "../schema";
 
-/** `payments read_timeout 60000 → 3000`, or `Service payments deleted and 3 more` */
-export function summary(change: Row): string {
+/** How many kinds of entities a summary names. */
+const MAX_KINDS = 3;
+
+/** `10,000 consumers created, 501 routes updated and 3 more`, for a sync or the like. */
+function byKind({ entities = {}, first = [] }: Row): string {
+  const counts = Object.entries<Record<string, number>>(entities)
+    .flatMap(([entity, own]) =>
+      Object.entries(own).map(([action, size]) => ({ entity, action, size })),
+    )
+    .filter(({ size }) => size)
+    .sort((a, b) => b.size - a.size);
+  const total = counts.reduce((sum, { size }) => sum + size, 0);
+  // a deletion is about one entity, however many it takes along
+  const isCascade =
+    counts.every(({ action }) => action === "deleted") && entities[first[0]?.entity]?.deleted === 1;
+  if (total <= first.length || isCascade) return "";
+  const named = counts.slice(0, MAX_KINDS);
+  const rest = named.reduce((left, { size }) => left - size, total);
+  const texts = named.map(({ entity, action, size }, at) =>
+    [count(size, noun(entity)), action !== named[at + 1]?.action && action]
+      .filter(Boolean)
+      .join(" "),
+  );
+  return texts.join(", ") + (rest ? ` and ${number(rest)} more` : "");
+}
+
+/**
+ * `payments read_timeout 60,000 → 3,000 ms`, or `Service payments deleted; 3 more`. `ids` are the
+ * entities of the page, with which a summary begins.
+ */
+export function summary(change: Row, ids: string[] = []): string {
+  const kinds = ids.includes(change.first?.[0]?.id) ? "" : byKind(change);
+  if (kinds) return kinds;
   // names stay as they are, but not what follows from the kind of entity
   const isSentence = / (created|deleted)\b/.test(change.summary ?? "");
   // for entities without a name, the gateway only has an ID and the name of their schema
@@ -22,11 +54,15 @@ export function summary(change: Row): string {
   const sni = first.entity === "certificates" && change.first.find((row: Row) => row.name);
   const others =
     total - (sni ? change.first.filter((row: Row) => row.entity === "snis").length : 0) - 1;
-  const rest = others > 0 ? ` and ${others} more` : "";
+  const rest = others > 0 ? ` and ${number(others)} more` : "";
   return capitalized(`${noun(first.entity)} ${nameOf(sni || first)} ${first.action}${rest}`);
 }
 
-const SOURCES: Record<string, string> = { admin_api: "Admin API", declarative: "File" };
+const SOURCES: Record<string, string> = {
+  admin_api: "Admin API",
+  console: "Console",
+  declarative_config: "File",
+};
 
 export function author(change: Row): string {
   return change.user ?? SOURCES[change.source] ?? String(change.source ?? "").replaceAll("_", " ");
@@ -56,7 +92,8 @@ const BY_ITSELF = ["created_at", "updated_at"];
 /** Longer values are cut. */
 const MAX_LENGTH = 48;
 
-function short(value: unknown): string {
+function short(value: unknown, field?: Field): string {
+  if (field && typeof value === "number") return readable(field, value);
   if (value === null || value === undefined) return "none";
   const text = typeof value === "string" ? value : JSON.stringify(value);
   return text.length > MAX_LENGTH ? `${text.slice(0, MAX_LENGTH)}…` : text;
@@ -67,13 +104,14 @@ function isRecord(value: unknown): value is Row {
 }
 
 /** The fields that differ between two versions of an entity. */
-export function edits(before: Row, after: Row, path = ""): Edit[] {
+export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit[] {
   const names = [...new Set([...Object.keys(before), ...Object.keys(after)])];
   return names.flatMap((name) => {
     const [old, now] = [before[name] ?? null, after[name] ?? null];
     if (BY_ITSELF.includes(name) || JSON.stringify(old) === JSON.stringify(now)) return [];
     const field = path + name;
-    if (isRecord(old) && isRecord(now)) return edits(old, now, `${field}.`);
-    return [{ field, before: short(old), after: short(now) }];
+    const known = fields.find((each) => each.name === name);
+    if (isRecord(old) && isRecord(now)) return edits(known?.fields ?? [], old, now, `${field}.`);
+    return [{ field, before: short(old, known), after: short(now, known) }];
   });
 }

@@ -1,0 +1,51 @@
+<script lang="ts" module>
+  /** Why the value of a field for numbers can't be saved. Empty if it can. */
+  export function numberProblem(value: unknown): string {
+    const isText = typeof value === "string" && value !== "" && !value.startsWith("{vault://");
+    return isText ? `Expected a number, not ${value}` : "";
+  }
+</script>
+
+<script lang="ts">
+  import type { HTMLInputAttributes } from "svelte/elements";
+
+  /**
+   * What isn't a number stays in the value as text. `<input type="number">` would call it empty, or
+   * drop characters.
+   */
+  let {
+    value = $bindable(),
+    isWrong,
+    ...rest
+  }: HTMLInputAttributes & { value: number | string | null; isWrong: boolean } = $props();
+
+  const STEPS: Record<string, number> = { ArrowUp: 1, ArrowDown: -1 };
+  /** `1.` and `1.50` must stay as they are typed. */
+  let typed = $state("");
+  const problem = $derived(numberProblem(value));
+
+  function read(text: string): number | string | null {
+    const isNumber = /^\s*-?(\d+\.?\d*|\.\d+)\s*$/.test(text) && Number.isFinite(Number(text));
+    return isNumber ? Number(text) : text.trim() || null;
+  }
+
+  function step(event: KeyboardEvent) {
+    if (!STEPS[event.key] || typeof value === "string") return;
+    event.preventDefault();
+    value = (value ?? 0) + STEPS[event.key];
+  }
+</script>
+
+<input
+  role="spinbutton"
+  autocomplete="off"
+  aria-valuenow={typeof value === "number" ? value : undefined}
+  aria-invalid={isWrong || !!problem}
+  data-unreadable={problem || undefined}
+  {...rest}
+  bind:value={
+    () => (read(typed) === value ? typed : (value ?? "")),
+    (text) => ([typed, value] = [String(text), read(String(text))])
+  }
+  onkeydown={step}
+/>

@@ -1,0 +1,316 @@
+// What keeps people from saving something else than they meant, and from believing what isn't so.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
+import { close, launch, open, problems, start, upstream } from "./support.js";
+
+let browser;
+let node;
+let service;
+let address;
+
+before(async () => {
+  [browser, service, node] = [await launch(), await upstream(), await start()];
+  address = `127.0.0.1:${service.address().port}`;
+  await node.add("/services", { name: "pay", url: `http://${address}` });
+  for (const name of ["checkout", "refunds", "hooks"]) {
+    await node.add("/services/pay/routes", { name, paths: [`/${name}`] });
+  }
+});
+
+after(async () => {
+  await browser?.close();
+  node?.stop();
+  service?.close();
+});
+
+async function pluginsNamed(name) {
+  return (await node.get("/plugins")).data.filter((plugin) => plugin.name === name);
+}
+
+/** Holds back the responses to some requests until the returned function is called. */
+async function hold(page, pattern, respond = (route) => route.continue()) {
+  let resolve;
+  const promise = new Promise((own) => (resolve = own));
+  await page.route(pattern, (route) => promise.then(() => respond(route)));
+  return resolve;
+}
+
+test("a plugin for a route is never saved as a global one", async () => {
+  const page = await open(browser, node, "/create/plugins/request-termination");
+  const everywhere = page.getByText("Global: all 3 routes").first();
+  await everywhere.waitFor();
+  assert.deepEqual(await problems(page), []);
+  const route = page.locator("[id='entity.route']");
+  for (const wrong of ["chekout", ".."]) {
+    await route.fill(wrong);
+    await page.keyboard.press("Tab");
+    await page.getByRole("button", { name: "Add plugin" }).click();
+    await page.getByText("1 invalid field").waitFor();
+    await page.getByText(`There is no route called ${wrong}`).waitFor();
+  }
+  assert.equal(await everywhere.count(), 0);
+  assert.deepEqual(await pluginsNamed("request-termination"), []);
+
+  const release = await hold(page, /\/api\/routes/);
+  await route.fill("checkout");
+  await page.keyboard.press("Control+Enter");
+  release();
+  await page.getByText("Added request-termination").waitFor();
+  const [saved] = await pluginsNamed("request-termination");
+  assert.equal(saved.route.id, (await node.get("/routes/checkout")).id);
+  await node.send("DELETE", `/plugins/${saved.id}`);
+  await close(page);
+});
+
+test("a member is added to a group by its name", async () => {
+  await node.add("/consumer_groups", { name: "gold" });
+  await node.add("/consumers", { custom_id: "crm-7" });
+  const page = await open(browser, node, "/consumer_groups/gold");
+  await page.getByText("No members yet").waitFor();
+  await page.getByLabel("Add consumer").fill("crm-7");
+  await page.keyboard.press("Enter");
+  await page.getByRole("link", { name: "crm-7" }).first().waitFor();
+  await close(page);
+});
+
+test("what can't be read is an error at its field", async () => {
+  const limit = { name: "rate-limiting", config: { minute: 600, hour: 900_000 } };
+  const { id } = await node.add("/routes/checkout/plugins", limit);
+  const page = await open(browser, node, `/plugins/${id}`);
+  const minute = page.getByRole("spinbutton", { name: "minute" });
+  for (const wrong of ["60-0", "6O0", "1,5", "1e999"]) {
+    await minute.clear();
+    await minute.pressSequentially(wrong);
+    await page.getByRole("button", { name: "Save changes" }).click();
+    await page.getByText(`Expected a number, not ${wrong}`).waitFor();
+    await minute.and(page.locator(":focus[aria-invalid=true]")).waitFor();
+  }
+  assert.deepEqual(await problems(page), []);
+  assert.equal((await node.get(`/plugins/${id}`)).config.minute, 600);
+  await minute.clear();
+  await minute.pressSequentially("1199.0");
+  await minute.press("ArrowUp");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("1,200/min, 900,000/h per consumer").first().waitFor();
+  await page.getByRole("link", { name: "Changes" }).first().click();
+  const summary = "rate-limiting on route checkout config.minute 600 → 1,200";
+  await page.getByRole("row", { name: `${summary} Console` }).waitFor();
+
+  await page.goto(`${node.console}/routes/hooks/edit`);
+  await page.getByText(/more fields/).click();
+  const headers = page.locator(".field:has([id='entity.headers'])");
+  for (const at of [1, 2]) {
+    await headers.locator("[id='entity.headers']").click();
+    await headers.getByLabel(`Name ${at}`).fill("version");
+  }
+  await page.getByText(/more fields/).click();
+  await page.keyboard.press("Control+Enter");
+  await headers.getByText("This name is taken").waitFor();
+  await page.getByRole("button", { name: "Discard" }).click();
+  await close(page);
+});
+
+test("a field that another one requires is opened, with its error", async () => {
+  const page = await open(browser, node, "/create/plugins/rate-limiting");
+  await page.getByRole("spinbutton", { name: "minute" }).fill("5");
+  await page.getByRole("radio", { name: "redis" }).check();
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.locator("[id='config.redis.host']:focus[aria-invalid=true]").waitFor();
+  await page.getByText("required field missing").waitFor();
+  assert.equal(await page.getByText("failed conditional validation").count(), 0);
+  await page.getByRole("button", { name: "Discard" }).click();
+  await close(page);
+});
+
+test("people are asked before routes become public", async () => {
+  const { id } = await node.add("/services/pay/plugins", { name: "key-auth" });
+  await node.add("/routes/hooks/plugins", { name: "hmac-auth" });
+  const page = await open(browser, node, "/routes/checkout");
+  const warning = page.getByText("This makes 2 routes public: checkout, refunds");
+  const toggle = page.getByRole("switch", { name: "key-auth enabled" });
+  await toggle.click();
+  await warning.waitFor();
+  await page.getByText("This plugin applies to all 3 routes of its service.").waitFor();
+  assert.deepEqual(await problems(page), []);
+  await page.keyboard.press("Escape");
+  await warning.waitFor({ state: "hidden" });
+  assert.ok(await toggle.isChecked());
+
+  await page.goto(`${node.console}/plugins/${id}`);
+  await page.locator("[id='entity.enabled']").uncheck();
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await warning.waitFor();
+  await page.getByRole("dialog").getByRole("button", { name: "Cancel" }).click();
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await warning.waitFor();
+  await page.keyboard.press("Escape");
+  await page.getByRole("button", { name: "Discard" }).click();
+  assert.equal((await node.get(`/plugins/${id}`)).enabled, true);
+
+  await page.goto(`${node.console}/routes/checkout`);
+  await toggle.click();
+  await page.getByRole("button", { name: "Disable key-auth" }).click();
+  await page.getByText("Disabled key-auth").waitFor();
+  await toggle.and(page.locator(":not(:checked)")).waitFor();
+  await page.goto(`${node.console}/changes`);
+  await page.getByText("key-auth on service pay enabled true → false").first().waitFor();
+  await close(page);
+});
+
+test("an upstream only shows its own requests, and unhealthy targets have no share", async () => {
+  const healthchecks = { passive: { unhealthy: { tcp_failures: 1 } } };
+  await node.add("/upstreams", { name: "pool", healthchecks });
+  for (const target of [address, "127.0.0.1:9"]) {
+    await node.add("/upstreams/pool/targets", { target });
+  }
+  await node.add("/services", { name: "pooled", host: "pool" });
+  await node.add("/services/pooled/routes", { name: "pooled", paths: ["/pooled"] });
+  const requests = async (query) => {
+    const { data } = await node.get(`/series?of=target&id=${address}${query}`);
+    return data[0]?.total.requests ?? 0;
+  };
+  for (let sent = 0; sent < 30; sent++) await fetch(`${node.proxy}/refunds`);
+  while ((await requests("")) < 30) await pause(100);
+  await node.send("PUT", "/upstreams/pool/targets/127.0.0.1:9/unhealthy");
+
+  const page = await open(browser, node, "/upstreams/pool");
+  await page.getByRole("row", { name: /127.0.0.1:9 .*Unhealthy.* 100 0%/ }).waitFor();
+  await page.getByRole("row", { name: /Healthy.* 0 0% 100 100%/ }).waitFor();
+  assert.equal(await page.getByText("Requests by target").count(), 0);
+  for (let sent = 0; sent < 3; sent++) await fetch(`${node.proxy}/pooled`);
+  while ((await requests("")) < 33) await pause(100);
+  assert.equal(await requests("&upstream=pool"), 3);
+  await close(page);
+});
+
+test("nothing is called empty while it is loading, or if it can't be loaded", async () => {
+  await node.add("/consumers", { username: "anna" });
+  const fail = (route) => route.fulfill({ status: 500, json: { message: "Out of order" } });
+  for (const [path, pattern, empty] of [
+    ["/consumers/anna", /\/key-auth\?/, "No credentials yet"],
+    ["/consumers/anna", /\/acls\?/, "In no group"],
+    ["/consumers/anna", /\/consumers\/.*\/plugins\?/, "No plugins"],
+    ["/upstreams/pool", /\/services\?where/, "No service"],
+    ["/services/pooled/consumers", /\/requests\?/, "No recent request has a consumer"],
+    ["/changes?entity=vaults", /\/api\/changes\?.*entity/, "No such changes"],
+  ]) {
+    const page = await open(browser, node, "/cluster");
+    const release = await hold(page, pattern, fail);
+    await page.goto(node.console + path);
+    await page.locator("main .sk").first().waitFor();
+    const text = page.getByText(empty, { exact: true });
+    assert.equal(await text.count(), 0, path);
+    release();
+    await page.getByText("Out of order").waitFor();
+    assert.equal(await text.count(), 0, path);
+    await page.unrouteAll();
+    await page.getByRole("button", { name: "Try again" }).click();
+    await page.getByText("Out of order").waitFor({ state: "hidden" });
+    await close(page);
+  }
+});
+
+test("a large change is summarised by kind, or by the entity of the page", async () => {
+  const consumers = Array.from({ length: 8 }, (_, at) => ["/consumers", { username: `c${at}` }]);
+  const requests = [...consumers, ["/services/pay/routes", { name: "late", paths: ["/late"] }]];
+  await node.add("/batch", {
+    requests: requests.map(([path, body]) => ({ method: "POST", path, body })),
+  });
+  const page = await open(browser, node, "/changes");
+  await page.getByRole("link", { name: "8 consumers, 1 route created" }).waitFor();
+  for (const [path, text] of [
+    ["/routes/late", "Route late created; 8 more"],
+    ["/consumers/c7", "Consumer c7 created; 8 more"],
+  ]) {
+    await page.goto(node.console + path);
+    await page.getByRole("link", { name: text }).waitFor();
+  }
+  await close(page);
+});
+
+test("keys in requests stay out of the address", async () => {
+  const page = await open(browser, node, "/explain");
+  const visited = [];
+  page.on("framenavigated", (frame) => visited.push(frame.url()));
+  const url = "http://anna:s3cret@localhost/refunds?apikey=s3cret";
+  const input = page.getByRole("textbox", { name: "URL or curl command" });
+  await input.fill(url);
+  await page.keyboard.press("Enter");
+  await page.waitForURL(/url=http%3A%2F%2Flocalhost%2Frefunds&/);
+
+  await page.goto(`${node.console}/services`);
+  await page.getByRole("searchbox").fill(url);
+  await page.getByText("1 route", { exact: true }).waitFor();
+  const command = "curl http://localhost/refunds -H 'apikey: s3cret'";
+  await page.keyboard.press("Control+K");
+  await page.keyboard.type(command);
+  await page.keyboard.press("Enter");
+  await page.getByRole("cell", { name: "Matched" }).waitFor();
+  assert.equal(await input.inputValue(), command);
+  assert.doesNotMatch(visited.join(), /s3cret/);
+  await close(page);
+});
+
+test("a page follows its entity when it is renamed, and says when it is deleted", async () => {
+  await node.add("/services", { name: "old", url: "http://old.test" });
+  const page = await open(browser, node, "/services/old/edit");
+  await page.getByRole("textbox", { name: "Name", exact: true }).fill("new");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("No routes, so").waitFor();
+  await page.getByRole("button", { name: "Undo" }).click();
+  await page.waitForURL(/\/services\/old$/);
+  await page.getByText("No routes, so").waitFor();
+  await node.send("DELETE", "/services/old");
+  await page.getByRole("heading", { name: "Not found" }).waitFor();
+  assert.equal(await page.getByText("Live").count(), 0);
+  await close(page);
+});
+
+test("lists link to any name, count their views, and fold services", async () => {
+  const { id } = await node.add("/consumers", { username: ".." });
+  await node.add(`/consumers/${id}/key-auth`, { ttl: 3_600 });
+  const page = await open(browser, node, "/consumers");
+  await page.getByRole("link", { name: /^Groups\s1$/ }).waitFor();
+  await page.getByRole("link", { name: /^Expiring credentials\s1$/ }).click();
+  await page.getByRole("link", { name: "..", exact: true }).click();
+  await page.getByRole("button", { name: "Rotate" }).waitFor();
+
+  await page.goto(`${node.console}/services`);
+  await page.getByRole("columnheader", { name: "p95" }).waitFor();
+  await page.getByRole("button", { name: "Routes of pay" }).click();
+  const route = page.getByRole("link", { name: "refunds" });
+  await route.waitFor({ state: "hidden" });
+  await page.getByRole("searchbox").fill("refunds");
+  await route.waitFor();
+  await close(page);
+});
+
+// the last test, because the gateway needs a token afterwards
+test("readers see their role and who may change things, and signing out is final", async () => {
+  await node.add("/rbac/users", { name: "rita", user_token: "the-token-of-rita-for-tests" });
+  await node.add("/rbac/users/rita/roles", { roles: "read-only" });
+  const page = await open(browser, node, "/services/pay");
+  await page.getByLabel("Token").fill("the-token-of-rita-for-tests");
+  await page.keyboard.press("Enter");
+  await page.getByText("read-only").waitFor();
+  await page.getByRole("link", { name: "Suggest an edit" }).waitFor();
+  await page.getByRole("button", { name: "Delete", disabled: true }).click({ force: true });
+  await page.getByText("These roles do: operator, admin, super-admin").waitFor();
+  assert.equal(await page.locator("dialog[open]").count(), 0);
+  assert.deepEqual(await problems(page), []);
+
+  const [{ name, value }] = await page.context().cookies();
+  const session = await page.evaluate(() => localStorage.getItem("troop-session"));
+  const headers = { Cookie: `${name}=${value}`, "X-Troop-Session": session };
+  const status = async () => (await fetch(`${node.console}/api/services`, { headers })).status;
+  assert.equal(await status(), 200);
+  await page.getByRole("button", { name: "Sign out" }).click();
+  await page.getByLabel("Token").waitFor();
+  assert.equal(await status(), 401);
+  node.kill();
+  await node.restart();
+  assert.equal(await status(), 401);
+  await close(page);
+});
