@@ -199,7 +199,7 @@ test("nothing is called empty while it is loading, or if it can't be loaded", as
     const page = await open(browser, node, "/cluster");
     const release = await hold(page, pattern, fail);
     await page.goto(node.console + path);
-    await page.locator("main .sk").first().waitFor();
+    await page.locator("main .sk:visible").first().waitFor();
     const text = page.getByText(empty, { exact: true });
     assert.equal(await text.count(), 0, path);
     release();
