@@ -58,6 +58,8 @@ pub struct WriteOptions {
     /// The command that makes the changes, if the client names it.
     pub command: Option<Uuid>,
     pub tool: Option<ChangeTool>,
+    /// Whether the request was sent to the console's address.
+    pub is_from_console: bool,
     /// Only for cluster nodes.
     pub concern: WriteConcern,
     /// What permitted the request. `None` on the control socket, and for the parts of a batch.
@@ -107,7 +109,11 @@ impl AdminRequest {
 
     /// Who makes the changes of this call.
     pub fn origin(&self) -> ChangeOrigin {
-        let mut origin = ChangeOrigin::new(ChangeSource::AdminApi, self.client);
+        let source = match self.write_options.is_from_console {
+            true => ChangeSource::Console,
+            false => ChangeSource::AdminApi,
+        };
+        let mut origin = ChangeOrigin::new(source, self.client);
         origin.tool = self.write_options.tool;
         origin.user = self.user.as_ref().map(|user| user.name.clone());
         origin.guard = match &self.write_options.admission {

@@ -290,6 +290,7 @@ async fn api_response(
     let writing = Arc::new(WriteOptions {
         tool,
         command: command.and_then(|id| id.parse().ok()),
+        is_from_console: service.console.is_some(),
         concern,
         admission: admission.map(Arc::new),
         ..WriteOptions::default()

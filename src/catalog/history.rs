@@ -62,6 +62,7 @@ pub struct HistoryFilter {
     /// With the row that has this ID.
     pub row: Option<Uuid>,
     pub user: Option<String>,
+    /// Any of these, separated by commas.
     pub source: Option<String>,
     /// [`NO_TOOL`] for changes without one.
     pub tool: Option<String>,
@@ -90,13 +91,15 @@ impl HistoryFilter {
         let has_entity = self
             .entity
             .is_none_or(|entity| change.rows.contains_key(entity));
-        let texts = [("user", &self.user), ("source", &self.source)];
+        let is_source = |wanted| change.text("source") == Some(wanted);
         let tool = change.text("tool").unwrap_or(NO_TOOL);
         has_entity
             && self.tool.as_deref().is_none_or(|wanted| wanted == tool)
-            && texts
-                .iter()
-                .all(|(field, wanted)| wanted.is_none() || change.text(field) == wanted.as_deref())
+            && (self.user.is_none() || change.text("user") == self.user.as_deref())
+            && self
+                .source
+                .as_deref()
+                .is_none_or(|wanted| wanted.split(',').any(is_source))
     }
 }
 
@@ -127,6 +130,9 @@ pub trait ChangeHistory: Send + Sync {
 
     /// The first rows of a change.
     fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError>;
+
+    /// The row of a change that has this ID.
+    fn row(&self, change: &PastChange, id: Uuid) -> Result<Option<ChangedRow>, WriteError>;
 
     /// The rows that were changed after a time, as they were then; `None` for those that did not
     /// exist.

@@ -7,6 +7,7 @@
   import { causedBy } from "../live.svelte";
   import { author, person, summary } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
+  import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
   import Impact from "../parts/Impact.svelte";
@@ -14,16 +15,22 @@
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
+  import { needs } from "../roles";
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, node, say } from "../state.svelte";
 
   /** How many changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
-  const MANUAL = "&tool=none&source=admin_api";
+  const MANUAL = ["admin_api", "console"];
   /** The gateway applies the filter of a view, if it has one. */
   const VIEWS: [view: string, name: string, has: (change: Row) => boolean, filter?: string][] = [
     ["", "All", () => true, ""],
-    ["manual", "Manual", (change) => change.source === "admin_api" && !change.tool, MANUAL],
+    [
+      "manual",
+      "Manual",
+      (change) => MANUAL.includes(change.source) && !change.tool,
+      `&tool=none&source=${MANUAL}`,
+    ],
     ["deck", "decK", (change) => change.tool === "deck", "&tool=deck"],
     [
       "problems",
@@ -110,7 +117,7 @@
     [next, since, isLoaded] = [page.next ?? "", page.since, true];
     source = from;
   });
-  keepFresh(() => {
+  const loading = keepFresh(() => {
     void address;
     return load();
   });
@@ -280,7 +287,9 @@
         <h2>Your role doesn't include the history</h2>
         <p class="mid">{denial}</p>
       </div>
-    {:else if isLoaded && !entries.length}
+    {:else if !isLoaded || (loading.error && !entries.length)}
+      <div class="region"><Empty {loading} /></div>
+    {:else if !entries.length}
       <div class="void">
         <h2>
           {!isFiltered ? "No changes yet" : next ? "No such recent changes" : "No such changes"}
@@ -304,7 +313,12 @@
           <h2 class="big cut">
             {shown.total === 1 ? nameOf(shown.rows[0]) : count(shown.total, "entity", "entities")}
           </h2>
-          <button type="button" class="btn solid" onclick={() => revert(false)}>
+          <button
+            type="button"
+            class="btn solid"
+            onclick={() => revert(false)}
+            {@attach needs("create", "changes")}
+          >
             <Icon name="revert" />Revert
           </button>
         </div>

@@ -3,10 +3,12 @@
   import { capitalized, duration, elapsed, percent, rate } from "../format";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import { loadTraffic, RECENT, type Series } from "../traffic";
   import Delete from "./Delete.svelte";
+  import Empty from "./Empty.svelte";
   import HealthEvents from "./HealthEvents.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
@@ -25,7 +27,6 @@
   let loads: Map<string, Series> = $state.raw(new Map());
   let passed = $state(1);
   let targets: Row[] = $state.raw([]);
-  let isLoaded = $state(false);
   let hasChecks = $state(false);
   let missing: string[] = $state.raw([]);
   /** The ID of the target whose nodes are listed. */
@@ -34,16 +35,16 @@
   const query = $derived(`?upstreams=${encodeURIComponent(upstream.name)}&schema=targets`);
   const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
-  keepFresh(async () => {
+  const loading = keepFresh(async () => {
     const { health } = await get(`${path}?health=1`);
     targets = health.targets.sort((a: Row, b: Row) =>
       a.target.localeCompare(b.target, "en", { numeric: true }),
     );
     for (const { nodes } of targets) nodes.sort((a: Row, b: Row) => a.name.localeCompare(b.name));
-    [hasChecks, missing, isLoaded] = [health.checks, health.missing_nodes, true];
+    [hasChecks, missing] = [health.checks, health.missing_nodes];
   }, 5);
   keepFresh(async () => {
-    const traffic = await loadTraffic("target", { size: "1000" }, RECENT);
+    const traffic = await loadTraffic("target", { upstream: upstream.id, size: "1000" }, RECENT);
     loads = new Map(traffic.data.map((series) => [series.id, series]));
     passed = traffic.until - traffic.from;
   }, 10);
@@ -58,7 +59,7 @@
 
   /** Unhealthy targets get no requests. */
   function weightOf(target: Row): number {
-    return target.healthy_on ? target.weight : 0;
+    return stateOf(target)[0] === "bad" ? 0 : target.weight;
   }
 
   /** The IP addresses and ports of a target, on all nodes. */
@@ -118,7 +119,9 @@
   <div class="head">
     <h2>Targets</h2>
     {#if missing.length}<span class="warn small">Without {missing.join(", ")}</span>{/if}
-    <a class="btn end" href={to("create", "targets") + query}><Icon name="plus" />Add target</a>
+    <a class="btn end" href={to("create", "targets") + query} {@attach needs("create", path)}>
+      <Icon name="plus" />Add target
+    </a>
   </div>
   {#if targets.length}
     <table class="inset">
@@ -182,10 +185,17 @@
                   type="button"
                   class="link small"
                   onclick={() => run(target, "PATCH", "", { weight: target.weight ? 0 : 100 })}
+                  {@attach needs("update", path)}
                 >
                   {target.weight ? "Drain" : "Use again"}
                 </button>
-                <a class="link small" href={to("edit", "targets", target.id) + query}>Edit</a>
+                <a
+                  class="link small"
+                  href={to("edit", "targets", target.id) + query}
+                  {@attach needs("update", path)}
+                >
+                  Edit
+                </a>
                 <Delete
                   isSmall
                   path="{path}/targets/{target.id}"
@@ -219,6 +229,7 @@
                     type="button"
                     class="btn"
                     onclick={() => run(target, "PUT", `/${action}`)}
+                    {@attach needs("update", path)}
                   >
                     Mark {action}
                   </button>
@@ -229,13 +240,15 @@
         {/each}
       </tbody>
     </table>
-  {:else if isLoaded}
-    <p class="dim">No targets. Services that use this upstream respond with 503.</p>
+  {:else}
+    <Empty {loading}>
+      <p class="dim">No targets. Services that use this upstream respond with 503.</p>
+    </Empty>
   {/if}
 </section>
 <div class="beside">
   {#if addresses.length}
-    <TargetTraffic {addresses} unhealthy={unhealthy.flatMap(addressesOf)} />
+    <TargetTraffic upstream={upstream.id} {addresses} unhealthy={unhealthy.flatMap(addressesOf)} />
   {/if}
   {#if hasChecks && targets.length}<HealthEvents {targets} />{/if}
 </div>
