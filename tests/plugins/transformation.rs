@@ -236,6 +236,8 @@ fn other_spellings_of_removed_parameters_are_removed() {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let response = node.proxy.send("POST", &format!("/?{sent}"), &form, sent);
     assert_eq!(response.text(), format!("/?{kept} {kept}"));
+    let response = node.proxy.send("POST", "/?Old=3", &form, "Old=4");
+    assert_eq!(response.text(), "/?Old=3 Old=4", "the new name stays");
 
     let part = "--b\r\nContent-Disposition: form-data; name=";
     let sent = format!("{part}\"admin[]\"\r\n\r\n1\r\n{part}\"kept\"\r\n\r\n1\r\n--b--\r\n");

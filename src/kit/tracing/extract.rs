@@ -102,19 +102,15 @@ fn w3c(headers: &Headers) -> Option<IncomingTrace> {
     })
 }
 
-/// `b3` and `X-B3-*`. Any `tracestate` also counts as B3, because it can contain `b3=...`. So by
-/// default, requests with `tracestate` and without B3 headers start a new trace, as in Kong.
+/// `b3`, `X-B3-*`, and `b3=...` in `tracestate`.
 fn b3(headers: &Headers) -> Option<IncomingTrace> {
-    let names = [
-        "b3",
-        "tracestate",
-        "x-b3-traceid",
-        "x-b3-spanid",
-        "x-b3-parentspanid",
-        "x-b3-sampled",
-        "x-b3-flags",
-    ];
-    if !names.iter().any(|name| headers.contains(name)) {
+    let has_any = headers.contains("b3")
+        || headers.contains("x-b3-traceid")
+        || headers.contains("x-b3-spanid")
+        || headers.contains("x-b3-parentspanid")
+        || headers.contains("x-b3-sampled")
+        || headers.contains("x-b3-flags");
+    if !has_any && b3_in_state(headers).is_none() {
         return None;
     }
     let mut trace = b3_single(headers).unwrap_or(IncomingTrace {
@@ -163,14 +159,17 @@ fn b3_ids(headers: &Headers) -> (Option<TraceId>, Option<u64>, Option<u64>) {
     if valid { ids } else { (None, None, None) }
 }
 
+fn b3_in_state(headers: &Headers) -> Option<&str> {
+    let mut states = headers.get_all("tracestate");
+    std::str::from_utf8(states.find_map(|state| state.strip_prefix(b"b3="))?).ok()
+}
+
 /// `b3: TRACE-SPAN[-SAMPLED][-PARENT]`, or only the decision whether to record the trace.
 fn b3_single(headers: &Headers) -> Option<IncomingTrace> {
     let value = if headers.contains("b3") {
         single(headers, "b3")?
     } else {
-        let mut states = headers.get_all("tracestate");
-        let value = states.find_map(|state| state.strip_prefix(b"b3="))?;
-        std::str::from_utf8(value).ok()?
+        b3_in_state(headers)?
     };
     let mut trace = IncomingTrace {
         format: Some(TraceFormat::B3Single),
@@ -490,11 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tracestate_counts_as_b3_without_a_trace() {
-        let trace = found(TraceFormat::B3, &[("tracestate", "a=1")]).expect("found");
-        assert_eq!(
-            (trace.format, trace.trace_id),
-            (Some(TraceFormat::B3), None)
-        );
+    fn the_tracestate_of_other_vendors_is_not_b3() {
+        assert_eq!(found(TraceFormat::B3, &[("tracestate", "a=1")]), None);
     }
 }

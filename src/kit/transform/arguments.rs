@@ -92,13 +92,17 @@ impl Arguments {
 }
 
 /// Whether a parameter must be removed because a service may confuse it with one that is removed,
-/// renamed or replaced. Parameters that these changes name themselves are left to them.
-fn is_other_spelling<N: AsRef<str>, V>(found: &str, changes: &[FieldChange<N, V>]) -> bool {
-    let mut names = changes
+/// renamed or replaced. Parameters that these changes name themselves, also as new names, are left
+/// to them.
+fn is_other_spelling<N: AsRef<str>>(found: &str, changes: &[FieldChange<N, FieldValue>]) -> bool {
+    let mut changes = changes
         .iter()
-        .filter(|change| !matches!(change, FieldChange::Add(..) | FieldChange::Append(..)))
-        .map(|change| change.name().as_ref());
-    names.clone().any(|name| may_mean(found, name)) && names.all(|name| name != found)
+        .filter(|change| !matches!(change, FieldChange::Add(..) | FieldChange::Append(..)));
+    let is_named = |change: &FieldChange<N, FieldValue>| {
+        change.name().as_ref() == found
+            || matches!(change, FieldChange::Rename(_, new) if *new.text == *found)
+    };
+    !changes.clone().any(is_named) && changes.any(|change| may_mean(found, change.name().as_ref()))
 }
 
 /// Whether a service may read a parameter as the one with this name, or as a part of it.

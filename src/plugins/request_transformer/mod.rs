@@ -41,7 +41,7 @@
 //! # Other spellings
 //! Many services read `Admin`, `admin[]` or ` admin` in a query or form as `admin`, `user_id` as
 //! `user.id`, and `user[role]` as a part of `user`. If you remove, rename or replace a name, such
-//! other spellings of it are removed.
+//! other spellings of it are removed, except for the new name of a renamed one.
 //!
 //! Names in JSON must match exactly, as in Kong: removing `admin` doesn't remove `Admin`. If your
 //! service ignores case, as those in Go and .NET usually do, list the fields that clients may send

@@ -30,9 +30,7 @@
 //! `ot` (OpenTracing), `datadog`, `aws` (X-Ray), `gcp` (Google Cloud) and `instana`. By default,
 //! upstreams get headers in the same format as those of the request, or `X-B3-*` if it has none.
 //!
-//! To choose the formats, set `propagation`. This is necessary if clients send `traceparent`
-//! together with `tracestate`. By default, Troop looks for B3 headers first and, like Kong,
-//! mistakes `tracestate` for one, so it starts a new trace.
+//! To choose the formats, set `propagation`:
 //!
 //! ```yaml
 //! plugins:
