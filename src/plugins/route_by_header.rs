@@ -22,6 +22,11 @@
 //!           condition: {X-Region: east, X-Role: admin}
 //!         - upstream_name: east
 //!           condition: {X-Region: east}
+//! upstreams:
+//!   - name: east-admin
+//!     targets: [{target: "admin.east.example.com:80"}]
+//!   - name: east
+//!     targets: [{target: "east.example.com:80"}]
 //! ```
 //!
 //! `upstream_name` is the name of an upstream. Protocol, path and TLS options are still those of

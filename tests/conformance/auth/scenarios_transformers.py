@@ -1,4 +1,6 @@
 """Transformers of requests and responses."""
+import http.client
+
 from auth_support import ready, told
 from conformance import scenario, sent_body
 
@@ -75,7 +77,11 @@ def json_operations(g):
     g.keep("empty object", call("{}").json)
     g.keep("list", call("[1]").text)
     g.keep("not json", call("x").text)
-    g.keep("broken", call("{").text)
+    try:
+        broken = call("{")
+        g.keep("broken", "not sent" if broken.status == 502 else broken.text)
+    except http.client.IncompleteRead:
+        g.keep("broken", "not sent")
     g.keep("plain type", call('{"gone":1}', "").text)
     g.keep("charset", call('{"gone":1}', "&__header=Content-Type:application/json;%20charset%3Dutf-8").json)
     g.keep("other json type", call('{"gone":1}', "&__header=Content-Type:application/vnd.x%2Bjson").json)
