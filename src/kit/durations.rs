@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use schema::Value;
+
 /// 136 years. Can be added to the current time.
 const MAX: f64 = u32::MAX as f64;
 
@@ -12,6 +14,14 @@ pub fn seconds(number: f64) -> Duration {
 
 pub fn milliseconds(number: f64) -> Duration {
     seconds(number / 1000.0)
+}
+
+/// The rule of fields for which Kong's schema has no range.
+pub fn not_negative(value: &Value) -> Result<(), String> {
+    match value.as_f64() {
+        Some(..0.0) => Err("must not be negative".to_owned()),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use crate::plugin::Exchange;
 
 /// Whether the upstream has failed to handle this request: it responded with a server error, too
-/// late or not at all. `None` if the request wasn't sent to it, or if the client or the gateway
-/// may have caused the result. For header filters.
+/// late or not at all. In the log phase, also if it broke off its response. `None` if the request
+/// wasn't sent to it, or if the client or the gateway may have caused the result.
 pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     if x.timing.upstream_started.is_none() || x.upstream.inconclusive {
         return None;
@@ -12,6 +12,10 @@ pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     // a plugin may have replaced the upstream's response
     let received = x.attempts.last().and_then(|attempt| attempt.status);
     let status = received.unwrap_or(x.response.status);
+    // the client has disconnected
+    if received.is_none() && status == 499 {
+        return None;
+    }
     // clients can cause these with unusual requests
-    Some(status >= 500 && !matches!(status, 501 | 505))
+    Some(x.upstream.has_aborted || status >= 500 && !matches!(status, 501 | 505))
 }

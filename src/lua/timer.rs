@@ -50,6 +50,11 @@ pub fn start(
     repeats: bool,
 ) -> mlua::Result<bool> {
     let Some(counted) = CountedTimer::new() else {
+        tracing::warn!(
+            plugin = owner.plugin,
+            limit = MAX_TIMERS,
+            "too many Lua timers"
+        );
         return Ok(false);
     };
     // the functions of a state that used too much memory end with it

@@ -195,6 +195,8 @@ pub struct UpstreamRequest {
     /// Whether the result says nothing about the upstream's health: the client's upload was slow or
     /// broken, or the gateway was out of resources.
     pub inconclusive: bool,
+    /// Whether the upstream broke off its response. Set before the log phase.
+    pub has_aborted: bool,
 }
 
 /// Options that replace those of the service.
@@ -263,6 +265,7 @@ impl UpstreamRequest {
             prefix,
             options,
             inconclusive,
+            has_aborted,
         } = self;
         scheme.clear();
         host.clear();
@@ -273,6 +276,7 @@ impl UpstreamRequest {
         *prefix = None;
         *options = None;
         *inconclusive = false;
+        *has_aborted = false;
     }
 }
 

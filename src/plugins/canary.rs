@@ -75,9 +75,10 @@
 //! ```
 //!
 //! Here, the release ends if at least 50 requests were sent to the new version within a minute, and
-//! a fifth of them failed. A request has failed if the upstream didn't respond in time, or with a
-//! status of 500 or higher other than 501 and 505. Requests of clients that chose the new version
-//! themselves don't count, nor do those with a broken or slow upload, as in `circuit-breaker`.
+//! a fifth of them failed. A request has failed if the upstream didn't respond in time, broke off
+//! its response, or responded with a status of 500 or higher other than 501 and 505. Requests of
+//! clients that chose the new version themselves don't count, nor do those with a broken or slow
+//! upload, as in `circuit-breaker`.
 //!
 //! After a rollback, clients can't choose the new version either. To continue the release, change
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
@@ -186,7 +187,7 @@ impl Plugin for Canary {
     const LISTING: Listing = Listing::TrafficControl("Send a share of requests to a new version");
     /// Before `proxy-cache`, so that cached responses are those of the same version.
     const PRIORITY: i32 = 101;
-    const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
+    const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER).or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SHARES_ROUTE: bool = true;
     const MESSAGES: Option<&'static str> = Some("canary_resumptions");
@@ -269,6 +270,13 @@ impl Plugin for Canary {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
+        // other requests can still fail while the body is sent
+        if self.release.is_some() && has_upstream_failed(x) == Some(true) {
+            self.log(x);
+        }
+    }
+
+    fn log(&self, x: &mut Exchange) {
         if let Some(release) = &self.release
             && self.selected.take(x).is_some()
             && let Some(has_failed) = has_upstream_failed(x)
@@ -516,6 +524,7 @@ mod tests {
         x.timing.upstream_started = Some(std::time::Instant::now());
         x.response.status = status;
         plugin.header_filter(&mut x);
+        plugin.log(&mut x);
     }
 
     #[test]

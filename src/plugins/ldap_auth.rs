@@ -30,7 +30,9 @@
 //! Without `ldaps` or `start_tls`, passwords are sent to the server without encryption. Set
 //! `verify_ldap_host` to make sure that it is the right server.
 //!
-//! Upstreams get the username in `X-Credential-Identifier`. There is no consumer.
+//! Upstreams get the username in `X-Credential-Identifier`. There is no consumer. As in Kong, it is
+//! spelled as the client sent it, and directories accept `ANNA` for `anna`. If your service must
+//! recognize its users, use `ldap-auth-advanced`, which sends the name from the directory.
 //!
 //! # Scope
 //! Global, service or route.
@@ -51,6 +53,7 @@ use serde::Deserialize;
 
 use crate::kit::auth::username::comparable;
 use crate::kit::auth::{self, AuthenticatedClient};
+use crate::kit::durations::not_negative;
 use crate::kit::durations::{milliseconds, seconds};
 use crate::kit::ldap::directory::{
     DirectoryEncryption, DirectoryOptions, DirectoryUser, entry_name,
@@ -103,7 +106,7 @@ pub struct Config {
     #[field(default = false)]
     hide_credentials: bool,
     /// Timeout for the LDAP server, in milliseconds.
-    #[field(optional, default = 10_000)]
+    #[field(optional, default = 10_000, check("not_negative", not_negative))]
     timeout: f64,
     /// How long an open connection can be reused after a request, in milliseconds. 0 closes it.
     #[field(optional, default = 60_000)]

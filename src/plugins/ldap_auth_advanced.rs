@@ -65,6 +65,7 @@ use schema::{Check, Record, Violations};
 use serde::Deserialize;
 
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
+use crate::kit::durations::not_negative;
 use crate::kit::durations::{milliseconds, seconds};
 use crate::kit::ldap::directory::{
     DirectoryEncryption, DirectoryOptions, DirectoryUser, UserSearch,
@@ -132,7 +133,7 @@ pub struct Config {
     #[field(optional, default = false)]
     hide_credentials: bool,
     /// Timeout for the LDAP server, in milliseconds.
-    #[field(optional, default = 10_000)]
+    #[field(optional, default = 10_000, check("not_negative", not_negative))]
     timeout: f64,
     /// How long an open connection can be reused after a request, in milliseconds. 0 closes it.
     #[field(optional, default = 60_000)]

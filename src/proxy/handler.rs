@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::http::{Body, HttpError, Request, Response};
+use crate::http::{Body, BodyError, HttpError, Request, Response};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::ClientInfo;
 
@@ -96,6 +96,29 @@ pub enum ExchangeEnd {
     Complete,
     /// The client closed the connection.
     ClientGone,
-    /// The upstream's response ended early, or a body filter has failed.
+    /// The response ended early: after a timeout, a broken upload or a failed body filter.
+    Truncated,
+    /// The upstream broke off its response.
     UpstreamGone,
+}
+
+/// The error of a response's body that ends while the client is still uploading, so that the client
+/// may have caused it.
+#[derive(Debug, thiserror::Error)]
+#[error("the request was not sent completely")]
+pub struct UnfinishedUpload;
+
+impl ExchangeEnd {
+    /// After this error in the response's body.
+    pub fn after(error: &BodyError) -> Self {
+        match error {
+            BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<UnfinishedUpload>()) => {
+                Self::Truncated
+            }
+            BodyError::Incomplete | BodyError::Malformed(_) | BodyError::Io(_) => {
+                Self::UpstreamGone
+            }
+            BodyError::Timeout | BodyError::TooLarge(_) | BodyError::NoMemory => Self::Truncated,
+        }
+    }
 }

@@ -268,6 +268,12 @@ fn options_that_can_never_work_are_rejected() {
     for (name, config, error) in [
         ("http-log", json!({"http_endpoint": "htp://x/logs"}), scheme),
         ("zipkin", json!({"http_endpoint": "tcp://x"}), scheme),
+        ("session", json!({"cookie_name": "a;b"}), "name of a cookie"),
+        (
+            "oauth2",
+            json!({"token_expiration": -1}),
+            "must not be negative",
+        ),
         (
             "opentelemetry",
             json!({"traces_endpoint": "grpc://x:4317"}),

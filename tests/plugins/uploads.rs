@@ -1,4 +1,4 @@
-//! Slow and broken uploads say nothing about an upstream's health.
+//! Slow and broken uploads say nothing about an upstream's health, unlike broken responses.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener};
@@ -103,4 +103,40 @@ fn an_upstream_that_stops_waiting_for_a_slow_client_has_not_failed() {
         drop(stream);
         assert_eq!(client.response().status, status);
     }
+}
+
+/// Ends each connection in the middle of the response's body.
+fn crashing_upstream() -> Upstream {
+    Upstream::serve(|_, connection| {
+        connection.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf");
+        connection.stream().shutdown(Shutdown::Both)
+    })
+}
+
+fn get_half(node: &Node) {
+    let mut connection = node.proxy.connect();
+    connection.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    connection.rest();
+}
+
+#[test]
+fn responses_that_are_broken_off_open_a_circuit() {
+    let upstream = crashing_upstream();
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("circuit-breaker", json!({"error_threshold": 1}));
+    get_half(&node);
+    wait_for("an open circuit", || has_state(&node, "open"));
+}
+
+#[test]
+fn responses_that_are_broken_off_end_a_release() {
+    let (old, new) = (Upstream::start("old"), crashing_upstream());
+    let node = Node::with_route_to(&old, &[]);
+    let config = json!({"upstream_port": new.address.port(), "percentage": 100,
+        "rollback_error_percentage": 50, "rollback_minimum_requests": 1});
+    node.add_plugin("canary", config);
+    get_half(&node);
+    wait_for("the rollback", || {
+        node.admin.get("/canaries").expect(200)["data"][0]["rolled_back"] == true
+    });
 }

@@ -236,6 +236,10 @@ pub struct Permit {
 }
 
 impl Permit {
+    pub fn is_trial(&self) -> bool {
+        self.is_trial
+    }
+
     /// Counts the result of the request.
     pub fn finish(mut self, has_failed: bool) {
         self.is_finished = true;

@@ -27,6 +27,8 @@
 //! Without a percentage, a single failure in the trial opens the circuit again.
 //!
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
+//! It also fails if the upstream breaks off its response, except in a trial, which only waits for
+//! the headers. A stream that is idle for longer than `read_timeout` hasn't failed.
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
 //!
@@ -120,7 +122,7 @@ impl Plugin for CircuitBreaker {
     const LISTING: Listing = Listing::TrafficControl("Stop calling a failing service");
     /// After all plugins that change where a request is sent, and after caches.
     const PRIORITY: i32 = 97;
-    const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
+    const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER).or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     type Config = Config;
 
@@ -177,6 +179,15 @@ impl Plugin for CircuitBreaker {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
+        // Other requests can still fail while the body is sent. A trial can't wait for the end of a
+        // stream.
+        let is_trial = self.permit.get(x).is_some_and(|permit| permit.is_trial());
+        if is_trial || has_upstream_failed(x) == Some(true) {
+            self.log(x);
+        }
+    }
+
+    fn log(&self, x: &mut Exchange) {
         if let Some(permit) = self.permit.take(x)
             && let Some(has_failed) = has_upstream_failed(x)
         {

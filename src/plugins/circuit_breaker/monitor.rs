@@ -79,7 +79,7 @@ impl Monitor {
                         (self.part_started + TRIAL_TIMEOUT).saturating_duration_since(now);
                     if remaining.is_zero() {
                         // slow requests must not keep others out
-                        self.change(circuit, CircuitState::HalfOpen, now);
+                        self.begin(circuit, CircuitState::HalfOpen, now);
                         return Some(TRIAL_TIMEOUT);
                     }
                     return Some(remaining);
@@ -133,11 +133,15 @@ impl Monitor {
         failures > 0 && (are_many || is_large_share)
     }
 
-    fn change(&mut self, circuit: &Circuit, state: CircuitState, now: Instant) {
+    fn begin(&mut self, circuit: &Circuit, state: CircuitState, now: Instant) {
         circuit.set(state, now);
         // results of requests that began before the change don't count
         circuit.take_results();
         *self = Self::new(now);
+    }
+
+    fn change(&mut self, circuit: &Circuit, state: CircuitState, now: Instant) {
+        self.begin(circuit, state, now);
         tracing::warn!(
             service = %circuit.service,
             host = circuit.upstream.0,

@@ -35,6 +35,7 @@ impl FailingService {
         x.timing.upstream_started = Some(self.now);
         x.response.status = status;
         self.plugin.header_filter(&mut x);
+        self.plugin.log(&mut x);
         self.step();
     }
 

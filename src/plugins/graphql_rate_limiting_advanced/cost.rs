@@ -245,13 +245,17 @@ impl<'a> DocumentWalk<'a> {
     }
 }
 
-/// The number in a value. Negative numbers count like positive ones, lists with their length, and
-/// objects with their largest number.
+/// Many services read a negative number as "no limit".
+fn amount(number: f64) -> f64 {
+    if number < 0.0 { MAX_COST } else { number }
+}
+
+/// The number in a value. Lists count with their length, and objects with their largest number.
 fn number(value: &cst::Value, variables: &HashMap<String, f64>) -> Option<f64> {
     match value {
         cst::Value::Variable(variable) => variables.get(&*variable.text()).copied(),
-        cst::Value::IntValue(number) => f64::try_from(number).ok().map(f64::abs),
-        cst::Value::FloatValue(number) => f64::try_from(number).ok().map(f64::abs),
+        cst::Value::IntValue(number) => f64::try_from(number).ok().map(amount),
+        cst::Value::FloatValue(number) => f64::try_from(number).ok().map(amount),
         cst::Value::StringValue(text) => text_number(&String::from(text)),
         cst::Value::ListValue(list) => Some(list.values().count() as f64),
         cst::Value::ObjectValue(object) => object
@@ -265,7 +269,7 @@ fn number(value: &cst::Value, variables: &HashMap<String, f64>) -> Option<f64> {
 /// Like [`number`], for the value of a variable.
 fn json_number(value: &Value) -> Option<f64> {
     match value {
-        Value::Number(number) => number.as_f64().map(f64::abs),
+        Value::Number(number) => number.as_f64().map(amount),
         Value::String(text) => text_number(text),
         Value::Array(list) => Some(list.len() as f64),
         Value::Object(fields) => fields.values().filter_map(json_number).reduce(f64::max),
@@ -275,7 +279,7 @@ fn json_number(value: &Value) -> Option<f64> {
 
 fn text_number(text: &str) -> Option<f64> {
     let number: f64 = text.trim().parse().ok()?;
-    (!number.is_nan()).then_some(number.abs())
+    (!number.is_nan()).then_some(amount(number))
 }
 
 /// The numbers in an operation's variables: those that the client has sent, and default values.

@@ -47,6 +47,7 @@
 //! Arguments can be variables. Lists count with their length. Without the argument, its default
 //! value in the schema counts, so clients can't save anything by omitting it. If there is no
 //! default, make the argument mandatory in the schema, because the field isn't multiplied.
+//! A negative argument has the highest possible cost, as many services read it as "no limit".
 //!
 //! To know the types in a query, Troop asks the service for its schema (introspection) at the
 //! service's own path. The first query after a start waits for the response, for at most 5 seconds.

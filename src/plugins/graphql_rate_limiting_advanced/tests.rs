@@ -146,7 +146,6 @@ fn the_same_query_has_the_same_cost_however_it_is_written() {
         "query($m:Int=20){allPeople(first:$m){people{name}}}",
         "{allPeople(first:$text){people{name}}}",
         "{allPeople(first:$page){people{name}}}",
-        "{allPeople(first:-20){people{name}}}",
         "{allPeople(first:2e1){people{name}}}",
         "{allPeople(first:1,first:20){people{name}}}",
         "{...A}fragment A on Root{allPeople(first:20){...B}}fragment B on People{people{name}}",
@@ -155,6 +154,8 @@ fn the_same_query_has_the_same_cost_however_it_is_written() {
     ] {
         assert_eq!(cost(&model, document), Ok(42.0), "{document}");
     }
+    let unlimited = cost(&model, "{allPeople(first:-1){people{name}}}");
+    assert_eq!(unlimited, Ok(super::cost::MAX_COST));
     // the default value in the schema
     assert_eq!(cost(&model, "{allPeople{people{name}}}"), Ok(62.0));
 }

@@ -78,6 +78,7 @@ use schema::{Check, EntitySchema, EntityType, Object, Record, Value, Violations}
 use serde::Deserialize;
 use uuid::Uuid;
 
+use crate::kit::durations::not_negative;
 use crate::plugin::exchange::CredentialLocation;
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes, Services};
@@ -116,7 +117,7 @@ pub struct Config {
     #[field(auto, required, unique, encrypted)]
     provision_key: String,
     /// Lifetime of access tokens, in seconds. 0 means unlimited.
-    #[field(default = 7200)]
+    #[field(default = 7200, check("not_negative", not_negative))]
     token_expiration: f64,
     /// Enables authorization codes.
     #[field(default = false)]

@@ -61,6 +61,7 @@ use serde_json::{Map, Value, json};
 use crate::http::query::{self, QueryValue};
 use crate::http::syntax::is_token;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient, access_token};
+use crate::kit::durations::not_negative;
 use crate::kit::shared_results::{SharedResults, result_key};
 use crate::kit::unique_json;
 use crate::model::Consumer;
@@ -112,7 +113,7 @@ pub struct Config {
     #[field(referenceable, encrypted)]
     authorization_value: String,
     /// Timeout for the server, in milliseconds.
-    #[field(default = 10_000)]
+    #[field(default = 10_000, check("not_negative", not_negative))]
     timeout: Option<i64>,
     /// Keeps the connection open for the next request, for up to a minute. 0 closes it.
     #[field(default = 60_000)]

@@ -70,8 +70,8 @@ impl OpenIdConnect {
         identity
     }
 
-    /// The claims of a token with a valid signature, and its provider. `None` if it isn't a JSON Web
-    /// Token.
+    /// The claims of a token with a valid signature, and its provider. `None` if it isn't a JSON
+    /// Web Token.
     pub(super) async fn signed_claims(
         &self,
         x: &Exchange,

@@ -7,6 +7,7 @@ use schema::{Field, FieldKind, Object, Record, Value};
 use serde::Deserialize;
 
 use super::SessionCookie;
+use crate::http::syntax::is_token;
 use crate::kit::old_options::{old, renamed};
 use crate::kit::session::{CookieScope, CookieSettings, SessionTimeouts};
 
@@ -55,7 +56,7 @@ pub struct Config {
     #[field(optional, default = 10)]
     pub stale_ttl: f64,
     /// Name of the cookie.
-    #[field(optional, default = "session")]
+    #[field(optional, default = "session", check("token", cookie_name))]
     pub cookie_name: String,
     /// Path for which browsers send the cookie.
     #[field(optional, default = "/")]
@@ -76,7 +77,7 @@ pub struct Config {
     #[field(optional, default = false)]
     pub remember: bool,
     /// Name of the persistent cookie.
-    #[field(optional, default = "remember")]
+    #[field(optional, default = "remember", check("token", cookie_name))]
     pub remember_cookie_name: String,
     /// How long the persistent cookie is valid until it is renewed, in seconds. 0 means unlimited.
     #[field(optional, default = 604800)]
@@ -123,6 +124,13 @@ fn header_name() -> Field {
         "rolling-timeout",
         "absolute-timeout",
     ])
+}
+
+fn cookie_name(name: &Value) -> Result<(), String> {
+    match is_token(name.as_str().unwrap_or_default().as_bytes()) {
+        true => Ok(()),
+        false => Err("expected the name of a cookie, without spaces and separators".to_owned()),
+    }
 }
 
 impl Config {

@@ -9,6 +9,7 @@ use crate::http::response_head::ResponseHead;
 use crate::http::{Body, BodyError, BodySource, ChunkedDecoder, Framing, Headers, Response};
 use crate::proxy::client::pool::PoolKey;
 use crate::proxy::client::{SendOptions, UpstreamClient, UpstreamConnection};
+use crate::proxy::handler::UnfinishedUpload;
 use crate::snapshot::Timeouts;
 
 /// Sets the body of `response`: in memory if it has arrived completely, or else a stream. An unused
@@ -129,10 +130,8 @@ impl UpstreamBody {
             self.client.pool.put(key, connection);
         }
     }
-}
 
-impl BodySource for UpstreamBody {
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
         let Some(connection) = &mut self.connection else {
             return Poll::Ready(None);
         };
@@ -183,6 +182,17 @@ impl BodySource for UpstreamBody {
                 Poll::Pending => return Poll::Pending,
             }
         }
+    }
+}
+
+impl BodySource for UpstreamBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        let is_uploading = self.connection.as_ref().is_some_and(|open| !open.is_sent());
+        self.poll_next(cx).map_err(|error| match error {
+            BodyError::Timeout => error,
+            _ if is_uploading => std::io::Error::other(UnfinishedUpload).into(),
+            _ => error,
+        })
     }
 
     fn length(&self) -> Option<u64> {

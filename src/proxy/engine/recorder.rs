@@ -161,7 +161,7 @@ fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
         101 => RequestOutcome::Ok,
         500.. => RequestOutcome::Failed,
         status => match end {
-            ExchangeEnd::UpstreamGone => RequestOutcome::Failed,
+            ExchangeEnd::Truncated | ExchangeEnd::UpstreamGone => RequestOutcome::Failed,
             ExchangeEnd::ClientGone => RequestOutcome::Canceled,
             ExchangeEnd::Complete if status >= 400 && x.error.is_some() => RequestOutcome::Rejected,
             ExchangeEnd::Complete => RequestOutcome::Ok,
@@ -189,7 +189,9 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
     }
     Some(match outcome {
         RequestOutcome::Ok | RequestOutcome::Rejected => return None,
-        RequestOutcome::Failed if end == ExchangeEnd::UpstreamGone => {
+        RequestOutcome::Failed
+            if matches!(end, ExchangeEnd::Truncated | ExchangeEnd::UpstreamGone) =>
+        {
             "the upstream's response is incomplete".to_owned()
         }
         RequestOutcome::Failed if x.source == ResponseSource::Upstream => {

@@ -320,7 +320,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         sender: &mut BodySender,
     ) -> Poll<ExchangeEnd> {
         loop {
-            let (mut broken, mut waiting) = (false, false);
+            let (mut broken, mut waiting) = (None, false);
             while !sender.ended && self.io.borrow().output.len() < HIGH_WATER {
                 // nothing may be borrowed here: the body may read from the client's own body
                 let (mut chunk, last) = match body.poll_chunk(cx) {
@@ -329,7 +329,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                     Poll::Ready(Some(Err(error))) => {
                         tracing::debug!(%error, client = %self.connection.client.peer, "response \
                             truncated");
-                        broken = true;
+                        broken = Some(ExchangeEnd::after(&error));
                         break;
                     }
                     Poll::Pending => {
@@ -339,7 +339,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                 };
                 self.worker.handler.filter(exchange, &mut chunk, last);
                 if exchange.failed_body_filter.is_some() {
-                    broken = true;
+                    broken = Some(ExchangeEnd::Truncated);
                     break;
                 }
                 exchange.size.response_body += chunk.len() as u64;
@@ -352,8 +352,8 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             let mut io = self.io.borrow_mut();
             match io.poll_send(cx) {
                 Poll::Ready(Err(_)) => return Poll::Ready(ExchangeEnd::ClientGone),
-                Poll::Ready(Ok(())) if broken || sender.is_incomplete() => {
-                    return Poll::Ready(ExchangeEnd::UpstreamGone);
+                Poll::Ready(Ok(())) if broken.is_some() || sender.is_incomplete() => {
+                    return Poll::Ready(broken.unwrap_or(ExchangeEnd::Truncated));
                 }
                 Poll::Ready(Ok(())) if sender.ended => {
                     return Poll::Ready(ExchangeEnd::Complete);
@@ -363,8 +363,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                     return Poll::Ready(ExchangeEnd::ClientGone);
                 }
                 Poll::Ready(Ok(())) => return Poll::Pending,
-                Poll::Pending if broken => return Poll::Ready(ExchangeEnd::UpstreamGone),
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => return broken.map_or(Poll::Pending, Poll::Ready),
             }
         }
     }

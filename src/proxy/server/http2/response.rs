@@ -74,7 +74,7 @@ impl ResponseSender<'_> {
     ) -> ExchangeEnd {
         let Some(mut h2_response) = h2_response else {
             self.respond.send_reset(Reason::INTERNAL_ERROR);
-            return ExchangeEnd::UpstreamGone;
+            return ExchangeEnd::Truncated;
         };
         let announced = h2_response
             .headers()
@@ -176,11 +176,11 @@ impl StreamWriter<'_> {
             let (mut chunk, last) = match polled.await {
                 None => return ExchangeEnd::ClientGone,
                 Some(Some(Ok(chunk))) => (chunk, body.length() == Some(0)),
-                Some(Some(Err(_))) => return self.broken().await,
+                Some(Some(Err(error))) => return self.broken(ExchangeEnd::after(&error)).await,
                 Some(None) => (Bytes::new(), true),
             };
             if !filter(&mut chunk, last) {
-                return self.broken().await;
+                return self.broken(ExchangeEnd::Truncated).await;
             }
             if let Some(left) = &mut left {
                 // a body that is longer than announced is malformed
@@ -188,7 +188,7 @@ impl StreamWriter<'_> {
                 *left -= chunk.len() as u64;
             }
             if last && left.is_some_and(|left| left > 0) {
-                return self.broken().await;
+                return self.broken(ExchangeEnd::Truncated).await;
             }
             let trailers = match &mut body {
                 Body::Stream(source) if last => source.trailers().map(|fields| fields_of(&fields)),
@@ -211,11 +211,11 @@ impl StreamWriter<'_> {
     }
 
     /// Resets the stream, so that the client does not take the body for complete.
-    async fn broken(&mut self) -> ExchangeEnd {
+    async fn broken(&mut self, end: ExchangeEnd) -> ExchangeEnd {
         // let the connection write pending data first, as the reset would overtake it
         tokio::task::yield_now().await;
         self.stream.send_reset(Reason::INTERNAL_ERROR);
-        ExchangeEnd::UpstreamGone
+        end
     }
 
     /// Sends a chunk within the client's flow-control window. Fails if the client has closed the
