@@ -27,6 +27,8 @@ pub const MAX_RECORD: usize = MAX_BODY + 1024 * 1024;
 
 /// The maximum life. Never reached, and leaves room for increments.
 const MAX_LIFE: u64 = 1 << 62;
+/// Lives that are based on the time are greater than this.
+const MIN_TIMED_LIFE: u64 = 100_000;
 
 /// The first byte of the encoded form. Newer versions may append fields, which older nodes
 /// preserve. Other changes need a new number.
@@ -51,8 +53,24 @@ impl RecordVersion {
         stamp: Stamp::ZERO,
     };
 
+    /// The life of a default: a record that nodes write by themselves if they lack it. It is lower
+    /// than all lives that are based on the time. The first edit starts the next life, so that a
+    /// default that is written later doesn't replace it.
+    pub const DEFAULT_LIFE: u64 = 1_001;
+
     pub fn is_alive(self) -> bool {
         self.life % 2 == 1
+    }
+
+    /// Whether this is a default that nobody has changed.
+    pub fn is_default(self) -> bool {
+        self.life == Self::DEFAULT_LIFE
+    }
+
+    /// Whether this is the tombstone of what started as a default. It is never purged, as a node
+    /// can write the default again at any time.
+    pub fn is_deleted_default(self) -> bool {
+        !self.is_alive() && (Self::DEFAULT_LIFE..MIN_TIMED_LIFE).contains(&self.life)
     }
 }
 
@@ -278,6 +296,12 @@ impl Record {
 
     pub fn is_alive(&self) -> bool {
         self.version.is_alive()
+    }
+
+    /// Whether this is a tombstone that a horizon purges.
+    pub fn is_purged_by(&self, horizon: u64) -> bool {
+        let version = self.version;
+        !version.is_alive() && !version.is_deleted_default() && version.stamp.millis() <= horizon
     }
 
     /// A total order of a key's versions, so that their maximum does not depend on the order of

@@ -187,9 +187,7 @@ impl Replica {
         match self.get(&record.key) {
             Some(here) if record.beats(here) => ApplyOutcome::Applied,
             Some(_) => ApplyOutcome::Known,
-            None if !record.is_alive() && record.version.stamp.millis() <= self.digest.horizon => {
-                ApplyOutcome::Known
-            }
+            None if record.is_purged_by(self.digest.horizon) => ApplyOutcome::Known,
             None if record.is_alive()
                 && self.digest.horizon > 0
                 && record.born.millis() <= self.digest.horizon =>
@@ -265,7 +263,7 @@ impl Replica {
     /// The tombstones that this horizon would purge.
     pub fn purged_by(&self, horizon: u64) -> Vec<RecordKey> {
         self.records()
-            .filter(|record| !record.is_alive() && record.version.stamp.millis() <= horizon)
+            .filter(|record| record.is_purged_by(horizon))
             .map(|record| record.key.clone())
             .collect()
     }
@@ -300,9 +298,9 @@ impl Replica {
 
     /// The records that `drop_missing` would drop.
     pub fn missing_from(&self, seen: &BTreeSet<RecordKey>, horizon: u64) -> Vec<RecordKey> {
-        let old = self
-            .records()
-            .filter(|record| record.born.millis() <= horizon);
+        let old = self.records().filter(|record| {
+            record.born.millis() <= horizon && !record.version.is_deleted_default()
+        });
         old.filter(|record| !seen.contains(&record.key))
             .map(|record| record.key.clone())
             .collect()

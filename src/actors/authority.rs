@@ -69,6 +69,10 @@ pub struct ChangeOrigin {
     /// The change or group that this one reverts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reverts: Option<Uuid>,
+    /// Whether the node has made the change by itself, for lack of these entities. In a cluster, it
+    /// then loses against all other changes of them, also earlier ones.
+    #[serde(skip)]
+    pub is_default: bool,
     /// What the user may change. `None` for changes without limits.
     #[serde(skip)]
     pub guard: Option<Arc<dyn ChangeGuard>>,
@@ -102,7 +106,7 @@ pub enum ChangeSource {
 }
 
 /// A program that changes the configuration.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeTool {
     Deck,
@@ -121,6 +125,7 @@ impl ChangeOrigin {
             client,
             at: row::now(),
             reverts: None,
+            is_default: false,
             guard: None,
         }
     }

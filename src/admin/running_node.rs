@@ -82,7 +82,7 @@ pub trait RunningNode: Send + Sync {
     /// ends it.
     fn drain(&self, draining: bool);
 
-    /// Whether PostgreSQL responds, or the store's file still exists.
+    /// Whether PostgreSQL responds to the node's queries, or the store's file still exists.
     fn store_reachable(&self) -> bool;
 
     /// Why the store can't be used.

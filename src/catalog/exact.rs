@@ -64,11 +64,19 @@ impl CatalogDraft<'_> {
             .filter(|(.., on_delete)| *on_delete == OnDelete::Restrict)
             .map(|(child, ..)| child.name)
             .collect();
-        if let Some((child, _)) = referring
+        if let Some((child, id)) = referring
             .iter()
             .find(|(child, _)| kept.contains(child.name))
         {
-            return Err(WriteError::still_referenced(child.name, row.entity.name));
+            let name = self.catalog.get(child.name, id).and_then(|row| row.name());
+            let mut error = WriteError::still_referenced(child.name, row.entity.name);
+            error.message = format!(
+                "{}; first delete {} {}, or revert the change that added the reference",
+                error.message,
+                child.name,
+                name.unwrap_or_else(|| id.to_string())
+            );
+            return Err(error);
         }
         if !force {
             return Err(WriteError::changed(&referring));

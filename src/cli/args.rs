@@ -269,7 +269,7 @@ pub enum ChangesCommand {
 /// Options of `revert` and `undo`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct RevertOptions {
-    /// Overwrite later changes of the same entities.
+    /// Overwrite later changes of the same entities, and allow removing the last user.
     #[arg(long)]
     pub force: bool,
     /// Only show what would change.
@@ -434,7 +434,12 @@ pub struct SyncOptions {
     pub files: Vec<PathBuf>,
     /// Only compare and change entities with these tags, separated by commas. By default, those in
     /// `_info.select_tags`.
-    #[arg(long, value_name = "TAGS", value_delimiter = ',')]
+    #[arg(
+        long,
+        visible_alias = "select-tag",
+        value_name = "TAGS",
+        value_delimiter = ','
+    )]
     pub select_tags: Vec<String>,
     #[command(flatten)]
     pub left_out: WithoutPlugins,
@@ -483,7 +488,12 @@ pub struct DumpCommand {
     #[arg(long)]
     pub with_id: bool,
     /// Only write entities with these tags, separated by commas.
-    #[arg(long, value_name = "TAGS", value_delimiter = ',')]
+    #[arg(
+        long,
+        visible_alias = "select-tag",
+        value_name = "TAGS",
+        value_delimiter = ','
+    )]
     pub select_tags: Vec<String>,
     #[command(flatten)]
     pub node: NodeAccess,

@@ -263,8 +263,11 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
     if is_deleted(settings) {
         return fail(deleted(settings, pid));
     }
+    let mut status = Value::Null;
     if has_socket(settings) {
         must_be_healthy(settings)?;
+        let response = api::call_within(settings, "GET", "/status", "", HEALTHY_WITHIN)?;
+        status = serde_json::from_str(&response.body).unwrap_or_default();
     }
     let (process, prefix) = (
         if name.command == "kong" {
@@ -274,8 +277,15 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         },
         settings.prefix.display(),
     );
+    // not a failure, as containers are taken out of service for one, like nodes that aren't ready
+    let state = match status["outdated"].as_str() {
+        Some(reason) => {
+            format!("handles requests at {prefix}, but its configuration may be outdated: {reason}")
+        }
+        None => format!("is healthy at {prefix}"),
+    };
     print_line(&format!(
-        "{process}.......running\n\n{} is healthy at {prefix}",
+        "{process}.......running\n\n{} {state}",
         name.title
     ));
     Ok(ExitCode::SUCCESS)

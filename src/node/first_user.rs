@@ -57,11 +57,29 @@ impl FirstUser {
         actix_rt::spawn(async move {
             create(&own, &password, &is_awaited).await;
             is_awaited.send_replace(false);
+            let catalog = own.catalog.load_full();
+            tokio::task::spawn_blocking(move || warn_if_ignored(&catalog, &password));
         });
         // in a cluster, this node must first know whether there are users
         if context.cluster.is_none() {
             let _ = timeout(START_TIMEOUT, self.wait()).await;
         }
+    }
+}
+
+/// Warns if users exist and the password isn't the token that it stands for. Hashes the password.
+fn warn_if_ignored(catalog: &Catalog, password: &str) {
+    let user = catalog.find(RbacUser::entity().name, "name", NAME);
+    match user.and_then(|row| row.typed::<RbacUser>()) {
+        Some(user) if !user.has_token(password) => tracing::warn!(
+            "the setting password is ignored: it only applies while there are no users, and {NAME} \
+             has another token; to replace that token, run 'troop admin token {NAME}'"
+        ),
+        None if is_set_up(catalog) => tracing::warn!(
+            "the setting password is ignored: it only applies while there are no users, and {NAME} \
+             isn't one of them; 'troop admin list' shows them"
+        ),
+        _ => {}
     }
 }
 
@@ -95,7 +113,9 @@ async fn create(context: &AdminContext, password: &str, is_awaited: &watch::Send
                 input: assignment,
             },
         ]);
-        let origin = ChangeOrigin::new(ChangeSource::AdminApi, None);
+        let mut origin = ChangeOrigin::new(ChangeSource::AdminApi, None);
+        // nodes that are down may know that the user was changed or deleted
+        origin.is_default = true;
         let decided = context
             .authority
             .decide(change, origin, WriteConcern::default());

@@ -239,7 +239,7 @@ fn undo_reverts_only_the_last_command() {
         .expect(200);
     let root = run(&node, &["changes", "-n", "3"]).stdout;
     let root = root.lines().last().and_then(|line| line.split(' ').next());
-    let undone = run(&node, &["revert", root.expect("an ID")]);
+    let undone = run(&node, &["revert", root.expect("an ID"), "--force"]);
     assert!(
         undone.stderr.contains("no user of the Admin API is left"),
         "{}",

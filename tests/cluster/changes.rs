@@ -1,9 +1,11 @@
 //! The history of changes on the nodes of a cluster.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::Cluster;
-use crate::support::{Node, moment, wait_for};
+use crate::support::{JSON, Node, moment, wait_for};
 
 fn changes(node: &Node) -> Vec<Value> {
     let page = node.admin.get("/changes?source=admin_api").expect(200);
@@ -63,4 +65,43 @@ fn a_node_that_joins_later_says_what_it_has_missed() {
     let path = format!("/changes/{id}/revert");
     later.admin.json("POST", &path, Value::Null).expect(409);
     first.admin.json("POST", &path, Value::Null).expect(200);
+}
+
+#[test]
+fn changes_through_a_load_balancer_are_reverted_together() {
+    let cluster = Cluster::start(3);
+    undo_reverts_changes_on_all(&cluster.nodes);
+}
+
+/// Makes changes on all nodes at the same time, as a sync through a load balancer does.
+pub fn undo_reverts_changes_on_all(nodes: &[Node]) {
+    let deck = [JSON[0], ("User-Agent", "decK/1.0")];
+    nodes[0]
+        .admin
+        .add("/consumers", json!({"username": "of-another-tool"}));
+    std::thread::scope(|threads| {
+        for (number, admin) in nodes.iter().map(|node| node.admin).enumerate() {
+            threads.spawn(move || {
+                for name in ["anna", "ben"] {
+                    let body = json!({"username": format!("{name}-{number}")}).to_string();
+                    admin.send("POST", "/consumers", &deck, body).expect(201);
+                }
+            });
+        }
+    });
+    let mut groups = HashSet::new();
+    for node in nodes {
+        wait_for("the node has all changes", || {
+            changes(node).len() == nodes.len() * 2 + 1
+        });
+        let synced = changes(node)
+            .into_iter()
+            .filter(|change| change["tool"] == "deck");
+        groups.extend(synced.map(|change| change["group"].to_string()));
+    }
+    assert_eq!(groups.len(), 1, "{groups:?}");
+    let undone = nodes[1].run(&["undo"]);
+    assert!(undone.success, "{undone:?}");
+    let left = nodes[1].admin.get("/consumers").expect(200);
+    assert_eq!(left["data"].as_array().map(Vec::len), Some(1), "{left}");
 }

@@ -1,11 +1,12 @@
 //! Clusters of nodes on this machine, with certificates from `troop cluster`.
 
 mod authority;
-mod changes;
+pub mod changes;
 mod chaos;
 mod commands;
 mod conditions;
 mod deletions;
+mod first_user;
 mod history;
 mod knowledge;
 mod limits;

@@ -109,6 +109,7 @@ fn draft(kind: &str, id: &str, body: &Value, parents: Vec<RecordKey>) -> Draft {
         body: Some(body.to_string().as_bytes().into()),
         expect: None,
         claims_version: false,
+        is_default: false,
     }
 }
 

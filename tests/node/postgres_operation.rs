@@ -176,3 +176,51 @@ fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
     assert_eq!(added.status, 503, "{}", added.text());
     assert!(added.text().contains("may have stored it"));
 }
+
+#[test]
+fn a_node_that_is_refused_closes_its_admin_api_and_says_why() {
+    let server = PostgresServer::start();
+    let other = server.node(&[]);
+    let grant = "GRANT ALL ON ALL TABLES IN SCHEMA public TO own";
+    server.query(&format!("CREATE ROLE own LOGIN PASSWORD 'own'; {grant}"));
+    let own = [
+        ("pg_user", "own".to_owned()),
+        ("pg_password", "own".to_owned()),
+    ];
+    let node = server.node(&[]).restart_with(&own);
+    let revoke = "REVOKE ALL ON ALL TABLES IN SCHEMA public FROM own";
+    let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'own'";
+    for (name, refuse, accept, reason) in [
+        ("anna", &[revoke][..], grant, "permission denied"),
+        (
+            "ben",
+            &["ALTER ROLE own NOLOGIN", end][..],
+            "ALTER ROLE own LOGIN",
+            "not permitted to log in",
+        ),
+    ] {
+        for statement in refuse {
+            server.query(statement);
+        }
+        other.admin.add("/consumers", json!({"username": name}));
+        wait_for("the Admin API is closed", || {
+            let response = node.admin.get("/consumers");
+            response.status == 503 && response.text().contains(reason)
+        });
+        assert_eq!(node.status.get("/status/ready").status, 200);
+        let status = node.status.get("/status").expect(200);
+        assert_eq!(status["database"]["reachable"], false);
+        assert!(status["outdated"].to_string().contains(reason), "{status}");
+        let health = node.run(&["health"]);
+        assert!(
+            health.success && health.stdout.contains(reason),
+            "{health:?}"
+        );
+        server.query(accept);
+        wait_for("the node has caught up", || {
+            node.admin.is_ok(&format!("/consumers/{name}"))
+        });
+        let status = node.status.get("/status").expect(200);
+        assert!(status["outdated"].is_null(), "{status}");
+    }
+}

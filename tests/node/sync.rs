@@ -256,7 +256,7 @@ services:
     let dump = [
         "config",
         "dump",
-        "--select-tags",
+        "--select-tag",
         "t",
         "-p",
         node.prefix_text(),

@@ -161,6 +161,32 @@ fn the_first_user_can_come_from_the_environment() {
 }
 
 #[test]
+fn a_password_that_is_ignored_is_logged() {
+    let node = Node::start(&[("password", "the-password")]);
+    let node = node.restart_with(&[("password", "another".to_owned())]);
+    wait_for("the node warns", || {
+        node.log().contains("troop admin token kong_admin")
+    });
+    assert_eq!(node.log().matches("password is ignored").count(), 1);
+    assert_eq!(status_with(&node.admin, "the-password"), 200);
+}
+
+#[test]
+fn the_last_user_is_only_reverted_by_force() {
+    let node = Node::start(&[]);
+    let created = node.run(&["admin", "create", "anna", "--role", "super-admin"]);
+    assert!(created.success, "{created:?}");
+    let undone = node.run(&["undo"]);
+    assert!(
+        !undone.success && undone.stderr.contains("--force"),
+        "{undone:?}"
+    );
+    assert_eq!(node.admin.get("/services").status, 401);
+    assert!(node.run(&["undo", "--force"]).success);
+    assert_eq!(node.admin.get("/services").status, 200);
+}
+
+#[test]
 fn clients_of_the_admin_api_need_a_certificate() {
     let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).expect("a certificate");
     let folder = Folder::create();

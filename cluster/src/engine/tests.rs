@@ -34,6 +34,7 @@ fn draft(id: &str) -> Draft {
         body: Some(b"{}".as_slice().into()),
         expect: None,
         claims_version: false,
+        is_default: false,
     }
 }
 

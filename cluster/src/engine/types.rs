@@ -181,6 +181,9 @@ pub struct Draft {
     /// Whether live peers must confirm `expect`, like a new unique value. Of concurrent writes that
     /// claim the same version, only one succeeds.
     pub claims_version: bool,
+    /// Whether a new record loses against every edit and deletion of the same key, also earlier
+    /// ones that only arrive later. See [`RecordVersion::DEFAULT_LIFE`].
+    pub is_default: bool,
 }
 
 impl Draft {
@@ -193,6 +196,7 @@ impl Draft {
             body: None,
             expect: None,
             claims_version: false,
+            is_default: false,
         }
     }
 }

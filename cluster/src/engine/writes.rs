@@ -240,11 +240,14 @@ impl Engine {
                 continue;
             }
             let stamp = self.clock.tick_after(now.wall, base.stamp);
+            let deleted = draft.body.is_none();
             let life = match here {
-                None => first_life(stamp) + u64::from(draft.body.is_none()),
-                Some(_) => base.life + u64::from(draft.body.is_none() || !base.is_alive()),
+                None if draft.is_default => RecordVersion::DEFAULT_LIFE + u64::from(deleted),
+                None => first_life(stamp) + u64::from(deleted),
+                Some(_) if base.is_default() => base.life + 2 + u64::from(deleted),
+                Some(_) => base.life + u64::from(deleted || !base.is_alive()),
             };
-            let same_life = here.filter(|_| life == base.life);
+            let same_life = here.filter(|_| base.is_alive() && !deleted);
             let claims = draft.unique.iter().map(|unique| {
                 let since = same_life
                     .and_then(|here| claim_of(here, unique))
@@ -257,7 +260,6 @@ impl Engine {
                     exclusive: unique.exclusive,
                 }
             });
-            let deleted = draft.body.is_none();
             let claims = if deleted {
                 Vec::new()
             } else {

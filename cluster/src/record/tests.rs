@@ -388,3 +388,15 @@ fn a_life_that_cannot_be_incremented_is_rejected() {
     );
     assert!(matches!(record, Err(RecordError::Limit(_))));
 }
+
+#[test]
+fn the_tombstone_of_a_default_is_never_purged() {
+    let is_purged = |life| {
+        let (key, version) = (RecordKey::new("t", "a"), version(life, 5));
+        let base = RecordVersion::NONE;
+        let record = Record::new(key, version, base, version.stamp, vec![], vec![], None);
+        record.expect("a tombstone").is_purged_by(10)
+    };
+    assert!(!is_purged(RecordVersion::DEFAULT_LIFE + 3));
+    assert!(is_purged(1_790_000_000_000 * 2));
+}

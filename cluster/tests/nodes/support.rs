@@ -175,6 +175,7 @@ pub fn draft(id: &str, body: &str) -> Draft {
         body: Some(body.as_bytes().into()),
         expect: None,
         claims_version: false,
+        is_default: false,
     }
 }
 

@@ -110,10 +110,16 @@ impl Replication {
             .drafts
             .into_iter()
             .zip(there)
-            .filter(|(_, there)| there.is_none());
+            .map(|(draft, there)| {
+                (
+                    draft,
+                    there.map_or(RecordVersion::NONE, |there| there.version),
+                )
+            })
+            .filter(|(_, there)| *there == RecordVersion::NONE || there.is_default());
         let new: Vec<Draft> = new
-            .map(|(draft, _)| Draft {
-                expect: Some(RecordVersion::NONE),
+            .map(|(draft, there)| Draft {
+                expect: Some(there),
                 ..draft
             })
             .collect();

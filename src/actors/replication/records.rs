@@ -66,6 +66,7 @@ pub fn draft(row: &Row) -> Draft {
         body: Some(body_of(row)),
         expect: None,
         claims_version: false,
+        is_default: false,
     }
 }
 

@@ -91,6 +91,7 @@ impl Replication {
                 body: Some(body.into()),
                 expect: Some(record.map_or(RecordVersion::NONE, |record| record.version)),
                 claims_version: false,
+                is_default: false,
             };
             match self
                 .handle

@@ -199,6 +199,7 @@ impl Replication {
         }
         let mut drafts = self.drafts(&catalog, &plan).await?;
         for draft in &mut drafts {
+            draft.is_default = origin.is_default;
             draft.claims_version =
                 conditional.is_some_and(|entity| *draft.key.kind == *entity.name);
         }

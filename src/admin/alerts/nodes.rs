@@ -68,13 +68,16 @@ pub fn targets(
     alerts
 }
 
-/// Nodes that can't store changes.
+/// Nodes that can't store changes, or can't read those of others.
 pub fn stores(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
     let alerts = reports.iter().filter_map(|(node, report)| {
         let reason = report.store_problem.clone()?;
         let mut alert = Alert::new(AlertRule::Store, AlertEntity::node(node), known);
         alert.severity = AlertSeverity::Failing;
-        alert.message = format!("{} can't store changes", node.name);
+        alert.message = match report.is_outdated {
+            true => format!("{} may have an outdated configuration", node.name),
+            false => format!("{} can't store changes", node.name),
+        };
         alert.detail = Some(reason);
         Some(alert)
     });

@@ -28,6 +28,9 @@ pub struct ReportQuery;
 pub struct NodeReport {
     /// Why changes of the configuration can't be stored.
     pub store_problem: Option<String>,
+    /// Whether the node may lack changes of others.
+    #[serde(default)]
+    pub is_outdated: bool,
     /// All routes with recent requests.
     pub routes: Vec<(Uuid, RouteTraffic)>,
     /// Upstreams with unhealthy targets.
@@ -73,6 +76,7 @@ impl NodeQuery for ReportQuery {
     fn respond(self, context: &AdminContext) -> NodeReport {
         NodeReport {
             store_problem: context.running.store_problem(),
+            is_outdated: context.running.outdated().is_some(),
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),

@@ -1,22 +1,30 @@
 //! Recognizes changes that belong together: those of a command, and those that a client makes in
 //! quick succession, such as the hundreds of a sync with decK.
+//!
+//! Behind a load balancer, several nodes receive them at the same time, and each stores its part
+//! with an ID of its own. So these parts are joined when the history is read.
 
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
-use uuid::Uuid;
+use uuid::{Uuid, Version};
 
-use crate::actors::authority::ChangeOrigin;
+use crate::actors::authority::{ChangeOrigin, ChangeTool};
+use crate::catalog::WriteError;
+use crate::catalog::history::{ChangeHistory, HistoryFilter, PastChange};
 
 /// The header with the ID of the command that sends a request. Its changes are a group of their
 /// own.
 pub const COMMAND_HEADER: &str = "x-troop-command";
 /// Maximum time between two changes of a group, in milliseconds.
 const MAX_PAUSE: u64 = 2_000;
-/// The same for the changes of a command.
-const MAX_COMMAND_PAUSE: u64 = 60_000;
 /// Maximum number of groups to which changes can be added.
 const MAX_GROUPS: usize = 64;
+/// Groups with this many changes are not read any further.
+pub const MAX_CHANGES: usize = 20_000;
+/// The fields of an origin that all changes of a group have in common.
+const AUTHOR: [&str; 3] = ["user", "client", "tool"];
 
 /// The groups to which clients may add further changes.
 #[derive(Debug, Default)]
@@ -26,7 +34,7 @@ pub struct ChangeGroups(Mutex<Vec<OpenGroup>>);
 struct OpenGroup {
     user: Option<String>,
     client: Option<IpAddr>,
-    command: Option<Uuid>,
+    tool: Option<ChangeTool>,
     id: Uuid,
     /// When the last change was made, in milliseconds since the Unix epoch.
     last: u64,
@@ -39,16 +47,16 @@ impl ChangeGroups {
         if origin.reverts.is_some() {
             return;
         }
+        if let Some(command) = command {
+            // the same on all nodes, but not for others who copy the command's ID
+            let author = serde_json::json!([origin.user, origin.client]).to_string();
+            origin.group = Some(Uuid::new_v5(&command, author.as_bytes()));
+            return;
+        }
         let mut groups = self.0.lock();
-        groups.retain(|group| {
-            let max_pause = match group.command {
-                Some(_) => MAX_COMMAND_PAUSE,
-                None => MAX_PAUSE,
-            };
-            origin.at.abs_diff(group.last) <= max_pause
-        });
+        groups.retain(|group| origin.at.abs_diff(group.last) <= MAX_PAUSE);
         let found = groups.iter_mut().find(|group| {
-            group.command == command && group.user == origin.user && group.client == origin.client
+            group.user == origin.user && group.client == origin.client && group.tool == origin.tool
         });
         if let Some(group) = found {
             group.last = group.last.max(origin.at);
@@ -63,11 +71,110 @@ impl ChangeGroups {
         groups.push(OpenGroup {
             user: origin.user.clone(),
             client: origin.client,
-            command,
+            tool: origin.tool,
             id,
             last: origin.at,
         });
     }
+}
+
+/// The ID of the part of a group that a change was stored with. `None` if it has no group, or that
+/// of a command, which is never split and has no random ID.
+pub fn part_of(change: &PastChange) -> Option<Uuid> {
+    let id: Uuid = change.text("group")?.parse().ok()?;
+    (id.get_version() == Some(Version::Random)).then_some(id)
+}
+
+/// A group with the parts of all nodes.
+pub struct JoinedGroup {
+    /// The ID of its first part.
+    pub id: Uuid,
+    /// In the order in which they took effect on this node.
+    pub changes: Vec<PastChange>,
+    parts: HashSet<Uuid>,
+}
+
+impl JoinedGroup {
+    /// Reads the group that has this part.
+    pub fn read(history: &dyn ChangeHistory, part: Uuid) -> Result<Self, WriteError> {
+        let mut parts = HashSet::from([part]);
+        let (mut unread, mut changes) = (vec![part], Vec::<PastChange>::new());
+        // the first and last time that was searched for other parts
+        let mut searched: Option<(u64, u64)> = None;
+        while changes.len() < MAX_CHANGES
+            && let Some(part) = unread.pop()
+        {
+            let known = changes.len();
+            let found = history.find(part, part)?;
+            changes.extend(found.into_iter().map(|(_, change)| change));
+            let times = changes[known..].iter().map(|change| change.position.0);
+            let Some((first, last)) = times.clone().min().zip(times.max()) else {
+                continue;
+            };
+            let (from, until) = (first.saturating_sub(MAX_PAUSE), last + MAX_PAUSE);
+            let (start, end) = searched.unwrap_or((first, first));
+            searched = Some((from.min(start), until.max(end)));
+            for (from, until) in [(from, start), (end, until)] {
+                if from < until {
+                    let others = parts_between(history, &changes[0], from, until)?;
+                    unread.extend(others.into_iter().filter(|other| parts.insert(*other)));
+                }
+            }
+        }
+        changes.sort_by_key(|change| change.position.1);
+        let starts =
+            (changes.iter()).filter_map(|change| Some((change.position.0, part_of(change)?)));
+        let id = starts.min().map_or(part, |(_, first)| first);
+        Ok(Self { id, changes, parts })
+    }
+}
+
+/// The parts to which the author of a change has added something between two times.
+fn parts_between(
+    history: &dyn ChangeHistory,
+    change: &PastChange,
+    from: u64,
+    until: u64,
+) -> Result<HashSet<Uuid>, WriteError> {
+    let filter = HistoryFilter {
+        from,
+        until,
+        ..HistoryFilter::default()
+    };
+    let (mut parts, mut before) = (HashSet::new(), None);
+    loop {
+        let page = history.page(&filter, before, MAX_CHANGES)?;
+        let own = (page.changes.iter()).filter(|other| {
+            AUTHOR
+                .iter()
+                .all(|field| other.text(field) == change.text(field))
+        });
+        parts.extend(own.filter_map(part_of));
+        before = page.next;
+        if before.is_none() {
+            return Ok(parts);
+        }
+    }
+}
+
+/// Replaces the ID of each change's part with that of its whole group.
+pub fn join_parts(
+    history: &dyn ChangeHistory,
+    changes: &mut [PastChange],
+) -> Result<(), WriteError> {
+    let mut groups = HashMap::<Uuid, Uuid>::new();
+    for change in changes {
+        let Some(part) = part_of(change) else {
+            continue;
+        };
+        if !groups.contains_key(&part) {
+            let JoinedGroup { id, parts, .. } = JoinedGroup::read(history, part)?;
+            groups.extend(parts.into_iter().map(|part| (part, id)));
+        }
+        let id = groups[&part].to_string();
+        change.origin.insert("group".to_owned(), id.into());
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
 use super::search::ChangeSearch;
-use super::{read, shown, summary, times};
+use super::{groups, read, shown, summary, times};
 use crate::actors::authority::ChangeTool;
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -24,10 +24,11 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let size = call.query.size()?;
     let search = ChangeSearch::of(&call)?;
     let found = read(&call, move |history| {
-        let page = match search {
+        let mut page = match search {
             Some(search) => search.page(history, &filter, before, size)?,
             None => history.page(&filter, before, size)?,
         };
+        groups::join_parts(history, &mut page.changes)?;
         let mut changes = Vec::with_capacity(page.changes.len());
         let mut bytes = 0;
         for change in page.changes {

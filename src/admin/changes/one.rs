@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::groups::{JoinedGroup, MAX_CHANGES, part_of};
 use super::{read, shown};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -60,13 +61,23 @@ fn load(
     let Some((id, _)) = found.first() else {
         return Ok(None);
     };
-    let id = *id;
+    let mut id = *id;
     if found.iter().any(|(other, _)| *other != id) {
         let message = "several changes have an ID that starts like this; add more digits";
         return Ok(Some(Err(AdminResponse::message(400, message))));
     }
-    let changes: Vec<PastChange> = found.into_iter().map(|(_, change)| change).collect();
-    if changes.iter().map(|change| change.bytes).sum::<u64>() > MAX_BYTES {
+    let mut changes: Vec<PastChange> = found.into_iter().map(|(_, change)| change).collect();
+    if changes.first().and_then(part_of) == Some(id) {
+        let group = JoinedGroup::read(history, id)?;
+        (id, changes) = (group.id, group.changes);
+        for change in &mut changes {
+            change
+                .origin
+                .insert("group".to_owned(), id.to_string().into());
+        }
+    }
+    let bytes: u64 = changes.iter().map(|change| change.bytes).sum();
+    if bytes > MAX_BYTES || changes.len() >= MAX_CHANGES {
         let message = "the change is too large; GET /config?at=TIME has the earlier configuration";
         return Ok(Some(Err(AdminResponse::message(413, message))));
     }

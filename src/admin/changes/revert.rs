@@ -9,10 +9,12 @@ use uuid::Uuid;
 
 use super::one::FoundChange;
 use super::{read, shown, times};
+use crate::actors::authority::ChangeGuard;
+use crate::admin::access::is_set_up;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::history::{ChangedRow, HistoryFilter, PastChange};
-use crate::catalog::{Change, Row, WriteError};
+use crate::catalog::{Catalog, Change, Plan, Row, WriteError};
 
 /// Maximum number of later changes to name.
 const MAX_NAMED: usize = 20;
@@ -35,20 +37,38 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     let rows = restored.await?;
     let mut origin = call.origin();
     origin.reverts = Some(found.id);
+    let force = call.query.is_on("force");
+    // the guard of a user never allows this
+    if !force {
+        origin.guard.get_or_insert_with(|| Arc::new(LastUserGuard));
+    }
     let id = origin.id;
     let shown: Vec<Value> = rows
         .iter()
         .map(|row| shown::row(row, &call.context.schemas, false))
         .collect();
-    let change = Change::Exact {
-        rows,
-        force: call.query.is_on("force"),
-    };
+    let change = Change::Exact { rows, force };
     match call.write_as(change, origin).await {
         Ok(_) => Ok(AdminResponse::ok(
             &json!({"id": id, "reverts": found.id, "rows": shown}),
         )),
         Err(error) => Err(explained(&call, &found, error).await),
+    }
+}
+
+/// Keeps a revert from removing the last user, which can open the Admin API to everyone.
+#[derive(Debug)]
+struct LastUserGuard;
+
+impl ChangeGuard for LastUserGuard {
+    fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
+        if is_set_up(before) && !is_set_up(&plan.next) {
+            return Err(WriteError::forbidden(
+                "this would remove the last user with a role, which can give everyone access to \
+                 the Admin API; to do it anyway, add --force (?force=1)",
+            ));
+        }
+        Ok(())
     }
 }
 

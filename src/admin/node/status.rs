@@ -58,6 +58,9 @@ async fn status(call: AdminRequest) -> AdminResult {
     } else {
         body["database"] = json!({"reachable": running.store_reachable()});
     }
+    if let Some(reason) = running.outdated() {
+        body["outdated"] = reason.into();
+    }
     if !call.may_read("plugins") {
         return Ok(AdminResponse::ok(&body));
     }

@@ -11,6 +11,12 @@ use crate::store::EncryptionError;
 pub enum PostgresError {
     #[error("cannot use PostgreSQL at {server}: {reason}")]
     Unavailable { server: String, reason: String },
+    /// The server responds, but doesn't let this node log in.
+    #[error(
+        "cannot use PostgreSQL at {server}, which refuses this node: {reason}; check pg_user, \
+            pg_password and pg_hba.conf"
+    )]
+    Refused { server: String, reason: String },
     #[error("PostgreSQL at {server} did not respond within {} ms", .limit.as_millis())]
     Timeout { server: String, limit: Duration },
     #[error("PostgreSQL at {server} is read-only, so it accepts no changes")]
@@ -96,8 +102,9 @@ impl PostgresError {
             // an old table or none at all
             ("42P01" | "3F000", _) => Self::NeedsBootstrap,
             ("42703", _) => Self::NeedsMigrations,
-            // connections, authentication, missing databases, resources, shutdown and timeouts
-            (_, "08" | "28" | "3D" | "53" | "57" | "58") | ("25P03", _) => {
+            (_, "28") => Self::Refused { server, reason },
+            // connections, missing databases, resources, shutdown and timeouts
+            (_, "08" | "3D" | "53" | "57" | "58") | ("25P03", _) => {
                 Self::Unavailable { server, reason }
             }
             _ => {
@@ -112,9 +119,21 @@ impl PostgresError {
         }
     }
 
-    /// Whether the server doesn't respond.
+    /// Whether the node has no connection to the server.
     pub fn is_lost_connection(&self) -> bool {
-        matches!(self, Self::Unavailable { .. } | Self::Timeout { .. })
+        matches!(
+            self,
+            Self::Unavailable { .. } | Self::Timeout { .. } | Self::Refused { .. }
+        )
+    }
+
+    /// Whether the server responds, and may do so for other nodes, but not with what this node asks
+    /// for. Without the privilege to use a schema, its tables seem to be missing.
+    pub fn is_refusal(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused { .. } | Self::Rejected { .. } | Self::NeedsBootstrap
+        )
     }
 
     /// Whether the server still responds to queries that change nothing.

@@ -18,6 +18,8 @@ pub struct PostgresHealth {
     has_caught_up: AtomicBool,
     /// Why the node can't read changes that the database has.
     behind: Mutex<Option<PostgresError>>,
+    /// Why the node can't find out whether the database has changed, although the server responds.
+    refusal: Mutex<Option<PostgresError>>,
     /// The database's time when the node last read it, in milliseconds since the Unix epoch.
     read_at: Mutex<Option<i64>>,
 }
@@ -30,11 +32,12 @@ struct Outage {
 }
 
 impl PostgresHealth {
-    /// Whether PostgreSQL responds, even if it can't be used.
+    /// Whether PostgreSQL responds to this node's queries, even if it can't be used.
     pub fn is_reachable(&self) -> bool {
-        !self
-            .problem()
-            .is_some_and(|error| error.is_lost_connection())
+        self.refusal().is_none()
+            && !self
+                .problem()
+                .is_some_and(|error| error.is_lost_connection())
     }
 
     /// Why PostgreSQL can't be used.
@@ -59,6 +62,22 @@ impl PostgresHealth {
         }
     }
 
+    /// Why PostgreSQL refuses this node, while others may make changes. This outlasts outages.
+    pub fn refusal(&self) -> Option<PostgresError> {
+        self.refusal.lock().clone()
+    }
+
+    /// The node has failed to look for changes.
+    pub(super) fn failed_to_check(&self, error: &PostgresError) {
+        if error.is_refusal()
+            && self.is_watched.load(Ordering::Relaxed)
+            && self.refusal.lock().replace(error.clone()).is_none()
+        {
+            tracing::error!(%error, "PostgreSQL refuses this node; it handles requests with a \
+                configuration that may be outdated, and its Admin API is closed");
+        }
+    }
+
     pub(super) fn read_at(&self) -> Option<i64> {
         *self.read_at.lock()
     }
@@ -75,7 +94,11 @@ impl PostgresHealth {
     /// The database's configuration is in effect on this node.
     pub(super) fn caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Release);
-        if self.behind.lock().take().is_some() {
+        let refusal = self.refusal.lock().take();
+        if refusal.is_some() {
+            self.recover_from(PostgresError::is_refusal);
+        }
+        if self.behind.lock().take().is_some() || refusal.is_some() {
             tracing::info!("following the changes of other nodes again");
         }
     }

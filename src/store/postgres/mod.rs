@@ -496,7 +496,8 @@ impl Store for PostgresStore {
         let new = if self.health.known_outage(Duration::ZERO).is_some() {
             self.read_replica(&session)
         } else {
-            Some(self.wait(self.read_patiently(&mut session, false))?)
+            let read = self.wait(self.read_patiently(&mut session, false));
+            Some(read.inspect_err(|error| self.health.failed_to_check(error))?)
         };
         Ok(new.filter(|new| !new.is_empty()))
     }

@@ -51,6 +51,8 @@ pub async fn run(
                 has_changed: health.lacks(state.position),
                 clock_behind: 0,
             });
+        } else {
+            health.failed_to_check(&error);
         }
         tokio::time::sleep(RECONNECT_DELAY).await;
     }

@@ -36,6 +36,7 @@ impl Simulation {
                     body: None,
                     expect: None,
                     claims_version: false,
+                    is_default: false,
                 }],
                 Acks::None,
             );
@@ -54,6 +55,7 @@ impl Simulation {
                 body: None,
                 expect: None,
                 claims_version: false,
+                is_default: false,
             };
         }
         let parents = if kind == "route" {
@@ -91,6 +93,7 @@ impl Simulation {
             body: Some(body.into()),
             expect: None,
             claims_version: false,
+            is_default: false,
         }
     }
 

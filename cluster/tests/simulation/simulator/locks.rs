@@ -17,6 +17,7 @@ fn draft(kind: &str, id: &str, parents: Vec<RecordKey>, alive: bool) -> Draft {
         body,
         expect: None,
         claims_version: false,
+        is_default: false,
     }
 }
 

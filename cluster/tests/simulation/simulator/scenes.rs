@@ -11,6 +11,7 @@ fn draft(id: &str, body: Option<&str>) -> Draft {
         body,
         expect: None,
         claims_version: false,
+        is_default: false,
     }
 }
 
