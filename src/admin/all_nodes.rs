@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::actors::replication::Replication;
 use crate::admin::alerts::AlertQuery;
+use crate::admin::alerts::onset::OnsetQuery;
 use crate::admin::alerts::report::ReportQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
@@ -39,6 +40,7 @@ static CLIENTS: Semaphore = Semaphore::const_new(MAX_CLIENTS);
 const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<AlertQuery>(),
     QueryEntry::of::<ReportQuery>(),
+    QueryEntry::of::<OnsetQuery>(),
     QueryEntry::of::<TrafficQuery>(),
     QueryEntry::of::<LimitQuery>(),
     QueryEntry::of::<NearLimitQuery>(),

@@ -82,6 +82,39 @@ fn an_alert_names_the_route_that_fails_and_the_change_before() {
     assert_eq!(node.metric(metric), 1.0);
 }
 
+#[test]
+fn an_alert_blames_neither_later_changes_nor_other_routes() {
+    let upstream = slow_upstream();
+    let node = Node::start(&[]);
+    let service = json!({"name": "pay", "url": upstream.url(), "retries": 0});
+    node.admin.add("/services", service);
+    for name in ["slow", "other"] {
+        let route = json!({"name": name, "paths": [format!("/{name}")], "strip_path": false});
+        node.admin.add("/services/pay/routes", route);
+    }
+    let timeout = json!({"read_timeout": 50});
+    node.admin.patch("/services/pay", timeout).expect(200);
+    let hosts = json!({"hosts": ["other.test"]});
+    node.admin.patch("/routes/other", hosts).expect(200);
+    let fail = || assert_eq!(node.proxy.get("/slow").status, 504);
+    // too few for an alert
+    (0..6).for_each(|_| fail());
+    let later = json!({"write_timeout": 1000});
+    node.admin.patch("/services/pay", later).expect(200);
+    let mut alert = Value::Null;
+    wait_for("the route is an alert", || {
+        fail();
+        alert = node.admin.get("/alerts").expect(200)["data"][0].clone();
+        !alert.is_null()
+    });
+    let summary = &alert["change"]["summary"];
+    assert_eq!(summary, "pay read_timeout 60,000 → 50 ms", "{alert}");
+    let others = alert["other_changes"].to_string();
+    assert!(!others.contains("route other"), "{alert}");
+    let last = &node.admin.get("/changes").expect(200)["data"][0];
+    assert!(alert["since"].as_str() < last["at"].as_str(), "{alert}");
+}
+
 fn requests_to(node: &Node, route: &str) -> u64 {
     let path = format!("/series?of=route&id={route}");
     let series = node.admin.get(&path).expect(200);

@@ -11,7 +11,7 @@ use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, Row, Schemas, WriteError};
-use crate::model::{PluginRow, Route, Service, Upstream};
+use crate::model::{PluginRow, Route, Service, Target, Upstream};
 
 /// How long before a problem a change can be, in milliseconds.
 pub const MAX_DISTANCE: u64 = 120_000;
@@ -144,10 +144,14 @@ impl RouteScope {
             let is_upstream = row.schema.name == Upstream::entity().name
                 && self.host.is_some()
                 && row.object().get("name").and_then(Value::as_str) == self.host.as_deref();
-            is_global
-                || is_upstream
-                || self.ids.contains(&row.id)
-                || parents.iter().any(|(_, id)| self.ids.contains(id))
+            // other routes of the service have no effect, nor have their plugins
+            let is_part = [PluginRow::entity().name, Target::entity().name]
+                .contains(&row.schema.name)
+                && parents.iter().any(|(_, id)| self.ids.contains(id))
+                && !parents
+                    .iter()
+                    .any(|(entity, id)| *entity == Route::entity().name && !self.ids.contains(id));
+            is_global || is_upstream || is_part || self.ids.contains(&row.id)
         })
     }
 }
@@ -159,7 +163,6 @@ mod tests {
     use schema::EntitySchema;
 
     use super::*;
-    use crate::model::Target;
 
     fn row(entity: &'static EntitySchema, body: Value) -> Arc<Row> {
         let id = body["id"].as_str().and_then(|id| id.parse().ok());

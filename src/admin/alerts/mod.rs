@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`report`] | what each node knows |
 //! | [`requests`] | routes with too many failed or rejected requests |
+//! | [`onset`] | the moment in which a problem began |
 //! | [`cause`] | the change before a problem |
 //! | [`nodes`] | problems of nodes, upstreams and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |
@@ -15,6 +16,7 @@
 mod cause;
 mod expiry;
 mod nodes;
+pub mod onset;
 pub mod report;
 mod requests;
 

@@ -9,6 +9,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::cause::{self, RouteScope};
+use super::onset::{self, Onset};
 use super::report::{NodeReport, RouteTraffic};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, MAX_ALERTS, alert_id};
 use crate::admin::all_nodes::NodeLabel;
@@ -16,6 +17,7 @@ use crate::admin::context::AdminContext;
 use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
 use crate::catalog::{Catalog, Row};
 use crate::model::{Route, grouped};
+use crate::services::recent_requests::RequestOutcome;
 use crate::services::traffic;
 use crate::services::traffic::counts::{FAILURES, TrafficCounts};
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
@@ -33,6 +35,8 @@ const MAX_QUERIES: usize = 16;
 const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
+/// How much the clocks of nodes can differ, in milliseconds.
+const CLOCK_TOLERANCE: u64 = 100;
 
 /// A route whose requests are failing or rejected more often than usual.
 struct UnusualRoute<'a> {
@@ -171,20 +175,27 @@ async fn find_starts(
         with_steps: true,
     };
     let (series, _) = series::collect(context, query).await;
-    let mut starts = Vec::new();
+    let mut onsets = Vec::new();
     for route in unusual.iter().filter(|route| route.is_new) {
         let found = series.get(&route.row.id.to_string());
         let start = found.and_then(|series| start(series, route.rule, route.usual));
-        starts.push(u64::from(start.unwrap_or(last)) * step * 1000);
+        onsets.push(onset_of(route, start.unwrap_or(last), found));
     }
-    let earliest = starts.iter().min().copied().unwrap_or_default();
-    let from = earliest.saturating_sub(cause::MAX_DISTANCE);
+    let times = onset::times(context, &onsets).await;
+    let earliest = onsets.iter().map(|onset| onset.period.start).min();
+    let from = earliest
+        .unwrap_or_default()
+        .saturating_sub(cause::MAX_DISTANCE);
     let changes = cause::changes(context, from, u64::MAX).await;
     let new = unusual.iter_mut().filter(|route| route.is_new);
-    for (route, start) in new.zip(starts) {
+    for ((route, onset), time) in new.zip(&onsets).zip(times) {
         let scope = RouteScope::of(route.row, catalog);
-        // until the end of the step in which the problem began
-        let period = start.saturating_sub(cause::MAX_DISTANCE)..start + step * 1000;
+        // without its first request, the problem can have begun anywhere in the step
+        let (start, end) = match time {
+            Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),
+            None => (onset.period.end - step * 1000, onset.period.end),
+        };
+        let period = start.saturating_sub(cause::MAX_DISTANCE)..end;
         let possible = changes.iter();
         let possible = possible.filter(|change| period.contains(&change.at()));
         let mut earlier = possible.filter_map(|change| {
@@ -193,12 +204,32 @@ async fn find_starts(
         });
         route.alert.since = start;
         if let Some((at, shown)) = earlier.next() {
-            // in the same step, failures before the change were the usual ones
+            // a problem doesn't begin before its cause
             route.alert.since = start.max(at);
             route.alert.change = Some(shown);
             let others = earlier.take(MAX_OTHER_CHANGES);
             route.alert.other_changes = others.map(|(_, shown)| shown).collect();
         }
+    }
+}
+
+/// Where to look for the first requests of a problem that began in this step.
+fn onset_of(route: &UnusualRoute<'_>, step: u32, series: Option<&FoundSeries>) -> Onset {
+    let length = RESOLUTIONS[0].step * 1000;
+    let start = u64::from(step) * length;
+    // requests are counted a little after they have ended
+    let delay = traffic::INTERVAL.as_millis() as u64;
+    let counts = series.and_then(|series| series.steps.get(&step));
+    let requests = counts.map_or(0, |all| relevant(route.rule, all.requests, all.rejected));
+    Onset {
+        route: route.row.id,
+        outcome: match route.rule {
+            AlertRule::Rejections => RequestOutcome::Rejected,
+            _ => RequestOutcome::Failed,
+        },
+        period: start.saturating_sub(delay)..start + length,
+        // twice the average, as their number varies
+        usual: (2.0 * route.usual * requests as f64).ceil() as usize,
     }
 }
 
