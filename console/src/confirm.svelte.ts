@@ -1,7 +1,9 @@
 // Asks before a change has more effects than the page shows.
 
-import { allowed, get, request, type Row } from "./api.svelte";
-import { count } from "./format";
+import { all, allowed, get, request, type Row } from "./api.svelte";
+import { count, nameOf, rate } from "./format";
+import { noun } from "./kinds";
+import { loadTraffic, RECENT } from "./traffic";
 
 interface Question {
   /** `Disable key-auth`, which is also the name of the button. */
@@ -11,14 +13,97 @@ interface Question {
 }
 export const asked = $state({ question: null as Question | null });
 
-/** How many routes are named. */
+/** How many entities are named. */
 const NAMED = 5;
 
+function listed(names: string[]): string {
+  return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
+}
+
 /** Says which routes no longer need a credential after a dry run. Empty if there are none. */
-export function madePublic({ made_public: names = [] }: Row): string {
+function madePublic({ made_public: names = [] }: Row): string {
   if (!names.length) return "";
-  const some = names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
-  return `This makes ${count(names.length, "route")} public: ${some}`;
+  return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
+}
+
+/** Says which requests stop, because their service, route or consumer is deleted or disabled. */
+async function stopped(rows: Row[]): Promise<string[]> {
+  const isActive = (version: Row | null) => !!version && version.enabled !== false;
+  const gone = rows.filter(({ before, after }) => isActive(before) && !isActive(after));
+  const ids = new Set(gone.map(({ id }) => id));
+  const texts = ["service", "route", "consumer"].map(async (one) => {
+    // the requests of a service include those of its routes
+    const own = gone.filter((row) => row.entity === `${one}s` && !ids.has(row.before.service?.id));
+    if (!own.length) return "";
+    const named = (some: Row[]) => {
+      const kind = some.length > 1 ? `${count(some.length, one)}:` : one;
+      return `${one === "consumer" ? "of" : "to"} ${kind} ${listed(some.map(nameOf))}`;
+    };
+    const query = own.map(({ id }) => ["id", id]);
+    const traffic = await loadTraffic(one, query, RECENT).catch(() => null);
+    if (!traffic) return `This stops all requests ${named(own)}. It is unknown if there are any.`;
+    const busy = traffic.data.filter(({ total }) => total.requests);
+    if (!busy.length) return "";
+    const requests = busy.reduce((sum, { total }) => sum + total.requests, 0);
+    const load = rate(requests / (traffic.until - traffic.from));
+    const whose = named(own.filter((row) => busy.some(({ id }) => id === row.id)));
+    return `This stops the requests ${whose} (${load}/s in the last 5 minutes).`;
+  });
+  return Promise.all(texts);
+}
+
+/** Says which upstreams lose their last target that can get requests. */
+async function drained(rows: Row[]): Promise<string[]> {
+  const targets = rows.filter(({ entity }) => entity === "targets");
+  const upstreams = Map.groupBy(targets, ({ before, after }) => (after ?? before).upstream.id);
+  const texts = [...upstreams].map(async ([id, own]) => {
+    if (own.some(({ after }) => after?.weight) || rows.some((row) => row.id === id && !row.after)) {
+      return "";
+    }
+    const upstream = await allowed(get(`/upstreams/${id}?health=1`), null);
+    const usable: Row[] = (upstream?.health.targets ?? []).filter(
+      ({ weight, nodes }: Row) =>
+        weight && nodes.some(({ state }: Row) => !["UNHEALTHY", "DNS_ERROR"].includes(state)),
+    );
+    const isLast = usable.length && usable.every(({ id }) => own.some((row) => row.id === id));
+    if (!upstream || !isLast) return "";
+    const services: Row[] = await allowed(all("/services"), []);
+    const users = services.filter(({ host }) => host === upstream.name).map(nameOf);
+    const whose = users.length ? `${count(users.length, "service")} (${listed(users)})` : "it";
+    const result = `Requests to ${whose} will fail with 503.`;
+    return `This leaves ${upstream.name} without a healthy target. ${result}`;
+  });
+  return Promise.all(texts);
+}
+
+/** What the change of a dry run means for requests. */
+export async function effectsOf(tried: Row): Promise<string[]> {
+  const texts = await Promise.all([stopped(tried.rows), drained(tried.rows)]);
+  return [madePublic(tried), ...texts.flat()].filter(Boolean);
+}
+
+/** The same for a revert, which doesn't say by its name that it deletes something. */
+export async function effectsOfRevert(tried: Row): Promise<string[]> {
+  const rows: Row[] = tried.rows;
+  const kinds = Map.groupBy(
+    rows.filter(({ action }) => action === "deleted"),
+    ({ entity }) => noun(entity),
+  );
+  const texts = [...kinds].map(
+    ([one, own]) => `${count(own.length, one)} (${listed(own.map(nameOf))})`,
+  );
+  const unseen = tried.total - rows.length;
+  return [
+    texts.length ? `This deletes ${texts.join(", ")}.` : "",
+    ...(await effectsOf(tried)),
+    unseen ? `It also changes or deletes ${count(unseen, "other entity", "other entities")}.` : "",
+  ].filter(Boolean);
+}
+
+/** Asks if there are effects. */
+export async function accepted(action: string, effects: string[]): Promise<boolean> {
+  if (!effects.length) return true;
+  return new Promise((answer) => (asked.question = { action, effects, answer }));
 }
 
 /** Says how many routes a plugin applies to. Empty unless there are several. */
@@ -31,14 +116,12 @@ export async function reachOf({ route, service, consumer, consumer_group }: Row)
   return total > 1 ? `This plugin applies to ${routes}${whom}.` : "";
 }
 
-/** Tries a request, and asks if it makes routes public or has another effect. */
+/** Tries a request, and asks if it makes routes public, stops requests or has another effect. */
 export async function confirmed(
   action: string,
   [method, path, body]: [string, string, Row],
   effect = "",
 ): Promise<boolean> {
   const [tried] = await request(method, `${path}?dry_run=1`, body);
-  const effects = [effect, madePublic(tried)].filter(Boolean);
-  if (!effects.length) return true;
-  return new Promise((answer) => (asked.question = { action, effects, answer }));
+  return accepted(action, [effect, ...(await effectsOf(tried))].filter(Boolean));
 }

@@ -155,6 +155,19 @@ const CREDENTIALS: Record<string, string> = {
   "mtls-auth": "mtls_auth_credentials",
 };
 
+const SCOPES = ["service", "route", "consumer", "consumer_group"];
+
+/** An entity whose references are `{ name }` or `{ id }`, in the forms that decK expects. */
+function forDeck(path: string, entity: Row): Row {
+  const own = { ...entity };
+  const asText = { plugins: SCOPES, services: ["client_certificate"] }[path] ?? [];
+  for (const field of asText) if (own[field]) own[field] = own[field].name ?? own[field].id;
+  if (path === "certificates" && own.snis) own.snis = own.snis.map((name: string) => ({ name }));
+  // decK requires what is a default here
+  if (path === "jwt") own.algorithm ??= "HS256";
+  return own;
+}
+
 /** A file for `deck gateway apply`, with the entity where decK expects it. */
 export function deck(
   path: string,
@@ -162,11 +175,13 @@ export function deck(
   parent?: { path: string; key: string; name: string },
 ) {
   const list = CREDENTIALS[path] ?? path.replaceAll("-", "_");
-  const file: Row = { _format_version: "3.0" };
-  file[parent?.path ?? list] = parent
-    ? [{ [parent.key]: parent.name, [list]: [entity] }]
-    : [entity];
-  return yaml(file);
+  const own = forDeck(path, entity);
+  if (!parent) return yaml({ _format_version: "3.0", [list]: [own] });
+  delete own[parent.path.replace(/s$/, "")];
+  return yaml({
+    _format_version: "3.0",
+    [parent.path]: [{ [parent.key]: parent.name, [list]: [own] }],
+  });
 }
 
 export async function copy(text: string): Promise<void> {

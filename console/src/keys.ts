@@ -30,6 +30,11 @@ export function newSecret(): string {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+/** `crypto.randomUUID` only exists on HTTPS and localhost. */
+export function newId(): string {
+  return newSecret().replace(/(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-4$3-8$4-");
+}
+
 /** The consumer with this credential. Users who may not search by credential find nobody. */
 export async function ownerOf(credential: string): Promise<Row | undefined> {
   try {

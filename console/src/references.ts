@@ -2,8 +2,10 @@
 // `{ id }`, so that it is never saved as if it had no reference.
 
 import { ApiError, get, type Row } from "./api.svelte";
+import { plain } from "./document";
 import { nameOf } from "./format";
 import { isPathSegment, kindOf, noun } from "./kinds";
+import { nameBy } from "./state.svelte";
 
 /** The entities that contain a text. */
 export async function candidates(reference: string, text: string): Promise<Row[]> {
@@ -23,4 +25,15 @@ export async function lookUp(reference: string, name: string): Promise<{ id: str
   const found = (await candidates(reference, name)).filter((row) => nameOf(row) === name);
   if (found.length === 1) return { id: found[0].id };
   throw new Error(`There is no ${noun(reference)} called ${name}`);
+}
+
+/** A version of an entity with the names of those it refers to. Deleted ones are in `rows`. */
+export function readableVersion(version: Row | null, rows: Row[] = []): string {
+  const fields = Object.entries(version ?? {}).map(([field, value]) => {
+    const kind = value?.id && kindOf(field === "set" ? "key_sets" : `${field}s`);
+    if (!kind?.key) return [field, value];
+    const name = rows.find(({ id }) => id === value.id)?.name;
+    return [field, name ?? (nameBy(kind.path, value.id, kind.key) || value.id)];
+  });
+  return plain(Object.fromEntries(fields));
 }

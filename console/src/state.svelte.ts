@@ -1,6 +1,7 @@
 // What several pages need: the node, counts for the navigation, messages.
 
 import { allowed, connection, get, post, writes, type Row } from "./api.svelte";
+import { accepted, effectsOfRevert } from "./confirm.svelte";
 
 export const node = $state({
   info: null as Row | null,
@@ -32,7 +33,8 @@ export async function loadCounts(): Promise<void> {
 export interface Message {
   text: string;
   isError?: boolean;
-  undo?: () => Promise<unknown>;
+  /** The ID of the change that can be undone. */
+  undo?: string;
 }
 
 /** How long a message is shown, in milliseconds. */
@@ -59,8 +61,7 @@ export async function saySaved(what: string, id: string, response?: Response): P
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   const changes = await allowed(get(`/changes?size=1&id=${id}`), { data: [] });
-  const last = changes.data[0];
-  say({ text, undo: last && (() => post(`/changes/${last.id}/revert`, {})) });
+  say({ text, undo: changes.data[0]?.id });
 }
 
 export async function undoLast(): Promise<void> {
@@ -68,14 +69,17 @@ export async function undoLast(): Promise<void> {
   if (!undo) return;
   messages.list = [];
   try {
-    await undo();
+    const path = `/changes/${undo}/revert`;
+    const effects = await effectsOfRevert(await post(`${path}?dry_run=1`, {}));
+    if (!(await accepted("Undo the change", effects))) return;
+    await post(path, {});
     say({ text: "Reverted" });
   } catch (error) {
     sayError(error);
   }
 }
 
-const names = $state<Record<string, string>>({});
+const names = $state<Record<string, { key?: string; name: string }>>({});
 const asked = new Set<string>();
 
 /** The name of a row that another one refers to. Empty until it is known. */
@@ -83,10 +87,17 @@ export function nameBy(path: string, id: string, field = "name"): string {
   if (!asked.has(id)) {
     asked.add(id);
     get(`/${path}/${id}`)
-      .then((row) => (names[id] = row[field] ?? row.custom_id ?? id.slice(0, 8)))
-      .catch(() => (names[id] = id.slice(0, 8)));
+      .catch((): Row => ({}))
+      .then((row) => {
+        names[id] = { key: row[field], name: row[field] ?? row.custom_id ?? id.slice(0, 8) };
+      });
   }
-  return names[id] ?? "";
+  return names[id]?.name ?? "";
+}
+
+/** Like `nameBy`, but only a name that can be used instead of the ID. */
+export function keyBy(path: string, id: string, field: string): string | undefined {
+  return nameBy(path, id, field) && names[id].key;
 }
 
 /** The address of the Admin API, for commands. */

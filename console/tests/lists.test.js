@@ -75,6 +75,7 @@ test("a plugin is added to all selected services, or to none", async () => {
     [60, 60],
   );
   await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByRole("button", { name: "Undo the change" }).click();
   await page.getByText("Reverted").waitFor();
   assert.equal((await node.get("/plugins")).data.length, 0);
   await close(page);

@@ -176,7 +176,7 @@ test("an upstream only shows its own requests, and unhealthy targets have no sha
   await node.send("PUT", "/upstreams/pool/targets/127.0.0.1:9/unhealthy");
 
   const page = await open(browser, node, "/upstreams/pool");
-  await page.getByRole("row", { name: /127.0.0.1:9 .*Unhealthy.* 100 0%/ }).waitFor();
+  await page.getByRole("row", { name: /^Unhealthy 127.0.0.1:9 .* 100 0%/ }).waitFor();
   await page.getByRole("row", { name: /Healthy.* 0 0% 100 100%/ }).waitFor();
   assert.equal(await page.getByText("Requests by target").count(), 0);
   for (let sent = 0; sent < 3; sent++) await fetch(`${node.proxy}/pooled`);

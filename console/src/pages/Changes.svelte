@@ -1,23 +1,24 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { allowed, get, oneAtATime, post, type ApiError, type Row } from "../api.svelte";
-  import { csv, download, plain } from "../document";
+  import { allowed, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
+  import { csv, download } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy } from "../live.svelte";
-  import { author, person, summary } from "../parts/changes";
+  import { author, person, summary, summaryOfGroup, titleOf } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
   import Impact from "../parts/Impact.svelte";
   import PastConfig from "../parts/PastConfig.svelte";
+  import Revert from "../parts/Revert.svelte";
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
-  import { needs } from "../roles";
+  import { readableVersion } from "../references";
   import { go, place, to, withQuery } from "../router.svelte";
-  import { keepFresh, node, say } from "../state.svelte";
+  import { keepFresh, node } from "../state.svelte";
 
   /** How many changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
@@ -63,7 +64,6 @@
   let since = $state("");
   let isLoaded = $state(false);
   let shown = $state.raw<Row | null>(null);
-  let problem: { message: string; hint?: string; canForce: boolean } | null = $state(null);
   let error = $state("");
   /** Why the user may not read the history. */
   let denial = $state("");
@@ -136,10 +136,6 @@
       if (wanted === id) [shown, error] = [null, (failure as Error).message];
     }
   });
-  $effect(() => {
-    void id;
-    problem = null;
-  });
 
   async function more() {
     const page = await get(next);
@@ -167,36 +163,35 @@
     newest = untrack(() => entries[0]?.id ?? "");
   });
 
+  /** All changes of the groups that continue on the next page. */
+  let wholeGroups: Record<string, Row[]> = $state.raw({});
+  keepFresh(async () => {
+    const { group } = changes.at(-1) ?? {};
+    if (!next || !group || filter.length) return void (wholeGroups = {});
+    const all: Row[] = (await get(`/changes/${group}?size=1`)).changes;
+    const isCut = all.length > changes.filter((change) => change.group === group).length;
+    wholeGroups = isCut ? { [group]: all } : {};
+  });
+
   const entries = $derived.by(() => {
     const groups = Map.groupBy(changes, (change) => change.group ?? change.id);
     const result: Entry[] = [];
     for (const change of found) {
       const group = change.group ?? change.id;
       if (result.at(-1)?.id === group) continue;
+      const own = wholeGroups[group] ?? groups.get(group)!;
       result.push({
         id: group,
         at: change.at,
         day: dayOf(change.at),
-        text: summary(change),
+        text: summaryOfGroup(own),
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
-        size: groups.get(group)!.length,
+        size: own.length,
       });
     }
     return result;
   });
-
-  async function revert(force: boolean) {
-    problem = null;
-    try {
-      const reverted = await post(`/changes/${id}/revert${force ? "?force=1" : ""}`, {});
-      go(to("changes", reverted.id));
-      say({ text: "Reverted" });
-    } catch (failure) {
-      const { message, body, status } = failure as ApiError;
-      problem = { message, hint: body.hint, canForce: status === 409 && !!body.changes };
-    }
-  }
 
   function exportCsv() {
     const rows = found.map((each) => [utc(each.at), summary(each), author(each), each.id]);
@@ -271,11 +266,22 @@
           <tr class={{ picked: entry.id === id }} data-row>
             <td class="dim"><time title={utc(entry.at)}>{timeOfDay(entry.at)}</time></td>
             <td>
-              {#if causedBy([entry.id])}<Status is="bad" label="followed by a problem" />{/if}
-              <a class="m" data-stay href={withQuery({}, to("changes", entry.id))}>{entry.text}</a>
-              {#if entry.size > 1}<span class="dim">
-                  · {count(entry.size, "change")} together
-                </span>{/if}
+              <div class="row">
+                {#if causedBy([entry.id])}<Status is="bad" label="followed by a problem" />{/if}
+                <a
+                  class="m cut"
+                  data-stay
+                  title={entry.text}
+                  href={withQuery({}, to("changes", entry.id))}
+                >
+                  {entry.text}
+                </a>
+                {#if entry.size > 1}
+                  <span class="dim">
+                    {count(entry.size, filter.length ? "matching change" : "change")}
+                  </span>
+                {/if}
+              </div>
             </td>
             <td class="c1 dim"><a data-stay href={entry.same}>{entry.by}</a></td>
           </tr>
@@ -310,17 +316,8 @@
     {#if id && shown && first}
       <section class="region stack">
         <div class="row between">
-          <h2 class="big cut">
-            {shown.total === 1 ? nameOf(shown.rows[0]) : count(shown.total, "entity", "entities")}
-          </h2>
-          <button
-            type="button"
-            class="btn solid"
-            onclick={() => revert(false)}
-            {@attach needs("create", "changes")}
-          >
-            <Icon name="revert" />Revert
-          </button>
+          <h2 class="big cut">{titleOf(shown)}</h2>
+          <Revert id={shown.id} done={(made) => go(to("changes", made))} />
         </div>
         <p class="dim">
           <time title={utc(first.at)}>{dayOf(first.at)}, {timeOfDay(first.at)}</time> by {author(
@@ -328,19 +325,6 @@
           )}
           {#if first.client}· {first.client}{/if}
         </p>
-        {#if problem}
-          <div class="note warn" role="alert">
-            <p class="m">{problem.message}</p>
-            {#if problem.hint}<p class="mid">{problem.hint}</p>{/if}
-            {#if problem.canForce}
-              <p>
-                <button type="button" class="btn risk" onclick={() => revert(true)}>
-                  Revert anyway
-                </button>
-              </p>
-            {/if}
-          </div>
-        {/if}
         <p>
           <button
             type="button"
@@ -360,7 +344,10 @@
             {:else}<b class="m cut">{nameOf(row)}</b>{/if}
             <span class="dim small end">{row.action}</span>
           </div>
-          <Diff before={plain(row.before)} after={plain(row.after)} />
+          <Diff
+            before={readableVersion(row.before, shown.rows)}
+            after={readableVersion(row.after, shown.rows)}
+          />
         </section>
       {/each}
       {#key shown.id}<Impact change={first} rows={shown.rows} />{/key}

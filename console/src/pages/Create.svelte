@@ -1,12 +1,13 @@
 <script lang="ts">
   import { writes, type Row } from "../api.svelte";
   import { nameOf } from "../format";
+  import { UUID } from "../keys";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, to } from "../router.svelte";
   import { counted, selection } from "../selection.svelte";
-  import { nameBy, saySaved } from "../state.svelte";
+  import { keyBy, nameBy, saySaved } from "../state.svelte";
 
   /**
    * Creates an entity: `/create/routes?service=ID`, `/create/plugins/cors`, or below a parent,
@@ -61,6 +62,16 @@
         ],
   );
 
+  /** decK doesn't know a parent by its ID alone. A consumer may only have a custom ID. */
+  const declared = $derived.by(() => {
+    if (!parent || !owner) return undefined;
+    const { path, key = "id" } = parent;
+    if (!UUID.test(owner) || key === "id") return { path, key, name: owner };
+    const name = nameBy(path, owner, key);
+    return { path, key: keyBy(path, owner, key) ? key : "custom_id", name };
+  });
+  $effect(() => void declared);
+
   function done(row: Row, response: Response) {
     // what isn't applied yet has no page, nor have users of the Admin API and the like
     const hasPage = kind && !parent && !scope && !isBulk && !writes.divert;
@@ -86,9 +97,7 @@
     isNew={!id}
     {plugin}
     {preset}
-    parent={parent && owner
-      ? { path: parent.path, key: parent.key ?? "id", name: owner }
-      : undefined}
+    parent={declared}
     {targets}
     {done}
     cancel={() => go(back)}

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { get, request, type ApiError, type Row } from "../api.svelte";
+  import { confirmed } from "../confirm.svelte";
   import { nameOf, timeOfDay } from "../format";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { problemOf } from "../live.svelte";
@@ -98,7 +99,9 @@
 
   async function enable(enabled: boolean) {
     try {
-      const [, response] = await request("PATCH", `/${kind.path}/${id}`, { enabled });
+      const change: [string, string, Row] = ["PATCH", `/${kind.path}/${id}`, { enabled }];
+      if (!enabled && !(await confirmed(`Disable ${name}`, change))) return;
+      const [, response] = await request(...change);
       await saySaved(enabled ? "Enabled" : "Disabled", row!.id, response);
     } catch (failure) {
       sayError(failure);
@@ -204,7 +207,7 @@
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
         {/if}
         {#if hasTraffic}<Failures scope={SCOPES[kind.path]} id={row.id} />{/if}
-        <History {ids} />
+        <History {ids} upstream={kind.path === "upstreams" ? row.name : undefined} />
       </div>
       <section class="region">
         <div class="head"><h2>Configuration</h2></div>

@@ -302,7 +302,9 @@
         {#if ownPath === "/"}Without a path, the route matches all paths
         {:else}
           {const prefix = $derived(ownPath.replace(/\/$/, ""))}
-          <code>{prefix}/7</code> is forwarded as <code>{keepsPath ? prefix : ""}/7</code> ·
+          {const base = $derived(parsed?.pathname.replace(/\/$/, "") ?? "")}
+          <code>{prefix}/7</code> is forwarded as
+          <code>{base}{keepsPath ? prefix : ""}/7</code> ·
           <button type="button" class="link" onclick={() => (keepsPath = !keepsPath)}>
             {keepsPath ? "Remove the path" : "Keep full path"}
           </button>

@@ -344,7 +344,7 @@
                 </span>
               {:else}<span class="dim">–</span>{/if}
             </td>
-            <td class={["num", problem?.is === "bad" ? "bad b" : "dim"]}>
+            <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>
               {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
             </td>
             <td class="num c2">

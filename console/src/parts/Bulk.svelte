@@ -1,7 +1,7 @@
 <script lang="ts">
   import { request, type Row } from "../api.svelte";
   import { deleted, refreshed, rejection, retagged, switched, type BatchedRequest } from "../bulk";
-  import { madePublic } from "../confirm.svelte";
+  import { effectsOf } from "../confirm.svelte";
   import { plain } from "../document";
   import { capitalized, count, nameOf } from "../format";
   import { needs } from "../roles";
@@ -32,7 +32,7 @@
   let requests: BatchedRequest[] = $state.raw([]);
   let affected: Row[] = $state.raw([]);
   let total = $state(0);
-  let opened = $state("");
+  let effects: string[] = $state.raw([]);
   let problem: { message: string; hint?: string } | null = $state.raw(null);
   let isReady = $state(false);
   /** The selected rows as they were when the dialog was opened. */
@@ -90,9 +90,10 @@
       const tried = found.length
         ? (await request("POST", "/batch?dry_run=1", { requests: found, results: false }))[0]
         : { rows: [], total: 0 };
+      const texts = await effectsOf(tried);
       if (own !== turn) return;
       [requests, affected, total, isReady] = [found, tried.rows, tried.total, true];
-      opened = madePublic(tried);
+      effects = texts;
     } catch (failure) {
       if (own === turn) showProblem(failure);
     }
@@ -223,7 +224,7 @@
       </div>
     {:else if total}
       <p class="mid" role="status">{summary}</p>
-      {#if opened}<p class="note warn">{opened}</p>{/if}
+      {#each effects as effect}<p class="note warn">{effect}</p>{/each}
       <div class="preview">
         {#each affected.slice(0, SHOWN) as row (row.id)}
           {#if action === "delete"}<p class="cut">{nameOf(row)}</p>

@@ -1,9 +1,9 @@
 <script lang="ts">
   import { allowed, get, request, type Row } from "../api.svelte";
-  import { plain } from "../document";
   import { capitalized, nameOf } from "../format";
   import { kindOf, noun } from "../kinds";
   import { health } from "../live.svelte";
+  import { readableVersion } from "../references";
   import { to } from "../router.svelte";
   import { sayError, saySaved } from "../state.svelte";
   import Delete from "./Delete.svelte";
@@ -56,7 +56,7 @@
   </p>
   {#if current && isReplaced}
     <p class="dim small">How the version of {nodeOf(conflict)} differs from the active one:</p>
-    <Diff before={plain(current.body)} after={plain(conflict.body)} />
+    <Diff before={readableVersion(current.body)} after={readableVersion(conflict.body)} />
     <div class="row wrap">
       <button type="button" class="btn" onclick={() => keep({})}>
         Keep {nodeOf(current)} version

@@ -1,12 +1,11 @@
 <script lang="ts">
   import { all, allowed, request, type Row } from "../api.svelte";
-  import { madePublic, reachOf } from "../confirm.svelte";
-  import { count, nameOf, rate } from "../format";
+  import { effectsOf, reachOf } from "../confirm.svelte";
+  import { count, nameOf } from "../format";
   import { noun } from "../kinds";
   import { needs } from "../roles";
   import { release } from "../router.svelte";
   import { saySaved } from "../state.svelte";
-  import { loadTraffic, RECENT } from "../traffic";
 
   /** A button that deletes an entity, after saying what else is deleted. */
   interface Props {
@@ -24,9 +23,7 @@
   let affected: Row[] = $state.raw([]);
   /** The services that send their requests to this upstream. */
   let users: Row[] = $state.raw([]);
-  /** Requests per second in the last minutes. */
-  let load = $state(0);
-  /** What the deletion means for routes. */
+  /** What the deletion means for requests. */
   let effects: string[] = $state.raw([]);
   let error = $state("");
   let isReady = $state(false);
@@ -39,16 +36,9 @@
     return [...counts].map(([entity, number]) => count(number, noun(entity)));
   });
 
-  async function loadRate() {
-    if (!["service", "route", "consumer"].includes(one)) return;
-    const { data, from, until } = await loadTraffic(one, { id: row.id }, RECENT);
-    load = (data[0]?.total.requests ?? 0) / (until - from);
-  }
-
   async function open() {
     [affected, users, effects, error, isReady] = [[], [], [], "", false];
     dialog.showModal();
-    void loadRate().catch(() => (load = 0));
     try {
       // routes aren't deleted together with their service
       const routes = path.startsWith("/services/") ? await allowed(all(`${path}/routes`), []) : [];
@@ -58,7 +48,8 @@
       }));
       const [tried] = await request("POST", "/batch?dry_run=1", { requests });
       affected = tried.rows;
-      effects = [one === "plugin" ? await reachOf(row) : "", madePublic(tried)].filter(Boolean);
+      const reach = one === "plugin" ? await reachOf(row) : "";
+      effects = [reach, ...(await effectsOf(tried))].filter(Boolean);
       if (one === "upstream") {
         const services = await allowed(all("/services"), []);
         users = services.filter((service) => service.host === row.name);
@@ -97,9 +88,6 @@
   {:else if others.length}<p class="mid">This also deletes {others.join(" and ")}.</p>
   {:else if isReady}<p class="mid">Nothing else is deleted.</p>{/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
-  {#if load}<p class="note warn">
-      This {one} has had {rate(load)} requests/s in the last 5 minutes.
-    </p>{/if}
   {#if users.length}
     <p class="note warn">
       {count(users.length, "service")} still {users.length === 1 ? "uses" : "use"} it:

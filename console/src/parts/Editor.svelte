@@ -5,6 +5,7 @@
   import { confirmed } from "../confirm.svelte";
   import { curl, deck, parse, yaml } from "../document";
   import { count, nameOf } from "../format";
+  import { newId } from "../keys";
   import { kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { lookUp } from "../references";
   import { protect, release } from "../router.svelte";
@@ -27,7 +28,7 @@
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
-  import { adminUrl, nameBy, node } from "../state.svelte";
+  import { adminUrl, keyBy, node } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
@@ -245,7 +246,8 @@
       return !body.config?.anonymous || confirmed(`Add ${plugin}`, change);
     }
     const decides = ["plugins", "routes"].includes(kind.path);
-    return !decides || confirmed("Save changes", ["PATCH", path, body]);
+    const stops = body.enabled === false || body.weight === 0;
+    return !(decides || stops) || confirmed("Save changes", ["PATCH", path, body]);
   }
 
   async function save() {
@@ -326,20 +328,31 @@
     cancel();
   }
 
-  /** With the names of other entities instead of their IDs. */
-  function named(own: Row): Row {
+  /** With the names of other entities instead of their IDs, if they have one. */
+  function named(own: Row, shown = (reference: Row): unknown => reference.name ?? reference.id) {
     const entity = { ...own };
     for (const field of fields) {
-      const other = entity[field.name]?.id;
-      if (field.type !== "foreign" || !other) continue;
+      const id = entity[field.name]?.id;
+      if (field.type !== "foreign" || !id) continue;
       const target = kindOf(field.reference!);
-      entity[field.name] = nameBy(target?.path ?? field.reference!, other, target?.key) || other;
+      const name = target?.key && keyBy(target.path, id, target.key);
+      entity[field.name] = shown(name ? { name } : { id });
     }
     return entity;
   }
 
+  // loads the names before anything is copied
+  $effect(() => void named(snapshot));
+
   function forDeck(): string {
-    return deck(kind.path, named({ ...(plugin && { name: plugin }), ...snapshot }), parent);
+    const entity = named({ ...(plugin && { name: plugin }), ...snapshot }, (same) => same);
+    // certificates have no name
+    if (kind.path === "certificates") entity.id ??= isNew ? newId() : path.split("/").at(-1);
+    // the saved password is a hash, which would become the new password
+    if (kind.path === "basic-auth" && !isNew && !body.password) {
+      entity.password = '${{ env "DECK_PASSWORD" }}';
+    }
+    return deck(kind.path, entity, parent);
   }
 
   function forCurl(): string {
@@ -461,7 +474,7 @@
       {/if}
     </section>
     <div>
-      <div class="beside">
+      <div class="pinned">
         <section class="region" aria-label="Pending changes">
           <div class="head">
             <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>

@@ -11,23 +11,31 @@
   /** The latest changes, of some entities or of all. */
   interface Props {
     ids?: string[];
+    /** The name of an upstream, for the changes of its targets. */
+    upstream?: string;
     size?: number;
     /** Whether the page has nothing else, so that it says if there are none. */
     isAlone?: boolean;
   }
-  let { ids = [], size = 5, isAlone = false }: Props = $props();
+  let { ids = [], upstream, size = 5, isAlone = false }: Props = $props();
   /** Why there are no changes. */
   let none = $state("");
   let changes: Row[] = $state.raw([]);
+
+  /** Only their summaries say where deleted targets belonged. */
+  async function ofTargets(): Promise<Row[]> {
+    if (!upstream) return [];
+    const { data } = await allowed(get("/changes?size=200&entity=targets"), { data: [] });
+    return data.filter((change: Row) => change.summary?.includes(` of upstream ${upstream} `));
+  }
 
   const loading = keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
     const pages = await Promise.all(
       filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );
-    const found = new Map(
-      pages.flatMap((page) => (page?.data ?? []) as Row[]).map((each) => [each.id, each]),
-    );
+    const own = pages.flatMap((page) => (page?.data ?? []) as Row[]);
+    const found = new Map([...(await ofTargets()), ...own].map((each) => [each.id, each]));
     changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
     none = pages.includes(null) ? "Your role doesn't include the history" : "No recent changes";
   }, 15);

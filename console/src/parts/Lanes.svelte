@@ -70,7 +70,7 @@
         value: share(failed, "failed"),
         unit: "%",
         text: `Failed (5xx) · ${percent(all.total.failed, all.total.requests)}% ${named}`,
-        isBad: failing.length > 0,
+        isBad: failing.length > 0 && share(failed, "failed") !== "0",
         drawing: drawing(
           [
             area("Failed", usual),
@@ -82,7 +82,7 @@
       {
         value: share(rejected, "rejected"),
         unit: "%",
-        text: "Rejected (401, 403, 429)",
+        text: "Rejected by Troop (4xx)",
         drawing: drawing([area("Rejected", rejected)], "/s"),
       },
       {

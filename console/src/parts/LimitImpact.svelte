@@ -60,12 +60,14 @@
         Would have rejected {WORDS[edited.accuracy] ?? ""}<b class="m">
           {number(edited.rejected)} of {count(edited.requests, "request")}
         </b>
-        ({percent(edited.rejected, edited.requests)}%){#if saved}, instead of
-          {number(saved.rejected)}{/if}.
+        ({percent(edited.rejected, edited.requests)}%).
         {#if edited.clients.length}
           {const [first] = $derived(edited.clients)}
           {first.rejected === edited.rejected ? "All" : number(first.rejected)} of them came from
           <a class="m" href={pageOf(first.entity, { id: first.id })}>{nameOf(first)}</a>.
+        {/if}
+        {#if saved}
+          The saved limit: {saved.rejected ? count(saved.rejected, "request") : "none"}.
         {/if}
       {/if}
     </p>

@@ -1,12 +1,14 @@
 <script lang="ts">
   import { tick } from "svelte";
-  import { request, type ApiError, type Row } from "../api.svelte";
-  import { madePublic } from "../confirm.svelte";
-  import { plain } from "../document";
-  import { capitalized, nameOf } from "../format";
+  import { allowed, get, post, request, type ApiError, type Row } from "../api.svelte";
+  import { effectsOfRevert } from "../confirm.svelte";
+  import { capitalized, nameOf, timeOfDay } from "../format";
   import { noun } from "../kinds";
+  import { readableVersion } from "../references";
   import { needs } from "../roles";
+  import { to } from "../router.svelte";
   import { saySaved } from "../state.svelte";
+  import { author, summary as summaryOf } from "./changes";
   import Diff from "./Diff.svelte";
   import Icon from "./Icon.svelte";
 
@@ -15,48 +17,84 @@
     id: string;
     /** What the change was, for a small button next to it. */
     summary?: string;
+    /** Gets the ID of the revert. */
+    done?: (id: string) => void;
   }
-  let { id, summary }: Props = $props();
+  let { id, summary, done }: Props = $props();
+
+  /** How many entities and later changes are shown. */
+  const SHOWN = 3;
 
   let dialog: HTMLDialogElement;
-  let confirm: HTMLButtonElement | undefined = $state();
+  let confirm: HTMLButtonElement;
+  let cancel: HTMLButtonElement;
+  /** The change that the dialog is about, even if the page continues with another one. */
+  let path = "";
   let restored: Row[] = $state.raw([]);
   let total = $state(0);
-  let opened = $state("");
-  let problem: { message: string; hint?: string; canForce: boolean } | null = $state(null);
-  let isBusy = $state(false);
+  let effects: string[] = $state.raw([]);
+  /** The later changes of the same entities. `null` if nothing is overwritten. */
+  let later: Row[] | null = $state.raw(null);
+  let problem: { message: string; hint?: string } | null = $state(null);
+  let isReady = $state(false);
+
+  function isConflict(failure: unknown): boolean {
+    const { status, body } = failure as ApiError;
+    return status === 409 && !!body.changes;
+  }
 
   function explain(failure: unknown) {
-    const { message, body, status } = failure as ApiError;
-    problem = { message, hint: body?.hint, canForce: status === 409 && !!body.changes };
+    const { message, body } = failure as ApiError;
+    problem = { message, hint: body?.hint };
   }
 
-  async function open() {
+  /** The changes that a conflict names, with their summaries. */
+  async function described({ changes, entities }: Row): Promise<Row[]> {
+    const pages = (entities as Row[])
+      .slice(0, SHOWN)
+      .map(({ id }) => allowed(get(`/changes?size=20&id=${id}`), { data: [] }));
+    const known: Row[] = (await Promise.all(pages)).flatMap((page) => page.data);
+    return changes.map((change: Row) => known.find(({ id }) => id === change.id) ?? change);
+  }
+
+  async function preview() {
     // a second click on the same place can't confirm what nobody has seen
-    [restored, total, opened, problem, isBusy] = [[], 0, "", null, true];
-    dialog.showModal();
+    [restored, total, effects, later, problem, isReady] = [[], 0, [], null, null, false];
     try {
-      const [preview] = await request("POST", `/changes/${id}/revert?dry_run=1`, {});
-      [restored, total, opened] = [preview.rows, preview.total, madePublic(preview)];
+      const tried = await post(`${path}?dry_run=1`, {}).catch(async (failure: ApiError) => {
+        if (!isConflict(failure)) throw failure;
+        later = await described(failure.body);
+        return post(`${path}?dry_run=1&force=1`, {});
+      });
+      effects = await effectsOfRevert(tried);
+      [restored, total, isReady] = [tried.rows, tried.total, true];
     } catch (failure) {
       explain(failure);
     }
-    isBusy = false;
     await tick();
-    confirm?.focus();
+    (isReady && !isRisky ? confirm : cancel)?.focus();
   }
 
-  async function revert(force: boolean) {
-    isBusy = true;
+  const isRisky = $derived(effects.length > 0 || !!later);
+
+  function open() {
+    path = `/changes/${id}/revert`;
+    dialog.showModal();
+    void preview();
+  }
+
+  async function revert() {
+    isReady = false;
     try {
-      const path = `/changes/${id}/revert${force ? "?force=1" : ""}`;
-      const [done, response] = await request("POST", path, {});
-      dialog.close();
-      await saySaved("Reverted", done.rows[0]?.id ?? "", response);
+      const [made, response] = await request("POST", path + (later ? "?force=1" : ""), {});
+      dialog?.close();
+      done?.(made.id);
+      await saySaved("Reverted", made.rows[0]?.id ?? "", response);
     } catch (failure) {
+      if (isConflict(failure)) return preview();
       explain(failure);
+      isReady = true;
     }
-    isBusy = false;
   }
 </script>
 
@@ -71,12 +109,29 @@
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
   <h2 class="big">Revert this change?</h2>
-  {#each restored.slice(0, 3) as row (row.id)}
+  {#each restored.slice(0, SHOWN) as row (row.id)}
     <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b></p>
-    <Diff before={plain(row.before)} after={plain(row.after)} />
+    <Diff
+      before={readableVersion(row.before, restored)}
+      after={readableVersion(row.after, restored)}
+    />
   {/each}
-  {#if total > 3}<p class="dim">and {total - 3} more</p>{/if}
-  {#if opened}<p class="note warn">{opened}</p>{/if}
+  {#if total > SHOWN}<p class="dim">and {total - SHOWN} more</p>{/if}
+  {#each effects as effect}<p class="note warn">{effect}</p>{/each}
+  {#if later}
+    <div class="note warn" role="alert">
+      <p class="m">This overwrites later changes of the same entities</p>
+      {#each later.slice(0, SHOWN) as change (change.id)}
+        <p>
+          <a class="link" href={to("changes", change.id)} onclick={() => dialog.close()}>
+            {change.entities ? summaryOf(change) : "Change"}
+          </a>
+          <span class="mid">at {timeOfDay(change.at)} by {author(change)}</span>
+        </p>
+      {/each}
+      {#if later.length > SHOWN}<p class="mid">and {later.length - SHOWN} more</p>{/if}
+    </div>
+  {/if}
   {#if problem}
     <div class="note warn" role="alert">
       <p class="m">{capitalized(problem.message)}</p>
@@ -84,21 +139,17 @@
     </div>
   {/if}
   <p class="row">
-    {#if problem?.canForce}
-      <button type="button" class="btn risk" disabled={isBusy} onclick={() => revert(true)}>
-        Revert anyway
-      </button>
-    {:else}
-      <button
-        type="button"
-        class="btn solid"
-        bind:this={confirm}
-        disabled={isBusy}
-        onclick={() => revert(false)}
-      >
-        Revert
-      </button>
-    {/if}
-    <button type="button" class="btn plain" onclick={() => dialog.close()}>Cancel</button>
+    <button
+      type="button"
+      class={["btn", isRisky ? "risk" : "solid"]}
+      bind:this={confirm}
+      disabled={!isReady}
+      onclick={revert}
+    >
+      {later ? "Revert anyway" : "Revert"}
+    </button>
+    <button type="button" class="btn plain" bind:this={cancel} onclick={() => dialog.close()}>
+      Cancel
+    </button>
   </p>
 </dialog>

@@ -66,7 +66,7 @@
             <td class="num c3">
               {load && traffic ? rate(average(traffic, load)) : "–"}
             </td>
-            <td class={["num", problem?.is === "bad" ? "bad b" : "dim"]}>
+            <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>
               {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
             </td>
           </tr>

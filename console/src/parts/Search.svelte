@@ -53,6 +53,10 @@
   /** Says why a pasted text isn't in the search field. */
   let note = $state("");
   let timer = 0;
+  /** Whether the results are those of an earlier text. */
+  let isOutdated = false;
+  /** What Enter does as soon as they no longer are. */
+  let entered: (() => void) | null = null;
 
   const places = $derived(
     PLACES.filter((place) => place.name.toLowerCase().includes(q.trim().toLowerCase())),
@@ -93,6 +97,7 @@
 
   export function open() {
     [q, found, chosen, similar, note] = ["", [], 0, "", ""];
+    [isOutdated, entered] = [false, null];
     dialog.showModal();
   }
 
@@ -101,7 +106,8 @@
     [chosen, note] = [0, ""];
     const wanted = q.trim();
     if (isRequest) handedOver.request = wanted;
-    if (!wanted || isRequest) return void ([found, similar] = [[], ""]);
+    [isOutdated, entered] = [!!wanted && !isRequest, null];
+    if (!isOutdated) return void ([found, similar] = [[], ""]);
     timer = window.setTimeout(load, 40);
   }
 
@@ -111,11 +117,15 @@
     const result = await get(`/search?q=${encodeURIComponent(wanted)}&size=12`).catch(
       (error: Error) => void (note = `The search has failed: ${error.message}`),
     );
-    if (q.trim() !== wanted || !result) return;
+    if (q.trim() !== wanted) return;
+    const waiting = entered;
+    [isOutdated, entered] = [false, null];
+    if (!result) return void (found = []);
     // entities of the same kind belong together, in the order of their best match
     const groups = Map.groupBy((result.data as Row[]).map(hit), ({ group }) => group);
     found = [...groups.values()].flat();
     similar = result.similar ?? "";
+    if (dialog.open) waiting?.();
   });
 
   /** Targets, credentials and the like are on the page of what they belong to. */
@@ -151,7 +161,10 @@
     if (!text || /\s|^https?:|^\//.test(text)) return;
     event.preventDefault();
     const input = event.currentTarget;
+    isOutdated = true;
     const owner = await ownerOf(text).catch(() => undefined);
+    const waiting = entered;
+    [isOutdated, entered] = [false, null];
     if (owner) {
       const own = hit({ entity: "consumers", ...owner });
       [q, found, chosen] = ["", [{ ...own, group: "Owner of this key" }], 0];
@@ -161,11 +174,14 @@
       [q, found] = ["", [{ group: "Requests", name, text, address, icon: "explain" }]];
     } else if (maybeSecret(text)) {
       note = "No consumer has this key, or you may not read credentials.";
+      return;
     } else {
       input.setRangeText(text, input.selectionStart ?? 0, input.selectionEnd ?? 0, "end");
       q = input.value;
       search();
     }
+    if (isOutdated) entered = waiting;
+    else if (dialog.open) waiting?.();
   }
 
   /** The name, with the part that matches the search. */
@@ -187,11 +203,18 @@
       event.preventDefault();
       chosen = (chosen + step + hits.length) % hits.length;
       document.getElementById(`hit-${chosen}`)?.scrollIntoView({ block: "nearest" });
-    } else if (event.key === "Enter" && hits[chosen]) {
+    } else if (event.key === "Enter") {
       event.preventDefault();
-      if (event.ctrlKey || event.metaKey) window.open(hits[chosen].address, "_blank", "noopener");
-      else choose(hits[chosen]);
+      const inNewTab = event.ctrlKey || event.metaKey;
+      if (isOutdated) entered = () => enter(inNewTab);
+      else enter(inNewTab);
     }
+  }
+
+  function enter(inNewTab: boolean) {
+    if (!hits[chosen]) return;
+    if (inNewTab) window.open(hits[chosen].address, "_blank", "noopener");
+    else choose(hits[chosen]);
   }
 
   function choose(chosen: Hit) {

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { get, request, type Row } from "../api.svelte";
+  import { accepted, confirmed, effectsOf } from "../confirm.svelte";
   import { capitalized, duration, elapsed, percent, rate } from "../format";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
@@ -107,7 +108,15 @@
 
   async function run(target: Row, method: string, action: string, body?: Row) {
     try {
-      const [, response] = await request(method, `${path}/targets/${target.id}${action}`, body);
+      const address = `${path}/targets/${target.id}${action}`;
+      const drains = body?.weight === 0;
+      if (drains && !(await confirmed(`Drain ${target.target}`, [method, address, body]))) return;
+      if (action === "/unhealthy") {
+        // for requests, this is the same as deleting it
+        const row = { entity: "targets", id: target.id, before: { upstream } };
+        if (!(await accepted("Mark unhealthy", await effectsOf({ rows: [row] })))) return;
+      }
+      const [, response] = await request(method, address, body);
       if (body) await saySaved(`Saved ${target.target}`, target.id, response);
     } catch (error) {
       sayError(error);

@@ -75,7 +75,7 @@
             </td>
             <td class="flex c1"><code class="dim">{match(details[route.id] ?? {})}</code></td>
             <td class="num">{rate(average(traffic!, route))}</td>
-            <td class={["num", { "bad b": isBad, dim: !isBad }]}>
+            <td class={["num", isBad && route.total.failed ? "bad b" : "dim"]}>
               {percent(route.total.failed, route.total.requests)}%
             </td>
             <td class="c2">

@@ -8,19 +8,75 @@ import { readable, type Field } from "../schema";
 /** How many kinds of entities a summary names. */
 const MAX_KINDS = 3;
 
-/** `10,000 consumers created, 501 routes updated and 3 more`, for a sync or the like. */
-function byKind({ entities = {}, first = [] }: Row): string {
-  const counts = Object.entries<Record<string, number>>(entities)
-    .flatMap(([entity, own]) =>
+interface Count {
+  entity: string;
+  action: string;
+  size: number;
+}
+
+/** How many entities of each kind were created, updated and deleted, the most frequent first. */
+function countsOf(changes: Row[]): Count[] {
+  const all = changes.flatMap(({ entities = {} }) =>
+    Object.entries<Record<string, number>>(entities).flatMap(([entity, own]) =>
       Object.entries(own).map(([action, size]) => ({ entity, action, size })),
-    )
+    ),
+  );
+  // an entity counts once, however often it was changed
+  const rows: Row[] = changes.flatMap(({ first = [] }) => first);
+  return [...Map.groupBy(all, ({ entity, action }) => `${entity} ${action}`).values()]
+    .map((same) => {
+      const [{ entity, action }] = same;
+      const known = rows.filter((row) => row.entity === entity && row.action === action);
+      const repeated = known.length - new Set(known.map(({ id }) => id)).size;
+      return { entity, action, size: totalOf(same) - repeated };
+    })
     .filter(({ size }) => size)
     .sort((a, b) => b.size - a.size);
-  const total = counts.reduce((sum, { size }) => sum + size, 0);
+}
+
+function totalOf(counts: Count[]): number {
+  return counts.reduce((sum, { size }) => sum + size, 0);
+}
+
+/** `Service pay created with 4 other entities`, if a change has set up one service. */
+function newService(counts: Count[], rows: Row[]): string {
+  const service = rows.find(({ entity }) => entity === "services");
+  const isOnlyOne = counts.some(({ entity, size }) => entity === "services" && size === 1);
+  const others = totalOf(counts) - 1;
+  if (!service || !isOnlyOne || !others || counts.some(({ action }) => action !== "created")) {
+    return "";
+  }
+  const rest = count(others, "other entity", "other entities");
+  return `Service ${nameOf(service)} created with ${rest}`;
+}
+
+/** The summary of a change with more entities than it names. Empty for others. */
+function ofMany(change: Row): string {
+  const { entities = {}, first = [] } = change;
+  const counts = countsOf([change]);
   // a deletion is about one entity, however many it takes along
   const isCascade =
     counts.every(({ action }) => action === "deleted") && entities[first[0]?.entity]?.deleted === 1;
-  if (total <= first.length || isCascade) return "";
+  if (isCascade) return "";
+  return newService(counts, first) || (totalOf(counts) > first.length ? byKind(counts) : "");
+}
+
+/** Describes all changes of a group, which begin with the newest. */
+export function summaryOfGroup(changes: Row[]): string {
+  const counts = countsOf(changes);
+  return changes.length === 1 || totalOf(counts) === 1 ? summary(changes[0]) : byKind(counts);
+}
+
+/** The heading of a change or group from `GET /changes/{id}`. */
+export function titleOf({ changes, rows, total }: Row): string {
+  if (total === 1) return nameOf(rows[0]);
+  const created = changes.length === 1 && newService(countsOf(changes), rows);
+  return created || count(total, "entity", "entities");
+}
+
+/** `10,000 consumers created, 501 routes updated and 3 more`, for a sync or the like. */
+function byKind(counts: Count[]): string {
+  const total = totalOf(counts);
   const named = counts.slice(0, MAX_KINDS);
   const rest = named.reduce((left, { size }) => left - size, total);
   const texts = named.map(({ entity, action, size }, at) =>
@@ -36,18 +92,24 @@ function byKind({ entities = {}, first = [] }: Row): string {
  * entities of the page, with which a summary begins.
  */
 export function summary(change: Row, ids: string[] = []): string {
-  const kinds = ids.includes(change.first?.[0]?.id) ? "" : byKind(change);
+  const kinds = ids.includes(change.first?.[0]?.id) ? "" : ofMany(change);
   if (kinds) return kinds;
   // names stay as they are, but not what follows from the kind of entity
   const isSentence = / (created|deleted)\b/.test(change.summary ?? "");
   // for entities without a name, the gateway only has an ID and the name of their schema
   const isNameless =
     isSentence && /^(certificates|consumer_group_consumers)$/.test(change.first?.[0]?.entity);
-  if (change.summary && !isNameless)
-    return isSentence ? capitalized(change.summary) : change.summary;
-  const total = Object.values((change.entities ?? {}) as Record<string, Record<string, number>>)
-    .flatMap((counts) => Object.values(counts))
-    .reduce((sum, count) => sum + count, 0);
+  if (change.summary && !isNameless) {
+    if (!isSentence) return change.summary;
+    // the gateway calls entities by their schema
+    const entity: string = change.first?.[0]?.entity ?? "";
+    const schema = `${entity.replaceAll("_", " ").replace(/s$/, "")} `;
+    const isNamed = entity && change.summary.startsWith(schema);
+    return capitalized(
+      isNamed ? `${noun(entity)} ${change.summary.slice(schema.length)}` : change.summary,
+    );
+  }
+  const total = totalOf(countsOf([change]));
   const [first] = change.first ?? [];
   if (!first) return `${total} entities changed`;
   // certificates are known by their SNIs

@@ -1,0 +1,231 @@
+// What the console asks before requests stop or routes become public, and what it says of changes.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { after, before, test } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
+import { load } from "js-yaml";
+import { close, launch, open, problems, settle, start, upstream } from "./support.js";
+
+let browser;
+let service;
+let address;
+
+before(async () => {
+  [browser, service] = [await launch(), await upstream()];
+  address = `127.0.0.1:${service.address().port}`;
+});
+
+after(async () => {
+  await browser?.close();
+  service?.close();
+});
+
+/** A gateway with a service and its route, which one change has created. */
+async function gateway(t) {
+  const node = await start();
+  t.after(() => node.stop());
+  const requests = [
+    ["/upstreams", { name: "pool" }],
+    ["/upstreams/pool/targets", { target: address }],
+    ["/services", { name: "pay", host: "pool" }],
+    ["/services/pay/routes", { name: "checkout", paths: ["/checkout"] }],
+  ].map(([path, body]) => ({ method: "POST", path, body }));
+  await node.add("/batch", { requests });
+  return node;
+}
+
+async function sendRequests(node) {
+  for (let sent = 0; sent < 5; sent++) await fetch(`${node.proxy}/checkout`);
+  while (!(await node.get("/series?of=service&id=pay")).data[0]?.total.requests) await pause(100);
+}
+
+async function lastChange(node) {
+  return (await node.get("/changes?size=1")).data[0];
+}
+
+test("a revert says what it deletes, makes public and overwrites", async (t) => {
+  const node = await gateway(t);
+  const created = await lastChange(node);
+  await sendRequests(node);
+  const page = await open(browser, node, `/changes/${created.id}`);
+  const dialog = page.getByRole("dialog");
+  const revert = page.getByRole("button", { name: "Revert change" });
+  await page.getByRole("heading", { name: "Service pay created with 3 other entities" }).waitFor();
+  await revert.click();
+  await dialog.getByText(/This deletes .*1 route \(checkout\)/).waitFor();
+  await dialog.getByText("This stops the requests to service pay").waitFor();
+  await dialog.getByRole("button", { name: "Cancel" }).and(page.locator(":focus")).waitFor();
+  assert.deepEqual(await problems(page), []);
+  await page.keyboard.press("Enter");
+  await node.get("/routes/checkout");
+
+  const { id } = await node.add("/services/pay/plugins", { name: "key-auth" });
+  const added = await lastChange(node);
+  await node.send("PATCH", `/plugins/${id}`, { config: { hide_credentials: true } });
+  await page.goto(`${node.console}/changes/${added.id}`);
+  await page.getByText("service: pay").first().waitFor();
+  await revert.click();
+  await dialog.getByRole("link", { name: /hide_credentials false → true/ }).waitFor();
+  await dialog.getByText("This makes 1 route public: checkout").waitFor();
+  assert.doesNotMatch(await dialog.innerText(), /force/);
+  await dialog.getByRole("button", { name: "Revert anyway" }).click();
+  await page.getByText("Reverted", { exact: true }).waitFor();
+  assert.deepEqual((await node.get("/plugins")).data, []);
+  await close(page);
+});
+
+test("undo asks before it makes a route public", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/create/plugins/key-auth");
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByText("This makes 1 route public: checkout").waitFor();
+  assert.equal((await node.get("/plugins")).data.length, 1);
+  await page.getByRole("button", { name: "Undo the change" }).click();
+  await page.getByText("Reverted").waitFor();
+  assert.deepEqual((await node.get("/plugins")).data, []);
+  await close(page);
+});
+
+test("a group is summarized as a whole, even if it is longer than a page", async (t) => {
+  const node = await start();
+  t.after(() => node.stop());
+  const headers = { "Content-Type": "application/json", "X-Troop-Command": crypto.randomUUID() };
+  const add = (path, body) =>
+    fetch(node.admin + path, { method: "POST", headers, body: JSON.stringify(body) });
+  for (let at = 0; at < 101; at++) await add("/consumers", { username: `user-${at}` });
+  await add("/consumers/user-0/key-auth", {});
+  const page = await open(browser, node, "/changes", { width: 1000 });
+  const row = page.getByRole("row", { name: "101 consumers, 1 API key created 102 changes" });
+  const size = await row.getByText("102 changes").boundingBox();
+  const cell = await row.getByRole("cell").nth(1).boundingBox();
+  assert.ok(size.x + size.width <= cell.x + cell.width, "the count isn't cut");
+  await page.goto(node.console);
+  await page.getByText(/API key \w+ of consumer user-0 created/).waitFor();
+  await close(page);
+});
+
+test("the last healthy target and a busy service only stop after a question", async (t) => {
+  const node = await gateway(t);
+  await sendRequests(node);
+  await node.add("/upstreams/pool/targets", { target: "127.0.0.1:9" });
+  const page = await open(browser, node, "/upstreams/pool");
+  const dialog = page.getByRole("dialog");
+  const button = (target, name) =>
+    page.getByRole("row", { name: target }).getByRole("button", { name });
+  await button("127.0.0.1:9", "Drain").click();
+  await page.getByText("127.0.0.1:9 of upstream pool weight 100 → 0").waitFor();
+  const warning = dialog.getByText("Requests to 1 service (pay) will fail with 503");
+  for (const action of ["Drain", "Delete"]) {
+    await button(address, action).click();
+    await warning.waitFor();
+    await dialog.getByRole("button", { name: "Cancel" }).click();
+  }
+  await page.goto(`${node.console}/services/pay`);
+  await page.getByRole("button", { name: "Disable" }).click();
+  await dialog.getByText("This stops the requests to service pay").waitFor();
+  assert.equal((await fetch(`${node.proxy}/checkout`)).status, 200);
+  await dialog.getByRole("button", { name: "Disable pay" }).click();
+  await page.getByRole("button", { name: "Enable" }).waitFor();
+  await close(page);
+});
+
+test("Enter in the search waits for the results of what was typed", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/services");
+  await page.getByRole("link", { name: "checkout" }).first().waitFor();
+  await page.keyboard.press("Control+k");
+  const input = page.getByRole("combobox", { name: "Search everything" });
+  await input.fill("pool");
+  await page.getByRole("option", { name: "pool" }).first().waitFor();
+  let resolve;
+  const promise = new Promise((own) => (resolve = own));
+  await page.route(/\/api\/search/, (route) => promise.then(() => route.continue()));
+  await input.fill("checkout");
+  await page.keyboard.press("Enter");
+  resolve();
+  await page.waitForURL(/\/routes\//);
+  await close(page);
+});
+
+test("labels say what is counted and forwarded, and side panels have one column", async (t) => {
+  const node = await gateway(t);
+  await sendRequests(node);
+  const limit = { name: "rate-limiting", config: { minute: 600 } };
+  const { id } = await node.add("/routes/checkout/plugins", limit);
+  const page = await open(browser, node, "/");
+  await page.getByText("Rejected by Troop (4xx)").first().waitFor();
+  await page.goto(`${node.console}/plugins/${id}`);
+  const panel = page.getByRole("region", { name: "Pending changes" });
+  const below = await panel.locator("+ *").boundingBox();
+  assert.equal(below.x, (await panel.boundingBox()).x);
+  await page.goto(`${node.console}/new`);
+  await page.getByLabel("URL").first().fill(`http://${address}/inv`);
+  await page.getByLabel("Path").first().fill("/invoices");
+  await page.getByText("/invoices/7 is forwarded as /inv/7").waitFor();
+  await page.getByRole("button", { name: "Keep full path" }).click();
+  await page.getByText("is forwarded as /inv/invoices/7").waitFor();
+  await close(page);
+});
+
+test("what is copied for decK has the forms that it expects", async (t) => {
+  const node = await gateway(t);
+  const nameless = await node.add("/services", { host: "a.test" });
+  await node.add("/routes", { name: "other", paths: ["/o"], service: { id: nameless.id } });
+  const consumer = await node.add("/consumers", { username: "anna" });
+  await node.add("/consumer_groups", { name: "gold" });
+  const limit = { name: "rate-limiting", config: { minute: 5 }, consumer: { id: consumer.id } };
+  const plugin = await node.add("/routes/checkout/plugins", limit);
+  const [target] = (await node.get("/upstreams/pool/targets")).data;
+  await node.add("/key-sets", { name: "signing" });
+  const jwk = JSON.stringify({ kty: "oct", kid: "1", k: "c2VjcmV0" });
+  await node.add("/key-sets/signing/keys", { name: "first", kid: "1", jwk });
+  await node.add("/vaults", { name: "env", prefix: "own" });
+  const page = await open(browser, node, "/");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  const hasDeck = !spawnSync("deck", ["version"]).error;
+  async function copied(path) {
+    await page.goto(node.console + path);
+    await page.getByRole("button", { name: "Save changes" }).waitFor();
+    await settle(page);
+    await page.getByRole("button", { name: "Copy for decK" }).click();
+    await page.getByRole("button", { name: "Copied" }).waitFor();
+    const input = await page.evaluate(() => navigator.clipboard.readText());
+    if (hasDeck) {
+      const options = ["gateway", "apply", "--kong-addr", node.admin, "-"];
+      const env = { ...process.env, DECK_PASSWORD: "secret" };
+      const { status, stderr } = spawnSync("deck", options, { input, env });
+      assert.equal(status, 0, `${stderr}\n${input}`);
+    }
+    return load(input);
+  }
+  assert.deepEqual((await copied("/routes/checkout/edit")).routes[0].service, { name: "pay" });
+  assert.deepEqual((await copied("/routes/other/edit")).routes[0].service, { id: nameless.id });
+  const [{ route, consumer: name }] = (await copied(`/plugins/${plugin.id}`)).plugins;
+  assert.deepEqual([route, name], ["checkout", "anna"]);
+  assert.deepEqual((await copied("/keys/first/edit")).keys[0].set, { name: "signing" });
+  for (const path of [
+    "/services/pay/edit",
+    "/upstreams/pool/edit",
+    "/consumers/anna/edit",
+    "/consumer_groups/gold/edit",
+    "/key-sets/signing/edit",
+    "/vaults/own/edit",
+    `/edit/targets/${target.id}?upstreams=pool&schema=targets`,
+  ]) {
+    await copied(path);
+  }
+  async function credential(path, schema, body) {
+    const { id } = await node.add(`/consumers/anna/${path}`, body);
+    const file = await copied(`/edit/${path}/${id}?consumers=${consumer.id}&schema=${schema}`);
+    assert.equal(file.consumers[0].username, "anna");
+    return file.consumers[0][schema][0];
+  }
+  assert.equal((await credential("key-auth", "keyauth_credentials", { key: "k" })).key, "k");
+  assert.equal((await credential("jwt", "jwt_secrets", {})).algorithm, "HS256");
+  const basic = { username: "anna", password: "secret" };
+  const { password } = await credential("basic-auth", "basicauth_credentials", basic);
+  assert.match(password, /DECK_PASSWORD/);
+  await close(page);
+});
