@@ -231,15 +231,8 @@ impl AccessControl {
         }
         let mut hash = [0; 32];
         hash.copy_from_slice(digest::digest(&digest::SHA256, token.as_bytes()).as_ref());
-        let known = self.known.lock().get(&hash).cloned();
-        if let Some(known) = known
-            && let Some(row) = catalog.get(RbacUser::entity().name, &known.user.id)
-            && let Some(user) = row.typed::<RbacUser>()
-            && user.user_token == known.user_token
-        {
-            return Ok(user
-                .is_active(now())
-                .then(|| self.remember(hash, &user, catalog, Some(known))));
+        if let Some(user) = self.recognize(hash, catalog) {
+            return Ok(user);
         }
         let ident = token_ident(token);
         let users = catalog.rows(RbacUser::entity().name);
@@ -256,12 +249,27 @@ impl AccessControl {
                 "too many tokens to verify; try again",
             ));
         };
+        // clients such as decK send many requests at once
+        if let Some(user) = self.recognize(hash, catalog) {
+            return Ok(user);
+        }
         let token = token.to_owned();
         let verified = actix_web::rt::task::spawn_blocking(move || {
             candidates.into_iter().find(|user| user.has_token(&token))
         });
         let user = verified.await.map_err(|_| AdminResponse::unexpected())?;
         Ok(user.map(|user| self.remember(hash, &user, catalog, None)))
+    }
+
+    /// For a token that was verified before: its user, unless that is inactive.
+    fn recognize(&self, hash: [u8; 32], catalog: &Arc<Catalog>) -> Option<Option<Arc<AdminUser>>> {
+        let known = self.known.lock().get(&hash).cloned()?;
+        let row = catalog.get(RbacUser::entity().name, &known.user.id)?;
+        let user = row.typed::<RbacUser>()?;
+        (user.user_token == known.user_token).then(|| {
+            let is_active = user.is_active(now());
+            is_active.then(|| self.remember(hash, &user, catalog, Some(known)))
+        })
     }
 
     /// The user with current permissions.
