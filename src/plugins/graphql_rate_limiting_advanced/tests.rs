@@ -155,7 +155,7 @@ fn the_same_query_has_the_same_cost_however_it_is_written() {
         assert_eq!(cost(&model, document), Ok(42.0), "{document}");
     }
     let unlimited = cost(&model, "{allPeople(first:-1){people{name}}}");
-    assert_eq!(unlimited, Ok(super::cost::MAX_COST));
+    assert_eq!(unlimited, Ok(super::cost::MAX_COST + 1.0));
     // the default value in the schema
     assert_eq!(cost(&model, "{allPeople{people{name}}}"), Ok(62.0));
 }

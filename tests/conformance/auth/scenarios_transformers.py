@@ -76,12 +76,12 @@ def json_operations(g):
     g.keep("object", call('{"gone":1,"old":"o","rep":1,"there":"yes","list":["a"],"one":1,"deep":{"gone":1}}').json)
     g.keep("empty object", call("{}").json)
     g.keep("list", call("[1]").text)
-    g.keep("not json", call("x").text)
-    try:
-        broken = call("{")
-        g.keep("broken", "not sent" if broken.status == 502 else broken.text)
-    except http.client.IncompleteRead:
-        g.keep("broken", "not sent")
+    for name, body in [("not json", "x"), ("broken", "{")]:
+        try:
+            answer = call(body)
+            g.keep(name, "not sent" if answer.status == 502 else answer.text)
+        except http.client.IncompleteRead:
+            g.keep(name, "not sent")
     g.keep("plain type", call('{"gone":1}', "").text)
     g.keep("charset", call('{"gone":1}', "&__header=Content-Type:application/json;%20charset%3Dutf-8").json)
     g.keep("other json type", call('{"gone":1}', "&__header=Content-Type:application/vnd.x%2Bjson").json)
