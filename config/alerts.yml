@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot reach its configuration store"
-          description: PostgreSQL does not respond, or the store's file was deleted. The node still serves requests, but rejects configuration changes and misses those of other nodes.
+          description: PostgreSQL does not respond or refuses the node, or the store's file was deleted. The node still serves requests, but rejects configuration changes and misses those of other nodes.
       - alert: TroopStoreUnusable
         expr: troop_alerts{job="troop",rule="store"} == 1 unless on (job, instance) kong_datastore_reachable{job="troop"} == 0
         for: 1m

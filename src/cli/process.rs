@@ -277,7 +277,7 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         },
         settings.prefix.display(),
     );
-    // not a failure, as containers are taken out of service for one, like nodes that aren't ready
+    // exit with 0: a failed health check would take the container out of service
     let state = match status["outdated"].as_str() {
         Some(reason) => {
             format!("handles requests at {prefix}, but its configuration may be outdated: {reason}")

@@ -3,7 +3,7 @@
 use crate::plugin::Exchange;
 
 /// Whether the upstream has failed to handle this request: it responded with a server error, too
-/// late or not at all. In the log phase, also if it broke off its response. `None` if the request
+/// late or not at all. In the log phase, also if it aborted its response. `None` if the request
 /// wasn't sent to it, or if the client or the gateway may have caused the result.
 pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     if x.timing.upstream_started.is_none() || x.upstream.inconclusive {

@@ -1,7 +1,6 @@
 //! Values that a file leaves to the gateway, so that they differ between nodes that load it.
 
 use super::{FindingLevel, Linter};
-use crate::model::PluginRow;
 
 impl Linter<'_> {
     pub(super) fn generated_secrets(&mut self) {
@@ -23,13 +22,10 @@ impl Linter<'_> {
 
     /// Releases that start when their plugin is created.
     pub(super) fn canaries_without_start(&mut self) {
-        let snapshot = self.snapshot;
-        for row in snapshot.catalog.rows("plugins") {
-            let plugin = row.typed::<PluginRow>();
-            let Some(plugin) = plugin.filter(|plugin| plugin.enabled && plugin.name == "canary")
-            else {
+        for (row, plugin) in self.enabled_plugins() {
+            if plugin.name != "canary" {
                 continue;
-            };
+            }
             let config = &plugin.config;
             let grows = config["percentage"].is_null()
                 && !matches!(config["hash"].as_str(), Some("allow" | "deny"));

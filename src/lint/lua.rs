@@ -7,16 +7,11 @@ use regex::Regex;
 use schema::{Field, FieldKind, Reach, Value};
 
 use super::{FindingLevel, Linter};
-use crate::model::PluginRow;
 use crate::plugins;
 
 impl Linter<'_> {
     pub(super) fn forbidden_modules(&mut self, allowed: &[String]) {
-        let snapshot = self.snapshot;
-        for row in snapshot.catalog.rows("plugins") {
-            let Some(plugin) = row.typed::<PluginRow>().filter(|plugin| plugin.enabled) else {
-                continue;
-            };
+        for (row, plugin) in self.enabled_plugins() {
             let Some(kind) = plugins::plugin(&plugin.name) else {
                 continue;
             };

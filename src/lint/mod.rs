@@ -20,9 +20,11 @@ mod secrets;
 mod vaults;
 
 use std::fmt;
+use std::sync::Arc;
 
 use crate::catalog::Row;
 use crate::declarative::present::label;
+use crate::model::PluginRow;
 use crate::snapshot::Snapshot;
 
 /// How bad a mistake is.
@@ -119,7 +121,13 @@ struct Linter<'a> {
     findings: Vec<Finding>,
 }
 
-impl Linter<'_> {
+impl<'a> Linter<'a> {
+    fn enabled_plugins(&self) -> impl Iterator<Item = (&'a Row, Arc<PluginRow>)> + use<'a> {
+        let rows = self.snapshot.catalog.rows("plugins");
+        let plugins = rows.filter_map(|row| Some((&**row, row.typed::<PluginRow>()?)));
+        plugins.filter(|(_, plugin)| plugin.enabled)
+    }
+
     fn add(
         &mut self,
         (level, rule): (FindingLevel, &'static str),

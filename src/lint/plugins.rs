@@ -36,11 +36,7 @@ impl Linter<'_> {
 
     /// Fields such as `anonymous` whose value is the ID or name of nothing.
     pub(super) fn missing_entities(&mut self) {
-        let snapshot = self.snapshot;
-        for row in snapshot.catalog.rows("plugins") {
-            let Some(plugin) = row.typed::<PluginRow>().filter(|plugin| plugin.enabled) else {
-                continue;
-            };
+        for (row, plugin) in self.enabled_plugins() {
             let Some(kind) = plugins::plugin(&plugin.name) else {
                 continue;
             };
@@ -76,17 +72,18 @@ impl Linter<'_> {
 
     /// Rules of `route-by-header` for upstreams that don't exist.
     pub(super) fn missing_upstreams(&mut self) {
-        let snapshot = self.snapshot;
-        for row in snapshot.catalog.rows("plugins") {
-            let plugin = row.typed::<PluginRow>();
-            let Some(plugin) =
-                plugin.filter(|plugin| plugin.enabled && plugin.name == "route-by-header")
-            else {
+        for (row, plugin) in self.enabled_plugins() {
+            if plugin.name != "route-by-header" {
                 continue;
-            };
+            }
             let rules = plugin.config["rules"].as_array().into_iter().flatten();
             for name in rules.filter_map(|rule| rule["upstream_name"].as_str()) {
-                if snapshot.catalog.find("upstreams", "name", name).is_none() {
+                if self
+                    .snapshot
+                    .catalog
+                    .find("upstreams", "name", name)
+                    .is_none()
+                {
                     let problem =
                         format!("has '{name}' in config.rules, which is not one of the upstreams");
                     let reason = "the response is 503 for requests that match the rule";
@@ -110,15 +107,11 @@ impl Linter<'_> {
 
     /// Lua code for the phases before routing, in plugins that depend on the route.
     pub(super) fn code_that_never_runs(&mut self) {
-        let snapshot = self.snapshot;
-        for row in snapshot.catalog.rows("plugins") {
-            let Some(plugin) = row.typed::<PluginRow>().filter(|plugin| {
-                plugin.enabled
-                    && matches!(plugin.name.as_str(), "pre-function" | "post-function")
-                    && (plugin.route.is_some() || plugin.service.is_some())
-            }) else {
+        for (row, plugin) in self.enabled_plugins() {
+            let has_code = matches!(plugin.name.as_str(), "pre-function" | "post-function");
+            if !has_code || plugin.route.is_none() && plugin.service.is_none() {
                 continue;
-            };
+            }
             for phase in ["certificate", "rewrite"] {
                 if plugin.config[phase].get(0).is_some() {
                     let problem = format!("has code in config.{phase} that never runs");

@@ -434,17 +434,18 @@ impl LuaWorker {
         x: &mut Exchange,
         owner: &LuaOwner,
     ) -> Result<LuaProgress, String> {
-        let tables = self.tables(x).cloned();
-        if call.is_started {
+        let arguments = if call.is_started {
             self.prepare(call.phase, &call.code.plugin, x)
                 .map_err(|error| message(&error))?;
-        }
+            None
+        } else {
+            let code = &call.code.groups[call.phase as usize];
+            Some((code, self.tables(x).cloned()))
+        };
         limits::start(call.left);
-        let (result, wait) = enter(x, owner, call.phase, || match call.is_started {
-            true => call.thread.resume::<Value>(()),
-            false => call
-                .thread
-                .resume((&call.code.groups[call.phase as usize], tables)),
+        let (result, wait) = enter(x, owner, call.phase, || match arguments {
+            Some(arguments) => call.thread.resume::<Value>(arguments),
+            None => call.thread.resume(()),
         });
         if wait.is_some() {
             (call.left, call.is_started) = (limits::left(), true);

@@ -117,7 +117,7 @@ impl RunningNode for LocalNode {
     fn outdated(&self) -> Option<String> {
         if let Some(postgres) = &self.postgres {
             // A refused node stays ready: with a new password, all nodes are refused at once.
-            if let Some(error) = postgres.behind().or(postgres.refusal()) {
+            if let Some(error) = postgres.outdated() {
                 return Some(error.to_string());
             }
             if !postgres.has_caught_up() {
@@ -145,10 +145,7 @@ impl RunningNode for LocalNode {
 
     fn store_problem(&self) -> Option<String> {
         match &self.postgres {
-            Some(postgres) => {
-                let outdated = postgres.behind().or(postgres.refusal());
-                Some(outdated.or(postgres.problem())?.to_string())
-            }
+            Some(postgres) => Some(postgres.outdated().or(postgres.problem())?.to_string()),
             None => (!self.store.file_exists()).then(|| Readiness::NoStore.message().to_owned()),
         }
     }

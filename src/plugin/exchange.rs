@@ -195,7 +195,7 @@ pub struct UpstreamRequest {
     /// Whether the result says nothing about the upstream's health: the client's upload was slow or
     /// broken, or the gateway was out of resources.
     pub inconclusive: bool,
-    /// Whether the upstream broke off its response. Set before the log phase.
+    /// Whether the upstream aborted its response. Set before the log phase.
     pub has_aborted: bool,
 }
 

@@ -75,7 +75,7 @@
 //! ```
 //!
 //! Here, the release ends if at least 50 requests were sent to the new version within a minute, and
-//! a fifth of them failed. A request has failed if the upstream didn't respond in time, broke off
+//! a fifth of them failed. A request has failed if the upstream didn't respond in time, aborted
 //! its response, or responded with a status of 500 or higher other than 501 and 505. Requests of
 //! clients that chose the new version themselves don't count, nor do those with a broken or slow
 //! upload, as in `circuit-breaker`.
@@ -270,7 +270,7 @@ impl Plugin for Canary {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        // other requests can still fail while the body is sent
+        // failures count at once, successes when the body is complete
         if self.release.is_some() && has_upstream_failed(x) == Some(true) {
             self.log(x);
         }

@@ -120,7 +120,7 @@ fn get_half(node: &Node) {
 }
 
 #[test]
-fn responses_that_are_broken_off_open_a_circuit() {
+fn aborted_responses_open_a_circuit() {
     let upstream = crashing_upstream();
     let node = Node::with_route_to(&upstream, &[]);
     node.add_plugin("circuit-breaker", json!({"error_threshold": 1}));
@@ -129,7 +129,7 @@ fn responses_that_are_broken_off_open_a_circuit() {
 }
 
 #[test]
-fn responses_that_are_broken_off_end_a_release() {
+fn aborted_responses_end_a_release() {
     let (old, new) = (Upstream::start("old"), crashing_upstream());
     let node = Node::with_route_to(&old, &[]);
     let config = json!({"upstream_port": new.address.port(), "percentage": 100,

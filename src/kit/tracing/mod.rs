@@ -20,6 +20,7 @@ use schema::{Field, FieldType};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
+use uuid::Uuid;
 
 /// A format of tracing headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -84,18 +85,8 @@ pub struct IdText {
 impl IdText {
     /// The last digits of a number.
     fn hex(number: u128, length: u8) -> Self {
-        const ONES: u64 = u64::from_ne_bytes([1; 8]);
         let mut bytes = [0; 32];
-        for (at, digits) in bytes.as_chunks_mut::<8>().0.iter_mut().enumerate() {
-            // one of eight digits in each byte
-            let mut values = u64::from((number >> (96 - 32 * at)) as u32);
-            values = (values | values << 16) & 0x0000_ffff_0000_ffff;
-            values = (values | values << 8) & 0x00ff_00ff_00ff_00ff;
-            values = (values | values << 4) & (0x0f * ONES);
-            let letters = ((values + 6 * ONES) >> 4) & ONES;
-            let text = values + u64::from(b'0') * ONES + letters * u64::from(b'a' - b'9' - 1);
-            *digits = text.to_be_bytes();
-        }
+        Uuid::from_u128(number).as_simple().encode_lower(&mut bytes);
         Self { bytes, length }
     }
 

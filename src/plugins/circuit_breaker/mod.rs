@@ -27,7 +27,7 @@
 //! Without a percentage, a single failure in the trial opens the circuit again.
 //!
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
-//! It also fails if the upstream breaks off its response, except in a trial, which only waits for
+//! It also fails if the upstream aborts its response, except in a trial, which only waits for
 //! the headers. A stream that is idle for longer than `read_timeout` hasn't failed.
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
@@ -179,8 +179,7 @@ impl Plugin for CircuitBreaker {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        // Other requests can still fail while the body is sent. A trial can't wait for the end of a
-        // stream.
+        // Successes count when the body is complete, except in a trial: a stream may never end.
         let is_trial = self.permit.get(x).is_some_and(|permit| permit.is_trial());
         if is_trial || has_upstream_failed(x) == Some(true) {
             self.log(x);

@@ -63,8 +63,13 @@ impl PostgresHealth {
     }
 
     /// Why PostgreSQL refuses this node, while others may make changes. This outlasts outages.
-    pub fn refusal(&self) -> Option<PostgresError> {
+    fn refusal(&self) -> Option<PostgresError> {
         self.refusal.lock().clone()
+    }
+
+    /// Why the node may lack changes of others, although the server responds.
+    pub fn outdated(&self) -> Option<PostgresError> {
+        self.behind().or_else(|| self.refusal())
     }
 
     /// The node has failed to look for changes.

@@ -242,7 +242,7 @@ async fn exchange<H: RequestHandler>(
         handler.filter_unless_streamed(&mut x, sends_body);
         let body = std::mem::take(&mut x.response.body);
         if let Body::Bytes(bytes) = &body
-            && has_body(head, x.response.status)
+            && sends_body
         {
             x.size.response_body = bytes.len() as u64;
         }
