@@ -98,7 +98,7 @@ pub enum ExchangeEnd {
     ClientGone,
     /// The response ended early: after a timeout, a broken upload or a failed body filter.
     Truncated,
-    /// The upstream aborted its response.
+    /// The upstream aborted its response, or sent less than it announced.
     UpstreamGone,
 }
 

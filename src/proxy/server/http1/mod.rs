@@ -353,7 +353,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             match io.poll_send(cx) {
                 Poll::Ready(Err(_)) => return Poll::Ready(ExchangeEnd::ClientGone),
                 Poll::Ready(Ok(())) if broken.is_some() || sender.is_incomplete() => {
-                    return Poll::Ready(broken.unwrap_or(ExchangeEnd::Truncated));
+                    return Poll::Ready(broken.unwrap_or(ExchangeEnd::UpstreamGone));
                 }
                 Poll::Ready(Ok(())) if sender.ended => {
                     return Poll::Ready(ExchangeEnd::Complete);

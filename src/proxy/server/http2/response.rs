@@ -188,7 +188,7 @@ impl StreamWriter<'_> {
                 *left -= chunk.len() as u64;
             }
             if last && left.is_some_and(|left| left > 0) {
-                return self.broken(ExchangeEnd::Truncated).await;
+                return self.broken(ExchangeEnd::UpstreamGone).await;
             }
             let trailers = match &mut body {
                 Body::Stream(source) if last => source.trailers().map(|fields| fields_of(&fields)),
