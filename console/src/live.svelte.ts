@@ -71,8 +71,9 @@ export async function loadHealth(): Promise<void> {
     (alert) => alert.rule !== "lag" || !lost.some((member) => member.id === alert.entity.id),
   );
   const found: Problem[] = [
-    ...lost.map(ofNode),
     ...others.map(ofAlert),
+    // after failing requests, as the other nodes take over
+    ...lost.map(ofNode),
     ...(status.unusable_plugins ?? []).map(ofPlugin),
   ];
   health.problems = found.sort((a, b) => a.is.localeCompare(b.is));

@@ -243,6 +243,9 @@ fn same(field: &Field, before: &Value, after: &Value) -> bool {
             }
             counts.values().all(|count| *count == 0)
         }
+        (_, Value::Array(tags), Value::Null) | (_, Value::Null, Value::Array(tags)) => {
+            field.name == "tags" && tags.is_empty()
+        }
         // Lua can't tell an empty list from an empty map
         (_, Value::Array(list), Value::Object(map))
         | (_, Value::Object(map), Value::Array(list)) => list.is_empty() && map.is_empty(),

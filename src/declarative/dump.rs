@@ -15,6 +15,15 @@ use crate::entities::ENTITIES;
 /// The groups of a consumer, which decK calls `groups`.
 const MEMBERSHIPS: &str = "consumer_group_consumers";
 
+/// decK doesn't accept other entities within these, except SNIs.
+const WITHOUT_CHILDREN: [&str; 3] = ["certificates", "ca_certificates", "key_sets"];
+
+/// Fields that decK needs even if they have their default or could be derived.
+const ALWAYS_WRITTEN: [(&str, &str); 2] = [
+    ("jwt_secrets", "algorithm"),
+    ("mtls_auth_credentials", "id"),
+];
+
 /// Options of a dump.
 #[derive(Clone, Copy, Default)]
 pub struct DumpOptions<'a> {
@@ -77,7 +86,7 @@ impl DumpWriter<'_> {
         let body = row.indexed();
         let mut parents = row.schema.record.foreign_keys().filter_map(|(field, to)| {
             let id = body.get(field.name)?.get("id")?.as_str()?.parse().ok()?;
-            Some((to, id))
+            (row.schema.name == "snis" || !WITHOUT_CHILDREN.contains(&to)).then_some((to, id))
         });
         if row.schema.name == MEMBERSHIPS {
             // decK lists the groups of consumers
@@ -93,6 +102,12 @@ impl DumpWriter<'_> {
 
     fn entity(&self, row: &Row, nested_by: Option<&str>) -> Value {
         let (schema, mut body) = (row.schema, row.object());
+        let always = ALWAYS_WRITTEN
+            .iter()
+            .filter(|(entity, _)| *entity == schema.name);
+        let always: Object = always
+            .filter_map(|(_, field)| Some(((*field).to_owned(), body.get(*field)?.clone())))
+            .collect();
         let is_named = schema
             .endpoint_key
             .is_some_and(|key| body.get(key).is_some_and(Value::is_string));
@@ -111,11 +126,15 @@ impl DumpWriter<'_> {
         if is_unique && !self.options.ids && !self.has_passwords(row) {
             body.remove("id");
         }
+        body.extend(always);
         for (field, to) in schema.record.foreign_keys() {
             let id = body.get(field.name).and_then(|key| key.get("id")?.as_str());
             match id.map(str::to_owned) {
                 Some(_) if nested_by == Some(field.name) => drop(body.remove(field.name)),
-                Some(id) => drop(body.insert(field.name.to_owned(), self.name(to, id))),
+                Some(id) => {
+                    let reference = self.reference(schema, to, id);
+                    body.insert(field.name.to_owned(), reference);
+                }
                 None => {}
             }
         }
@@ -164,6 +183,17 @@ impl DumpWriter<'_> {
         json!({"name": self.name("consumer_groups", id.unwrap_or_default().to_owned())})
     }
 
+    /// A foreign key as decK writes it: a string in plugins and services, and otherwise an object.
+    fn reference(&self, from: &EntitySchema, entity: &str, id: String) -> Value {
+        let name = self.name(entity, id.clone());
+        let key = crate::entities::entity(entity).and_then(|schema| schema.endpoint_key);
+        match key {
+            _ if matches!(from.name, "plugins" | "services") => name,
+            Some(key) if name != id => json!({key: name}),
+            _ => json!({"id": id}),
+        }
+    }
+
     /// The name of a row, or else its ID.
     fn name(&self, entity: &str, id: String) -> Value {
         let row = id.parse().ok().and_then(|id| self.catalog.get(entity, &id));
@@ -195,6 +225,16 @@ fn remove_defaults(record: &RecordSchema, config: Option<&RecordSchema>, body: &
             (Some(inside), Value::Object(fields)) => {
                 remove_defaults(inside, None, fields);
                 fields.is_empty()
+            }
+            (_, Value::Array(list)) if field.default.as_ref() != Some(&list.as_slice().into()) => {
+                if let FieldKind::Array(of) | FieldKind::Set(of) = &field.kind
+                    && let FieldKind::Record(inside) = of.kind
+                {
+                    for item in list.iter_mut().filter_map(Value::as_object_mut) {
+                        remove_defaults(inside, None, item);
+                    }
+                }
+                false
             }
             (_, Value::Null) => field.default.as_ref().is_none_or(Value::is_null),
             (_, value) => field.default.as_ref() == Some(value),

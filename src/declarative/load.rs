@@ -42,10 +42,6 @@ pub(super) fn load_tree(
     tree: Tree,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
-    let context = &ValidationContext {
-        transform: tree.transform,
-        ..*context
-    };
     let names = DocumentIds::of(&tree.items);
     let (mut checked, mut errors) = (Vec::with_capacity(tree.items.len()), 0);
     for at in 0..tree.items.len() {
@@ -73,7 +69,10 @@ pub(super) fn load_tree(
         return Err(conflicts(&tree, &names, &checked, twice));
     }
     Ok(Document {
-        warnings: ignored(&tree, &checked),
+        warnings: ignored(&tree, &checked)
+            .into_iter()
+            .chain(hashes_as_passwords(&tree))
+            .collect(),
         is_export: !tree.transform,
         secrets: HashMap::new(),
         rows: rows(checked),
@@ -95,6 +94,23 @@ fn ignored(tree: &Tree, checked: &[CheckedEntity]) -> Vec<String> {
         format!("'{field}' of {count} {entity} has no effect here and is ignored")
     });
     lists.chain(fields).collect()
+}
+
+/// A warning about passwords that are probably hashes from another gateway.
+fn hashes_as_passwords(tree: &Tree) -> Option<String> {
+    let hashed_now = tree.items.iter().filter(|item| {
+        tree.transform && item.entity.name == "basicauth_credentials" && !item.has_stored_hash
+    });
+    let count = hashed_now
+        .filter_map(|item| item.input.get("password")?.as_str())
+        .filter(|password| password.len() == 40 && password.bytes().all(|b| b.is_ascii_hexdigit()))
+        .count();
+    (count > 0).then(|| {
+        format!(
+            "'password' of {count} basicauth_credentials looks like a hash from a dump, but is \
+             used as the password. To keep hashes, write the consumers' IDs and `_transform: false`"
+        )
+    })
 }
 
 /// The ID that each entity will have.
@@ -120,10 +136,7 @@ impl DocumentIds {
             by_key: HashMap::new(),
         };
         // an entity may have got its ID when it had the name or the content of another one
-        let written: HashSet<_> = items
-            .iter()
-            .filter_map(|item| Some((item.entity.name, written_id(item)?)))
-            .collect();
+        let written = written_ids(items);
         let mut same_content = HashMap::new();
         for (at, item) in items.iter().enumerate() {
             let parent = item
@@ -167,8 +180,16 @@ impl DocumentIds {
 }
 
 /// The ID in the document.
-pub(super) fn written_id(item: &DocumentEntity) -> Option<Uuid> {
+fn written_id(item: &DocumentEntity) -> Option<Uuid> {
     item.input.get("id")?.as_str()?.parse().ok()
+}
+
+/// The IDs that are written in a document, with their entities.
+pub(super) fn written_ids(items: &[DocumentEntity]) -> HashSet<(&'static str, Uuid)> {
+    let ids = items
+        .iter()
+        .map(|item| Some((item.entity.name, written_id(item)?)));
+    ids.flatten().collect()
 }
 
 /// The entity's endpoint key, if it is unique.
@@ -243,6 +264,10 @@ fn check(
     context: &ValidationContext,
 ) -> CheckedEntity {
     let item = &tree.items[at];
+    let context = &ValidationContext {
+        transform: tree.transform && !item.has_stored_hash,
+        ..*context
+    };
     let mut input = item.input.clone();
     let (ignored, mut wrong) = remove_enterprise_fields(item.entity, &mut input);
     wrong.merge(Violations(item.problems.clone(), Vec::new()));

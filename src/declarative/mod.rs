@@ -58,8 +58,8 @@ pub struct Document {
     pub warnings: Vec<String>,
     /// Whether it was exported, by this program or Kong, and not written by hand.
     pub is_export: bool,
-    /// The passwords and the like of rows that only have their hashes, by entity and ID. Only from
-    /// [`load_onto`].
+    /// The passwords and the like of rows that only have their hashes, by entity and ID. Null if
+    /// the document has the stored hash. Only from [`load_onto`].
     pub secrets: HashMap<(&'static str, Uuid), Object>,
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::error::DeclarativeError;
-use super::load::{document_of, ids, load_tree, written_id};
+use super::load::{document_of, ids, load_tree, written_ids};
 use super::problem::NAMES;
 use super::tree::{DocumentEntity, Tree};
 use super::{Document, source_lines};
@@ -45,7 +45,7 @@ fn load_tree_onto(
     present: &Catalog,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
-    let secrets: Vec<Object> = match tree.transform {
+    let mut secrets: Vec<Object> = match tree.transform {
         true => tree.items.iter().map(hashed_secrets).collect(),
         false => Vec::new(),
     };
@@ -53,10 +53,17 @@ fn load_tree_onto(
         present,
         context,
         ids: HashMap::new(),
-        used: tree.items.iter().filter_map(written_id).collect(),
+        used: written_ids(&tree.items),
     };
     for at in 0..tree.items.len() {
         known.recognize(&mut tree.items, at);
+    }
+    for (item, secrets) in tree.items.iter().zip(&mut secrets) {
+        if item.has_stored_hash {
+            secrets
+                .values_mut()
+                .for_each(|secret| *secret = Value::Null);
+        }
     }
     let referenced = known.add_referenced(&mut tree.items);
     let entities = tree.items.iter().map(|item| item.entity.name);
@@ -84,8 +91,21 @@ fn hashed_secrets(item: &DocumentEntity) -> Object {
     let secrets = fields.filter(|field| is_secret(item.entity, field));
     let secrets = secrets.filter_map(|field| item.input.get_key_value(*field));
     secrets
+        .filter(|(_, secret)| !secret.is_null())
         .map(|(field, secret)| (field.clone(), secret.clone()))
         .collect()
+}
+
+/// Whether an entity has the hash of a stored row in place of its secret, and would hash it again.
+fn has_stored_hash(item: &DocumentEntity, stored: &Object) -> bool {
+    hashed_secrets(item).iter().any(|(field, secret)| {
+        stored.get(field) == Some(secret) && {
+            let mut again = stored.clone();
+            let mut transforms = item.entity.transforms.iter();
+            transforms.all(|transform| (transform.apply)(&mut again).is_ok())
+                && again.get(field) != Some(secret)
+        }
+    })
 }
 
 fn is_secret(entity: &EntitySchema, field: &str) -> bool {
@@ -115,7 +135,7 @@ struct KnownEntities<'a> {
     /// The document's entities by their names, with their IDs if they are present.
     ids: HashMap<(&'static str, String), Option<Uuid>>,
     /// IDs of the document's entities. Each row is only one of them.
-    used: HashSet<Uuid>,
+    used: HashSet<(&'static str, Uuid)>,
 }
 
 impl KnownEntities<'_> {
@@ -125,13 +145,14 @@ impl KnownEntities<'_> {
         let item = &mut items[at];
         let row = self.find(item, &parents).cloned();
         if let Some(row) = &row {
-            self.used.insert(row.id);
+            self.used.insert((row.schema.name, row.id));
             item.input
                 .insert("id".to_owned(), row.id.to_string().into());
             let body = row.object();
             let subschema = validate::find_subschema(item.entity, &item.input, self.context);
             let config = subschema.ok().flatten().and_then(|found| found.config);
             keep_generated(item.entity.record, config, &mut item.input, &body);
+            item.has_stored_hash = has_stored_hash(item, &body);
             if let Some(keep_hash) = item.entity.keep_hash {
                 keep_hash(&mut item.input, &body);
             }
@@ -141,6 +162,10 @@ impl KnownEntities<'_> {
             let key = (item.entity.name, name.to_owned());
             self.ids.insert(key, row.map(|row| row.id));
         }
+    }
+
+    fn is_used(&self, row: &Row) -> bool {
+        self.used.contains(&(row.schema.name, row.id))
     }
 
     /// The foreign keys of an entity, as rows have them. Those to new entities are missing.
@@ -194,7 +219,7 @@ impl KnownEntities<'_> {
         for (field, value) in texts {
             if entity.record.get(field).is_some_and(|field| field.unique)
                 && let Some(row) = self.present.find(entity.name, field, value)
-                && !self.used.contains(&row.id)
+                && !self.is_used(row)
             {
                 return Some(row);
             }
@@ -202,7 +227,7 @@ impl KnownEntities<'_> {
         if entity.cache_key.len() > 1 {
             let key = compound(item, parents)?;
             let row = self.present.find_compound(entity.name, &key);
-            return row.filter(|row| !self.used.contains(&row.id));
+            return row.filter(|row| !self.is_used(row));
         }
         let is_named = entity
             .endpoint_key
@@ -211,18 +236,12 @@ impl KnownEntities<'_> {
             return None;
         }
         let mut rows = self.present.rows(entity.name);
-        rows.find(|row| !self.used.contains(&row.id) && contains(&row.object(), input, parents))
+        rows.find(|row| !self.is_used(row) && contains(&row.object(), input, parents))
     }
 
     /// Adds the present entities that the document refers to, but doesn't contain. Returns them.
     fn add_referenced(&self, items: &mut Vec<DocumentEntity>) -> HashSet<(&'static str, Uuid)> {
-        let mut written: HashSet<(&str, Uuid)> = items
-            .iter()
-            .filter_map(|item| {
-                let id = item.input.get("id")?.as_str()?.parse().ok()?;
-                Some((item.entity.name, id))
-            })
-            .collect();
+        let mut written = written_ids(items);
         let mut added = Vec::new();
         for item in &*items {
             for (field, to) in item.entity.record.foreign_keys() {
@@ -261,6 +280,7 @@ impl KnownEntities<'_> {
                 problems: Object::new(),
                 parent: None,
                 path: Vec::new(),
+                has_stored_hash: false,
             }
         }));
         referenced
@@ -350,8 +370,7 @@ fn has_generated(record: &RecordSchema) -> bool {
 /// The name of an entity's kind and its own name, for messages: `service 'payments'`.
 pub fn label(row: &Row, catalog: &Catalog) -> String {
     let body = row.object();
-    let kind = row.schema.name.strip_suffix('s').unwrap_or(row.schema.name);
-    let kind = kind.replace('_', " ");
+    let kind = row.schema.noun();
     let own = NAMES.iter().find_map(|field| body.get(*field)?.as_str());
     let mut text = match own {
         Some(own) => format!("{kind} '{own}'"),
@@ -363,7 +382,7 @@ pub fn label(row: &Row, catalog: &Catalog) -> String {
         .foreign_keys()
         .filter_map(|(field, to)| {
             let id = body.get(field.name)?.get("id")?.as_str()?.parse().ok()?;
-            Some(parent_label(to, catalog.get(to, &id)?, id))
+            Some(parent_label(catalog.get(to, &id)?, id))
         })
         .collect();
     if !of.is_empty() && row.schema.name != "routes" {
@@ -372,9 +391,9 @@ pub fn label(row: &Row, catalog: &Catalog) -> String {
     text
 }
 
-fn parent_label(entity: &str, row: &Row, id: Uuid) -> String {
+fn parent_label(row: &Row, id: Uuid) -> String {
     let body = row.object();
-    let kind = entity.strip_suffix('s').unwrap_or(entity).replace('_', " ");
+    let kind = row.schema.noun();
     let name = row
         .schema
         .endpoint_key

@@ -66,6 +66,8 @@ pub struct DocumentEntity {
     /// The parent entity, and the foreign key that refers to it.
     pub parent: Option<(usize, &'static str)>,
     pub path: EntityPosition,
+    /// Whether its password is the hash that is stored already, as in decK's dumps.
+    pub has_stored_hash: bool,
 }
 
 impl Tree {
@@ -205,6 +207,7 @@ impl Tree {
             problems: Object::new(),
             parent,
             path: path.clone(),
+            has_stored_hash: false,
         });
         for (child, key, list) in nested {
             self.read_list(child, list, Some((at, key)), &path, &mut problems);

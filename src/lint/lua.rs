@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use regex::Regex;
-use schema::{Field, FieldKind, Reach, Value};
+use schema::{Reach, Value};
 
 use super::{FindingLevel, Linter};
 use crate::plugins;
@@ -16,11 +16,12 @@ impl Linter<'_> {
                 continue;
             };
             let mut modules = BTreeSet::new();
-            find_modules(
-                &Field::record((kind.config)()),
-                &plugin.config,
-                &mut modules,
-            );
+            (kind.config)().walk(&plugin.config, "", &mut |field, _, value| {
+                // fields with code reach all services
+                if field.reach.of(value) == Some(Reach::AllServices) {
+                    find_in_code(value, &mut modules);
+                }
+            });
             modules.retain(|module| !allowed.contains(module));
             for module in modules {
                 let problem = format!("requires '{module}', which the sandbox doesn't allow");
@@ -35,28 +36,7 @@ impl Linter<'_> {
     }
 }
 
-/// Adds the modules that are required in a value. Fields with code reach all services.
-fn find_modules(field: &Field, value: &Value, modules: &mut BTreeSet<String>) {
-    if field.reach.of(value) == Some(Reach::AllServices) {
-        return find_in_code(value, modules);
-    }
-    match (&field.kind, value) {
-        (FieldKind::Record(record), Value::Object(_)) => {
-            for field in &record.fields {
-                find_modules(field, &value[field.name], modules);
-            }
-        }
-        (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
-            list.iter().for_each(|item| find_modules(of, item, modules));
-        }
-        (FieldKind::Map { values: of, .. }, Value::Object(map)) => {
-            map.values()
-                .for_each(|item| find_modules(of, item, modules));
-        }
-        _ => {}
-    }
-}
-
+/// Adds the modules that code requires.
 fn find_in_code(code: &Value, modules: &mut BTreeSet<String>) {
     // comments and strings match too, so that what is in them is skipped
     static REQUIRE: LazyLock<Regex> = LazyLock::new(|| {

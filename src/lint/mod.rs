@@ -98,7 +98,6 @@ pub fn lint(
     }
     if coverage.has_all_entities {
         linter.missing_entities();
-        linter.missing_upstreams();
     }
     linter.code_that_never_runs();
     if let Some(allowed) = lua_modules {

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use schema::{FieldKind, Reach, Value};
+use schema::Reach;
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
@@ -40,61 +40,22 @@ impl Linter<'_> {
             let Some(kind) = plugins::plugin(&plugin.name) else {
                 continue;
             };
-            for field in &(kind.config)().fields {
-                let value = &plugin.config[field.name];
-                let (rule, values) = match (&field.kind, value) {
-                    (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
-                        (of.reach, list.as_slice())
-                    }
-                    _ => (field.reach, std::slice::from_ref(value)),
-                };
-                for value in values {
-                    if let Some(Reach::Entity(entity)) = rule.of(value)
-                        && let Some(name) = value.as_str()
-                        && !is_reference(name)
-                        && !self.has_entity(entity, name)
-                    {
-                        let problem = format!(
-                            "has '{name}' in config.{}, which is not one of the {entity}",
-                            field.name
-                        );
-                        let fix = "correct the value, or create the entity";
-                        self.add(
-                            (FindingLevel::Error, "missing-entity"),
-                            row,
-                            [&problem, "requests that need it fail", fix],
-                        );
-                    }
-                }
-            }
-        }
-    }
-
-    /// Rules of `route-by-header` for upstreams that don't exist.
-    pub(super) fn missing_upstreams(&mut self) {
-        for (row, plugin) in self.enabled_plugins() {
-            if plugin.name != "route-by-header" {
-                continue;
-            }
-            let rules = plugin.config["rules"].as_array().into_iter().flatten();
-            for name in rules.filter_map(|rule| rule["upstream_name"].as_str()) {
-                if self
-                    .snapshot
-                    .catalog
-                    .find("upstreams", "name", name)
-                    .is_none()
+            (kind.config)().walk(&plugin.config, "config.", &mut |field, path, value| {
+                if let Some(Reach::Entity(entity)) = field.reach.of(value)
+                    && let Some(name) = value.as_str()
+                    && !is_reference(name)
+                    && !self.has_entity(entity, name)
                 {
                     let problem =
-                        format!("has '{name}' in config.rules, which is not one of the upstreams");
-                    let reason = "the response is 503 for requests that match the rule";
-                    let fix = "correct upstream_name, or create the upstream";
+                        format!("has '{name}' in {path}, which is not one of the {entity}");
+                    let fix = "correct the value, or create the entity";
                     self.add(
                         (FindingLevel::Error, "missing-entity"),
                         row,
-                        [&problem, reason, fix],
+                        [&problem, "requests that need it fail", fix],
                     );
                 }
-            }
+            });
         }
     }
 

@@ -89,8 +89,13 @@ impl PhaseCode {
 
     /// The phases that the plugin needs.
     pub fn phases(&self) -> Phases {
+        Self::needed_for(self.phases)
+    }
+
+    /// The phases that a plugin needs if it has code for these.
+    pub fn needed_for(code: Phases) -> Phases {
         // headers that code sets before there is a response are added by the header filter
-        self.phases.or(Phases::HEADER_FILTER)
+        code.or(Phases::HEADER_FILTER)
     }
 
     fn has(&self, phase: LuaPhase) -> bool {

@@ -62,7 +62,7 @@ pub struct Config {
 #[derive(Clone, Debug, Deserialize, Record)]
 struct HeaderRule {
     /// Name of the upstream.
-    #[field(names_upstream)]
+    #[field(names_entity("upstreams"))]
     upstream_name: String,
     /// Headers and the values that they must have.
     #[field(len_min(1))]

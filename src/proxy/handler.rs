@@ -96,23 +96,23 @@ pub enum ExchangeEnd {
     Complete,
     /// The client closed the connection.
     ClientGone,
-    /// The response ended early: after a timeout, a broken upload or a failed body filter.
+    /// The response ended early: after a timeout or a failed body filter, or because of the client.
     Truncated,
     /// The upstream aborted its response, or sent less than it announced.
     UpstreamGone,
 }
 
-/// The error of a response's body that ends while the client is still uploading, so that the client
-/// may have caused it.
+/// The error of a response's body if the client may have caused it: the client is still uploading,
+/// or has read so slowly that the upstream had to wait.
 #[derive(Debug, thiserror::Error)]
-#[error("the request was not sent completely")]
-pub struct UnfinishedUpload;
+#[error("the upstream had to wait for the client")]
+pub struct HeldUpByClient;
 
 impl ExchangeEnd {
     /// After this error in the response's body.
     pub fn after(error: &BodyError) -> Self {
         match error {
-            BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<UnfinishedUpload>()) => {
+            BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<HeldUpByClient>()) => {
                 Self::Truncated
             }
             BodyError::Incomplete | BodyError::Malformed(_) | BodyError::Io(_) => {

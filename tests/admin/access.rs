@@ -215,6 +215,7 @@ fn operators_can_not_give_themselves_rights() {
         .expect(201);
     ops.send("POST", "/plugins", json!({"name": "key-auth"}))
         .expect(201);
+    ops.get("/consumers/anna/plugins").expect(200);
 
     let more = json!({"roles": "super-admin"});
     for (method, path, body) in [

@@ -12,7 +12,8 @@ fn of_concurrent_changes_with_the_same_etag_only_one_is_made() {
     let cluster = Cluster::start(3);
     let first = &cluster.nodes[0].admin;
     first.add("/services", json!({"name": "s", "host": "h"}));
-    for round in 1..=10 {
+    let mut checked = 0;
+    for round in 1..=100 {
         cluster.meet();
         let read = first.get("/services/s");
         let headers = [
@@ -41,5 +42,10 @@ fn of_concurrent_changes_with_the_same_etag_only_one_is_made() {
         let mut statuses: Vec<u16> = responses.iter().map(|r| r.status).collect();
         statuses.sort_unstable();
         assert_eq!(statuses, [200, 412, 412], "round {round}");
+        checked += 1;
+        if checked == 10 {
+            return;
+        }
     }
+    panic!("all nodes responded in only {checked} rounds");
 }

@@ -205,6 +205,62 @@ fn passwords_and_tokens_survive_a_sync() {
 }
 
 #[test]
+fn the_hashes_in_a_dump_of_deck_are_not_taken_for_passwords() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let prefix = node.prefix_text();
+    let sync = |text: &str| {
+        let (code, text) = run(&["config", "sync", &folder.write("a.yml", text), "-p", prefix]);
+        assert_eq!(code, 0, "{text}");
+        text
+    };
+    sync(LOGINS);
+    let stored = node.admin.get("/basic-auths/anna").expect(200);
+    let hash = stored["password"].as_str().expect("a hash");
+    let dump = LOGINS.replace("sesame", &format!("'{hash}'"));
+    assert_eq!(sync(&dump).trim(), "No differences.");
+    for changed in [
+        &dump.replace("anna, password", "anna, tags: [a], password"),
+        &dump,
+    ] {
+        let text = sync(changed);
+        assert!(text.contains("1 to update"), "{text}");
+        assert_eq!(logins(&node, hash), [200, 401]);
+    }
+    let (_, text) = run(&["config", "lint", &folder.path("a.yml")]);
+    assert!(text.contains("looks like a hash"), "{text}");
+}
+
+#[test]
+fn a_dump_has_the_structure_that_deck_expects() {
+    let node = Node::start(&[]);
+    let pair = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
+    let (cert, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
+    let id = node
+        .admin
+        .add("/certificates", json!({"cert": cert, "key": key}))["id"]
+        .clone();
+    // entities of different kinds can have the same ID
+    let service = json!({"id": id, "name": "s", "url": "https://s.test", "tags": [],
+        "client_certificate": {"id": id}});
+    node.admin.add("/services", service);
+    let upstream = json!({"name": "u", "client_certificate": {"id": id}});
+    node.admin.add("/upstreams", upstream);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin.add("/consumers/anna/jwt", json!({}));
+
+    let (folder, prefix) = (Folder::create(), node.prefix_text());
+    let file = folder.path("dump.json");
+    let (code, text) = run(&["config", "dump", "--json", "-p", prefix, "-o", &file]);
+    assert_eq!(code, 0, "{text}");
+    let dump: serde_json::Value = serde_json::from_str(&folder.read("dump.json")).expect("JSON");
+    assert_eq!(dump["services"][0]["client_certificate"], id);
+    assert_eq!(dump["upstreams"][0]["client_certificate"]["id"], id);
+    assert_eq!(dump["consumers"][0]["jwt_secrets"][0]["algorithm"], "HS256");
+    let (_, text) = run(&["config", "diff", &file, "-p", prefix]);
+    assert_eq!(text.trim(), "No differences.");
+}
+
+#[test]
 fn tags_say_which_entities_belong_to_a_file() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let text = "_format_version: '3.0'\n_info: {select_tags: [team-a]}\nservices:\n- {name: a, \

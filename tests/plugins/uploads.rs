@@ -1,4 +1,4 @@
-//! Slow and broken uploads say nothing about an upstream's health, unlike broken responses.
+//! Slow clients and broken uploads say nothing about an upstream's health, unlike broken responses.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener};
@@ -139,4 +139,32 @@ fn aborted_responses_end_a_release() {
     wait_for("the rollback", || {
         node.admin.get("/canaries").expect(200)["data"][0]["rolled_back"] == true
     });
+}
+
+#[test]
+fn an_upstream_that_stops_waiting_for_a_slow_reader_has_not_failed() {
+    let (gave_up, has_given_up) = std::sync::mpsc::channel();
+    let upstream = Upstream::serve(move |_, connection| {
+        connection.send("HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n");
+        let mut stream = connection.stream();
+        stream.set_write_timeout(Some(Duration::from_millis(1200)))?;
+        while stream.write_all(&[0; 65_536]).is_ok() {}
+        gave_up.send(()).expect("the test waits");
+        connection.stream().shutdown(Shutdown::Both)
+    });
+    let old = Upstream::start("old");
+    let node = Node::with_route_to(&old, &[]);
+    let config = json!({"upstream_port": upstream.address.port(), "percentage": 100,
+        "rollback_error_percentage": 100, "rollback_minimum_requests": 1});
+    node.add_plugin("canary", config);
+    let mut client = node.proxy.connect();
+    client.send("GET /large HTTP/1.1\r\nHost: a\r\n\r\n");
+    has_given_up.recv().expect("the upstream is running");
+    client.rest();
+    let mut canary = json!(null);
+    wait_for("the result", || {
+        canary = node.admin.get("/canaries").expect(200)["data"][0].clone();
+        canary["requests"] == 1
+    });
+    assert_eq!(canary["failures"], 0);
 }

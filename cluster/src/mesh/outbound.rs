@@ -27,7 +27,7 @@ const SILENCE: Duration = Duration::from_secs(4);
 const MIN_WAIT: Duration = Duration::from_millis(100);
 /// Short, so that connections recover soon after a network failure. Attempts cost almost nothing.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// How often to try connecting to a peer whose own connection is used.
+/// How often to try the advertised address of a peer that is connected in another way.
 const DIAL_AGAIN: Duration = Duration::from_secs(10);
 
 type FrameQueue = mpsc::Receiver<Vec<u8>>;
@@ -82,8 +82,13 @@ pub(super) async fn maintain_connection(
             let end = loop {
                 match connection {
                     PeerConnection::Outgoing(stream) => {
-                        break run_outgoing(&shared, node, stream, &mut queue, &pending_bytes)
-                            .await;
+                        let run = run_outgoing(&shared, node, stream, &mut queue, &pending_bytes);
+                        break tokio::select! {
+                            end = run => end.map_err(|error| error.to_string()),
+                            () = until_advertised_works(&shared, node) => {
+                                Err("its advertised address works again".to_owned())
+                            }
+                        };
                     }
                     PeerConnection::Incoming(incoming) => {
                         match use_incoming(&shared, node, incoming, &mut queue, &pending_bytes)
@@ -96,10 +101,8 @@ pub(super) async fn maintain_connection(
                 }
             };
             set_connected(&shared, node, &pending_bytes, false);
-            let reason = end.err().map_or_else(
-                || "connection closed by the other node".to_owned(),
-                |error| error.to_string(),
-            );
+            let reason = end.err();
+            let reason = reason.unwrap_or_else(|| "connection closed by the other node".to_owned());
             tracing::info!(%node, reason, "connection to peer lost");
             if shared.events.send(MeshEvent::Down(node)).await.is_err() {
                 return;
@@ -158,11 +161,36 @@ async fn dial(shared: &MeshState, node: NodeId) -> Result<Box<dyn MeshStream>, S
         .flatten()
     {
         Ok(stream) => {
-            peers::note_reachability(shared, node, Some((error, Some(found.to_string()))));
+            // the same address may just have started to work
+            let instead = Some(found.to_string()).filter(|found| *found != advertise);
+            peers::note_reachability(shared, node, instead.map(|found| (error, Some(found))));
             Ok(stream)
         }
         Err(_) => Err(error),
     }
+}
+
+/// Waits until a peer that is connected at its seed address can be reached at its advertised one.
+/// Never returns for other peers.
+async fn until_advertised_works(shared: &MeshState, node: NodeId) {
+    loop {
+        wait_to_dial_again().await;
+        let advertise = lock(&shared.peers)
+            .get(&node)
+            .filter(|peer| peer.unreachable.is_some())
+            .map(|peer| peer.advertise.clone());
+        let Some(advertise) = advertise else {
+            return std::future::pending().await;
+        };
+        if let Ok(Ok(_)) = timeout(HANDSHAKE, dial_advertised(shared, node, &advertise)).await {
+            return;
+        }
+    }
+}
+
+async fn wait_to_dial_again() {
+    let jitter = rand::rng().random_range(0.5..1.5);
+    tokio::time::sleep(DIAL_AGAIN.mul_f64(jitter)).await;
 }
 
 async fn dial_advertised(
@@ -227,8 +255,7 @@ async fn use_incoming(
     };
     let dialed = async {
         loop {
-            let jitter = rand::rng().random_range(0.5..1.5);
-            tokio::time::sleep(DIAL_AGAIN.mul_f64(jitter)).await;
+            wait_to_dial_again().await;
             if let Ok(stream) = dial(shared, node).await {
                 return stream;
             }

@@ -33,7 +33,7 @@ pub(super) struct PeerLink {
     /// Notified to connect immediately, when something was heard from the peer.
     pub wake: Arc<Notify>,
     /// Why it cannot be reached at its advertised address, and what is used instead.
-    unreachable: Option<(String, Option<String>)>,
+    pub unreachable: Option<(String, Option<String>)>,
     /// The peer cannot connect to this node and uses the connection opened by this node.
     pub uses_our_connection: bool,
     /// When a message was last dropped, and why. Below it, the number since the start.

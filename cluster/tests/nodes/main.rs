@@ -440,6 +440,36 @@ async fn a_seed_with_a_wrong_advertised_address_is_reached_at_its_seed_address()
     );
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_advertised_address_that_starts_to_work_is_no_longer_reported() {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket
+        .bind(([127, 0, 0, 1], 0).into())
+        .expect("a free port");
+    let advertised = socket.local_addr().expect("an address").to_string();
+    let mut cloud = TestCluster::alone();
+    let seed = cloud.add_advertising(Some(&advertised)).await;
+    cloud.add_advertising(None).await;
+    cloud.until_live(1, 1).await;
+    let is_reported = async || {
+        let overview = cloud.nodes[1].handle.status().await.expect("a status");
+        overview.problems.contains_key(&cloud.nodes[seed].node)
+    };
+    until("the address is reported", is_reported).await;
+
+    let listener = socket.listen(16).expect("a listener");
+    let target = cloud.nodes[seed].seed_address();
+    tokio::spawn(async move {
+        while let Ok((mut from, _)) = listener.accept().await {
+            let mut to = tokio::net::TcpStream::connect(&target)
+                .await
+                .expect("the seed");
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    until("the address works", async || !is_reported().await).await;
+}
+
 fn cluster_time() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

@@ -185,6 +185,9 @@ pub fn value_length(bytes: &[u8]) -> usize {
         let found = (below | del.wrapping_sub(ONES) & !del) & HIGH;
         if found == 0 {
             at += 8;
+            if at == CHUNK {
+                at += valid_chunks(&bytes[at..]);
+            }
             continue;
         }
         at += found.trailing_zeros() as usize / 8;
@@ -197,6 +200,16 @@ pub fn value_length(bytes: &[u8]) -> usize {
         .iter()
         .position(|b| !has(*b, VALUE))
         .unwrap_or(bytes.len() - at)
+}
+
+/// Long values, such as tokens and cookies, are checked in chunks of this many bytes.
+const CHUNK: usize = 64;
+
+/// Length of the chunks at the start of `bytes` that are valid in a field value.
+#[inline(never)]
+fn valid_chunks(bytes: &[u8]) -> usize {
+    let (chunks, _) = bytes.as_chunks::<CHUNK>();
+    chunks.iter().take_while(|chunk| is_value(*chunk)).count() * CHUNK
 }
 
 /// `name ":" value` at the start of a slice. Offsets are relative to it.
@@ -339,6 +352,18 @@ mod tests {
     use super::{
         FieldLine, TOKEN, has, is_host, is_token, is_value, same, token_length, trim, value_length,
     };
+
+    #[test]
+    fn long_values_end_at_the_first_control_character() {
+        for end in 0..300 {
+            for control in [0, b'\r', b'\n', 0x7f] {
+                let mut bytes = [b'a'; 400];
+                bytes[100] = b'\t';
+                bytes[end] = control;
+                assert_eq!(value_length(&bytes), end);
+            }
+        }
+    }
 
     #[test]
     fn hosts() {

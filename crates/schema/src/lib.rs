@@ -41,6 +41,7 @@ pub mod types;
 pub mod url;
 pub mod validate;
 pub mod violations;
+mod walk;
 
 pub use check::Check;
 pub use closest::closest;

@@ -358,6 +358,15 @@ impl EntitySchema {
         self
     }
 
+    /// What one row is called in messages: `consumer group`.
+    pub fn noun(&self) -> String {
+        let singular = match self.name.strip_suffix("ies") {
+            Some(stem) => format!("{stem}y"),
+            None => self.name.strip_suffix('s').unwrap_or(self.name).to_owned(),
+        };
+        singular.replace('_', " ")
+    }
+
     /// Path of the collection in the Admin API.
     pub fn path(&self) -> &'static str {
         self.admin_name.unwrap_or(self.name)

@@ -67,7 +67,7 @@ labels:
 {{- $database := .Values.env.database -}}
 {{- if kindIs "invalid" $database -}}
 {{- $declared := or .Values.dblessConfig.configMap .Values.dblessConfig.secret .Values.dblessConfig.config -}}
-{{- ternary "postgres" (ternary "off" "embedded" (not (empty $declared))) .Values.postgresql.enabled -}}
+{{- ternary "postgres" (ternary "off" "embedded" (not (empty $declared))) (or .Values.postgresql.enabled (not (empty .Values.env.pg_host))) -}}
 {{- else -}}
 {{- include "kong.setting" $database -}}
 {{- end -}}

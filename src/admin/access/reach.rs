@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use schema::{Field, FieldKind, Reach, RecordSchema, Value};
+use schema::{Field, Reach, Value};
 use uuid::Uuid;
 
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
@@ -113,7 +113,11 @@ impl AdminPermissions {
 pub fn names_host(plugin: &Row, host: &str) -> bool {
     reaching_values(plugin).iter().any(|found| {
         let text = found.value.as_str().unwrap_or_default();
-        found.reach == Some(Reach::Upstream) && text.eq_ignore_ascii_case(host)
+        let is_host = matches!(
+            found.reach,
+            Some(Reach::Upstream | Reach::Entity("upstreams"))
+        );
+        is_host && text.eq_ignore_ascii_case(host)
     })
 }
 
@@ -141,46 +145,22 @@ fn has_same_effect(former: &Row, row: &Row) -> bool {
 fn reaching_values(row: &Row) -> Vec<ReachingValue> {
     let body = Value::Object(row.object());
     let mut found = Vec::new();
-    add_record(row.schema.record, &body, "", &mut found);
+    let mut add = |field: &Field, path: &str, value: &Value| {
+        let declared = field.reach.of(value).map(Some);
+        let reference = value.as_str().is_some_and(is_reference).then_some(None);
+        for reach in declared.into_iter().chain(reference) {
+            found.push(ReachingValue {
+                field: path.to_owned(),
+                value: value.clone(),
+                reach,
+            });
+        }
+    };
+    row.schema.record.walk(&body, "", &mut add);
     if row.schema.name == "plugins"
         && let Some(plugin) = body["name"].as_str().and_then(plugins::plugin)
     {
-        add_record((plugin.config)(), &body["config"], "config.", &mut found);
+        (plugin.config)().walk(&body["config"], "config.", &mut add);
     }
     found
-}
-
-fn add_record(record: &RecordSchema, body: &Value, prefix: &str, found: &mut Vec<ReachingValue>) {
-    for field in &record.fields {
-        let path = format!("{prefix}{}", field.name);
-        add_value(field, &body[field.name], &path, found);
-    }
-}
-
-fn add_value(field: &Field, value: &Value, path: &str, found: &mut Vec<ReachingValue>) {
-    let declared = field.reach.of(value).map(Some);
-    let reference = value.as_str().is_some_and(is_reference).then_some(None);
-    for reach in declared.into_iter().chain(reference) {
-        found.push(ReachingValue {
-            field: path.to_owned(),
-            value: value.clone(),
-            reach,
-        });
-    }
-    match (&field.kind, value) {
-        (FieldKind::Record(record), Value::Object(_)) => {
-            add_record(record, value, &format!("{path}."), found);
-        }
-        (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
-            for item in list {
-                add_value(of, item, path, found);
-            }
-        }
-        (FieldKind::Map { values, .. }, Value::Object(fields)) => {
-            for item in fields.values() {
-                add_value(values, item, path, found);
-            }
-        }
-        _ => {}
-    }
 }

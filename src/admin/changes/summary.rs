@@ -33,8 +33,7 @@ pub fn of(
 ) -> Option<String> {
     let first = rows.first()?;
     let shown = shown::row(first, schemas, true);
-    let noun = first.entity.name.replace('_', " ");
-    let noun = noun.strip_suffix('s').unwrap_or(&noun);
+    let noun = first.entity.noun();
     let id = first.id.to_string();
     let name = shown["name"].as_str().unwrap_or(&id[..8]);
     let version = first.after.as_ref().or(first.before.as_ref());

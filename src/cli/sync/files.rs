@@ -31,7 +31,7 @@ pub struct StateFile {
     pub rows: Vec<Arc<Row>>,
     /// Only entities with these tags belong to the files; empty for the whole configuration.
     pub tags: Vec<String>,
-    /// The passwords and the like of rows that only have their hashes, by entity and ID.
+    /// As in [`Document::secrets`].
     pub secrets: HashMap<(&'static str, Uuid), Object>,
     /// Whether the files themselves only have the hashes, like a dump.
     pub has_hashes: bool,

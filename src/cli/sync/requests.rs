@@ -92,13 +92,24 @@ impl ApplyRequest {
             return Self::new("POST", collection(row), body);
         }
         let mut body = body(row);
-        if let Some(secrets) = file.secrets.get(&key(row)) {
-            body.extend(secrets.clone());
+        let mut is_patch = row.schema.name == Target::entity().name;
+        for (field, secret) in file.secrets.get(&key(row)).into_iter().flatten() {
+            if secret.is_null() {
+                // the stored hash stays
+                body.remove(field);
+                is_patch = true;
+            } else {
+                body.insert(field.clone(), secret.clone());
+            }
+        }
+        if is_patch && !is_new && row.schema.record.get("tags").is_some() {
+            // PATCH keeps what isn't sent
+            body.entry("tags").or_insert(Value::Null);
         }
         let has_hash = file.has_hashes && has_hash(row, &body);
         let (method, path) = match is_new {
             true => ("POST", collection(row)),
-            false if row.schema.name == Target::entity().name => ("PATCH", element(row)),
+            false if is_patch => ("PATCH", element(row)),
             false => ("PUT", element(row)),
         };
         Self {

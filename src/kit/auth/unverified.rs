@@ -4,7 +4,7 @@
 //! without checking the signature, or read the username from `Authorization`. Therefore, after a
 //! client is authenticated, other credentials are removed from the request.
 
-use crate::http::syntax::same_variable;
+use crate::http::syntax::{same, same_variable};
 use crate::http::{cookie, query};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::CredentialLocation;
@@ -22,14 +22,14 @@ impl CredentialLocation {
                 }
                 x.request.headers.retain(|found, _| {
                     !same_variable(found, name.as_bytes())
-                        || keep_verified && found.eq_ignore_ascii_case(name.as_bytes())
+                        || keep_verified && same(found, name.as_bytes())
                 });
             }
             Self::Scheme(name, scheme) => {
                 x.request.headers.retain(|found, value| {
                     !same_variable(found, name.as_bytes())
+                        || keep_verified && same(found, name.as_bytes())
                         || credential(value, scheme).is_none()
-                        || keep_verified && found.eq_ignore_ascii_case(name.as_bytes())
                 });
             }
             Self::Argument(name) => {

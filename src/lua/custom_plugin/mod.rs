@@ -89,8 +89,7 @@ fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
     descriptor.name = files.plugin;
     descriptor.version = Some(leak(version));
     descriptor.priority = priority;
-    // headers that code sets before there is a response are added by the header filter
-    descriptor.phases = phases.or(Phases::HEADER_FILTER);
+    descriptor.phases = PhaseCode::needed_for(phases);
     descriptor.scopes = schema.scopes;
     descriptor.protocols = schema.protocols;
     descriptor.allowed_protocols = schema.allowed_protocols;

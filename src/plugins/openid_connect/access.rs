@@ -15,7 +15,7 @@ use super::sessions::{OidcSessions, OpenSession};
 use super::{OpenIdConnect, unix_time};
 use crate::http::cookie;
 use crate::http::query::{self, QueryValue};
-use crate::kit::auth::header_credentials::after_scheme;
+use crate::kit::auth::unverified::credential;
 use crate::kit::auth::username::comparable;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::model::{Consumer, ConsumerGroup};
@@ -311,7 +311,7 @@ impl OpenIdConnect {
             let is_verified = match location {
                 CredentialLocation::Scheme(name, "bearer") => {
                     let value = x.request.headers.get(name);
-                    value.and_then(|value| after_scheme(value, "bearer")) == Some(token)
+                    value.and_then(|value| credential(value, "bearer")) == Some(token.as_bytes())
                 }
                 CredentialLocation::Scheme(..) => {
                     in_header

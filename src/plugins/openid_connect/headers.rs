@@ -1,5 +1,7 @@
 //! Headers that tell upstreams and clients about a login.
 
+use std::borrow::Cow;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Object, Value};
 
@@ -111,15 +113,14 @@ impl IdentityHeaders {
     /// Sets the headers in a request or response.
     pub fn set(&self, headers: &mut Headers, identity: &OidcIdentity) {
         for header in &self.0 {
-            let Some(mut value) = header.content.of(identity) else {
+            let Some(value) = header.content.of(identity) else {
                 continue;
             };
-            if header.bearer {
-                value.insert_str(0, "Bearer ");
-            }
+            let scheme = if header.bearer { "Bearer " } else { "" };
             // usually the same token is there already
-            if headers.get(&header.name) != Some(value.as_bytes()) {
-                headers.set(&header.name, value);
+            let old = headers.get(&header.name);
+            if old.and_then(|old| old.strip_prefix(scheme.as_bytes())) != Some(value.as_bytes()) {
+                headers.set(&header.name, [scheme, &value].concat());
             }
         }
     }
@@ -144,24 +145,24 @@ impl IdentityHeader {
 }
 
 impl HeaderContent {
-    fn of(&self, identity: &OidcIdentity) -> Option<String> {
+    fn of<'a>(&self, identity: &'a OidcIdentity) -> Option<Cow<'a, str>> {
         let tokens = &identity.tokens;
-        match self {
-            Self::AccessToken => Some(tokens.access_token.clone()),
-            Self::IdToken => tokens.id_token.clone(),
-            Self::RefreshToken => tokens.refresh_token.clone(),
-            Self::UserInfo => identity.user_info.as_deref().map(encoded),
-            Self::Introspection => identity.introspection.as_deref().map(encoded),
-            Self::SessionId => identity.session.clone(),
+        Some(match self {
+            Self::AccessToken => tokens.access_token.as_str().into(),
+            Self::IdToken => tokens.id_token.as_ref()?.into(),
+            Self::RefreshToken => tokens.refresh_token.as_ref()?.into(),
+            Self::UserInfo => encoded(identity.user_info.as_ref()?).into(),
+            Self::Introspection => encoded(identity.introspection.as_ref()?).into(),
+            Self::SessionId => identity.session.as_ref()?.into(),
             Self::Claim(name) => match identity.claim(std::slice::from_ref(name))? {
-                Value::Object(object) => Some(encoded(object)),
+                Value::Object(object) => encoded(object).into(),
                 Value::Array(list) => {
                     let values: Vec<String> = list.iter().filter_map(text).collect();
-                    Some(values.join(", "))
+                    values.join(", ").into()
                 }
-                value => text(value),
+                value => text(value)?.into(),
             },
-        }
+        })
     }
 }
 

@@ -234,18 +234,18 @@ impl OpenIdConnect {
     ) -> Option<Result<OidcIdentity, OidcFailure>> {
         let response = self.login_response(x).await?;
         let login = &response.login;
-        let outcome = match self.exchange_code(x, &response).await {
-            Ok(identity) => self.complete_login(x, login, identity).await,
-            Err(failure) => Err(failure),
-        };
-        // a user who goes back to this page has used the code already
-        if let (Err(OidcFailure::Unauthorized(_)), Some(sessions)) = (&outcome, &self.sessions)
+        // After a reload, or a login in another tab. Providers revoke the tokens of a code that is
+        // used twice (RFC 6749, section 4.1.2).
+        if let Some(sessions) = &self.sessions
             && let Ok(Some(_)) = sessions.open(x).await
         {
             let location = format!("{}{}", origin(x), login.url);
             return Some(Err(OidcFailure::Reply(redirect(&location))));
         }
-        Some(outcome)
+        Some(match self.exchange_code(x, &response).await {
+            Ok(identity) => self.complete_login(x, login, identity).await,
+            Err(failure) => Err(failure),
+        })
     }
 
     async fn exchange_code(

@@ -26,7 +26,8 @@
 //!
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of JSON fields are paths. `[*]` stands for all elements of an
-//! array, `[1]` for the first one. Objects that don't exist aren't created.
+//! array, `[1]` for the first one. Objects that don't exist aren't created. A body that is an array
+//! is only changed by paths such as `[*].phone`.
 //!
 //! ```yaml
 //! plugins:

@@ -37,6 +37,9 @@
 //! until it expires. With `storage = kong`, sessions are stored with the configuration, so that
 //! copies become invalid, too. Nodes with `database = off` only support `cookie`.
 //!
+//! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
+//! within a day if that is unlimited. After that, it still works, but gets no cookie.
+//!
 //! With `remember` and `storage = kong`, logging out with one of the two cookies ends both.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
@@ -69,6 +72,7 @@ use uuid::Uuid;
 use crate::http::Headers;
 use crate::http::query::{self, QueryValue};
 use crate::kit::auth::{self, AuthenticatedClient};
+use crate::kit::durations::seconds;
 use crate::kit::form::FormBody;
 use crate::kit::session::{CookieSettings, SessionKey, SessionTimeouts, SessionTimes, may_start};
 use crate::model::Consumer;
@@ -80,6 +84,9 @@ use crate::plugin::{
 };
 use config::Config;
 use storage::{NewSession, PendingSessions, StoredSession};
+
+/// For how many seconds sessions that never expire are counted.
+const DAY: f64 = 86_400.0;
 
 /// For plugins without a secret. Different on each node.
 static NODE_SECRET: LazyLock<String> = LazyLock::new(|| Uuid::new_v4().to_string());
@@ -99,6 +106,17 @@ pub struct Session {
 struct SessionCookie {
     settings: CookieSettings,
     timeouts: SessionTimeouts,
+}
+
+impl SessionCookie {
+    /// For how many seconds its session is stored. 0 is unlimited.
+    fn stored_ttl(&self) -> f64 {
+        if self.timeouts.rolling > 0.0 {
+            self.timeouts.rolling
+        } else {
+            self.timeouts.absolute
+        }
+    }
 }
 
 /// The content of a cookie.
@@ -240,7 +258,7 @@ impl Plugin for Session {
                 identity: known,
                 tickets,
             }) if known.is_same(&identity) => tickets,
-            _ if !may_start(x) => return,
+            _ if !may_start(x) || !self.has_room(&identity, now) => return,
             _ => vec![None; self.cookies.len()],
         };
         let renews = match &tickets[0] {
@@ -293,6 +311,15 @@ impl Session {
         Some((found?, tickets))
     }
 
+    /// Whether another session of this client can be stored. Counts it.
+    fn has_room(&self, identity: &SessionIdentity, now: Duration) -> bool {
+        self.storage.as_ref().is_none_or(|storage| {
+            let ttls = self.cookies.iter().map(SessionCookie::stored_ttl);
+            let ttls = ttls.map(|ttl| if ttl > 0.0 { ttl } else { DAY });
+            storage.admit(identity, now, seconds(ttls.fold(0.0, f64::max)))
+        })
+    }
+
     /// Binds a cookie to its name and audience.
     fn purpose(&self, cookie: &SessionCookie) -> String {
         format!("{}={}", cookie.settings.name, self.config.audience)
@@ -342,12 +369,6 @@ impl Session {
             identity: self.storage.is_none().then(|| identity.clone()),
         };
         if let Some(storage) = &self.storage {
-            let timeouts = cookie.timeouts;
-            let ttl = if timeouts.rolling > 0.0 {
-                timeouts.rolling
-            } else {
-                timeouts.absolute
-            };
             let replaced = match old {
                 Some(old) => Some(&old.id),
                 None => first(tickets).and_then(|other| other.issued_with.get(at)),
@@ -355,7 +376,7 @@ impl Session {
             let session = NewSession {
                 data: self.key.seal(&ticket.id, identity),
                 now,
-                ttl,
+                ttl: cookie.stored_ttl(),
                 replaces: replaced.map(|id| (id.clone(), self.config.stale_ttl)),
             };
             storage.add(ticket.id.clone(), session);

@@ -4,20 +4,28 @@
 //! sessions are kept in memory until a background task has written them.
 
 use std::collections::HashMap;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 use schema::types::Id;
 use schema::{Entity, EntityType, Object, Value, json};
 use serde::Deserialize;
 use tokio::sync::Notify;
+use uuid::Uuid;
 
+use super::SessionIdentity;
 use crate::plugin::{Exchange, Reply, Services};
 use crate::services::entities::{EntityChange, EntityError};
 
 /// Maximum number of sessions that are not written yet.
 const MAX_PENDING: usize = 10_000;
+/// Maximum number of sessions that a credential starts on a node within their lifetime.
+pub const MAX_STARTED: u32 = 1000;
+/// Maximum number of credentials whose sessions are counted.
+const MAX_CREDENTIALS: NonZeroUsize = NonZeroUsize::new(100_000).expect("not zero");
 
 /// A session of a browser.
 #[derive(Clone, Debug, Deserialize, Entity)]
@@ -54,15 +62,47 @@ pub struct NewSession {
 }
 
 /// New sessions, by ID. Shared by all configurations of the plugin.
-#[derive(Default)]
 pub struct PendingSessions {
     sessions: Mutex<HashMap<String, NewSession>>,
     added: Notify,
+    /// By consumer and credential: until when sessions are counted, and how many have started.
+    started: Mutex<LruCache<(Uuid, String), (Duration, u32)>>,
 }
 
 impl PendingSessions {
     pub fn of(services: &Services) -> Arc<Self> {
-        services.shared.get(Self::default)
+        services.shared.get(|| Self {
+            sessions: Mutex::default(),
+            added: Notify::new(),
+            started: Mutex::new(LruCache::sparse(MAX_CREDENTIALS)),
+        })
+    }
+
+    /// Counts a new session. `false` if the credential has started too many: a client that ignores
+    /// cookies would fill the store.
+    pub(super) fn admit(
+        &self,
+        identity: &SessionIdentity,
+        now: Duration,
+        lifetime: Duration,
+    ) -> bool {
+        let key = (identity.consumer, identity.credential.clone());
+        let mut started = self.started.lock();
+        let (end, count) = started.get_or_insert_mut(key, || (now + lifetime, 0));
+        if now >= *end {
+            (*end, *count) = (now + lifetime, 0);
+        }
+        *count = count.saturating_add(1);
+        let count = *count;
+        drop(started);
+        if count == MAX_STARTED + 1 {
+            tracing::warn!(
+                consumer = %identity.consumer,
+                limit = MAX_STARTED,
+                "no more sessions for a credential that has started too many"
+            );
+        }
+        count <= MAX_STARTED
     }
 
     pub fn add(&self, id: String, session: NewSession) {

@@ -82,6 +82,14 @@ fn a_cookie_identifies_the_consumer_until_it_expires() {
 }
 
 #[test]
+fn a_credential_cannot_fill_the_store() {
+    let plugin = plugin::<Session>(json!({"storage": "kong", "rolling_timeout": 1000}));
+    let starts = |later| !cookies(&request(&plugin, "", true, later)).is_empty();
+    assert!((0..storage::MAX_STARTED).all(|_| starts(0.0)));
+    assert_eq!([starts(900.0), starts(1100.0)], [false, true]);
+}
+
+#[test]
 fn links_of_other_websites_start_no_session() {
     let plugin = plugin::<Session>(json!({}));
     for (site, mode, is_bound, starts) in [

@@ -2,14 +2,17 @@
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::clock;
 use crate::http::response_head::ResponseHead;
 use crate::http::{Body, BodyError, BodySource, ChunkedDecoder, Framing, Headers, Response};
+use crate::proxy::client::connection::SLOW_CLIENT;
 use crate::proxy::client::pool::PoolKey;
 use crate::proxy::client::{SendOptions, UpstreamClient, UpstreamConnection};
-use crate::proxy::handler::UnfinishedUpload;
+use crate::proxy::handler::HeldUpByClient;
 use crate::snapshot::Timeouts;
 
 /// Sets the body of `response`: in memory if it has arrived completely, or else a stream. An unused
@@ -59,6 +62,8 @@ pub(super) fn attach(
         keep_alive: head.keep_alive,
         timeouts: options.timeouts,
         trailers: None,
+        passed_on: None,
+        held_up: Duration::ZERO,
     }));
 }
 
@@ -89,6 +94,10 @@ struct UpstreamBody {
     keep_alive: bool,
     timeouts: Timeouts,
     trailers: Option<Headers>,
+    /// When the last chunk was passed on, until the next one is requested.
+    passed_on: Option<Instant>,
+    /// For how long the body wasn't read, because the client wasn't ready for more.
+    held_up: Duration,
 }
 
 impl UpstreamBody {
@@ -188,9 +197,16 @@ impl UpstreamBody {
 impl BodySource for UpstreamBody {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
         let is_uploading = self.connection.as_ref().is_some_and(|open| !open.is_sent());
-        self.poll_next(cx).map_err(|error| match error {
+        let now = clock::now();
+        if let Some(passed_on) = self.passed_on.take() {
+            self.held_up += now.saturating_duration_since(passed_on);
+        }
+        let polled = self.poll_next(cx);
+        self.passed_on = polled.is_ready().then_some(now);
+        let is_held_up = is_uploading || self.held_up >= SLOW_CLIENT;
+        polled.map_err(|error| match error {
             BodyError::Timeout => error,
-            _ if is_uploading => std::io::Error::other(UnfinishedUpload).into(),
+            _ if is_held_up => std::io::Error::other(HeldUpByClient).into(),
             _ => error,
         })
     }

@@ -22,8 +22,8 @@ use crate::snapshot::Timeouts;
 
 /// Maximum number of bytes per read.
 const READ_SIZE: usize = 16 * 1024;
-/// After this time, an upstream may have stopped waiting for the rest of a request's body.
-const SLOW_UPLOAD: Duration = Duration::from_secs(1);
+/// An upstream that fails after it has waited this long for a client may have given up on it.
+pub(super) const SLOW_CLIENT: Duration = Duration::from_secs(1);
 
 /// A connection and its buffers.
 pub struct UpstreamConnection {
@@ -256,7 +256,7 @@ impl UpstreamConnection {
         let upload = &self.upload;
         !upload.complete
             && upload.sent == upload.out.len()
-            && upload.started.is_some_and(|at| at.elapsed() >= SLOW_UPLOAD)
+            && upload.started.is_some_and(|at| at.elapsed() >= SLOW_CLIENT)
     }
 
     /// Frees the memory of a large request after sending it.

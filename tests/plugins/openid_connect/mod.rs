@@ -190,7 +190,8 @@ fn users_log_in_with_their_browser() {
     // going back isn't an error, and the other tab works, too
     assert_eq!(location(&browser.get(&node.proxy, &callback)), page);
     location(&browser.get(&node.proxy, &other_tab));
-    assert_eq!(provider.requests("/token").len(), 3);
+    // providers revoke the tokens of a code that is used twice
+    assert_eq!(provider.requests("/token").len(), 1);
 }
 
 #[test]
