@@ -1,6 +1,6 @@
 <script lang="ts">
   import { onMount } from "svelte";
-  import { checkSession, connection, signOut, ApiError } from "./api.svelte";
+  import { checkSession, connection, signOut, watchConnection, ApiError } from "./api.svelte";
   import { capitalized, elapsed, number, timeOfDay } from "./format";
   import { kindOf, kinds } from "./kinds";
   import {
@@ -94,6 +94,7 @@
     if (isSignedIn) await loadHealth();
   }, 5);
   $effect(() => (isSignedIn ? followEvents() : undefined));
+  $effect(() => (isSignedIn ? watchConnection() : undefined));
   onMount(startClock);
 
   // when the gateway is back, nothing on the page may be old

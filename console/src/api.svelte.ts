@@ -1,5 +1,7 @@
 // Requests to the Admin API, which has the same address as the console.
 
+import { untrack } from "svelte";
+
 /** The path of the console, with a slash at the end. */
 export const base = new URL(document.baseURI).pathname;
 
@@ -10,6 +12,11 @@ const TIMEOUT = 30_000;
  * node that is joining its cluster waits for 5 seconds before it says so.
  */
 const POLL_TIMEOUT = 7_000;
+/**
+ * A frozen node keeps its connections open. It is asked for a sign of life after the first number
+ * of ticks without any response, and has the second one to give it.
+ */
+const [TICK, QUIET_TICKS, PATIENT_TICKS] = [250, 5, 11];
 /** How a node says that its Admin API is closed, and what it responds to even then. */
 const OUTDATED = "the node may not have the current configuration: ";
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
@@ -36,6 +43,10 @@ export const connection = $state({
   roles: [] as string[],
   /** By collection and action, the roles that may do what this user may not. */
   restricted: {} as Record<string, Record<string, string[]>>,
+  /** The entities that this user can't see at all, and `credentials` if these are among them. */
+  hidden: [] as string[],
+  /** False for roles that only include some entities. */
+  includesAllRows: true,
   /** Counts this page's own changes, so that lists are loaded again. */
   changes: 0,
 });
@@ -57,11 +68,30 @@ export function sessionHeader(): Record<string, string> {
   return session ? { "X-Troop-Session": session } : {};
 }
 
+/** The ticks since the last response. Unlike the clock, they pause while the page is busy. */
+let silence = 0;
+
+/** While the page is visible, notices within 5 seconds that the gateway no longer responds. */
+export function watchConnection(): () => void {
+  let isAsking = false;
+  const timer = setInterval(() => {
+    silence = document.visibilityState === "visible" ? silence + 1 : 0;
+    if (silence >= QUIET_TICKS + PATIENT_TICKS) connection.lostAt ||= Date.now();
+    if (isAsking || silence % QUIET_TICKS || !silence) return;
+    isAsking = true;
+    void exchange(`${base}session`, {})
+      .catch(() => {})
+      .then(() => (isAsking = false));
+  }, TICK);
+  return () => clearInterval(timer);
+}
+
 async function exchange(url: string, options: RequestInit): Promise<[Row, Response]> {
   let response: Response;
   let text: string;
   try {
     response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT), ...options });
+    silence = 0;
     text = await response.text();
   } catch (error) {
     connection.lostAt ||= Date.now();
@@ -86,11 +116,20 @@ async function exchange(url: string, options: RequestInit): Promise<[Row, Respon
 }
 
 /**
- * Takes changes instead of the gateway if it can't be changed. Returns null for those that it doesn't
- * take.
+ * Takes changes instead of the gateway if it can't be changed, and the requests that read what they
+ * affect. Returns null for those that it doesn't take.
  */
-type Diversion = (method: string, path: string, body?: unknown) => Promise<[Row, Response]> | null;
+type Diversion = (
+  method: string,
+  path: string,
+  body: unknown,
+  reads: boolean,
+) => Promise<[Row, Response]> | null;
 export const writes: { divert: Diversion | null } = $state({ divert: null });
+
+function onlyReads(method: string, path: string): boolean {
+  return method === "GET" || READING.includes(path) || path.includes("dry_run=1");
+}
 
 /** Sends a request and returns its JSON body, and the response for its headers. */
 export async function request(
@@ -99,16 +138,24 @@ export async function request(
   body?: unknown,
   headers: Record<string, string> = {},
 ): Promise<[Row, Response]> {
-  const reads = method === "GET" || READING.includes(path) || path.includes("dry_run=1");
-  const diverted = reads || path === "/status/ready" ? null : writes.divert?.(method, path, body);
-  if (diverted) return diverted;
+  const diverted = untrack(() => writes.divert?.(method, path, body, onlyReads(method, path)));
+  return diverted ?? send(method, path, body, headers);
+}
+
+/** Like `request`, but never diverted. */
+export async function send(
+  method: string,
+  path: string,
+  body?: unknown,
+  headers: Record<string, string> = {},
+): Promise<[Row, Response]> {
   const options: RequestInit = { method, headers: { ...sessionHeader(), ...headers } };
   if (body !== undefined) {
     options.headers = { ...options.headers, "Content-Type": "application/json" };
     options.body = JSON.stringify(body);
   }
   const answer = await exchange(`${base}api${path}`, options);
-  if (!reads) connection.changes++;
+  if (!onlyReads(method, path)) connection.changes++;
   return answer;
 }
 
@@ -176,6 +223,8 @@ export async function checkSession(): Promise<void> {
   const [state] = await exchange(`${base}session`, { headers: sessionHeader() });
   connection.user = state.user;
   [connection.roles, connection.restricted] = [state.roles ?? [], state.restricted ?? {}];
+  connection.hidden = state.hidden ?? [];
+  connection.includesAllRows = state.includes_all_rows ?? true;
   connection.needsToken = state.needs_token && !state.user;
 }
 

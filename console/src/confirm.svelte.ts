@@ -21,7 +21,7 @@ function listed(names: string[]): string {
 }
 
 /** Says which routes no longer need a credential after a dry run. Empty if there are none. */
-function madePublic({ made_public: names = [] }: Row): string {
+export function madePublic({ made_public: names = [] }: Row): string {
   if (!names.length) return "";
   return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
 }

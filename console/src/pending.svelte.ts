@@ -1,73 +1,192 @@
 // Changes of a node that has its configuration from a file (`database = off`). They wait here until
-// they are applied, or the updated file is downloaded.
+// they are applied, or the updated file is downloaded. Meanwhile, pages, forms and previews get the
+// entities as they will be, so that each change builds on the earlier ones.
 
-import { ApiError, request, writes, type Row } from "./api.svelte";
+import { ApiError, connection, send, writes, type Row } from "./api.svelte";
 import { rejection, type BatchedRequest } from "./bulk";
 import { download } from "./document";
+import { newId } from "./keys";
 
 /** What doesn't change the configuration, and the configuration itself. */
-const OTHERS = /^\/(changes|cluster|config|status)\b|\/(un)?healthy$/;
+const OTHERS = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
+/** What only the running node knows. */
+const LIVE = [
+  /^\/($|(alerts|endpoints|near-limit|requests|schemas|search|series)\b)/,
+  /^\/(routes\/[^/]+\/effective|consumers\/[^/]+\/access)$/,
+];
 /** Memberships have no ID in requests. */
 const MEMBERSHIPS = /^\/\w+\/[^/]+\/(consumers|consumer_groups)$/;
+/** Fields for which the gateway makes up a random value. */
+const GENERATED = ["key", "secret", "client_id", "client_secret", "provision_key"];
+const DRY_RUN = "?dry_run=1";
+
+type Answer = [Row, Response];
+interface Read {
+  path: string;
+  respond: (answer: Answer | Promise<Answer>) => void;
+}
 
 class Pending {
   private requests: BatchedRequest[] = $state.raw([]);
+  /** Changes are added and applied one after another. */
+  private queue: Promise<unknown> = Promise.resolve();
+  private reads: Read[] = [];
+  /** The dry run of all changes. Its `rows` are only the first of `total`. */
+  outcome: Row = $state.raw({ rows: [], total: 0 });
+  private rows = $derived(new Map((this.outcome.rows as Row[]).map((row) => [row.id, row])));
+  private named = $derived(
+    new Set(this.requests.map(({ path, body }) => body?.id ?? path.split("/").at(-1))),
+  );
 
   get size(): number {
     return this.requests.length;
   }
 
-  /** From now on, changes wait here. */
-  start(): void {
-    writes.divert = (method, path, body) =>
-      OTHERS.test(path) ? null : this.add(method, path, body as Row | undefined);
+  /** What happens to an entity, with its versions `before` and `after`. */
+  of(id: string): Row | undefined {
+    return this.rows.get(id);
   }
 
-  private async add(method: string, path: string, body?: Row): Promise<[Row, Response]> {
-    const isBatch = path === "/batch";
-    const own = isBatch ? body!.requests : [identified({ method, path, body })];
+  /** Whether the node doesn't know an entity yet, so that it has no requests. */
+  creates(id: string): boolean {
+    return this.of(id)?.action === "created";
+  }
+
+  /** Whether an entity, or one of its fields, differs from what is in effect. */
+  affects(id: string, field?: string): boolean {
+    const row = this.of(id);
+    if (!row) return !field && this.outcome.total > this.rows.size && this.named.has(id);
+    return !field || JSON.stringify(row.before?.[field]) !== JSON.stringify(row.after?.[field]);
+  }
+
+  /** From now on, changes wait here. */
+  start(): void {
+    writes.divert = (method, path, body, reads) => {
+      if (OTHERS.test(path)) return null;
+      const each = { method, path, body: body as Row | undefined };
+      if (!reads) return this.inTurn(() => this.add(each));
+      if (!this.size) return null;
+      if (path.endsWith(DRY_RUN)) return this.preview(each);
+      return method === "GET" && !LIVE.some((live) => live.test(path)) ? this.read(path) : null;
+    };
+  }
+
+  private inTurn<T>(work: () => Promise<T>): Promise<T> {
+    const done = this.queue.then(work);
+    this.queue = done.catch(() => {});
+    return done;
+  }
+
+  /** Tries a batch after the changes that wait. */
+  private tryAfter(batch: Row): Promise<Answer> {
+    return send("POST", `/batch${DRY_RUN}`, { ...batch, assume: this.requests });
+  }
+
+  private async preview({ method, path, body }: BatchedRequest): Promise<Answer> {
+    const own = path.slice(0, -DRY_RUN.length);
+    if (own === "/batch") return this.tryAfter(body!);
+    return this.tryAfter({ requests: [{ method, path: own, body }] }).catch(rejected);
+  }
+
+  /** The node makes all changes again for each batch, so what is read at once shares one. */
+  private read(path: string): Promise<Answer> {
+    return new Promise((respond) => {
+      if (!this.reads.length) setTimeout(() => this.readAll(this.reads.splice(0)));
+      this.reads.push({ path, respond });
+    });
+  }
+
+  private async readAll(reads: Read[]): Promise<void> {
+    if (!reads.length) return;
+    const requests = reads.map(({ path }) => ({ method: "GET", path }));
+    try {
+      const [tried, response] = await this.tryAfter({ requests });
+      for (const [at, read] of reads.entries()) {
+        const found = tried.response?.results[at].body;
+        if (found) read.respond([found.id ? found : (found.consumer_group ?? found), response]);
+        // dry runs leave out large responses
+        else if (reads.length > 1) void this.readAll([read]);
+        else read.respond(this.readLess(read.path));
+      }
+    } catch (error) {
+      const at: number | undefined = (error as ApiError).body?.rejected;
+      const reason = rejection(error);
+      // if the changes no longer fit the configuration, applying them says so
+      const isLive = reason.body?.assumed || reason.body?.hint?.startsWith("a batch can contain");
+      for (const { path, respond } of at === undefined ? reads : [reads[at]]) {
+        respond(isLive ? send("GET", path) : Promise.reject(reason));
+      }
+      if (at !== undefined) await this.readAll(reads.toSpliced(at, 1));
+    }
+  }
+
+  private async readLess(path: string): Promise<Answer> {
+    const size = Number(path.match(/[?&]size=(\d+)/)?.[1]);
+    if (size > 1) return this.read(path.replace(/([?&]size=)\d+/, `$1${Math.ceil(size / 4)}`));
+    throw new ApiError(413, { message: "This is too large to show until the changes are applied" });
+  }
+
+  private async add(each: BatchedRequest): Promise<Answer> {
+    const isBatch = each.path === "/batch";
+    const asked: BatchedRequest[] = (isBatch ? each.body!.requests : [each]).map(identified);
+    const batch = { ...(isBatch && each.body), requests: asked };
+    const [tried, response] = await this.tryAfter(batch).catch(rejected);
+    const results: Row[] = tried.response?.results ?? [];
+    const own = asked.map((request, at) => settled(request, results[at]?.body));
     const requests = [...this.requests, ...own];
-    const [tried, response] = await planned(requests);
-    this.requests = requests;
-    const results: Row[] = (tried.response?.results ?? []).slice(-own.length);
+    const { config, ...outcome } = await planned(requests);
+    this.keep(requests, outcome);
     return [isBatch ? { results } : (results[0]?.body ?? {}), response];
   }
 
+  private keep(requests: BatchedRequest[], outcome: Row = { rows: [], total: 0 }): void {
+    [this.requests, this.outcome] = [requests, outcome];
+    connection.changes++;
+  }
+
   async save(): Promise<void> {
-    const [tried] = await planned(this.requests);
-    download("kong.yml", tried.config);
+    download("kong.yml", (await planned(this.requests)).config);
   }
 
-  async apply(): Promise<void> {
-    const [tried] = await planned(this.requests);
-    await request("POST", "/config", { config: tried.config });
-    this.requests = [];
+  apply(): Promise<void> {
+    return this.inTurn(async () => {
+      await send("POST", "/config", { config: (await planned(this.requests)).config });
+      this.keep([]);
+    });
   }
 
-  discard(): void {
-    this.requests = [];
+  discard(): Promise<void> {
+    return this.inTurn(async () => this.keep([]));
   }
 }
 export const pending = new Pending();
 
+function rejected(error: unknown): never {
+  throw rejection(error);
+}
+
 /** Later changes can refer to a new entity, as it always gets the same ID. */
 function identified(each: BatchedRequest): BatchedRequest {
   if (each.method !== "POST" || MEMBERSHIPS.test(each.path)) return each;
-  const bytes = crypto.getRandomValues(new Uint8Array(16));
-  bytes[6] = (bytes[6] & 0x0f) | 0x40;
-  bytes[8] = (bytes[8] & 0x3f) | 0x80;
-  const digits = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-  const id = digits.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
-  return { ...each, body: { id, ...each.body } };
+  return { ...each, body: { id: newId(), ...each.body } };
 }
 
-/** The current configuration with these changes. */
-async function planned(requests: BatchedRequest[]): Promise<[Row, Response]> {
-  try {
-    const tried = await request("POST", "/batch?dry_run=1", { requests });
-    if (typeof tried[0].config === "string") return tried;
-  } catch (error) {
-    throw rejection(error);
-  }
+/** With the random values of a new entity, so that the key on the page is the one applied. */
+function settled(each: BatchedRequest, made?: Row): BatchedRequest {
+  if (each.method !== "POST" || !made) return each;
+  const filled = (given: Row = {}, all: Row) => {
+    const names = GENERATED.filter((name) => !given[name] && typeof all[name] === "string");
+    return { ...given, ...Object.fromEntries(names.map((name) => [name, all[name]])) };
+  };
+  const body = filled(each.body, made);
+  if (made.config) body.config = filled(body.config, made.config);
+  return { ...each, body };
+}
+
+/** The dry run of these changes, with the whole configuration. */
+async function planned(requests: BatchedRequest[]): Promise<Row> {
+  const batch = { requests, results: false };
+  const [tried] = await send("POST", `/batch${DRY_RUN}`, batch).catch(rejected);
+  if (typeof tried.config === "string") return tried;
   throw new ApiError(403, { message: "You may not replace the configuration of this node" });
 }

@@ -21,7 +21,7 @@ const COUNTED = ["routes", "upstreams", "consumers", "plugins", "certificates"];
 export async function loadCounts(): Promise<void> {
   await Promise.all(
     COUNTED.map(async (path) => {
-      const page = await allowed(get(`/${path}?size=1&total=1`), { total: 0 });
+      const page = await allowed(get(`/${path}?size=1&total=1`), {});
       node.counts[path] = page.total;
     }),
   );
@@ -55,8 +55,8 @@ export function sayError(error: unknown): void {
 
 /** `Saved on 3 of 3 nodes` in a cluster, and a button that reverts the last change of the row. */
 export async function saySaved(what: string, id: string, response?: Response): Promise<void> {
-  if (writes.divert) return say({ text: `${what}, but not applied yet` });
   asked.clear(); // the name of the row may have changed
+  if (writes.divert) return say({ text: `${what}, but not applied yet` });
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;

@@ -150,7 +150,7 @@ test("a failure stays first after a revert, with the changes before that one", a
 });
 
 /** For each node of a cluster, a function that starts it. */
-async function cluster(t, size) {
+async function cluster(t, size, nameOf = (number) => `gw-${number}`) {
   const ports = [];
   while (ports.length < size) ports.push(await freePort());
   return ports.map((port, at) => async () => {
@@ -160,7 +160,7 @@ async function cluster(t, size) {
       KONG_CLUSTER_LISTEN: `127.0.0.1:${port}`,
       KONG_CLUSTER_SEEDS: ports.map((each) => `127.0.0.1:${each}`).join(","),
       KONG_CLUSTER_SIZE_HINT: String(size),
-      KONG_NODE_NAME: `gw-${at + 1}`,
+      KONG_NODE_NAME: nameOf(at + 1),
     });
     t.after(() => node.stop());
     return node;
@@ -209,6 +209,37 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   await page.getByRole("link", { name: "Switch to gw-2" }).click();
   await page.getByText("Connected to gw-2").waitFor();
   assert.equal(page.url(), `${nodes[1].console}/changes`);
+  await close(page);
+});
+
+test("a frozen node isn't called live after 5 seconds", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  const page = await open(browser, own, "/");
+  await page.getByText("All healthy").waitFor();
+  own.child.kill("SIGSTOP");
+  await page.getByText("The gateway doesn't respond.").waitFor({ timeout: 5_000 });
+  assert.equal(await page.getByText("Live").count(), 0);
+  own.child.kill("SIGCONT");
+  await page.getByText("Live").waitFor();
+  await close(page);
+});
+
+test("nodes with the same name are told apart, and each has its address", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2, () => "vm")).map((begin) => begin()));
+  await Promise.all(nodes.map(ready));
+  const [own, other] = await Promise.all(
+    nodes.map(async (node) => `vm (${(await node.get("/")).node_id.slice(0, 8)})`),
+  );
+  const page = await open(browser, nodes[0], "/cluster");
+  await page.getByText(`Connected to ${own}`).waitFor();
+  for (const name of [own, other]) {
+    await page.locator(".members tr", { hasText: name }).getByText("127.0.0.1:").waitFor();
+  }
+  nodes[1].kill();
+  await page.getByRole("link", { name: "Overview" }).first().click();
+  await page.getByText(`${other} doesn't respond`).first().waitFor();
+  await page.getByText(`Without the requests to ${other}`).waitFor();
   await close(page);
 });
 

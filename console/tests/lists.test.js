@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
-import { close, launch, open, problems, start } from "./support.js";
+import { close, downloaded, launch, open, problems, start } from "./support.js";
 
 let browser;
 let node;
@@ -189,5 +189,35 @@ test("search opens what targets and keys belong to, and corrects misspelled word
   await page.goto(`${node.console}/services?q=chekout`);
   await page.getByRole("link", { name: "checkout" }).click();
   await page.getByText("1 route", { exact: true }).first().waitFor();
+  await close(page);
+});
+
+test("a long list keeps its headings, its order in exports, and its shortcuts", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  const names = Array.from({ length: 1_100 }, (_, at) => `c${String(at).padStart(4, "0")}`);
+  await own.addAll(
+    "/consumers",
+    names.map((username) => ({ username })),
+  );
+  const page = await open(browser, own, "/consumers?sort=-username");
+  await page.getByRole("link", { name: "c1099" }).waitFor();
+  const lines = (await downloaded(page, "Export CSV")).trim().split("\n").slice(1);
+  assert.deepEqual(
+    lines.map((line) => line.split(",")[0]),
+    names.toReversed(),
+  );
+
+  await page.evaluate(() => scrollTo(0, 34 * 500));
+  await page.getByRole("link", { name: "c0590" }).waitFor();
+  assert.equal((await page.getByRole("columnheader", { name: "Tags" }).boundingBox()).y, 48);
+
+  await page.getByRole("checkbox", { name: "Select all" }).click();
+  await page.getByText("1,100 consumers selected").waitFor();
+  await page.keyboard.press("/");
+  await page.locator("[data-filter]:focus").waitFor();
+  await page.getByRole("button", { name: "Tag", exact: true }).click();
+  await page.getByRole("textbox", { name: "Tags" }).fill("all");
+  await page.getByText("1,100 consumers updated", { exact: true }).waitFor();
   await close(page);
 });

@@ -153,6 +153,15 @@ export async function close(page) {
   await page.context().close();
 }
 
+/** The text of the file that a button saves. */
+export async function downloaded(page, name) {
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("button", { name }).click(),
+  ]);
+  return readFileSync(await download.path(), "utf8");
+}
+
 /** Problems of the page as it is now: with its accessibility, or because it scrolls sideways. */
 export async function problems(page) {
   await page.evaluate(axe);

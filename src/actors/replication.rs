@@ -31,6 +31,7 @@ mod send;
 mod storage;
 mod write;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -72,6 +73,7 @@ const SWEEP_BATCH: usize = 1_000;
 /// The cluster, as seen by the rest of the program.
 pub struct Replication {
     handle: Handle,
+    advertised: String,
     configuration: Configuration,
     overview: ArcSwapOption<Overview>,
     commands: Arc<Commands>,
@@ -112,6 +114,7 @@ impl Replication {
         config.engine.quarantine = quarantine::RULES;
         let has_configuration = !clustered && !rows.is_empty();
         config.engine.has_configuration = has_configuration;
+        let advertised = config.mesh.advertise.clone();
         let handle = cluster::start(config, Arc::new(storage)).await?;
         if has_applied.wait_for(|applied| *applied).await.is_err() {
             return Err(ClusterStartError::Load(
@@ -122,6 +125,7 @@ impl Replication {
         let limits = Arc::new(SharedLimits::new(handle.leases().clone()));
         let replication = Arc::new(Self {
             handle,
+            advertised,
             configuration,
             overview: ArcSwapOption::empty(),
             commands,
@@ -178,8 +182,31 @@ impl Replication {
         &self.handle
     }
 
-    /// The name of an unavailable member.
-    pub async fn name_of(&self, node: NodeId) -> Option<String> {
+    /// Where other nodes reach this one.
+    pub fn advertised(&self) -> &str {
+        &self.advertised
+    }
+
+    /// The name of a node. If another one has the same, it ends with the first digits of the ID.
+    pub async fn name_of(&self, node: NodeId, overview: Option<&Overview>) -> Option<String> {
+        let name = self.given_name(node, overview).await?;
+        let known = overview
+            .into_iter()
+            .flat_map(|seen| seen.status.members.iter().chain(seen.alive.keys()));
+        let others: BTreeSet<NodeId> = known.copied().filter(|other| *other != node).collect();
+        for other in others {
+            if self.given_name(other, overview).await.as_ref() == Some(&name) {
+                return Some(format!("{name} ({:.8})", node.to_string()));
+            }
+        }
+        Some(name)
+    }
+
+    /// A node's `node_name`, or its host name.
+    async fn given_name(&self, node: NodeId, overview: Option<&Overview>) -> Option<String> {
+        if let Some(member) = overview.and_then(|seen| seen.alive.get(&node)) {
+            return Some(member.name.clone());
+        }
         let record = self
             .handle
             .record(RecordKey::new(MEMBER, node.to_string()))

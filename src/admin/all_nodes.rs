@@ -214,11 +214,7 @@ pub async fn ask_node<Q: NodeQuery>(
 
 async fn label(cluster: &Replication, node: NodeId) -> NodeLabel {
     let overview = cluster.overview();
-    let alive = overview.as_ref().and_then(|seen| seen.alive.get(&node));
-    let name = match alive {
-        Some(member) => Some(member.name.clone()),
-        None => cluster.name_of(node).await,
-    };
+    let name = cluster.name_of(node, overview.as_deref()).await;
     NodeLabel {
         id: node.to_string(),
         name: name.unwrap_or_else(|| node.to_string()),

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering;
 
 use actix_web::http::Method;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::admin::body::DecodedBody;
-use crate::admin::draft::DraftNode;
+use crate::admin::draft::{DraftNode, body_of};
 use crate::admin::query::QueryParams;
 use crate::admin::request::{AdminRequest, WriteOptions};
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
-use crate::admin::table::{EndpointTable, handler};
-use crate::admin::{entities, overrides};
+use crate::admin::table::{EndpointTable, MethodHandler, handler};
+use crate::admin::{entities, overrides, usage};
 use crate::catalog::condition::Precondition;
 use crate::catalog::{Change, Schemas};
 
@@ -32,6 +32,7 @@ pub fn endpoints(table: &mut EndpointTable) {
     let mut available = EndpointTable::default();
     entities::endpoints(&mut available);
     overrides::endpoints(&mut available);
+    usage::endpoints(&mut available);
     let available = Arc::new(available);
     table.set(
         "/batch",
@@ -77,6 +78,10 @@ impl BatchResults {
 
 async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult {
     let (schemas, has_results) = (schemas(&call)?, flag(&call, "results")?);
+    if call.body_field("assume").is_some() {
+        let message = "assume is only available for a dry run: POST /batch?dry_run=1";
+        return Err(AdminResponse::message(400, message));
+    }
     let requests = take_requests(&mut call)?;
     // responses to changes are hardly larger than the requests
     let max_bytes = call.context.options.max_body.saturating_mul(2);
@@ -133,6 +138,44 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
         409,
         "others are changing the same entities; try again",
     ))
+}
+
+/// Lets a dry run start with the configuration that the requests in `assume` lead to. Returns
+/// whether there are any.
+pub async fn assume(call: &mut AdminRequest, batch: &MethodHandler) -> Result<bool, AdminResponse> {
+    let assumed = match &mut call.body {
+        DecodedBody::Json(Value::Object(body)) if call.path.trim_matches('/') == "batch" => {
+            body.remove("assume")
+        }
+        _ => None,
+    };
+    let Some(requests) = assumed else {
+        return Ok(false);
+    };
+    call.context = DraftNode::editable(&call.context, &call.context.schemas).context;
+    let earlier = AdminRequest {
+        context: Arc::clone(&call.context),
+        catalog: Arc::clone(&call.catalog),
+        method: call.method.clone(),
+        path: call.path.clone(),
+        client: call.client,
+        local: call.local,
+        user: call.user.clone(),
+        is_abandoned: Arc::clone(&call.is_abandoned),
+        params: call.params.clone(),
+        query: QueryParams::default(),
+        body: DecodedBody::Json(json!({"requests": requests, "results": false})),
+        precondition: Precondition::default(),
+        audit_id: None,
+        write_options: Arc::new(WriteOptions::default()),
+        subscription: None,
+    };
+    batch(earlier).await.map_err(|rejection| {
+        let message = "the assumed changes can't be made";
+        let body = json!({"message": message, "assumed": body_of(&rejection)});
+        AdminResponse::raw(rejection.status, body.to_string())
+    })?;
+    Ok(true)
 }
 
 /// Takes the requests from the body, as they can be large.

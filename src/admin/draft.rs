@@ -15,6 +15,7 @@ use crate::actors::authority::{
     Authority, ChangeOrigin, Dbless, WriteConcern, WriteReceipt, validate_limited,
 };
 use crate::admin::access::AdminUser;
+use crate::admin::batch;
 use crate::admin::changes::shown;
 use crate::admin::context::AdminContext;
 use crate::admin::node::config;
@@ -133,6 +134,7 @@ impl DraftNode {
 /// what a deletion takes along. Without a database, it also has the configuration with the changes.
 pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminResult {
     let (is_file, includes_users) = (call.context.options.dbless, call.client.is_none());
+    let has_assumed = batch::assume(&mut call, handler).await?;
     let draft = DraftNode::editable(&call.context, &call.context.schemas);
     call.context = Arc::clone(&draft.context);
     let user = call.user.clone();
@@ -169,7 +171,7 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     let may_replace = user
         .as_ref()
         .is_none_or(|user| user.may_import() && user.may_get(&["config"]));
-    if is_file && may_replace {
+    if is_file && may_replace && !has_assumed {
         let mut catalog = draft.context.catalog.load_full();
         if let Some(user) = &user {
             catalog = user.visible(&catalog).await?;

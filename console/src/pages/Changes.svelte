@@ -122,9 +122,9 @@
     return load();
   });
 
-  let conflicts: Row[] = $state.raw([]);
+  let conflicts = $state.raw<Row[] | null>([]);
   keepFresh(async () => {
-    if (isClustered) conflicts = (await allowed(get("/cluster/conflicts"), { data: [] })).data;
+    if (isClustered) conflicts = (await allowed(get("/cluster/conflicts"), { data: null })).data;
   }, 30);
   keepFresh(async () => {
     const wanted = id;
@@ -155,7 +155,7 @@
       name: "Conflicts",
       href: withQuery({ view: name }, to("changes")),
       isCurrent: showsConflicts,
-      count: conflicts.length,
+      count: conflicts?.length,
     })),
   ]);
   $effect(() => {

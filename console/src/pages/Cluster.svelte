@@ -21,7 +21,7 @@
   };
   const isClustered = $derived(node.info?.configuration.cluster === true);
   let cluster = $state.raw<Row | null>(null);
-  let conflicts: Row[] = $state.raw([]);
+  let conflicts: Row[] | null = $state.raw([]);
   let status = $state.raw<Row | null>(null);
   let readiness = $state("");
   let isReady = $state(false);
@@ -33,7 +33,7 @@
       if (isClustered) {
         const found = await get("/cluster/status");
         conflicts = found.conflicts
-          ? (await allowed(get("/cluster/conflicts"), { data: [] })).data
+          ? (await allowed(get("/cluster/conflicts"), { data: null })).data
           : [];
         cluster = found;
       }

@@ -8,7 +8,7 @@
   import { EXPORTED, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
-  import List, { type Column } from "../parts/List.svelte";
+  import List, { search, type Column } from "../parts/List.svelte";
   import NodeHealth from "../parts/NodeHealth.svelte";
   import Range from "../parts/Range.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
@@ -16,7 +16,7 @@
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
-  import { needs } from "../roles";
+  import { hides, needs, none, seesPart } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, loadOverview, type Series, type Traffic } from "../traffic";
@@ -57,7 +57,16 @@
     ],
     locked: ["No credentials", (row) => !Object.keys(row.details.credentials).length],
   };
-  const view = $derived(isConsumers ? VIEWS[place.query.view] : undefined);
+  /** Whether the user may read what a view is about. */
+  function isKnown(key: string): boolean {
+    return key === "near" ? !seesPart() : key === "inactive" || !hides("credentials");
+  }
+  const view = $derived(
+    isConsumers && isKnown(place.query.view) ? VIEWS[place.query.view] : undefined,
+  );
+  const views = $derived(
+    Object.entries(kind.section === "consumers" ? VIEWS : {}).filter(([key]) => isKnown(key)),
+  );
 
   /** Whether the page sorts and filters all rows, by something that isn't one of their fields. */
   const isOwn = $derived(isCertificates || kind.path === "upstreams" || !!view);
@@ -131,7 +140,13 @@
   /** `2 key-auth, jwt` */
   function credentialsOf(row: Row): string {
     const counts = Object.entries<number>(row.details?.credentials ?? {});
-    return counts.map(([name, size]) => (size > 1 ? `${size} ${name}` : name)).join(", ");
+    const texts = counts.map(([name, size]) => (size > 1 ? `${size} ${name}` : name));
+    if (hides("credentials")) texts.push(texts.length ? "others hidden" : "Hidden");
+    return texts.join(", ");
+  }
+
+  function groupsOf(row: Row): string[] {
+    return hides("consumer_groups") ? ["Hidden"] : (row.details?.groups ?? []);
   }
 
   /** A pasted text that nobody has as a key, but that may be one. */
@@ -147,8 +162,7 @@
 
   async function exportCsv() {
     try {
-      const q = place.query.q ? `&q=${encodeURIComponent(place.query.q)}` : "";
-      const rows = own ?? (await all(`/${kind.path}?total=1${query}${q}`));
+      const rows = own ?? (await all(`/${kind.path}?${search(firstSort)}${query}`));
       const written = columns.filter((column) => column.text);
       const lines = rows.map((row) => written.map((column) => column.text!(row)));
       const headings = written.map((column) => column.title);
@@ -182,7 +196,7 @@
             cell: customId,
             text: (row) => row.custom_id,
           },
-          { title: "Groups", class: "w4 c1", cell: groups, text: (row) => row.details?.groups },
+          { title: "Groups", class: "w4 c1", cell: groups, text: groupsOf },
           { title: "Credentials", class: "w3 c1", cell: credentials, text: credentialsOf },
           { ...tagged, class: "w4 c2" },
           {
@@ -245,11 +259,14 @@
   <a class={{ warn: percent >= 100 }} href={to("plugins", plugin?.id)}>{usedBy(row)}</a>
 {/snippet}
 {#snippet groups(row: Row)}
-  {#each row.details?.groups ?? [] as group}<span class="chip">{group}</span>
+  {#each groupsOf(row) as group}
+    <span class={hides("consumer_groups") ? "dim" : "chip"}>{group}</span>
   {:else}<span class="dim">–</span>{/each}
 {/snippet}
 {#snippet credentials(row: Row)}
-  {#if credentialsOf(row)}{credentialsOf(row)}{:else}<span class="dim">None</span>{/if}
+  {#if hides("credentials")}
+    <span class="dim" title="Your role doesn't include all credentials">{credentialsOf(row)}</span>
+  {:else if credentialsOf(row)}{credentialsOf(row)}{:else}<span class="dim">None</span>{/if}
 {/snippet}
 {#snippet requests(row: Row)}
   {const load = $derived(loads.get(row.id))}
@@ -309,7 +326,8 @@
       <p class="mid">Nobody has used 80% of a rate limit in the last hour.</p>
     {/if}
   {:else}
-    <h2>No {kind.many.toLowerCase().replace("ca ", "CA ")} yet</h2>
+    {const many = $derived(kind.many.toLowerCase().replace("ca ", "CA "))}
+    <h2>{none(`No ${many} yet`, many, kind.schema)}</h2>
     <p><a class="btn solid" href={to("create", kind.path)}>Create {kind.one}</a></p>
   {/if}
 {/snippet}
@@ -329,7 +347,7 @@
       isCurrent: other === kind && !view,
       count: totals[other.path],
     })),
-    ...Object.entries(kind.section === "consumers" ? VIEWS : {}).map(([key, own]) => ({
+    ...views.map(([key, own]) => ({
       name: own[0],
       href: `${to("consumers")}?view=${key}`,
       isCurrent: own === view,

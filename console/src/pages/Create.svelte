@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { writes, type Row } from "../api.svelte";
+  import type { Row } from "../api.svelte";
   import { nameOf } from "../format";
   import { UUID } from "../keys";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
@@ -73,8 +73,8 @@
   $effect(() => void declared);
 
   function done(row: Row, response: Response) {
-    // what isn't applied yet has no page, nor have users of the Admin API and the like
-    const hasPage = kind && !parent && !scope && !isBulk && !writes.divert;
+    // users of the Admin API and the like have no page
+    const hasPage = kind && !parent && !scope && !isBulk;
     go(hasPage ? pageOf(path, row) : back);
     const added = isBulk ? `Added ${one} to ${targetText}` : `Added ${one}`;
     const text = verb === "New" ? `Created ${one} ${nameOf(row)}` : added;

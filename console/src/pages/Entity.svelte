@@ -23,6 +23,8 @@
   import Routes from "../parts/Routes.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
+  import Waiting from "../parts/Waiting.svelte";
+  import { pending } from "../pending.svelte";
   import { needs, restriction } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
@@ -87,7 +89,7 @@
     ...(isBelow ? [[name, to(kind.path, key)] as [string, string]] : []),
   ]);
 
-  const hasTraffic = $derived(COUNTED.includes(kind.path) && !action);
+  const hasTraffic = $derived(COUNTED.includes(kind.path) && !action && !pending.creates(row?.id));
   /** A route is also affected by the changes of its service. */
   const ids = $derived([row?.id, row?.service?.id].filter(Boolean));
   const problem = $derived(row ? problemOf(row.id) : undefined);
@@ -133,6 +135,7 @@
           <b class="m mid">{nameBy(scope[0], row[scope[1]].id, kindOf(scope[0])?.key)}</b>
         </span>
       {:else if isPlugin}<span class="dim">on all routes</span>{/if}
+      <Waiting id={row.id} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
       {#if problem?.rule === "failures"}
         <a class="chip bad" href={to()}>Failing since {timeOfDay(problem.since)}</a>

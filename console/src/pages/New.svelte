@@ -6,6 +6,7 @@
   import { duration, grouped } from "../format";
   import { newSecret } from "../keys";
   import { pageOf } from "../kinds";
+  import { ownName as nodeName } from "../live.svelte";
   import Copy from "../parts/Copy.svelte";
   import Icon from "../parts/Icon.svelte";
   import Status from "../parts/Status.svelte";
@@ -267,7 +268,7 @@
         {:else if reached?.reachable}
           <span class="ok"><Icon name="check" /> Reachable</span>
           {#if reached.milliseconds !== null}
-            · connected in {duration(reached.milliseconds)} from {node.info?.hostname}
+            · connected in {duration(reached.milliseconds)} from {nodeName()}
           {/if}
         {:else if reached}
           <span class="warn"><Status is="warn" label="Warning" /> Not reachable</span> ·

@@ -10,6 +10,7 @@
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
+  import { none } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
   import { availablePlugins } from "../schema";
   import { counted, selection } from "../selection.svelte";
@@ -70,7 +71,7 @@
 {#snippet settings(row: Row)}<span class="dim">{row.details?.summary}</span>{/snippet}
 {#snippet time(row: Row)}<span class="dim"><Time at={row.updated_at} /></span>{/snippet}
 {#snippet empty()}
-  <h2>No plugins in use yet</h2>
+  <h2>{none("No plugins in use yet", "plugins")}</h2>
   <p><a class="btn solid" href={to("plugins")}>Available plugins</a></p>
 {/snippet}
 

@@ -22,9 +22,10 @@
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
+  import Waiting from "../parts/Waiting.svelte";
   import { RowWindow } from "../parts/window.svelte";
   import { rangeName } from "../range";
-  import { needs } from "../roles";
+  import { needs, none } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh, sayError } from "../state.svelte";
@@ -114,7 +115,10 @@
   }
 
   const byId = $derived(new Map(services.map((service) => [service.id, service])));
-  const hasDetails = $derived(routes.some((route) => route.details) || routes.every(isDisabled));
+  const hasDetails = $derived(routes.every((route) => "details" in route));
+  const views = $derived(VIEWS.filter(([name]) => hasDetails || !DETAILED.includes(name)));
+  /** In place of details. Routes that aren't served have none. */
+  const unknown = $derived(hasDetails ? "–" : "Hidden");
 
   function isDisabled(route: Row): boolean {
     return byId.get(route.service?.id)?.enabled === false;
@@ -161,7 +165,7 @@
 
   const words = $derived(q.toLowerCase().split(/\s+/).filter(Boolean));
   const found = $derived(q ? routes.filter((route) => matches(route, words)) : routes);
-  const chosen = $derived(VIEWS.find(([name]) => name === (place.query.view ?? "")) ?? VIEWS[0]);
+  const chosen = $derived(views.find(([name]) => name === (place.query.view ?? "")) ?? views[0]);
   const shownRoutes = $derived(found.filter(chosen[2]));
   const showsUse = $derived(["idle", "unused"].includes(chosen[0]));
 
@@ -221,15 +225,19 @@
 
   function exportCsv() {
     const headings = ["Route", "Service", "Methods", "Hosts", "Paths", "Access", "Rate limit"];
-    const rows = shownRoutes.map((route) => [
+    const places = new Map(services.map(({ id }, at) => [id, at]));
+    const placeOf = (route: Row) => (isFlat ? 0 : (places.get(route.service?.id) ?? places.size));
+    const ordered = shownRoutes.toSorted((a, b) => placeOf(a) - placeOf(b));
+    const hidden = hasDetails ? "" : unknown;
+    const rows = ordered.map((route) => [
       nameOf(route),
       nameOf(byId.get(route.service?.id) ?? {}),
       route.methods,
       route.hosts,
       route.expression ?? route.paths,
-      route.details?.access.summary ?? (isDisabled(route) ? "disabled" : ""),
-      route.details ? (route.details.rate_limit ?? "none") : "",
-      route.details?.plugins,
+      route.details?.access.summary ?? (isDisabled(route) ? "disabled" : hidden),
+      route.details ? (route.details.rate_limit ?? "none") : hidden,
+      route.details?.plugins ?? hidden,
       route.tags,
     ]);
     download("routes.csv", csv([...headings, "Plugins", "Tags"], rows));
@@ -245,21 +253,19 @@
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 {#if isLoaded && !services.length && !routes.length}
   <div class="void">
-    <h2>No services yet</h2>
+    <h2>{none("No services yet", "services")}</h2>
     <p class="mid">Create a service to start routing traffic.</p>
     <p><a class="btn solid" href={to("new")}>Create service</a></p>
   </div>
 {:else}
   <Tabs
     label="Views"
-    tabs={VIEWS.filter(([name]) => hasDetails || !DETAILED.includes(name)).map(
-      ([view, name, admits]) => ({
-        name,
-        href: withQuery({ view }),
-        isCurrent: chosen[0] === view,
-        count: isLoaded ? found.filter(admits).length : undefined,
-      }),
-    )}
+    tabs={views.map(([view, name, admits]) => ({
+      name,
+      href: withQuery({ view }),
+      isCurrent: chosen[0] === view,
+      count: isLoaded ? found.filter(admits).length : undefined,
+    }))}
   >
     <SavedViews />
   </Tabs>
@@ -316,6 +322,7 @@
                   />
                 {/if}
                 <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
+                <Waiting id={route.id} />
               </span>
             </td>
             <td class="c1">
@@ -323,11 +330,11 @@
               <span class="dim small">{(route.hosts ?? []).join(", ")}</span>
             </td>
             <td class={{ warn: isOpen }}>
-              {#if !details}<span class="dim">–</span>
+              {#if !details}<span class="dim">{unknown}</span>
               {:else}{details.access.summary.replace(/^public/, "Public")}{/if}
             </td>
             <td class={["c1", { warn: isOpen }]}>
-              {#if !details}<span class="dim">–</span>
+              {#if !details}<span class="dim">{unknown}</span>
               {:else if details.rate_limit}{details.rate_limit}
               {:else}<span class={{ dim: !isOpen }}>None</span>{/if}
             </td>
@@ -372,6 +379,7 @@
                 </button>
                 {#if service}
                   <a class="b cut" href={pageOf("services", service)}>{nameOf(service)}</a>
+                  <Waiting id={service.id} />
                   {#if !service.enabled}<span class="chip">Disabled</span>{/if}
                   <span class="dim cut">
                     → {service.host}{health ? "" : `:${service.port}`} · {service.protocol}

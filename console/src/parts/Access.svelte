@@ -3,6 +3,7 @@
   import { csv, download } from "../document";
   import { capitalized, count, nameOf, number } from "../format";
   import { pageOf } from "../kinds";
+  import { hides } from "../roles";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
 
@@ -10,11 +11,13 @@
   let { consumer }: { consumer: Row } = $props();
 
   const FEW = 8;
-  const RESULTS: Record<string, string> = {
+  /** Then the gateway can't say whether the consumer is let in. */
+  const isHidden = $derived(hides("credentials") || hides("acls"));
+  const RESULTS: Record<string, string> = $derived({
     allowed: "Allowed",
-    conditional: "Depends on the request",
+    conditional: isHidden ? "Hidden from your role" : "Depends on the request",
     denied: "No access",
-  };
+  });
 
   let routes: Row[] = $state.raw([]);
   let isOpen = $state(false);
@@ -51,6 +54,7 @@
     <div class="head">
       <h2>Access</h2>
       <span class="dim small">
+        {#if isHidden}At most{/if}
         {number(routes.filter(({ result }) => result !== "denied").length)} of
         {count(routes.length, "route")}
       </span>

@@ -2,6 +2,7 @@
   import { all, allowed, type Row } from "../api.svelte";
   import { capitalized, count, nameOf } from "../format";
   import { pageOf } from "../kinds";
+  import { none } from "../roles";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
 
@@ -51,7 +52,9 @@
     <dd>
       {#each services as service, at (service.id)}
         {at ? ", " : ""}<a class="m" href={pageOf("services", service)}>{nameOf(service)}</a>
-      {:else}<Empty {loading}><span class="dim">No service</span></Empty>{/each}
+      {:else}
+        <Empty {loading}><span class="dim">{none("No service", "services")}</span></Empty>
+      {/each}
     </dd>
   </dl>
 </section>

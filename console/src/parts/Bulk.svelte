@@ -47,12 +47,19 @@
   const canHavePlugins = $derived(selected.every(({ path }) => SCOPES.includes(path)));
   const verb = $derived(VERBS[action][0]);
   const summary = $derived.by(() => {
+    if (total > affected.length) {
+      // a dry run only lists its first rows
+      const named = counted(requests.map(({ path }) => path.split("/")[1]));
+      if (action !== "delete") return `${named} updated`;
+      const rest = total - requests.length;
+      const others = count(rest, "entity that belongs", "entities that belong");
+      return `${named} deleted${rest > 0 ? `, and ${others} to them` : ""}`;
+    }
     const actions = Map.groupBy(affected, (row) => row.action as string);
     const texts = [...actions].map(
       ([name, rows]) => `${counted(rows.map((row) => row.entity))} ${name}`,
     );
-    const rest = total - affected.length;
-    return capitalized(texts.join(", ")) + (rest ? ` and ${count(rest, "other")}` : "");
+    return capitalized(texts.join(", "));
   });
 
   /** The fields that differ, before and after. */

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { get, type Row } from "../api.svelte";
   import { capitalized } from "../format";
+  import { pending } from "../pending.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
@@ -13,6 +14,7 @@
   let callers: Row[][] = $state.raw([]);
 
   const loading = keepFresh(async () => {
+    if (pending.creates(id)) return;
     const found: Row[] = (await get(`/requests?${scope}=${id}&size=1000`)).data;
     const known = found.filter((each) => each.consumer).sort((a, b) => b.at.localeCompare(a.at));
     callers = [...Map.groupBy(known, (each) => each.consumer.id).values()];

@@ -2,13 +2,14 @@
   import { all, allowed, get, request, type Row } from "../api.svelte";
   import { elapsed, hoursAgo, masked } from "../format";
   import { keyOf, pageOf } from "../kinds";
-  import { needs } from "../roles";
+  import { needs, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import Copy from "./Copy.svelte";
   import Delete from "./Delete.svelte";
   import Empty from "./Empty.svelte";
   import Rotate from "./Rotate.svelte";
+  import Waiting from "./Waiting.svelte";
 
   /** The credentials and groups of a consumer. The kinds come from the gateway. */
   let { consumer }: { consumer: Row } = $props();
@@ -102,7 +103,7 @@
         {#each credentials as { path: kind, row } (row.id)}
           {const [text, isSecret] = $derived(value(row))}
           <tr>
-            <td>{kind}</td>
+            <td>{kind} <Waiting id={row.id} /></td>
             <td class="flex"><code>{isSecret ? masked(text) : text}</code></td>
             <td class="c1 dim">{hoursAgo(row.last_used)}</td>
             <td class={["c1", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON }]}>
@@ -130,6 +131,7 @@
         {/each}
       </tbody>
     </table>
+    {#if isPartial}<p class="dim">Your role doesn't include all kinds of credentials</p>{/if}
   {:else}
     <Empty {loading}>
       <p class="dim">
@@ -184,7 +186,9 @@
       </span>
     {/each}
   </p>
-  {#if !groups.length && !acls.length}
+  {#if seesPart("consumer_groups", "acls")}
+    <p class="dim">Groups that your role doesn't include are hidden</p>
+  {:else if !groups.length && !acls.length}
     <Empty loading={joined}><p class="dim">In no group</p></Empty>
   {/if}
 </section>

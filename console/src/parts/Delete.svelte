@@ -1,9 +1,9 @@
 <script lang="ts">
-  import { all, allowed, request, type Row } from "../api.svelte";
+  import { all, allowed, request, writes, type Row } from "../api.svelte";
   import { effectsOf, reachOf } from "../confirm.svelte";
   import { count, nameOf } from "../format";
   import { noun } from "../kinds";
-  import { needs } from "../roles";
+  import { needs, seesPart } from "../roles";
   import { release } from "../router.svelte";
   import { saySaved } from "../state.svelte";
 
@@ -86,7 +86,9 @@
   <h2>Delete {one} {nameOf(row)}?</h2>
   {#if error}<p class="note bad" role="alert">{error}</p>
   {:else if others.length}<p class="mid">This also deletes {others.join(" and ")}.</p>
-  {:else if isReady}<p class="mid">Nothing else is deleted.</p>{/if}
+  {:else if isReady}
+    <p class="mid">Nothing else {seesPart() ? "that your role includes " : ""}is deleted.</p>
+  {/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#if users.length}
     <p class="note warn">
@@ -94,7 +96,7 @@
       {users.slice(0, 3).map(nameOf).join(", ")}{users.length > 3 ? ", …" : ""}
     </p>
   {/if}
-  <p class="mid">You can revert this in Changes.</p>
+  {#if !writes.divert}<p class="mid">You can revert this in Changes.</p>{/if}
   <div class="row">
     <button type="button" class="btn risk" disabled={!isReady} onclick={run}>
       Delete {affected.length > 1 ? `${affected.length} entities` : one}

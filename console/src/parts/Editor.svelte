@@ -7,6 +7,7 @@
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
   import { kindOf, pageOf, SHARED, type Kind } from "../kinds";
+  import { pending } from "../pending.svelte";
   import { lookUp } from "../references";
   import { protect, release } from "../router.svelte";
   import {
@@ -500,7 +501,8 @@
               {isNew ? "Only defaults so far" : "Nothing has changed yet"}
             </p>{/if}
         </section>
-        {#if hasDryRun && !targets.length}
+        <!-- the gateway would compare with the limit that is in effect -->
+        {#if hasDryRun && !targets.length && !(id && pending.affects(id))}
           <LimitImpact {id} {body} />
         {/if}
       </div>

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { allowed, get, type Row } from "../api.svelte";
+  import { seesPart } from "../roles";
   import { place, to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import Tabs from "./Tabs.svelte";
@@ -17,7 +18,7 @@
 
   keepFresh(async () => {
     const [plugins, ...pages] = await Promise.all([
-      row.details?.plugins?.length ?? total("plugins"),
+      row.details?.plugins?.length ?? (seesPart() ? undefined : total("plugins")),
       ...[row.id, row.service?.id]
         .filter(Boolean)
         .map((id) => allowed(get(`/changes?size=${MAX_CHANGES}&id=${id}`), null)),

@@ -3,12 +3,14 @@
   import type { Row } from "../api.svelte";
   import { count, date, expiry } from "../format";
   import { kindOf } from "../kinds";
+  import { pending } from "../pending.svelte";
   import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
   import { nameBy, saySaved } from "../state.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
+  import Waiting from "./Waiting.svelte";
 
   /** The fields of an entity that differ from their defaults. */
   interface Props {
@@ -40,6 +42,7 @@
           !(field.multiline && field.type === "string") &&
           (row[field.name] ?? null) !== null &&
           (!same(field, row[field.name], initial(field)) ||
+            pending.affects(row.id, field.name) ||
             (isEditable && IMPORTANT.includes(field.name))),
       )
       .sort((a, b) => (a.order ?? fields.length) - (b.order ?? fields.length)),
@@ -62,6 +65,7 @@
 </script>
 
 {#snippet pencil(name: string, title: string)}
+  {#if !pending.creates(row.id)}<Waiting id={row.id} field={name} />{/if}
   {#if isEditable}
     <button
       type="button"

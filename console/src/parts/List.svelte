@@ -1,6 +1,7 @@
 <script lang="ts" module>
   import type { Snippet } from "svelte";
   import type { Row } from "../api.svelte";
+  import { place } from "../router.svelte";
 
   export interface Column {
     title: string;
@@ -11,13 +12,22 @@
     /** The same as text, for exports. */
     text?: (row: Row) => unknown;
   }
+
+  /** The parameters for the listed rows, in their order. `sort` is the order at first. */
+  export function search(sort: string): URLSearchParams {
+    const parameters = new URLSearchParams({ total: "1" });
+    const sorted = place.query.sort ?? sort;
+    if (place.query.q) parameters.set("q", place.query.q);
+    if (sorted) parameters.set("sort", sorted);
+    return parameters;
+  }
 </script>
 
 <script lang="ts">
   import { untrack } from "svelte";
   import { all, get, oneAtATime } from "../api.svelte";
   import { count } from "../format";
-  import { place, replace, withQuery } from "../router.svelte";
+  import { replace, withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh } from "../state.svelte";
   import Bulk from "./Bulk.svelte";
@@ -25,6 +35,7 @@
   import Pick from "./Pick.svelte";
   import PickAll from "./PickAll.svelte";
   import Similar from "./Similar.svelte";
+  import Waiting from "./Waiting.svelte";
   import { RowWindow } from "./window.svelte";
 
   /** A list that the gateway searches and sorts. Only the visible part is loaded. */
@@ -68,12 +79,7 @@
   untrack(() => selection.open(path));
 
   const sorted = $derived(place.query.sort ?? sort);
-  const address = $derived.by(() => {
-    const parameters = new URLSearchParams({ total: "1", size: String(SIZE) });
-    if (place.query.q) parameters.set("q", place.query.q);
-    if (sorted) parameters.set("sort", sorted);
-    return `${path}?${parameters}${query}`;
-  });
+  const address = $derived(`${path}?${search(sort)}&size=${SIZE}${query}`);
 
   async function load(page: number) {
     const from = address;
@@ -125,8 +131,7 @@
 
   /** Everything that the search has found, also what isn't loaded yet. */
   async function found(): Promise<Selected[]> {
-    const q = place.query.q ? `&q=${encodeURIComponent(place.query.q)}` : "";
-    const listed = own ?? (await all(`${path}?total=1${q}`));
+    const listed = own ?? (await all(`${path}?${search(sort)}`));
     return listed.map((row) => ({ path: collection, row }));
   }
 
@@ -173,7 +178,9 @@
         <tr aria-rowindex={at + 1} class={{ picked: selection.has(row?.id) }} data-row>
           {#if row}
             <Pick path={collection} {row} />
-            {#each columns as { class: kind, cell }}<td class={kind}>{@render cell(row)}</td>{/each}
+            {#each columns as { class: kind, cell }, column}
+              <td class={kind}>{#if !column}<Waiting id={row.id} />{/if}{@render cell(row)}</td>
+            {/each}
           {:else}
             <!-- a placeholder in each cell would make scrolling slow -->
             <td class="pick"></td>

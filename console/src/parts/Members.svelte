@@ -2,7 +2,7 @@
   import { all, request, type Row } from "../api.svelte";
   import { nameOf, number } from "../format";
   import { pageOf } from "../kinds";
-  import { needs } from "../roles";
+  import { needs, none, seesPart } from "../roles";
   import { keepFresh, sayError } from "../state.svelte";
   import Empty from "./Empty.svelte";
   import Reference from "./Reference.svelte";
@@ -31,7 +31,9 @@
 <section class="region">
   <div class="head">
     <h2>Members</h2>
-    {#if loading.isDone}<span class="dim small">{number(members.length)}</span>{/if}
+    {#if loading.isDone && !seesPart("consumers")}
+      <span class="dim small">{number(members.length)}</span>
+    {/if}
   </div>
   <p class="row wrap">
     {#each members.slice(0, SHOWN) as member (member.id)}
@@ -52,7 +54,9 @@
       <span class="dim">and {number(members.length - SHOWN)} more</span>
     {/if}
   </p>
-  {#if !members.length}<Empty {loading}><p class="dim">No members yet</p></Empty>{/if}
+  {#if !members.length}
+    <Empty {loading}><p class="dim">{none("No members yet", "members", "consumers")}</p></Empty>
+  {/if}
   <div class="spaced">
     <label class="hidden" for="member">Add consumer</label>
     {#key members}

@@ -1,12 +1,14 @@
 <script lang="ts">
   import { allowed, all, get, request, type Row } from "../api.svelte";
   import { confirmed, reachOf } from "../confirm.svelte";
-  import { needs } from "../roles";
+  import { pending } from "../pending.svelte";
+  import { needs, none, seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
   import { scopeOf } from "./scopes";
+  import Waiting from "./Waiting.svelte";
 
   /** The plugins of an entity. For a route, those of all scopes, in the order in which they run. */
   let { path, id, scope }: { path: string; id: string; scope: string } = $props();
@@ -17,11 +19,28 @@
     note?: string;
   }
   let lines: Line[] = $state.raw([]);
+  let isEffective = $state(false);
 
   const loading = keepFresh(async () => {
     const found = scope === "route" ? await allowed(get(`${path}/effective`), null) : null;
-    lines = found ? effective(found) : (await all(`${path}/plugins?details=1`)).map(own);
+    const attached = found && !pending.size ? [] : await all(`${path}/plugins?details=1`);
+    lines = found ? withPending(effective(found), attached.map(own)) : attached.map(own);
+    isEffective = !!found;
   });
+
+  /** The node only knows the order of the plugins that are in effect. */
+  function withPending(running: Line[], attached: Line[]): Line[] {
+    const kept = running.flatMap((line) => {
+      const change = pending.of(line.plugin.id);
+      if (!change) return [line];
+      if (!change.after) return [];
+      const { note } = attached.find(({ plugin }) => plugin.id === change.id) ?? line;
+      return [{ ...line, plugin: { ...line.plugin, enabled: change.after.enabled }, note }];
+    });
+    const ids = new Set(kept.map(({ plugin }) => plugin.id));
+    const added = attached.filter(({ plugin }) => pending.of(plugin.id) && !ids.has(plugin.id));
+    return [...kept, ...added];
+  }
 
   function own({ details, ...plugin }: Row): Line {
     return { plugin: { ...plugin, problem: details?.problem }, note: details?.summary };
@@ -65,7 +84,10 @@
 <section class="region">
   <div class="head">
     <h2>Plugins</h2>
-    {#if scope === "route"}<span class="dim small">In execution order</span>{/if}
+    {#if isEffective}<span class="dim small">In execution order</span>
+    {:else if lines.length && seesPart()}
+      <span class="dim small">Only those that your role includes</span>
+    {/if}
     <a class="btn end" href="{to('plugins')}?{scope}={id}" {@attach needs("create", "plugins")}>
       <Icon name="plus" />Add plugin
     </a>
@@ -84,9 +106,12 @@
       </thead>
       <tbody>
         {#each lines as { plugin, order, note }, at (at + plugin.id)}
-          <tr class={{ dim: scope === "route" && !order }} data-row>
+          <tr class={{ dim: isEffective && !order }} data-row>
             {#if scope === "route"}<td>{order ?? "–"}</td>{/if}
-            <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
+            <td>
+              <a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a>
+              <Waiting id={plugin.id} />
+            </td>
             <td class={["flex", { bad: plugin.problem }]}>
               {plugin.problem || note}
             </td>
@@ -106,5 +131,5 @@
         {/each}
       </tbody>
     </table>
-  {:else}<Empty {loading}><p class="dim">No plugins</p></Empty>{/if}
+  {:else}<Empty {loading}><p class="dim">{none("No plugins", "plugins")}</p></Empty>{/if}
 </section>

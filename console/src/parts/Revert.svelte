@@ -1,11 +1,11 @@
 <script lang="ts">
   import { tick } from "svelte";
-  import { allowed, get, post, request, type ApiError, type Row } from "../api.svelte";
+  import { allowed, get, post, request, writes, type ApiError, type Row } from "../api.svelte";
   import { effectsOfRevert } from "../confirm.svelte";
   import { capitalized, nameOf, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { readableVersion } from "../references";
-  import { needs } from "../roles";
+  import { blocked, restriction } from "../roles";
   import { to } from "../router.svelte";
   import { saySaved } from "../state.svelte";
   import { author, summary as summaryOf } from "./changes";
@@ -24,6 +24,7 @@
 
   /** How many entities and later changes are shown. */
   const SHOWN = 3;
+  const FROM_FILE = "This node is configured from a file (database = off). Revert it there.";
 
   let dialog: HTMLDialogElement;
   let confirm: HTMLButtonElement;
@@ -103,7 +104,7 @@
   class={summary ? "link" : "btn solid"}
   aria-label={summary && `Revert ${summary}`}
   onclick={open}
-  {@attach needs("create", "changes")}
+  {@attach blocked(writes.divert ? FROM_FILE : restriction("create", "changes"))}
 >
   {#if summary}Revert{:else}<Icon name="revert" />Revert change{/if}
 </button>

@@ -3,13 +3,14 @@
   import { nameOf, percent, rate } from "../format";
   import { keyOf, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
-  import { needs } from "../roles";
+  import { needs, none } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { average, loadOverview, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
+  import Waiting from "./Waiting.svelte";
 
   /** The routes of a service. */
   let { service }: { service: Row } = $props();
@@ -48,11 +49,13 @@
         {#each routes as route (route.id)}
           {const problem = $derived(problemOf(route.id))}
           {const load = $derived(traffic?.data.find((series) => series.id === route.id))}
+          {const unknown = $derived("details" in route ? "–" : "Hidden")}
           <tr data-row>
             <td>
               <span class="row">
                 <Status is={problem?.is ?? "ok"} label={problem ? "failing" : "healthy"} />
                 <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
+                <Waiting id={route.id} />
               </span>
             </td>
             <td class="flex c1">
@@ -61,8 +64,8 @@
                 {[route.methods ?? [], route.hosts ?? []].flat().join(", ")}
               </span>
             </td>
-            <td>{route.details?.access.summary.replace(/^public/, "Public") ?? "–"}</td>
-            <td class="c1">{route.details ? (route.details.rate_limit ?? "None") : "–"}</td>
+            <td>{route.details?.access.summary.replace(/^public/, "Public") ?? unknown}</td>
+            <td class="c1">{route.details ? (route.details.rate_limit ?? "None") : unknown}</td>
             <td class="num c3">
               {load && traffic ? rate(average(traffic, load)) : "–"}
             </td>
@@ -74,6 +77,8 @@
       </tbody>
     </table>
   {:else}
-    <Empty {loading}><p class="dim">No routes, so the service gets no requests</p></Empty>
+    <Empty {loading}>
+      <p class="dim">{none("No routes, so the service gets no requests", "routes")}</p>
+    </Empty>
   {/if}
 </section>

@@ -4,6 +4,7 @@
   import { handedOver, maybeSecret, ownerOf, shareable } from "../keys";
   import { kindOf, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
+  import { seesPart } from "../roles";
   import { go, to } from "../router.svelte";
   import Icon, { type IconName } from "./Icon.svelte";
   import Status from "./Status.svelte";
@@ -277,7 +278,7 @@
     {#if note}<p class="none">{note}</p>
     {:else if !hits.length}
       <p class="none dim">
-        Nothing matches “{q}”.
+        Nothing {seesPart() ? "that your role includes " : ""}matches “{q}”.
         {#if similar}
           Did you mean
           <button

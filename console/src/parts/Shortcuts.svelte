@@ -63,7 +63,7 @@
       return search();
     }
     const target = event.target as HTMLElement;
-    const isTyping = target.closest?.("input:not([data-pick]), textarea, select, dialog[open]");
+    const isTyping = target.closest?.("input:not(.pick *), textarea, select, dialog[open]");
     if (!isOn || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
     // Esc closes menus first
     if (key === "escape" && document.querySelector(":popover-open")) return;

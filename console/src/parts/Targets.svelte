@@ -16,6 +16,7 @@
   import TargetTraffic from "./TargetTraffic.svelte";
   import Timeline from "./Timeline.svelte";
   import { described } from "./timeline";
+  import Waiting from "./Waiting.svelte";
 
   /** The targets of an upstream, their health on all nodes, and their requests. */
   let { upstream }: { upstream: Row } = $props();
@@ -162,6 +163,7 @@
               >
                 <Status is={state} {label} />
                 <code class={["cut", { bad: state === "bad" }]}>{target.target}</code>
+                <Waiting id={target.id} />
               </button>
             </td>
             {#if isClustered}

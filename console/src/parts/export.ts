@@ -3,6 +3,7 @@
 import { all, allowed, type Row } from "../api.svelte";
 import { download, yaml } from "../document";
 import { kindOf } from "../kinds";
+import { hides } from "../roles";
 import { compact, schemaOf } from "../schema";
 import type { Selected } from "../selection.svelte";
 import { sayError } from "../state.svelte";
@@ -39,7 +40,7 @@ export async function exported(services: Row[], routes: Row[]): Promise<string> 
   }
 
   const others = await routesOf(undefined);
-  return yaml({
+  const file = yaml({
     _format_version: "3.0",
     services: await Promise.all(
       services.map(async (service) => ({
@@ -50,6 +51,7 @@ export async function exported(services: Row[], routes: Row[]): Promise<string> 
     ),
     ...(others.length && { routes: others }),
   });
+  return hides("plugins") ? `# Without plugins, which your role doesn't include\n${file}` : file;
 }
 
 /** Saves the selected rows as a file. */

@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::access::permissions::AdminAction;
 use crate::admin::access::{AdminUser, roles};
+use crate::admin::usage;
 use crate::catalog::Catalog;
 use crate::entities::ENTITIES;
 
@@ -39,4 +40,16 @@ pub fn of(user: &AdminUser, catalog: &Catalog) -> Value {
         }
     }
     restricted
+}
+
+/// The entities that the user can't see at all, and `credentials` if some kinds of them are among
+/// these. The page must not say that there are none.
+pub fn hidden(user: &AdminUser, catalog: &Catalog) -> Value {
+    let mut hidden = roles::permissions(catalog, roles::roles_of(catalog, user.id)).hidden();
+    if usage::credentials().any(|entity| hidden.contains(entity.name)) {
+        hidden.insert("credentials");
+    }
+    let mut names = Vec::from_iter(hidden);
+    names.sort_unstable();
+    names.into()
 }

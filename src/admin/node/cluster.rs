@@ -98,10 +98,7 @@ async fn status(call: AdminRequest) -> AdminResult {
     for node in all {
         let member = overview.alive.get(&node);
         let peer = status.peers.iter().find(|peer| peer.node == node);
-        let name = match member {
-            Some(member) => Some(member.name.clone()),
-            None => cluster.name_of(node).await,
-        };
+        let name = cluster.name_of(node, Some(&overview)).await;
         let mut shown = json!({
             "id": node.to_string(),
             "name": name,
@@ -111,6 +108,7 @@ async fn status(call: AdminRequest) -> AdminResult {
             "version": member.map(|member| &member.version),
         });
         if node == own {
+            shown["address"] = cluster.advertised().into();
             shown["version"] = TROOP_VERSION.into();
             extend(
                 &mut shown,

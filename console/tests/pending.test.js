@@ -1,0 +1,147 @@
+// A node without a database, whose changes wait in the browser.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { close, downloaded, launch, open, problems, settle, start } from "./support.js";
+
+const FILE = `_format_version: '3.0'
+services:
+- name: shop
+  url: http://shop.test
+  routes:
+  - name: cart
+    paths: [/cart]
+    plugins: [{name: rate-limiting, config: {minute: 5}}]
+consumers: [{username: anna}]
+upstreams: [{name: pool, targets: [{target: '127.0.0.1:1'}]}]
+`;
+
+let browser;
+before(async () => (browser = await launch()));
+after(() => browser?.close());
+
+async function begin(t, path) {
+  const settings = { KONG_DATABASE: "off", KONG_DECLARATIVE_CONFIG: "kong.yml" };
+  const node = await start(settings, { "kong.yml": FILE });
+  t.after(() => node.stop());
+  return [node, await open(browser, node, path)];
+}
+
+const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
+const follow = (page, name) => page.getByRole("link", { name }).first().click();
+const waits = (page, size) => page.getByText(new RegExp(`^${size} changes? not applied`)).waitFor();
+
+async function apply(page) {
+  await page.getByRole("button", { name: /^Apply/ }).click();
+  await page.getByText(/^Applied/).waitFor();
+}
+
+test("an edit starts from the earlier ones, which the page and the review show", async (t) => {
+  const [node, page] = await begin(t, "/routes/cart");
+  for (const [at, path] of ["/a", "/b"].entries()) {
+    await press(page, "Edit Paths");
+    await press(page, "Add Paths");
+    await page.locator(".in-place").getByRole("textbox").last().fill(path);
+    await press(page, "Save changes");
+    await waits(page, at + 1);
+  }
+  await page.locator(".facts dd", { hasText: /\/cart\s+\/a\s+\/b\s+Not applied/ }).waitFor();
+  assert.equal(await page.locator(".facts .waiting").count(), 1);
+  assert.deepEqual(await problems(page), []);
+  await press(page, "Review");
+  const review = page.getByRole("dialog", { name: "Changes to apply" });
+  await review.getByText("Route cart is updated").waitFor();
+  assert.match((await review.locator(".diff .a").allTextContents()).join(), /\/a.*\/b/s);
+  assert.deepEqual(await problems(page), []);
+  await press(page, "Close");
+  await apply(page);
+  assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart", "/a", "/b"]);
+  await page.locator(".waiting").first().waitFor({ state: "detached" });
+  await close(page);
+});
+
+test("plugins have their pending values, until these are discarded", async (t) => {
+  const [, page] = await begin(t, "/routes/cart");
+  await follow(page, "rate-limiting");
+  const minute = page.getByRole("spinbutton", { name: "minute" });
+  await minute.fill("7");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByRole("row", { name: /rate-limiting Not applied 7\/min/ }).waitFor();
+  await page.getByRole("switch", { name: "rate-limiting enabled" }).click();
+  await page.getByRole("switch", { checked: false }).waitFor();
+  await follow(page, "rate-limiting");
+  assert.equal(await minute.inputValue(), "7");
+  await press(page, "Cancel");
+  await press(page, "Discard");
+  await page.getByRole("row", { name: /rate-limiting 5\/min/ }).waitFor();
+  await close(page);
+});
+
+test("tags add up, and a preview only has its own change", async (t) => {
+  const [node, page] = await begin(t, "/services");
+  for (const [at, name] of ["shop", "cart", "cart"].entries()) {
+    await page.getByRole("checkbox", { name: `Select ${name}` }).check();
+    await press(page, "Tag");
+    await page.getByRole("textbox", { name: "Tags" }).fill(`t${at}`);
+    await page.getByText(/^1 \w+ updated$/).waitFor();
+    await page.getByRole("button", { name: /^Tag 1/ }).click();
+    await waits(page, at + 1);
+  }
+  await page.getByRole("row", { name: /cart Not applied/ }).waitFor();
+  await apply(page);
+  assert.deepEqual((await node.get("/routes/cart")).tags, ["t1", "t2"]);
+  await close(page);
+});
+
+test("new entities have pages, and the key that is shown is applied", async (t) => {
+  const [node, page] = await begin(t, "/create/consumers");
+  await page.getByRole("textbox", { name: "Username" }).fill("bob");
+  await page.getByRole("button", { name: "Create consumer" }).click();
+  await page.getByRole("heading", { name: "bob" }).waitFor();
+  await page.getByLabel("Add credential").selectOption("key-auth");
+  await page.getByRole("button", { name: "Add API key" }).click();
+  const row = page.getByRole("row", { name: /key-auth Not applied/ });
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await row.getByRole("button", { name: "Copy" }).click();
+  const key = await page.evaluate(() => navigator.clipboard.readText());
+  await settle(page);
+  assert.deepEqual(await page.getByRole("alert").allTextContents(), []);
+
+  await follow(page, "Upstreams");
+  await follow(page, "pool");
+  await follow(page, "Add target");
+  await page.getByRole("textbox", { name: "Target" }).fill("127.0.0.1:2");
+  await page.getByRole("button", { name: "Add target" }).click();
+  await page.getByRole("row", { name: /127.0.0.1:2 Not applied/ }).waitFor();
+  await follow(page, "Upstreams");
+  await page.getByRole("link", { name: /^New\s*upstream/ }).click();
+  await page.getByRole("textbox", { name: "Name" }).first().fill("spare");
+  await page.getByRole("button", { name: "Create upstream" }).click();
+  await page.getByRole("heading", { name: "spare" }).waitFor();
+  await settle(page);
+  assert.deepEqual(await page.getByRole("alert").allTextContents(), []);
+
+  assert.ok((await downloaded(page, "Download kong.yml")).includes(key));
+  await apply(page);
+  assert.equal((await node.get("/consumers/bob/key-auth")).data[0].key, key);
+  await close(page);
+});
+
+test("a change can't be reverted, and the button says why", async (t) => {
+  const [node, page] = await begin(t, "/");
+  await node.add("/config", { config: FILE.replace("/cart", "/basket") });
+  await page.goto(`${node.console}/changes/${(await node.get("/changes")).data[0].id}`);
+  const revert = page.getByRole("button", { name: "Revert change", disabled: true });
+  await revert.click({ force: true });
+  await page.getByText("This node is configured from a file").waitFor();
+  assert.equal(await page.getByRole("dialog").count(), 0);
+  await close(page);
+});
+
+test("only a dry run assumes changes, and says if it can't", async (t) => {
+  const [node, page] = await begin(t, "/");
+  const batch = { assume: [{ method: "PATCH", path: "/services/gone", body: {} }], requests: [] };
+  await assert.rejects(node.add("/batch", batch), /400 .*only available for a dry run/);
+  await assert.rejects(node.add("/batch?dry_run=1", batch), /404 .*"assumed":/);
+  await close(page);
+});

@@ -1,0 +1,86 @@
+// What a role may not read is called hidden, never absent.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { close, downloaded, launch, open, problems, start } from "./support.js";
+
+let browser;
+let node;
+
+before(async () => {
+  [browser, node] = [await launch(), await start()];
+  const tags = ["team-a"];
+  const user = (name, roles) => [
+    ["/rbac/users", { name, user_token: `the-token-of-${name}-for-tests` }],
+    [`/rbac/users/${name}/roles`, { roles }],
+  ];
+  const requests = [
+    ["/services", { name: "shop", url: "http://shop.test", tags }],
+    ["/services/shop/routes", { name: "cart", paths: ["/cart"], tags }],
+    ["/plugins", { name: "key-auth" }],
+    ["/upstreams", { name: "pool" }],
+    ["/consumers", { username: "anna" }],
+    ["/consumers/anna/key-auth", {}],
+    ["/consumers/anna/acls", { group: "staff" }],
+    ["/rbac/roles", { name: "team-a" }],
+    ["/rbac/roles/team-a/endpoints", { endpoint: "*", actions: "*" }],
+    ["/rbac/roles/team-a/entities", { entity_type: "tags", entity_id: "team-a", actions: "*" }],
+    ...user("root", "super-admin"),
+    ...user("olga", "operator"),
+    ...user("rita", "read-only"),
+    ...user("bob", "team-a"),
+  ];
+  for (const [path, body] of requests) {
+    const headers = { "Content-Type": "application/json" };
+    if (/olga|rita|bob/.test(path + body.name)) {
+      headers["Kong-Admin-Token"] = "the-token-of-root-for-tests";
+    }
+    const options = { method: "POST", headers, body: JSON.stringify(body) };
+    assert.ok((await fetch(node.admin + path, options)).ok, path);
+  }
+});
+
+after(async () => {
+  await browser?.close();
+  node?.stop();
+});
+
+async function openAs(name, path) {
+  const page = await open(browser, node, path);
+  await page.getByLabel("Token").fill(`the-token-of-${name}-for-tests`);
+  await page.keyboard.press("Enter");
+  return page;
+}
+
+test("an operator is told that credentials are hidden", async () => {
+  const page = await openAs("olga", "/consumers?view=locked");
+  await page.getByRole("row", { name: /anna.*Hidden/ }).waitFor();
+  assert.equal(await page.getByRole("link", { name: /credentials/ }).count(), 0);
+  assert.match(await downloaded(page, "Export CSV"), /anna,,,Hidden,/);
+  assert.deepEqual(await problems(page), []);
+  await page.getByRole("link", { name: "anna" }).click();
+  await page.getByText("Groups that your role doesn't include are hidden").waitFor();
+  await page.getByRole("row", { name: /cart.*Hidden from your role/ }).waitFor();
+  await close(page);
+});
+
+test("a reader sees credentials", async () => {
+  const page = await openAs("rita", "/consumers");
+  await page.getByRole("row", { name: /anna.*key-auth/ }).waitFor();
+  await page.getByRole("link", { name: /No credentials\s0/ }).waitFor();
+  await close(page);
+});
+
+test("a team isn't told that there is nothing else", async () => {
+  const page = await openAs("bob", "/services?view=public");
+  await page.getByRole("row", { name: /cart.*Hidden Hidden/ }).waitFor();
+  assert.match(await downloaded(page, "Export CSV"), /\/cart,Hidden,Hidden,Hidden,team-a/);
+  await page.getByRole("link", { name: "cart" }).click();
+  await page.getByText("No plugins that your role includes").waitFor();
+  await page.getByRole("link", { name: "Upstreams" }).click();
+  await page.getByText("No upstreams that your role includes").waitFor();
+  await page.getByRole("link", { name: "Consumers" }).click();
+  await page.getByText("No consumers that your role includes").waitFor();
+  assert.equal(await page.getByRole("link", { name: "Near limit" }).count(), 0);
+  await close(page);
+});
