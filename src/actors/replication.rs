@@ -51,7 +51,7 @@ use crate::clock;
 use crate::plugins::PLUGINS;
 use crate::store::{Embedded, StoreError};
 pub use commands::{Commands, is_command};
-pub use load::NodeLoad;
+pub use load::{MeasuredChange, NodeLoad};
 pub use quota::{LimitStats, SharedLimits};
 
 /// How often to update the status for metrics.

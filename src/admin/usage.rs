@@ -2,7 +2,7 @@
 //!
 //! The nodes of a cluster also tell each other regularly, so that nothing is lost with a node.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -30,6 +30,8 @@ use crate::settings::value::Database;
 const INTERVAL: Duration = Duration::from_secs(300);
 /// How long the last use of deleted entities is kept.
 const KEPT_HOURS: u32 = 24 * 90;
+/// How many entities nodes are asked about at once.
+const MAX_ASKED: usize = 1_000;
 /// What belongs to consumers, but identifies nobody.
 const NO_CREDENTIALS: [&str; 4] = [
     "acls",
@@ -135,7 +137,53 @@ async fn respond(
         .filter_map(|entity| details::id(entity))
         .collect();
     let _turn = all_nodes::turn().await?;
-    let all = all_nodes::ask(&context, query(ids)).await;
+    let uses = last_uses(&context, query(ids)).await;
+    for entity in details::entities(&mut body) {
+        let hour = details::id(entity).and_then(|id| uses.hours.get(&id));
+        entity[field] = hour.map(|hour| seconds(*hour)).into();
+    }
+    body["usage_since"] = seconds(uses.since).into();
+    body["missing_nodes"] = json!(uses.missing);
+    Ok(AdminResponse::ok(&body))
+}
+
+/// Keeps the entities that are known not to have been used from this hour on. Returns the nodes
+/// whose uses are missing.
+pub async fn retain_unused(
+    context: &Arc<AdminContext>,
+    ids: &mut HashSet<Uuid>,
+    from: u32,
+) -> Result<Vec<String>, AdminResponse> {
+    let _turn = all_nodes::turn().await?;
+    let recorded = last_uses(context, UsageQuery::Of(Vec::new())).await;
+    let mut missing = recorded.missing;
+    if recorded.since > from {
+        ids.clear();
+    }
+    let asked: Vec<Uuid> = ids.iter().copied().collect();
+    for part in asked.chunks(MAX_ASKED) {
+        let uses = last_uses(context, UsageQuery::Of(part.to_vec())).await;
+        for (id, last) in uses.hours {
+            if last >= from {
+                ids.remove(&id);
+            }
+        }
+        missing.extend(uses.missing);
+    }
+    missing.sort_unstable();
+    missing.dedup();
+    Ok(missing)
+}
+
+/// What all nodes together know. Times are in hours since the Unix epoch.
+struct KnownUses {
+    since: u32,
+    hours: HashMap<Uuid, u32>,
+    missing: Vec<String>,
+}
+
+async fn last_uses(context: &Arc<AdminContext>, query: UsageQuery) -> KnownUses {
+    let all = all_nodes::ask(context, query).await;
     let mut missing = all.missing;
     let (mut since, mut hours) = (hour(SystemTime::now()), HashMap::<Uuid, u32>::new());
     for (node, report) in all.responses {
@@ -149,18 +197,16 @@ async fn respond(
             *last = hour.max(*last);
         }
     }
-    for entity in details::entities(&mut body) {
-        let hour = details::id(entity).and_then(|id| hours.get(&id));
-        entity[field] = hour.map(|hour| seconds(*hour)).into();
-    }
-    body["usage_since"] = seconds(since).into();
     let settings = context.node.configuration.load();
     if context.cluster.is_none() && settings["troop_store"] == Database::Postgres.as_str() {
         // these nodes don't know of each other
         missing.push("other nodes with the same database".to_owned());
     }
-    body["missing_nodes"] = json!(missing);
-    Ok(AdminResponse::ok(&body))
+    KnownUses {
+        since,
+        hours,
+        missing,
+    }
 }
 
 /// The beginning of an hour, in Unix seconds.

@@ -27,6 +27,18 @@ pub struct ChangedRow {
     pub missed: bool,
 }
 
+impl ChangedRow {
+    /// The row before and after, if it existed.
+    pub fn versions(&self) -> impl Iterator<Item = &Arc<Row>> {
+        self.before.iter().chain(&self.after)
+    }
+
+    /// The size of both versions.
+    pub fn bytes(&self) -> usize {
+        self.versions().map(|row| row.text().len()).sum()
+    }
+}
+
 /// A change of the cluster, with the rows that this node knows of.
 #[derive(Clone, Debug)]
 pub struct AppliedChange {

@@ -250,6 +250,11 @@ impl Row {
         }
     }
 
+    /// Whether a foreign key refers to the row with this ID.
+    pub fn belongs_to(&self, parent: Uuid) -> bool {
+        self.parents().iter().any(|(_, id)| *id == parent)
+    }
+
     /// Whether another row has the same content.
     pub fn same_content(&self, other: &Self) -> bool {
         self.text() == other.text() && self.end == other.end

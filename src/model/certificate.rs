@@ -50,6 +50,7 @@ pub struct Certificate {
 /// A name that a client may ask for in TLS, and the certificate it is shown.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "snis", endpoint_key = "name")]
+#[entity(noun = "SNI")]
 pub struct Sni {
     #[field(auto)]
     pub id: Id,
@@ -69,6 +70,7 @@ pub struct Sni {
 /// A certificate of an authority.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "ca_certificates", transform(&["cert"], digest))]
+#[entity(noun = "CA certificate")]
 #[record(check(Check::contextual(&["cert"], authority)))]
 pub struct CaCertificate {
     #[field(auto)]

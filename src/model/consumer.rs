@@ -29,6 +29,7 @@ pub struct Consumer {
 /// Consumers who share plugin configurations.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "consumer_groups", endpoint_key = "name")]
+#[entity(noun = "group")]
 pub struct ConsumerGroup {
     #[field(auto)]
     pub id: Id,
@@ -46,6 +47,7 @@ pub struct ConsumerGroup {
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "consumer_group_consumers", cache_key = &["consumer_group", "consumer"],
     no_admin_api)]
+#[entity(noun = "group member")]
 pub struct ConsumerGroupConsumer {
     #[field(auto)]
     pub id: Id,

@@ -30,6 +30,7 @@ const HASHED: &str = "$pbkdf2-sha512$";
     admin_name = "rbac/users",
     transform(&["user_token"], hash_token),
 )]
+#[entity(noun = "user")]
 pub struct RbacUser {
     #[field(auto)]
     pub id: Id,
@@ -59,6 +60,7 @@ pub struct RbacUser {
 /// A set of permissions.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "rbac_roles", endpoint_key = "name", admin_name = "rbac/roles")]
+#[entity(noun = "role")]
 pub struct RbacRole {
     #[field(auto)]
     pub id: Id,
@@ -80,6 +82,7 @@ pub struct RbacRole {
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "rbac_user_roles", cache_key = &["user", "role"], nested_name = "roles",
     no_admin_api)]
+#[entity(noun = "user role")]
 pub struct RbacUserRole {
     #[field(auto)]
     pub id: Id,
@@ -95,6 +98,7 @@ pub struct RbacUserRole {
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "rbac_role_endpoints", cache_key = &["role", "workspace", "endpoint"],
     nested_name = "endpoints", no_admin_api)]
+#[entity(noun = "role endpoint")]
 pub struct RbacRoleEndpoint {
     #[field(auto)]
     pub id: Id,
@@ -122,6 +126,7 @@ pub struct RbacRoleEndpoint {
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "rbac_role_entities", cache_key = &["role", "entity_id"],
     nested_name = "entities", no_admin_api)]
+#[entity(noun = "role entity")]
 pub struct RbacRoleEntity {
     #[field(auto)]
     pub id: Id,

@@ -86,6 +86,7 @@ pub struct Config {
     nested_name = "basic-auth",
     transform(&["password"], hash_password),
 )]
+#[entity(noun = "basic-auth credential")]
 pub struct BasicAuthCredential {
     #[field(auto)]
     pub id: Id,

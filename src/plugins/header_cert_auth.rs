@@ -101,6 +101,7 @@ impl RecordType for Config {
     admin_name = "header-cert-auths",
     nested_name = "header-cert-auth",
 )]
+#[entity(noun = "header-cert-auth credential")]
 pub struct HeaderCertAuthCredential {
     #[field(auto)]
     pub id: Id,

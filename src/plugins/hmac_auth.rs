@@ -130,6 +130,7 @@ const ALGORITHMS: &[&str] = &["hmac-sha1", "hmac-sha256", "hmac-sha384", "hmac-s
     admin_name = "hmac-auths",
     nested_name = "hmac-auth",
 )]
+#[entity(noun = "hmac-auth credential")]
 pub struct HmacAuthCredential {
     #[field(auto)]
     pub id: Id,

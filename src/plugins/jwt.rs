@@ -149,6 +149,7 @@ pub struct Config {
     admin_name = "jwts",
     nested_name = "jwt",
 )]
+#[entity(noun = "JWT credential")]
 #[record(check(Check::conditional(
     "algorithm",
     Condition::Rule(Rule::MatchAny(ASYMMETRIC, "")),

@@ -59,6 +59,7 @@ pub struct KeyAuth(ApiKeyAuth);
     nested_name = "key-auth",
     ttl,
 )]
+#[entity(noun = "API key")]
 #[repr(C)] // in this order, the fields that requests read share cache lines
 pub struct KeyAuthCredential {
     #[field(auto)]

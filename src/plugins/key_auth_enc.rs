@@ -90,6 +90,7 @@ impl RecordType for Config {
     ttl,
     transform(&["key"], hash_key),
 )]
+#[entity(noun = "API key")]
 pub struct KeyAuthEncCredential {
     #[field(auto)]
     pub id: Id,

@@ -114,6 +114,7 @@ impl RecordType for Config {
     admin_name = "mtls-auths",
     nested_name = "mtls-auth",
 )]
+#[entity(noun = "mtls-auth credential")]
 pub struct MtlsAuthCredential {
     #[field(auto)]
     pub id: Id,

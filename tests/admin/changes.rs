@@ -540,3 +540,45 @@ fn changes_say_which_tool_has_made_them() {
     assert_eq!(changes(&node, "?tool=none").len(), 2);
     assert_eq!(node.admin.get("/changes?tool=hammer").status, 400);
 }
+
+#[test]
+fn changes_are_found_by_what_their_entities_belong_to() {
+    let node = Node::start(&[]);
+    let pool = node.admin.add("/upstreams", json!({"name": "pool"}));
+    node.admin.add("/upstreams", json!({"name": "other"}));
+    node.admin
+        .add("/upstreams/other/targets", json!({"target": "127.0.0.1:1"}));
+    let consumers = (0..8).map(|at| ("/consumers", json!({"username": format!("c{at}")})));
+    let target = ("/upstreams/pool/targets", json!({"target": "127.0.0.1:2"}));
+    let requests = consumers.chain([target]);
+    let requests =
+        requests.map(|(path, body)| json!({"method": "POST", "path": path, "body": body}));
+    let batch = json!({"requests": requests.collect::<Vec<_>>()});
+    node.admin.post("/batch", batch).expect(200);
+    node.admin
+        .delete("/upstreams/pool/targets/127.0.0.1:2")
+        .expect(204);
+
+    let found = changes(&node, &format!("?parent={}", id(&pool)));
+    let summaries: Vec<&Value> = found.iter().map(|change| &change["summary"]).collect();
+    let expected = [
+        "Target 127.0.0.1:2 of upstream pool deleted",
+        "Target 127.0.0.1:2 of upstream pool created; 8 more",
+    ];
+    assert_eq!(summaries, expected);
+    let query = format!("?entity=consumers&parent={}", id(&pool));
+    assert!(changes(&node, &query).is_empty());
+    node.admin.get("/changes?parent=pool").expect(400);
+}
+
+#[test]
+fn summaries_call_entities_as_people_do() {
+    let (node, _) = node_with_consumer();
+    let latest = || changes(&node, "")[0]["summary"].to_string();
+    assert!(latest().starts_with("\"API key "), "{}", latest());
+    let made = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).expect("valid");
+    let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let certificate = json!({"cert": cert, "key": key, "snis": ["shop.test"]});
+    node.admin.add("/certificates", certificate);
+    assert_eq!(latest(), "\"Certificate shop.test created; 1 more\"");
+}

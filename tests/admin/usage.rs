@@ -75,3 +75,64 @@ fn a_node_that_counts_no_requests_is_missing_for_routes() {
     let routes = node.admin.get("/routes?usage=1").expect(200);
     assert_eq!(routes["missing_nodes"].as_array().map(Vec::len), Some(1));
 }
+
+#[test]
+fn consumers_are_filtered_by_their_credentials_and_last_use() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("key-auth", json!({}));
+    for name in ["anna", "bob", "carl"] {
+        node.admin.add("/consumers", json!({"username": name}));
+    }
+    node.admin
+        .add("/consumers/anna/key-auth", json!({"key": "anna"}));
+    let key = node
+        .admin
+        .add("/consumers/bob/key-auth", json!({"ttl": 600}));
+    let now = key["created_at"].as_u64().expect("a time");
+    assert_eq!(node.proxy.get("/?apikey=anna").status, 200);
+    let names = |query: String| {
+        let mut names = Vec::new();
+        let mut next = Some(format!("/consumers?size=1&sort=username&{query}"));
+        while let Some(path) = next {
+            let page = node.admin.get(&path).expect(200);
+            names.extend(page["data"][0]["username"].as_str().map(str::to_owned));
+            next = page["next"].as_str().map(str::to_owned);
+        }
+        names.join(" ")
+    };
+    assert_eq!(names("without_credentials=1".into()), "carl");
+    assert_eq!(names(format!("expires_before={}", now + 3_600)), "bob");
+    assert_eq!(names(format!("expires_before={}", now + 60)), "");
+    assert_eq!(names(format!("inactive_since={now}")), "bob carl");
+    assert_eq!(
+        names(format!("inactive_since={now}&without_credentials=1")),
+        "carl"
+    );
+    // older than the record of uses
+    node.admin
+        .add("/consumers", json!({"username": "old", "created_at": 1}));
+    assert_eq!(names("inactive_since=90d".into()), "");
+    node.admin
+        .get("/consumers?inactive_since=never")
+        .expect(400);
+}
+
+#[test]
+fn filters_for_credentials_need_a_role_that_may_read_them() {
+    let node = Node::start(&[("password", "first-token")]);
+    let created = node.run(&["admin", "create", "otto", "--role", "operator"]);
+    assert!(created.success, "{created:?}");
+    let token = [("Kong-Admin-Token", created.stdout.trim())];
+    let statuses = [
+        "inactive_since=90d",
+        "without_credentials=1",
+        "expires_before=1",
+    ]
+    .map(|query| {
+        node.admin
+            .send("GET", &format!("/consumers?{query}"), &token, "")
+            .status
+    });
+    assert_eq!(statuses, [200, 403, 403]);
+}

@@ -62,7 +62,15 @@ fn every_node_shows_the_load_of_others_and_can_drain_them() {
         other["cpu_percent"].is_f64() && other["round_trip_ms"][own].is_f64()
     });
     assert_eq!(nodes["data"][1]["name"], "node-0");
-    assert_eq!(nodes["propagation"]["changes"], 1);
+    let propagation = &nodes["propagation"];
+    assert_eq!(propagation["changes"], 1);
+    let points = propagation["points"]["p99"].as_array().expect("a list");
+    let measured: Vec<&Value> = points.iter().filter(|point| !point.is_null()).collect();
+    assert_eq!((points.len(), measured), (121, vec![&propagation["p99"]]));
+    assert_eq!(propagation["truncated"], false);
+    let earlier = second.get("/cluster/nodes?from=6h&until=1h").expect(200);
+    assert_eq!(earlier["propagation"]["changes"], 0);
+    assert_eq!(earlier["propagation"]["step"], 300);
 
     let id = nodes["data"][1]["id"].as_str().expect("an ID");
     let (ready, draining) = (
@@ -89,4 +97,26 @@ fn every_node_shows_the_load_of_others_and_can_drain_them() {
 
     cluster.nodes[0].kill();
     assert_eq!(second.post(&ready, draining).status, 504);
+}
+
+#[test]
+fn every_node_shows_the_shared_limits_of_others() {
+    let upstream = Upstream::start("hello");
+    let cluster = Cluster::start(2);
+    let admin = cluster.nodes[0].admin;
+    super::publish(&cluster.nodes[0], "shop", &upstream);
+    let config = json!({"year": 1_000, "policy": "cluster"});
+    admin.add(
+        "/plugins",
+        json!({"name": "rate-limiting", "config": config}),
+    );
+    cluster.meet();
+    for node in &cluster.nodes {
+        assert_eq!(node.proxy.get("/shop").status, 200);
+    }
+    let nodes = admin.get("/cluster/nodes").expect(200);
+    let nodes = nodes["data"].as_array().expect("a list");
+    let values = |field: &str| [0, 1].map(|at| nodes[at]["shared_limits"][field].as_u64());
+    assert_eq!(values("counters"), [Some(1); 2]);
+    assert!(values("waited").contains(&Some(1)), "{nodes:?}");
 }

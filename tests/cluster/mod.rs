@@ -15,6 +15,7 @@ mod members;
 mod plugin_entities;
 mod plugin_protection;
 mod secret;
+mod sessions;
 mod traffic;
 mod versions;
 

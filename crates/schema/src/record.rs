@@ -168,6 +168,8 @@ pub trait EntityType: RecordType {
 pub struct EntitySchema {
     /// Name of the collection, as in declarative configuration: `services`.
     pub name: &'static str,
+    /// What people call a row: `API key`. Unset: the singular of `name`.
+    pub noun: Option<&'static str>,
     pub doc: &'static str,
     pub record: &'static RecordSchema,
     /// Unique field that can be used instead of the ID in Admin API paths: `name`.
@@ -240,6 +242,7 @@ impl EntitySchema {
         Self {
             parse: |text| Some(std::sync::Arc::new(serde_json::from_str::<T>(text).ok()?)),
             name: "",
+            noun: None,
             doc: "",
             record,
             endpoint_key: None,
@@ -265,6 +268,18 @@ impl EntitySchema {
     pub fn doc(mut self, doc: &'static str) -> Self {
         self.doc = doc;
         self
+    }
+
+    pub fn noun(mut self, noun: &'static str) -> Self {
+        self.noun = Some(noun);
+        self
+    }
+
+    /// What people call a row: `route`, `API key`.
+    pub fn singular(&self) -> String {
+        let name = self.name.strip_suffix('s').unwrap_or(self.name);
+        self.noun
+            .map_or_else(|| name.replace('_', " "), str::to_owned)
     }
 
     pub fn endpoint_key(mut self, field: &'static str) -> Self {

@@ -1,21 +1,34 @@
 //! How busy this node is, and how long its changes take to reach the others.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::services::traffic;
 
 /// The processor time is sampled about every second.
 const KEPT_SAMPLES: usize = 10;
-const KEPT_CHANGES: usize = 100;
+const KEPT_CHANGES: usize = 1_000;
+
+/// A change that this node has made.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct MeasuredChange {
+    /// In seconds since the Unix epoch.
+    pub at: u64,
+    /// Until it was in effect on all live nodes. `None` if one didn't confirm it in time.
+    pub duration: Option<Duration>,
+}
 
 /// The last measurements of a node.
 #[derive(Default)]
 pub struct NodeLoad {
     /// The processor time of the process at these moments, oldest first.
     samples: Mutex<VecDeque<(Instant, Duration)>>,
-    changes: Mutex<VecDeque<Option<Duration>>>,
+    changes: Mutex<VecDeque<MeasuredChange>>,
 }
 
 impl NodeLoad {
@@ -34,13 +47,20 @@ impl NodeLoad {
     }
 
     pub(super) fn add_change(&self, duration: Option<Duration>) {
-        push(&mut self.changes.lock(), duration, KEPT_CHANGES);
+        let at = traffic::now();
+        push(
+            &mut self.changes.lock(),
+            MeasuredChange { at, duration },
+            KEPT_CHANGES,
+        );
     }
 
-    /// How long it took until the last changes of this node were in effect on all live nodes.
-    /// `None` for those that a node didn't confirm in time.
-    pub fn changes(&self) -> Vec<Option<Duration>> {
-        self.changes.lock().iter().copied().collect()
+    /// The changes in these seconds, and whether some of them may have been dropped.
+    pub fn changes(&self, period: &RangeInclusive<u64>) -> (Vec<MeasuredChange>, bool) {
+        let changes = self.changes.lock();
+        let truncated = changes.len() == KEPT_CHANGES && changes[0].at >= *period.start();
+        let found = changes.iter().filter(|change| period.contains(&change.at));
+        (found.copied().collect(), truncated)
     }
 }
 

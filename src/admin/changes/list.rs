@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use super::search::ChangeSearch;
 use super::{groups, read, shown, summary, times};
@@ -10,7 +11,7 @@ use crate::actors::authority::ChangeTool;
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::WriteError;
-use crate::catalog::history::{HistoryFilter, HistoryPosition, NO_TOOL};
+use crate::catalog::history::{ChangedRow, HistoryFilter, HistoryPosition, NO_TOOL};
 use crate::entities::ENTITIES;
 
 /// How many rows of each change the list contains.
@@ -22,9 +23,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let filter = filter(&call)?;
     let before = call.query.get("offset").map(position).transpose()?;
     let size = call.query.size()?;
-    let search = ChangeSearch::of(&call)?;
+    let search = ChangeSearch::of(&call, id(&call, "parent")?)?;
     let found = read(&call, move |history| {
-        let mut page = match search {
+        let mut page = match &search {
             Some(search) => search.page(history, &filter, before, size)?,
             None => history.page(&filter, before, size)?,
         };
@@ -37,20 +38,21 @@ pub async fn list(call: AdminRequest) -> AdminResult {
                 false => Vec::new(),
             };
             // the row that the client asks for comes first
-            if let Some(id) = filter.row
-                && !rows.is_empty()
-            {
-                let own = match rows.iter().position(|row| row.id == id) {
-                    Some(at) => Some(rows.remove(at)),
+            let own = match (filter.row, &search) {
+                _ if rows.is_empty() => None,
+                (Some(id), _) => match rows.iter().find(|row| row.id == id) {
+                    Some(row) => Some(row.clone()),
                     None => history.row(&change, id)?,
-                };
-                rows = own.into_iter().chain(rows).take(ROWS).collect();
+                },
+                (None, Some(search)) => search.child(history, &filter, &change, &mut bytes)?,
+                (None, None) => None,
+            };
+            if let Some(own) = own {
+                rows.retain(|row| (row.entity.name, row.id) != (own.entity.name, own.id));
+                rows.insert(0, own);
+                rows.truncate(ROWS);
             }
-            let versions = rows.iter().flat_map(|row| [&row.before, &row.after]);
-            bytes += versions
-                .flatten()
-                .map(|row| row.text().len())
-                .sum::<usize>();
+            bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
             changes.push((change, rows));
         }
         Ok((changes, page.next, history.since()?))
@@ -96,13 +98,7 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
             Some(known?.name)
         }
     };
-    let row = match call.query.get("id") {
-        None => None,
-        Some(id) => {
-            let id = uuid(id);
-            Some(id.ok_or_else(|| AdminResponse::message(400, "id: expected an entity's ID"))?)
-        }
-    };
+    let row = id(call, "id")?;
     let tool = call.query.get("tool");
     if let Some(name) = tool.filter(|name| *name != NO_TOOL)
         && serde_json::from_value::<ChangeTool>(name.into()).is_err()
@@ -121,6 +117,13 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
         from: times::parameter(call, "after")?.unwrap_or(0),
         until: times::parameter(call, "before")?.unwrap_or(u64::MAX),
     })
+}
+
+/// The ID in a query parameter.
+fn id(call: &AdminRequest, name: &str) -> Result<Option<Uuid>, AdminResponse> {
+    let invalid = || AdminResponse::message(400, format!("{name}: expected an entity's ID"));
+    let text = call.query.get(name);
+    text.map(|text| uuid(text).ok_or_else(invalid)).transpose()
 }
 
 /// The offset of the following page, and the link to it.

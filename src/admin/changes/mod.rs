@@ -10,7 +10,7 @@
 //! | [`one`] | a change or group, with its rows |
 //! | [`past`] | the configuration at an earlier time |
 //! | [`revert`] | reverts a change or group |
-//! | [`search`] | finds changes by words |
+//! | [`search`] | finds changes by words, or by what their entities belong to |
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
 //! | [`times`] | points in time, as clients write them |

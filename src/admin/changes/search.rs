@@ -1,14 +1,17 @@
 //! `GET /changes?q=`: finds changes by their author, and by the names and changed fields of their
-//! entities. Secrets aren't searched, so that they can't be guessed.
+//! entities. Secrets aren't searched, so that they can't be guessed. `?parent=` finds them by what
+//! their entities belong to.
 
 use std::sync::Arc;
+
+use uuid::Uuid;
 
 use super::summary;
 use crate::admin::access::AdminUser;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::AdminResponse;
 use crate::catalog::history::{
-    ChangeHistory, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
+    ChangeHistory, ChangedRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
 };
 use crate::catalog::{Schemas, WriteError};
 
@@ -23,27 +26,29 @@ const MAX_ROWS: usize = 1_000;
 pub struct ChangeSearch {
     /// In lower case.
     words: Vec<String>,
+    parent: Option<Uuid>,
     user: Option<Arc<AdminUser>>,
     schemas: Schemas,
 }
 
 impl ChangeSearch {
-    /// `None` if the request has no words.
-    pub fn of(call: &AdminRequest) -> Result<Option<Self>, AdminResponse> {
+    /// `None` if the request has neither words nor a parent.
+    pub fn of(call: &AdminRequest, parent: Option<Uuid>) -> Result<Option<Self>, AdminResponse> {
         let words = call.query.get("q").unwrap_or_default().split_whitespace();
         let words: Vec<String> = words.map(str::to_lowercase).collect();
         if words.len() > MAX_WORDS {
             let message = format!("q: expected at most {MAX_WORDS} words");
             return Err(AdminResponse::message(400, message));
         }
-        Ok((!words.is_empty()).then(|| Self {
+        Ok((!words.is_empty() || parent.is_some()).then(|| Self {
             words,
+            parent,
             user: call.user.clone(),
             schemas: call.context.schemas.clone(),
         }))
     }
 
-    /// Like [`ChangeHistory::page`], but only with the changes that contain all words.
+    /// Like [`ChangeHistory::page`], but only with the changes that match.
     pub fn page(
         &self,
         history: &dyn ChangeHistory,
@@ -63,15 +68,43 @@ impl ChangeSearch {
                 break;
             }
             last = Some(change.position);
-            if self.matches(history, &change, &mut bytes)? {
+            let has_child = self.parent.is_none()
+                || self.child(history, filter, &change, &mut bytes)?.is_some();
+            if has_child && self.has_words(history, &change, &mut bytes)? {
                 found.changes.push(change);
             }
         }
         Ok(found)
     }
 
+    /// The first row of a change that belongs or belonged to the parent, and is of the filter's
+    /// entity. Adds the size of the rows that it reads to `bytes`.
+    pub fn child(
+        &self,
+        history: &dyn ChangeHistory,
+        filter: &HistoryFilter,
+        change: &PastChange,
+        bytes: &mut usize,
+    ) -> Result<Option<ChangedRow>, WriteError> {
+        let Some(parent) = self.parent else {
+            return Ok(None);
+        };
+        let rows = history.rows(change, MAX_ROWS)?;
+        *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
+        Ok(rows.into_iter().find(|row| {
+            filter.entity.is_none_or(|entity| entity == row.entity.name)
+                && self.may_read(row)
+                && row.versions().any(|version| version.belongs_to(parent))
+        }))
+    }
+
+    fn may_read(&self, row: &ChangedRow) -> bool {
+        let user = self.user.as_ref();
+        user.is_none_or(|user| user.may_read(row.entity.name))
+    }
+
     /// Adds the size of the rows that it reads to `bytes`.
-    fn matches(
+    fn has_words(
         &self,
         history: &dyn ChangeHistory,
         change: &PastChange,
@@ -86,10 +119,8 @@ impl ChangeSearch {
             return Ok(true);
         }
         for row in history.rows(change, MAX_ROWS)? {
-            let versions = [&row.before, &row.after].into_iter().flatten();
-            *bytes += versions.map(|row| row.text().len()).sum::<usize>();
-            let user = self.user.as_ref();
-            if user.is_none_or(|user| user.may_read(row.entity.name)) {
+            *bytes += row.bytes();
+            if self.may_read(&row) {
                 remove_found(&mut missing, &summary::searched(&row, &self.schemas));
             }
             if missing.is_empty() {

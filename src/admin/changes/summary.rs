@@ -5,18 +5,19 @@ use schema::{Field, FieldKind, Object, RecordSchema, Value, form, validate};
 use super::shown;
 use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Row, Schemas};
+use crate::entities;
 use crate::model::grouped;
 use crate::services::secret_fields::HIDDEN;
 
 /// Fields that change by themselves.
 const AUTOMATIC: [&str; 2] = ["created_at", "updated_at"];
-/// What other rows belong to, and what it is called.
-const OWNERS: [(&str, &str); 5] = [
-    ("routes", "route"),
-    ("services", "service"),
-    ("consumers", "consumer"),
-    ("consumer_groups", "group"),
-    ("upstreams", "upstream"),
+/// What other rows belong to.
+const OWNERS: [&str; 5] = [
+    "routes",
+    "services",
+    "consumers",
+    "consumer_groups",
+    "upstreams",
 ];
 /// How many fields are named.
 const MAX_FIELDS: usize = 2;
@@ -33,10 +34,12 @@ pub fn of(
 ) -> Option<String> {
     let first = rows.first()?;
     let shown = shown::row(first, schemas, true);
-    let noun = first.entity.name.replace('_', " ");
-    let noun = noun.strip_suffix('s').unwrap_or(&noun);
     let id = first.id.to_string();
-    let name = shown["name"].as_str().unwrap_or(&id[..8]);
+    let sni = server_name(first, rows, catalog);
+    let name = shown["name"]
+        .as_str()
+        .or(sni.as_deref())
+        .unwrap_or(&id[..8]);
     let version = first.after.as_ref().or(first.before.as_ref());
     let place = version.map(|row| place(row, rows, catalog));
     let name = format!("{name}{}", place.unwrap_or_default());
@@ -58,6 +61,10 @@ pub fn of(
         }
         _ => {
             let action = shown["action"].as_str().unwrap_or("updated");
+            let mut noun = first.entity.singular();
+            if let Some(initial) = noun.get_mut(..1) {
+                initial.make_ascii_uppercase();
+            }
             format!("{noun} {name} {action}")
         }
     };
@@ -79,14 +86,27 @@ pub fn searched(row: &ChangedRow, schemas: &Schemas) -> String {
     texts.join(" ")
 }
 
+/// Certificates are known by their SNIs. Those of a deleted one are in `rows`.
+fn server_name(row: &ChangedRow, rows: &[ChangedRow], catalog: &Catalog) -> Option<String> {
+    if row.entity.name != "certificates" {
+        return None;
+    }
+    let deleted = rows.iter().filter_map(|other| other.before.as_ref());
+    let deleted = deleted.filter(|other| other.schema.name == "snis" && other.belongs_to(row.id));
+    let snis = catalog.children("snis", "certificate", row.id);
+    snis.chain(deleted).filter_map(|sni| sni.name()).min()
+}
+
 /// Where a plugin, credential or the like belongs: ` on service payments`. What was deleted
 /// together with it is in `rows`.
 fn place(row: &Row, rows: &[ChangedRow], catalog: &Catalog) -> String {
-    if OWNERS.iter().any(|(owner, _)| *owner == row.schema.name) {
+    if OWNERS.contains(&row.schema.name) {
         return String::new();
     }
     let owners = row.parents().into_iter().filter_map(|(entity, id)| {
-        let (_, noun) = OWNERS.iter().find(|(owner, _)| *owner == entity)?;
+        let noun = entities::entity(entity)
+            .filter(|_| OWNERS.contains(&entity))?
+            .singular();
         let deleted = rows.iter().find(|other| other.id == id);
         let deleted = deleted.and_then(|other| other.before.as_ref());
         let owner = catalog.get(entity, &id).or(deleted);
@@ -206,8 +226,8 @@ mod tests {
             text.contains("path none → /v2") && !text.contains("updated_at"),
             "{text}"
         );
-        assert_eq!(summary(None, new, 1), "service payments created");
-        assert_eq!(summary(old, None, 4), "service payments deleted; 3 more");
+        assert_eq!(summary(None, new, 1), "Service payments created");
+        assert_eq!(summary(old, None, 4), "Service payments deleted; 3 more");
     }
 
     #[test]

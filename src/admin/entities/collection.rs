@@ -19,7 +19,7 @@ pub async fn list(call: AdminRequest, subject: EntityPath) -> AdminResult {
         None => format!("/{}", entity.path()),
     };
     if search::is_requested(&call.query) {
-        return search::list(call, entity, scope, &path).await;
+        return search::list(call, entity, scope, None, &path).await;
     }
     let asked = page::requested(&call)?;
     let rows = match scope {

@@ -1,10 +1,12 @@
 //! `?q=`, `?where=`, `?sort=` and `?total=1` of lists. Without them, lists are those of Kong. If a
 //! search finds nothing, `similar` has one with corrected words.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use uuid::Uuid;
 
 use crate::admin::entities::page;
 use crate::admin::query::QueryParams;
@@ -16,6 +18,13 @@ use crate::catalog::{Catalog, ParentScope, Row, WriteError, similar};
 const PARAMETERS: [&str; 4] = ["q", "where", "sort", "total"];
 /// How many lists are searched at the same time, as a large one keeps a core busy.
 static SEARCHES: Semaphore = Semaphore::const_new(2);
+
+/// The rows that further parameters of a list have selected.
+pub struct RowSubset {
+    pub ids: HashSet<Uuid>,
+    /// The names of these parameters.
+    pub parameters: &'static [&'static str],
+}
 
 /// Whether a client uses one of these parameters.
 pub fn is_requested(query: &QueryParams) -> bool {
@@ -38,6 +47,7 @@ pub async fn list(
     call: AdminRequest,
     entity: &'static schema::EntitySchema,
     scope: Option<ParentScope>,
+    subset: Option<RowSubset>,
     path: &str,
 ) -> AdminResult {
     let query = &call.query;
@@ -56,12 +66,19 @@ pub async fn list(
             .map_err(|_| WriteError::invalid_offset(text, "must be a number"))?,
     };
     let q = query.get("q").unwrap_or_default().to_owned();
+    let further = subset.as_ref().map_or(&[][..], |subset| subset.parameters);
     let (rows, total, similar) = with_catalog(&call, move |catalog| {
-        let found = search.select(catalog, all_rows(catalog, entity, scope));
+        let is_listed = |id: Uuid| {
+            subset
+                .as_ref()
+                .is_none_or(|subset| subset.ids.contains(&id))
+        };
+        let listed = || all_rows(catalog, entity, scope).filter(|row| is_listed(row.id));
+        let found = search.select(catalog, listed());
         let total = found.len();
         let page: Vec<Arc<Row>> = found.into_iter().skip(from).take(size).cloned().collect();
         let similar = if total == 0 && !q.is_empty() {
-            similar::corrected(&q, all_rows(catalog, entity, scope))
+            similar::corrected(&q, listed())
         } else {
             None
         };
@@ -71,7 +88,7 @@ pub async fn list(
     let next = from + rows.len();
     let next = (next < total && !rows.is_empty()).then(|| {
         let mut link = format!("{path}?offset={next}");
-        for name in PARAMETERS.iter().chain(&["tags", "size"]) {
+        for name in PARAMETERS.iter().chain(further).chain(&["tags", "size"]) {
             for value in query.all(name) {
                 link.push_str(&format!("&{name}={}", page::escape(value)));
             }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use actix_web::rt::task::spawn_blocking;
@@ -187,7 +188,7 @@ pub async fn collect(
 }
 
 /// The period and resolution that a client asks for.
-struct SeriesPeriod {
+pub(super) struct SeriesPeriod {
     resolution: usize,
     first: u32,
     last: u32,
@@ -196,7 +197,7 @@ struct SeriesPeriod {
 }
 
 impl SeriesPeriod {
-    fn of(call: &AdminRequest) -> Result<Self, AdminResponse> {
+    pub(super) fn of(call: &AdminRequest) -> Result<Self, AdminResponse> {
         let now = traffic::now();
         let until = times::parameter(call, "until")?.map_or(now, |until| until / 1000);
         let until = until.min(now);
@@ -242,8 +243,13 @@ impl SeriesPeriod {
         })
     }
 
-    fn step(&self) -> u64 {
+    pub(super) fn step(&self) -> u64 {
         RESOLUTIONS[self.resolution].step
+    }
+
+    /// Its first and last second since the Unix epoch.
+    pub(super) fn seconds(&self) -> RangeInclusive<u64> {
+        u64::from(self.first) * self.step()..=self.until / 1000
     }
 }
 

@@ -230,15 +230,10 @@ fn summary(method: &str, path: &str, entity: Option<EntityEndpoint>) -> String {
             format!("List {}", entity.name.replace('_', " "))
         }
         Some(EntityEndpoint::Collection(entity) | EntityEndpoint::Element(entity)) => {
-            format!("{verb}: {}", singular(entity))
+            format!("{verb}: {}", entity.singular())
         }
         None => format!("{verb} {path}"),
     }
-}
-
-fn singular(entity: &EntitySchema) -> String {
-    let name = entity.name.strip_suffix('s').unwrap_or(entity.name);
-    name.replace('_', " ")
 }
 
 fn reference(name: &str) -> Value {

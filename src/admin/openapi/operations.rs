@@ -219,6 +219,24 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "1: with the hour when they were last seen",
     ),
     (
+        "/consumers",
+        "inactive_since",
+        "string",
+        "Only those that weren't seen since this time, such as 90d",
+    ),
+    (
+        "/consumers",
+        "expires_before",
+        "string",
+        "Only those with a credential that expires before this time",
+    ),
+    (
+        "/consumers",
+        "without_credentials",
+        "string",
+        "1: only those without credentials",
+    ),
+    (
         "/routes",
         "usage",
         "string",
@@ -235,6 +253,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "q",
         "string",
         "Words in the author, or in the names and changed fields of entities",
+    ),
+    (
+        "/changes",
+        "parent",
+        "string",
+        "The ID of the entity that changed entities belong to",
     ),
     ("/changes", "tool", "string", "deck, troop or none"),
     (

@@ -10,6 +10,7 @@ use crate::plugin::Exchange;
 /// A group that a consumer belongs to.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "acls", cache_key = &["consumer", "group"], nested_key = "group")]
+#[entity(noun = "ACL group")]
 pub struct AclGroup {
     #[field(auto)]
     pub id: Id,

@@ -20,6 +20,7 @@ use crate::services::entities::EntityChange;
     transform(&["client_secret", "hash_secret"], hash_secret),
     keep_hash(keep_hash),
 )]
+#[entity(noun = "OAuth 2.0 client")]
 pub struct OAuth2Credential {
     #[field(auto)]
     pub id: Id,

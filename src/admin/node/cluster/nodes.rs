@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use cluster::id::NodeId;
@@ -9,24 +10,28 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::cluster;
+use crate::actors::replication::MeasuredChange;
 use crate::admin::all_nodes::{self, NodeQuery};
+use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::admin::node::log_level::LogLevelChange;
+use crate::admin::node::series::SeriesPeriod;
 use crate::admin::node::status;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::running_node::{Readiness, resident_memory};
 
-/// Asks a node about itself.
+/// Asks a node about itself, and about its changes in these seconds since the Unix epoch.
 #[derive(Serialize, Deserialize)]
-pub struct NodeLoadQuery;
+pub struct NodeLoadQuery(RangeInclusive<u64>);
 
 #[derive(Serialize, Deserialize)]
 pub struct NodeLoadReport {
     /// What the Admin API shows.
     shown: serde_json::Map<String, Value>,
     /// See [`NodeLoad::changes`](crate::actors::replication::NodeLoad::changes).
-    changes: Vec<Option<Duration>>,
+    changes: Vec<MeasuredChange>,
+    truncated: bool,
 }
 
 impl NodeQuery for NodeLoadQuery {
@@ -43,6 +48,8 @@ impl NodeQuery for NodeLoadQuery {
             .map(|(node, duration)| (node.to_string(), milliseconds(*duration)))
             .collect();
         let readiness = context.running.readiness();
+        let limits = cluster.limits().stats();
+        let (changes, truncated) = cluster.load().changes(&self.0);
         let shown = json!({
             "ready": readiness == Readiness::Ready,
             "draining": readiness == Readiness::Draining,
@@ -53,10 +60,17 @@ impl NodeQuery for NodeLoadQuery {
             "memory": resident_memory(),
             "connections": context.running.connections().active,
             "round_trip_ms": round_trips,
+            "shared_limits": {
+                "counters": limits.leases.held,
+                "waited": limits.leases.waited,
+                "unanswered": limits.leases.unanswered,
+                "local_only": limits.locally_counted,
+            },
         });
         Some(NodeLoadReport {
             shown: shown.as_object()?.clone(),
-            changes: cluster.load().changes(),
+            changes,
+            truncated,
         })
     }
 }
@@ -78,9 +92,10 @@ impl NodeQuery for DrainCommand {
 
 /// `GET /cluster/nodes`
 pub async fn list(call: AdminRequest) -> AdminResult {
+    let period = SeriesPeriod::of(&call)?;
     let _turn = all_nodes::turn().await?;
-    let all = all_nodes::ask(&call.context, NodeLoadQuery).await;
-    let (mut data, mut changes) = (Vec::new(), Vec::new());
+    let all = all_nodes::ask(&call.context, NodeLoadQuery(period.seconds())).await;
+    let (mut data, mut changes, mut truncated) = (Vec::new(), Vec::new(), false);
     for (node, report) in all.responses {
         let Some(report) = report else { continue };
         let mut shown = Value::Object(report.shown);
@@ -88,12 +103,37 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         shown["name"] = node.name.into();
         data.push(shown);
         changes.extend(report.changes);
+        truncated |= report.truncated;
     }
+    let mut shown = over_time(&changes, period.seconds(), period.step());
+    shown["truncated"] = truncated.into();
     Ok(AdminResponse::ok(&json!({
         "data": data,
-        "propagation": propagation(&changes),
+        "propagation": shown,
         "missing_nodes": all.missing,
     })))
+}
+
+/// The propagation in a period, and in each of its steps. All times are in seconds.
+fn over_time(changes: &[MeasuredChange], period: RangeInclusive<u64>, step: u64) -> Value {
+    let within = |from: u64, until: u64| {
+        let own = changes
+            .iter()
+            .filter(|change| (from..until).contains(&change.at));
+        let durations: Vec<_> = own.map(|change| change.duration).collect();
+        propagation(&durations)
+    };
+    let (from, until) = (*period.start(), *period.end());
+    let starts = period.step_by(step as usize);
+    let steps: Vec<Value> = starts.map(|start| within(start, start + step)).collect();
+    let mut shown = within(from, until + 1);
+    shown["from"] = times::format(from * 1000).into();
+    shown["until"] = times::format(until * 1000).into();
+    shown["step"] = step.into();
+    for measure in ["changes", "late", "p50", "p99"] {
+        shown["points"][measure] = steps.iter().map(|each| each[measure].clone()).collect();
+    }
+    shown
 }
 
 /// How long changes took to be in effect on all live nodes.
