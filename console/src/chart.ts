@@ -13,6 +13,8 @@ export interface Line {
   values: (number | null)[];
   /** What people see instead of the values, if areas are stacked. */
   shown?: (number | null)[];
+  /** Whether many intervals have no value, so that the others are dots, joined by a line. */
+  isSparse?: boolean;
 }
 
 export interface Drawing {
@@ -157,12 +159,13 @@ export class Chart {
       ],
       series: [
         {},
-        ...lines.map(({ color, fill }) => ({
+        ...lines.map(({ color, fill, isSparse = false }) => ({
           stroke: () => this.#color(color),
           fill: fill ? () => this.#color(fill) : undefined,
           // areas without a line of their own disappear if there is nothing to show
           width: fill === color ? 0 : 1.25,
-          points: { show: false },
+          spanGaps: isSparse,
+          points: { show: isSparse, size: 4, width: 0, fill: () => this.#color(color) },
         })),
       ],
       hooks: {

@@ -27,16 +27,20 @@ export interface Traffic {
   missing: string[];
 }
 
+/** A time range as parameters of the Admin API. */
+export function periodOf(range: TimeRange): Record<string, string> {
+  return range.isLive
+    ? { from: range.id }
+    : { from: String(Math.floor(range.from)), until: String(Math.ceil(range.until)) };
+}
+
 /** `of` is `all`, `route`, `service`, `node`, `target` or `consumer`. */
 export async function loadTraffic(
   of: string,
   options: Record<string, string> | string[][] = {},
   range: TimeRange = timeRange(),
 ): Promise<Traffic> {
-  const times: Record<string, string> = range.isLive
-    ? { from: range.id }
-    : { from: String(Math.floor(range.from)), until: String(Math.ceil(range.until)) };
-  const query = [{ of, ...times }, options].map((part) => new URLSearchParams(part));
+  const query = [{ of, ...periodOf(range) }, options].map((part) => new URLSearchParams(part));
   const found = await get(`/series?${query.join("&")}`);
   return {
     from: seconds(found.from),
@@ -48,7 +52,10 @@ export async function loadTraffic(
 }
 
 /** When each interval ends. */
-export function ends({ from, until, step }: Traffic, length: number): number[] {
+export function ends(
+  { from, until, step }: Pick<Traffic, "from" | "until" | "step">,
+  length: number,
+): number[] {
   return Array.from({ length }, (_, at) => Math.min(from + (at + 1) * step, until));
 }
 

@@ -23,10 +23,11 @@ function stored(): SavedView[] {
 class SavedViews {
   private list: SavedView[] = $state.raw(stored());
 
-  /** What this page shows. The time range isn't a part of it. */
+  /** What this page shows. The time range and the open row aren't a part of it. */
   get current(): string {
     const query = new URLSearchParams(place.query);
     query.delete("range");
+    query.delete("open");
     query.sort();
     return query.toString();
   }

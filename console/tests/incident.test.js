@@ -150,7 +150,7 @@ test("a failure stays first after a revert, with the changes before that one", a
 });
 
 /** For each node of a cluster, a function that starts it. */
-async function cluster(t, size) {
+async function cluster(t, size, settings = {}) {
   const ports = [];
   while (ports.length < size) ports.push(await freePort());
   return ports.map((port, at) => async () => {
@@ -161,6 +161,7 @@ async function cluster(t, size) {
       KONG_CLUSTER_SEEDS: ports.map((each) => `127.0.0.1:${each}`).join(","),
       KONG_CLUSTER_SIZE_HINT: String(size),
       KONG_NODE_NAME: `gw-${at + 1}`,
+      ...settings,
     });
     t.after(() => node.stop());
     return node;
@@ -293,4 +294,50 @@ test("one node shows the load and the targets of another, and drains it", async 
     assert.equal((await nodes[1].get("/debug/node/log-level")).message, `log level: ${level}`);
     await close(page);
   }
+});
+
+test("the cluster page has the propagation time and the shared rate limits", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all(nodes.map(ready));
+  const page = await open(browser, nodes[0], "/cluster");
+  await page.getByText("All 2 nodes in sync").waitFor();
+  await page.getByText("No change was measured in this time").waitFor();
+  await nodes[0].add("/routes", { paths: ["/"] });
+  const config = { year: 100, policy: "cluster" };
+  await nodes[1].add("/plugins", { name: "rate-limiting", config });
+  for (const node of nodes) await fetch(node.proxy);
+
+  await page.getByRole("img", { name: /^Propagation of 2 changes: p99 [\d.,]+ m?s/ }).waitFor();
+  const limits = page.locator("section", { hasText: "Shared rate limits" });
+  await limits.getByText(/1 on the busiest node\s*Waited for another node\s*\d request/).waitFor();
+  assert.deepEqual(await problems(page), []);
+  const earlier = Math.floor(Date.now() / 1000) - 600;
+  await page.goto(`${nodes[0].console}/cluster?range=${earlier - 600}-${earlier}`);
+  await page.getByText("No change was measured in this time").waitFor();
+  nodes[1].kill();
+  await limits.getByText("Without gw-2").waitFor();
+  await close(page);
+});
+
+test("signing out ends a copy of the session on another node", async (t) => {
+  const settings = { KONG_PASSWORD: "a-token-for-tests" };
+  const nodes = await Promise.all((await cluster(t, 2, settings)).map((begin) => begin()));
+  const headers = { "Kong-Admin-Token": settings.KONG_PASSWORD };
+  for (const { admin } of nodes) {
+    while (!(await fetch(`${admin}/status/ready`, { headers })).ok) await pause(100);
+  }
+  const pages = await Promise.all(nodes.map((node) => open(browser, node, "/cluster")));
+  const [own, other] = pages;
+  await own.getByLabel("Token").fill(settings.KONG_PASSWORD);
+  await own.keyboard.press("Enter");
+  await own.getByText("All 2 nodes in sync").waitFor();
+  await other.context().addCookies(await own.context().cookies());
+  const session = await own.evaluate(() => localStorage.getItem("troop-session"));
+  await other.evaluate((text) => localStorage.setItem("troop-session", text), session);
+  await other.reload();
+  await other.getByText("Connected to gw-2").waitFor();
+
+  await own.getByRole("button", { name: "Sign out" }).click();
+  await other.getByText("Your session has ended.").waitFor();
+  await Promise.all(pages.map(close));
 });

@@ -56,6 +56,7 @@ const PAGES = [
   "/upstreams",
   "/upstreams/pool",
   "/consumers",
+  "/consumers?open=client-7",
   "/consumers/client-7",
   "/consumer_groups/partners",
   "/plugins",
@@ -377,6 +378,70 @@ test("any row of a long list is found by typing or scrolling", async () => {
     .waitFor();
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: "checkout" }).waitFor();
+  await close(page);
+});
+
+test("the tabs count more consumers than a page has", async () => {
+  await gateway.add("/consumers/client-1400/key-auth", { ttl: 3_600 });
+  const keys = (await gateway.get("/key-auths")).data;
+  const owners = new Set(keys.map((key) => key.consumer.id)).size;
+  const locked = ((await gateway.get("/consumers?total=1")).total - owners).toLocaleString("en-US");
+  const page = await open("/consumers");
+  await page.getByRole("link", { name: /^Expiring credentials\s1$/ }).waitFor();
+  await page.getByRole("link", { name: /^Inactive for 90 days\s0$/ }).waitFor();
+  await page.getByRole("link", { name: /^Near limit\s\d$/ }).waitFor();
+  await page.getByRole("link", { name: new RegExp(`^No credentials\\s${locked}$`) }).click();
+  await page.getByText(`${locked} consumers`).waitFor();
+  await page.getByRole("checkbox").first().check();
+  await page.getByText(new RegExp(`${locked}.* selected`)).waitFor();
+  await close(page);
+});
+
+test("a consumer opens next to the list, or on its page if the screen is narrow", async () => {
+  await fetch(`${gateway.proxy}/checkout?apikey=a-long-secret-key`);
+  const page = await open("/consumers?q=client-7");
+  const panel = page.getByRole("region", { name: "Open consumer" });
+  await page.getByRole("link", { name: "client-70", exact: true }).click();
+  await panel.getByText("No credentials yet").waitFor();
+  await page.keyboard.press("k");
+  await page.keyboard.press("Enter");
+  await panel.getByRole("heading", { name: "client-7", exact: true }).waitFor();
+  await page.reload();
+  await panel.getByRole("row", { name: /key-auth a-lo…-key/ }).waitFor();
+  await panel.getByRole("row", { name: /checkout .* Allowed/ }).waitFor();
+  await panel.getByRole("img", { name: /^Requests: / }).waitFor();
+  assert.match(await page.locator("tr[aria-current]").innerText(), /client-7\s/);
+  await page.keyboard.press("Escape");
+  await panel.waitFor({ state: "hidden" });
+  assert.match(page.url(), /consumers\?q=client-7$/);
+
+  await page.goto(`${gateway.console}/consumers?q=client-7&open=gone`);
+  await panel.getByText("There is no such consumer").waitFor();
+  await page.setViewportSize({ width: 1000, height: 900 });
+  await panel.waitFor({ state: "hidden" });
+  await page.getByRole("link", { name: "client-7", exact: true }).click();
+  await page.waitForURL(/consumers\/client-7$/);
+  await close(page);
+});
+
+test("an upstream shows the changes of its targets, also among others", async () => {
+  await gateway.add("/upstreams", { name: "farm" });
+  await gateway.add("/upstreams", { name: "next-door" });
+  const requests = ["next-door", "farm"].map((name, at) => ({
+    method: "POST",
+    path: `/upstreams/${name}/targets`,
+    body: { target: `127.0.0.1:${at + 1}` },
+  }));
+  await gateway.add("/batch", { requests });
+  await gateway.send("DELETE", "/upstreams/farm/targets/127.0.0.1:2");
+  const page = await open("/upstreams/farm");
+  const history = page.locator("section", { hasText: "Recent changes" }).locator(".line a");
+  await history.first().waitFor();
+  assert.deepEqual(await history.allInnerTexts(), [
+    "Target 127.0.0.1:2 of upstream farm deleted",
+    "Target 127.0.0.1:2 of upstream farm created; 1 more",
+    "Upstream farm created",
+  ]);
   await close(page);
 });
 

@@ -4,11 +4,15 @@
   import { outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
+  import Propagation from "../parts/Propagation.svelte";
+  import Range from "../parts/Range.svelte";
   import RoundTrips from "../parts/RoundTrips.svelte";
+  import SharedLimits from "../parts/SharedLimits.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
+  import { timeRange } from "../range";
   import { keepFresh, node, say, sayError } from "../state.svelte";
-  import { loadByNode } from "../traffic";
+  import { loadByNode, periodOf } from "../traffic";
 
   const SECONDS = 5;
   const LOG_LEVELS = ["debug", "info", "notice", "warn", "error", "crit"];
@@ -62,10 +66,13 @@
   /** What the nodes say about themselves. Those that don't respond are missing. */
   let reports: Row[] = $state.raw([]);
   let propagation = $state.raw<Row | null>(null);
+  let missing: string[] = $state.raw([]);
   keepFresh(async () => {
     if (!isClustered) return;
-    const found: Row = await get("/cluster/nodes").catch(() => ({ data: [] }));
+    const period = new URLSearchParams(periodOf(timeRange()));
+    const found: Row = await get(`/cluster/nodes?${period}`).catch(() => ({ data: [] }));
     [reports, propagation] = [found.data.sort(byName), found.propagation];
+    missing = found.missing_nodes ?? [];
   }, SECONDS);
 
   function byName(a: Row, b: Row): number {
@@ -132,7 +139,9 @@
   </select>
 {/snippet}
 
-<Top title={isClustered ? "Cluster" : "Node"} />
+<Top title={isClustered ? "Cluster" : "Node"}>
+  {#if isClustered}<Range />{/if}
+</Top>
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 <div class="pad">
   <div class="row between">
@@ -248,6 +257,12 @@
     <Conflicts {conflicts} />
     {#if reports.length > 1}<RoundTrips nodes={reports} />{/if}
   </div>
+  {#if propagation}
+    <div class="beside">
+      <Propagation {propagation} />
+      <SharedLimits nodes={reports} {missing} />
+    </div>
+  {/if}
 {/if}
 <div class={["rule fill", { cols: !isClustered }]}>
   <section class="region">

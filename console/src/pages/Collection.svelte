@@ -1,9 +1,11 @@
 <script lang="ts">
+  import { MediaQuery } from "svelte/reactivity";
   import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
   import { count, date, elapsed, expiry, hoursAgo, nameOf, percent, rate, utc } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
+  import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
   import { EXPORTED, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
@@ -37,57 +39,58 @@
 
   const YEAR = 365;
   const WINDOWS: Record<number, string> = { 1: "s", 60: "min", 3_600: "h", 86_400: "day" };
-  const INACTIVE = 90 * 86_400;
+  /** In seconds. */
   const EXPIRING = 30 * 86_400;
-  /** Views of more consumers than this are only counted when one is open. */
-  const COUNTED = 1_000;
   /** The entries of `/near-limit`, by consumer. */
   let near: Map<string, Row> = $state.raw(new Map());
-  /** Views of consumers. `since` is when the gateway began to record uses. */
-  const VIEWS: Record<string, [string, (row: Row, since: number) => boolean]> = {
-    near: ["Near limit", (row) => near.has(row.id)],
-    inactive: [
-      "Inactive for 90 days",
-      (row, since) =>
-        (row.last_seen ?? Math.max(row.created_at, since)) < Date.now() / 1000 - INACTIVE,
-    ],
+  /** Views of consumers: their name, and the filter with which the gateway finds them. */
+  const VIEWS: Record<string, [name: string, filter?: string]> = {
+    near: ["Near limit"],
+    inactive: ["Inactive for 90 days", "&inactive_since=90d"],
     expiring: [
       "Expiring credentials",
-      (row) => row.details.expires_at < Date.now() / 1000 + EXPIRING,
+      `&expires_before=${Math.floor(Date.now() / 1000) + EXPIRING}`,
     ],
-    locked: ["No credentials", (row) => !Object.keys(row.details.credentials).length],
+    locked: ["No credentials", "&without_credentials=1"],
   };
   const view = $derived(isConsumers ? VIEWS[place.query.view] : undefined);
+  const isNear = $derived(view === VIEWS.near);
+  const filter = $derived(view?.[1] ?? "");
+
+  /** Whether a consumer opens next to the list, instead of on its page. */
+  const wide = new MediaQuery("min-width: 1200px");
+  const hasPanel = $derived(isConsumers && wide.current);
+  const opened = $derived(hasPanel ? place.query.open : undefined);
 
   /** Whether the page sorts and filters all rows, by something that isn't one of their fields. */
-  const isOwn = $derived(isCertificates || kind.path === "upstreams" || !!view);
+  const isOwn = $derived(isCertificates || kind.path === "upstreams" || isNear);
   const firstSort = $derived(
     isCertificates ? "expires" : kind.path === "upstreams" ? "health" : (kind.key ?? ""),
   );
   let loaded: Row[] | null = $state.raw(null);
+  /** When the gateway began to record uses. */
   let since = $state(0);
-  /** How many entities each related kind has. */
+  /** How many entities each related kind and each view has. */
   const totals: Record<string, number | undefined> = $state({});
+  async function loadTotal(key: string, path: string, filter = "") {
+    totals[key] = (await allowed(get(`/${path}?size=1&total=1${filter}`), {})).total;
+  }
+  async function loadNear() {
+    const { data } = await get("/near-limit");
+    near = new Map(data.map((entry: Row) => [entry.consumer.id, entry]));
+    totals.near = near.size;
+  }
+  const views = $derived(Object.entries(kind.section === "consumers" ? VIEWS : {}));
   keepFresh(() =>
-    Promise.all(
-      related.map(async ({ path }) => {
-        totals[path] = (await allowed(get(`/${path}?size=1&total=1`), {})).total;
-      }),
-    ),
+    Promise.all([
+      ...related.map(({ path }) => loadTotal(path, path)),
+      ...views.map(([key, [, own]]) => (own ? loadTotal(key, "consumers", own) : loadNear())),
+    ]),
   );
-  const isCounted = $derived(isConsumers && (totals.consumers ?? Infinity) <= COUNTED);
   const loading = keepFresh(async () => {
-    if (!isOwn && !isCounted) return void (loaded = null);
-    const isNear = view === VIEWS.near;
-    if (isConsumers) since = (await get("/consumers?size=1&usage=1")).usage_since;
-    if (isNear || isCounted) {
-      // without counts of requests, nobody is known to be near a limit
-      const { data } = await get("/near-limit").catch((failure) => {
-        if (isNear) sayError(failure);
-        return { data: [] };
-      });
-      near = new Map(data.map((entry: Row) => [entry.consumer.id, entry]));
-    }
+    if (view === VIEWS.inactive) since = (await get("/consumers?size=1&usage=1")).usage_since;
+    if (!isOwn) return void (loaded = null);
+    if (isNear) await loadNear();
     loaded = await all(`/${kind.path}?${query.slice(1)}`);
   });
   const SORTS: Record<string, (row: Row) => string | number> = {
@@ -106,7 +109,7 @@
       const texts = [nameOf(row), row.custom_id, row.snis, row.tags, row.id];
       const text = [...texts, names, issuer, subject, fingerprint].join(" ").toLowerCase();
       const isFound = words.every((word) => text.includes(word.replace(/^tag:/, "")));
-      return isFound && (!view || view[1](row, since));
+      return isFound && (!isNear || near.has(row.id));
     });
     const sorted = found?.sort((a, b) =>
       by(a) < by(b) ? -1 : by(a) > by(b) ? 1 : nameOf(a) < nameOf(b) ? -1 : 1,
@@ -148,7 +151,7 @@
   async function exportCsv() {
     try {
       const q = place.query.q ? `&q=${encodeURIComponent(place.query.q)}` : "";
-      const rows = own ?? (await all(`/${kind.path}?total=1${query}${q}`));
+      const rows = own ?? (await all(`/${kind.path}?total=1${query}${filter}${q}`));
       const written = columns.filter((column) => column.text);
       const lines = rows.map((row) => written.map((column) => column.text!(row)));
       const headings = written.map((column) => column.title);
@@ -170,7 +173,7 @@
     const changed: Column = { title: "Changed", class: "w3 c1", field: "updated_at", cell: time };
     switch (kind.path) {
       case "consumers":
-        if (view === VIEWS.near) {
+        if (isNear) {
           return [named, { title: "Peak in the last hour", cell: used, text: usedBy }, tagged];
         }
         return [
@@ -228,10 +231,27 @@
         return [named, tagged, changed];
     }
   });
+  /** The columns that have room next to an open consumer, and their classes there. */
+  const BESIDE: Record<string, string> = {
+    Consumer: "",
+    Groups: "w3 c2",
+    Credentials: "w3",
+    "Last seen": "w2",
+    "Requests/s": "num w2",
+    Rejected: "num w2 c2",
+  };
+  const shown = $derived(
+    opened && !isNear
+      ? columns
+          .filter(({ title }) => title in BESIDE)
+          .map((column) => ({ ...column, class: BESIDE[column.title] }))
+      : columns,
+  );
 </script>
 
 {#snippet name(row: Row)}
-  <a class="m" href={pageOf(kind.path, row)}>{nameOf(row)}</a>
+  {#if hasPanel}<a class="m" data-stay href={withQuery({ open: row.id })}>{nameOf(row)}</a>
+  {:else}<a class="m" href={pageOf(kind.path, row)}>{nameOf(row)}</a>{/if}
   {#if row.description}<span class="dim">{row.description}</span>{/if}
 {/snippet}
 {#snippet tags(row: Row)}
@@ -304,8 +324,9 @@
 {#snippet empty()}
   {#if view}
     <h2>No such consumers</h2>
-    {#if view === VIEWS.inactive}<p class="mid">Uses are recorded since {date(since)}.</p>
-    {:else if view === VIEWS.near}
+    {#if view === VIEWS.inactive && since}
+      <p class="mid">Uses are recorded since {date(since)}.</p>
+    {:else if isNear}
       <p class="mid">Nobody has used 80% of a rate limit in the last hour.</p>
     {/if}
   {:else}
@@ -329,55 +350,62 @@
       isCurrent: other === kind && !view,
       count: totals[other.path],
     })),
-    ...Object.entries(kind.section === "consumers" ? VIEWS : {}).map(([key, own]) => ({
+    ...views.map(([key, own]) => ({
       name: own[0],
       href: `${to("consumers")}?view=${key}`,
       isCurrent: own === view,
-      count: loaded?.filter((row) => own[1](row, since)).length,
+      count: totals[key],
     })),
   ].map((tab) => ({ ...tab, count: tab.isCurrent && total >= 0 ? total : tab.count }))}
 >
   <SavedViews />
 </Tabs>
-<div class="bar">
-  <Filter
-    label={isConsumers
-      ? "Search by name, custom ID or tag, or paste a key"
-      : isCertificates
-        ? "Search by SNI, issuer, fingerprint or tag"
-        : "Search by name or tag"}
-    takePasted={isConsumers ? findOwner : undefined}
-  />
-  <button type="button" class="btn plain wide end" disabled={total < 0} onclick={exportCsv}>
-    <Icon name="download" />Export CSV
-  </button>
+<div class="with-panel fill">
+  <div class="master">
+    <div class="bar">
+      <Filter
+        label={isConsumers
+          ? "Search by name, custom ID or tag, or paste a key"
+          : isCertificates
+            ? "Search by SNI, issuer, fingerprint or tag"
+            : "Search by name or tag"}
+        takePasted={isConsumers ? findOwner : undefined}
+      />
+      <button type="button" class="btn plain wide end" disabled={total < 0} onclick={exportCsv}>
+        <Icon name="download" />Export CSV
+      </button>
+    </div>
+    {#if unknown}
+      <p class="note gap-x" role="status">
+        No consumer has this key, or you may not read credentials.
+        <button
+          type="button"
+          class="link"
+          onclick={() => {
+            replace(withQuery({ q: unknown }));
+            unknown = "";
+          }}
+        >
+          Search for it as a name
+        </button>
+      </p>
+    {/if}
+    {#if own === null}<Empty {loading} title={kind.many} />{/if}
+    {#key view}
+      <List
+        path="/{kind.path}"
+        {query}
+        {filter}
+        {opened}
+        {own}
+        exportRows={EXPORTED.includes(kind.path) ? exportSelected : undefined}
+        columns={shown}
+        one={kind.one}
+        sort={firstSort}
+        {empty}
+        bind:total
+      />
+    {/key}
+  </div>
+  {#if opened}{#key opened}<ConsumerPanel id={opened} />{/key}{/if}
 </div>
-{#if unknown}
-  <p class="note gap-x" role="status">
-    No consumer has this key, or you may not read credentials.
-    <button
-      type="button"
-      class="link"
-      onclick={() => {
-        replace(withQuery({ q: unknown }));
-        unknown = "";
-      }}
-    >
-      Search for it as a name
-    </button>
-  </p>
-{/if}
-{#if own === null}<Empty {loading} title={kind.many} />{/if}
-{#key view}
-  <List
-    path="/{kind.path}"
-    {query}
-    {own}
-    exportRows={EXPORTED.includes(kind.path) ? exportSelected : undefined}
-    {columns}
-    one={kind.one}
-    sort={firstSort}
-    {empty}
-    bind:total
-  />
-{/key}

@@ -207,7 +207,7 @@
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
         {/if}
         {#if hasTraffic}<Failures scope={SCOPES[kind.path]} id={row.id} />{/if}
-        <History {ids} upstream={kind.path === "upstreams" ? row.name : undefined} />
+        <History {ids} upstream={kind.path === "upstreams" ? row.id : undefined} />
       </div>
       <section class="region">
         <div class="head"><h2>Configuration</h2></div>

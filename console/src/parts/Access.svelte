@@ -7,9 +7,9 @@
   import Empty from "./Empty.svelte";
 
   /** The routes that a consumer can call, and how often. */
-  let { consumer }: { consumer: Row } = $props();
+  let { consumer, isNarrow = false }: { consumer: Row; isNarrow?: boolean } = $props();
 
-  const FEW = 8;
+  const few = $derived(isNarrow ? 4 : 8);
   const RESULTS: Record<string, string> = {
     allowed: "Allowed",
     conditional: "Depends on the request",
@@ -55,7 +55,7 @@
         {count(routes.length, "route")}
       </span>
       <div class="end">
-        {#if routes.length > FEW}
+        {#if routes.length > few}
           <button type="button" class="link small" onclick={() => (isOpen = !isOpen)}>
             {isOpen ? "Fewer routes" : "All routes"}
           </button>
@@ -67,17 +67,20 @@
       <caption class="hidden">Access to routes</caption>
       <thead>
         <tr>
-          <th scope="col">Route</th><th scope="col" class="flex c1">Access</th>
+          <th scope="col" class={{ flex: isNarrow }}>Route</th>
+          {#if !isNarrow}<th scope="col" class="flex c1">Access</th>{/if}
           <th scope="col" class="c1">Rate limit</th><th scope="col">Result</th>
         </tr>
       </thead>
       <tbody>
-        {#each isOpen ? routes : routes.slice(0, FEW) as each (each.route.id)}
+        {#each isOpen ? routes : routes.slice(0, few) as each (each.route.id)}
           <tr class={{ dim: each.result === "denied" }} data-row>
-            <td><a class="m" href={pageOf("routes", each.route)}>{nameOf(each.route)}</a></td>
-            <td class="flex c1">{capitalized(each.access.summary)}</td>
+            <td class={{ flex: isNarrow }}>
+              <a class="m" href={pageOf("routes", each.route)}>{nameOf(each.route)}</a>
+            </td>
+            {#if !isNarrow}<td class="flex c1">{capitalized(each.access.summary)}</td>{/if}
             <td class="c1">{each.result === "denied" ? "–" : (each.rate_limit ?? "None")}</td>
-            <td>{each.reason ? capitalized(each.reason) : RESULTS[each.result]}</td>
+            <td>{each.reason && !isNarrow ? capitalized(each.reason) : RESULTS[each.result]}</td>
           </tr>
         {/each}
       </tbody>

@@ -11,7 +11,12 @@
   import Rotate from "./Rotate.svelte";
 
   /** The credentials and groups of a consumer. The kinds come from the gateway. */
-  let { consumer }: { consumer: Row } = $props();
+  interface Props {
+    consumer: Row;
+    /** Only the credentials, without their actions. */
+    isNarrow?: boolean;
+  }
+  let { consumer, isNarrow = false }: Props = $props();
 
   const OTHERS = ["plugins", "consumer_groups", "acls"];
   /** Keys are amber in their last week, in seconds. */
@@ -46,6 +51,7 @@
     isPartial = lists.includes(undefined);
   });
   const joined = keepFresh(async () => {
+    if (isNarrow) return;
     groups = await allowed(all(`${path}/consumer_groups`), []);
     acls = await allowed(all(`${path}/acls`), []);
     choices = await allowed(all("/consumer_groups"), []);
@@ -95,7 +101,7 @@
         <tr>
           <th scope="col">Kind</th><th scope="col" class="flex">Credential</th>
           <th scope="col" class="c1">Last used</th><th scope="col" class="c1">Expires</th>
-          <th scope="col" class="num"><span class="hidden">Actions</span></th>
+          {#if !isNarrow}<th scope="col" class="num"><span class="hidden">Actions</span></th>{/if}
         </tr>
       </thead>
       <tbody>
@@ -108,24 +114,26 @@
             <td class={["c1", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON }]}>
               {row.ttl ? `in ${elapsed(row.ttl)}` : "Never"}
             </td>
-            <td class="num">
-              <span class="row actions">
-                {#if isSecret}<Copy label="Copy" text={() => text} />{/if}
-                {#if isSecret && "ttl" in row}
-                  <Rotate path="{path}/{kind}" {row} label={masked(text)} />
-                {/if}
-                <a class="link small" href={form(kind, row.id)} {@attach needs("update", path)}>
-                  Edit
-                </a>
-                <Delete
-                  isSmall
-                  path="{path}/{kind}/{row.id}"
-                  one="credential"
-                  row={{ id: row.id, name: isSecret ? masked(text) : text }}
-                  done={() => {}}
-                />
-              </span>
-            </td>
+            {#if !isNarrow}
+              <td class="num">
+                <span class="row actions">
+                  {#if isSecret}<Copy label="Copy" text={() => text} />{/if}
+                  {#if isSecret && "ttl" in row}
+                    <Rotate path="{path}/{kind}" {row} label={masked(text)} />
+                  {/if}
+                  <a class="link small" href={form(kind, row.id)} {@attach needs("update", path)}>
+                    Edit
+                  </a>
+                  <Delete
+                    isSmall
+                    path="{path}/{kind}/{row.id}"
+                    one="credential"
+                    row={{ id: row.id, name: isSecret ? masked(text) : text }}
+                    done={() => {}}
+                  />
+                </span>
+              </td>
+            {/if}
           </tr>
         {/each}
       </tbody>
@@ -138,53 +146,55 @@
     </Empty>
   {/if}
 </section>
-<section class="region">
-  <div class="head">
-    <h2>Groups</h2>
-    <select
-      class="btn end"
-      aria-label="Add to group"
-      onchange={join}
-      {@attach needs("create", path)}
-    >
-      <option value="">Add to group</option>
-      {#each choices.filter((each) => !groups.some((own) => own.id === each.id)) as group}
-        <option value={group.id}>{group.name}</option>
+{#if !isNarrow}
+  <section class="region">
+    <div class="head">
+      <h2>Groups</h2>
+      <select
+        class="btn end"
+        aria-label="Add to group"
+        onchange={join}
+        {@attach needs("create", path)}
+      >
+        <option value="">Add to group</option>
+        {#each choices.filter((each) => !groups.some((own) => own.id === each.id)) as group}
+          <option value={group.id}>{group.name}</option>
+        {/each}
+        <option value="acls">Group of the acl plugin…</option>
+      </select>
+    </div>
+    <p class="row wrap">
+      {#each groups as group (group.id)}
+        <span class="chip">
+          <a href={pageOf("consumer_groups", group)}>{group.name}</a>
+          <button
+            type="button"
+            class="link"
+            aria-label="Remove from {group.name}"
+            onclick={() => leave("consumer_groups", group)}
+            {@attach needs("delete", path)}
+          >
+            ×
+          </button>
+        </span>
       {/each}
-      <option value="acls">Group of the acl plugin…</option>
-    </select>
-  </div>
-  <p class="row wrap">
-    {#each groups as group (group.id)}
-      <span class="chip">
-        <a href={pageOf("consumer_groups", group)}>{group.name}</a>
-        <button
-          type="button"
-          class="link"
-          aria-label="Remove from {group.name}"
-          onclick={() => leave("consumer_groups", group)}
-          {@attach needs("delete", path)}
-        >
-          ×
-        </button>
-      </span>
-    {/each}
-    {#each acls as acl (acl.id)}
-      <span class="chip">
-        {acl.group} <span class="dim">acl</span>
-        <button
-          type="button"
-          class="link"
-          aria-label="Remove from {acl.group}"
-          onclick={() => leave("acls", acl)}
-          {@attach needs("delete", path)}
-        >
-          ×
-        </button>
-      </span>
-    {/each}
-  </p>
-  {#if !groups.length && !acls.length}
-    <Empty loading={joined}><p class="dim">In no group</p></Empty>
-  {/if}
-</section>
+      {#each acls as acl (acl.id)}
+        <span class="chip">
+          {acl.group} <span class="dim">acl</span>
+          <button
+            type="button"
+            class="link"
+            aria-label="Remove from {acl.group}"
+            onclick={() => leave("acls", acl)}
+            {@attach needs("delete", path)}
+          >
+            ×
+          </button>
+        </span>
+      {/each}
+    </p>
+    {#if !groups.length && !acls.length}
+      <Empty loading={joined}><p class="dim">In no group</p></Empty>
+    {/if}
+  </section>
+{/if}

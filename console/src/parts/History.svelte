@@ -11,7 +11,7 @@
   /** The latest changes, of some entities or of all. */
   interface Props {
     ids?: string[];
-    /** The name of an upstream, for the changes of its targets. */
+    /** The ID of an upstream, for the changes of its targets. */
     upstream?: string;
     size?: number;
     /** Whether the page has nothing else, so that it says if there are none. */
@@ -22,20 +22,14 @@
   let none = $state("");
   let changes: Row[] = $state.raw([]);
 
-  /** Only their summaries say where deleted targets belonged. */
-  async function ofTargets(): Promise<Row[]> {
-    if (!upstream) return [];
-    const { data } = await allowed(get("/changes?size=200&entity=targets"), { data: [] });
-    return data.filter((change: Row) => change.summary?.includes(` of upstream ${upstream} `));
-  }
-
   const loading = keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
+    if (upstream) filters.unshift(`&entity=targets&parent=${upstream}`);
     const pages = await Promise.all(
       filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );
     const own = pages.flatMap((page) => (page?.data ?? []) as Row[]);
-    const found = new Map([...(await ofTargets()), ...own].map((each) => [each.id, each]));
+    const found = new Map(own.map((each) => [each.id, each]));
     changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
     none = pages.includes(null) ? "Your role doesn't include the history" : "No recent changes";
   }, 15);
@@ -52,7 +46,7 @@
         <span class="dim small"><Time at={change.at} /></span>
         <a class="cut" href={to("changes", change.id)}>
           {#if causedBy([change.id])}<Status is="bad" label="followed by a problem" />{/if}
-          {summary(change, ids)}
+          {summary(change, ids.length > 0)}
         </a>
         <span class="dim small">{author(change)}</span>
       </div>

@@ -32,6 +32,8 @@
     path: string;
     /** More parameters of the request. */
     query?: string;
+    /** Those that select rows. */
+    filter?: string;
     columns: Column[];
     one: string;
     many?: string;
@@ -42,10 +44,13 @@
     /** All rows, if the page searches and sorts them itself. Null until they are loaded. */
     own?: Row[] | null;
     exportRows?: (selected: Selected[]) => void;
+    /** The ID of the row that is open next to the list. */
+    opened?: string;
   }
   let {
     path,
     query = "",
+    filter = "",
     columns,
     one,
     many = `${one}s`,
@@ -54,6 +59,7 @@
     total = $bindable(-1),
     own,
     exportRows,
+    opened,
   }: Props = $props();
 
   const SIZE = 100;
@@ -72,7 +78,7 @@
     const parameters = new URLSearchParams({ total: "1", size: String(SIZE) });
     if (place.query.q) parameters.set("q", place.query.q);
     if (sorted) parameters.set("sort", sorted);
-    return `${path}?${parameters}${query}`;
+    return `${path}?${parameters}${query}${filter}`;
   });
 
   async function load(page: number) {
@@ -126,7 +132,7 @@
   /** Everything that the search has found, also what isn't loaded yet. */
   async function found(): Promise<Selected[]> {
     const q = place.query.q ? `&q=${encodeURIComponent(place.query.q)}` : "";
-    const listed = own ?? (await all(`${path}?total=1${q}`));
+    const listed = own ?? (await all(`${path}?total=1${filter}${q}`));
     return listed.map((row) => ({ path: collection, row }));
   }
 
@@ -170,7 +176,13 @@
     <tbody {@attach view.watch}>
       <Gap rows={Math.min(view.first, total)} />
       {#each visible as { at, row } (at)}
-        <tr aria-rowindex={at + 1} class={{ picked: selection.has(row?.id) }} data-row>
+        {const isOpen = $derived(!!opened && row?.id === opened)}
+        <tr
+          aria-rowindex={at + 1}
+          aria-current={isOpen || undefined}
+          class={{ picked: isOpen || selection.has(row?.id) }}
+          data-row
+        >
           {#if row}
             <Pick path={collection} {row} />
             {#each columns as { class: kind, cell }}<td class={kind}>{@render cell(row)}</td>{/each}

@@ -1,7 +1,7 @@
 // Changes in a few words.
 
 import type { Row } from "../api.svelte";
-import { capitalized, count, nameOf, number } from "../format";
+import { count, nameOf, number } from "../format";
 import { noun } from "../kinds";
 import { readable, type Field } from "../schema";
 
@@ -88,36 +88,12 @@ function byKind(counts: Count[]): string {
 }
 
 /**
- * `payments read_timeout 60,000 → 3,000 ms`, or `Service payments deleted; 3 more`. `ids` are the
- * entities of the page, with which a summary begins.
+ * `payments read_timeout 60,000 → 3,000 ms`, or `Service payments deleted; 3 more`. `isOwn` says that
+ * the change was requested for an entity, with which the gateway's summary begins.
  */
-export function summary(change: Row, ids: string[] = []): string {
-  const kinds = ids.includes(change.first?.[0]?.id) ? "" : ofMany(change);
-  if (kinds) return kinds;
-  // names stay as they are, but not what follows from the kind of entity
-  const isSentence = / (created|deleted)\b/.test(change.summary ?? "");
-  // for entities without a name, the gateway only has an ID and the name of their schema
-  const isNameless =
-    isSentence && /^(certificates|consumer_group_consumers)$/.test(change.first?.[0]?.entity);
-  if (change.summary && !isNameless) {
-    if (!isSentence) return change.summary;
-    // the gateway calls entities by their schema
-    const entity: string = change.first?.[0]?.entity ?? "";
-    const schema = `${entity.replaceAll("_", " ").replace(/s$/, "")} `;
-    const isNamed = entity && change.summary.startsWith(schema);
-    return capitalized(
-      isNamed ? `${noun(entity)} ${change.summary.slice(schema.length)}` : change.summary,
-    );
-  }
-  const total = totalOf(countsOf([change]));
-  const [first] = change.first ?? [];
-  if (!first) return `${total} entities changed`;
-  // certificates are known by their SNIs
-  const sni = first.entity === "certificates" && change.first.find((row: Row) => row.name);
-  const others =
-    total - (sni ? change.first.filter((row: Row) => row.entity === "snis").length : 0) - 1;
-  const rest = others > 0 ? ` and ${number(others)} more` : "";
-  return capitalized(`${noun(first.entity)} ${nameOf(sni || first)} ${first.action}${rest}`);
+export function summary(change: Row, isOwn = false): string {
+  const text = (!isOwn && ofMany(change)) || change.summary;
+  return text ?? `${count(totalOf(countsOf([change])), "entity", "entities")} changed`;
 }
 
 const SOURCES: Record<string, string> = {

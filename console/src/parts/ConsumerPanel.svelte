@@ -1,0 +1,83 @@
+<script lang="ts">
+  import { get, type ApiError, type Row } from "../api.svelte";
+  import type { Drawing } from "../chart";
+  import { date, nameOf, rate } from "../format";
+  import { pageOf } from "../kinds";
+  import { needs } from "../roles";
+  import { withQuery } from "../router.svelte";
+  import { keepFresh } from "../state.svelte";
+  import { average, ends, loadTraffic, rates, type Traffic } from "../traffic";
+  import Access from "./Access.svelte";
+  import Chart from "./Chart.svelte";
+  import Credentials from "./Credentials.svelte";
+  import Empty from "./Empty.svelte";
+  import Failures from "./Failures.svelte";
+  import Icon from "./Icon.svelte";
+  import Stale from "./Stale.svelte";
+
+  /** The consumer that is open next to the list. Its page has the rest. */
+  let { id }: { id: string } = $props();
+
+  const path = $derived(`/consumers/${encodeURIComponent(id)}`);
+  let row = $state.raw<Row | null>(null);
+  const loading = keepFresh(async () => {
+    row = await get(`${path}?details=1`).catch((failure: ApiError) => {
+      if (failure.status !== 404) throw failure;
+      return null;
+    });
+  });
+
+  let traffic = $state.raw<Traffic | null>(null);
+  const counting = keepFresh(async () => {
+    if (row) traffic = await loadTraffic("consumer", { id: row.id, measure: "requests" });
+  }, 5);
+  const series = $derived(traffic?.data[0]);
+
+  function drawing(of: Traffic): Drawing {
+    const values = rates(of, of.data[0].points.requests);
+    const lines = [{ label: "Requests", values, color: "--c-2xx", fill: "--c-2xx" }];
+    const times = ends(of, values.length);
+    return { times, lines, unit: "/s", height: 100, parts: 2, hasTimes: true };
+  }
+</script>
+
+<section class="detail" aria-label="Open consumer">
+  <div class="region">
+    <div class="row">
+      {#if row}
+        <h2 class="big cut grow">{nameOf(row)}</h2>
+        <a class="btn" href="{pageOf('consumers', row)}/edit" {@attach needs("update", path)}>
+          <Icon name="edit" />Edit
+        </a>
+        <a class="btn" href={pageOf("consumers", row)}>Open page</a>
+      {:else}
+        <div class="grow"><Empty {loading}><h2>There is no such consumer</h2></Empty></div>
+      {/if}
+      <a class="icon" href={withQuery({ open: "" })} aria-label="Close" data-stay data-clear>
+        <Icon name="cross" />
+      </a>
+    </div>
+    {#if row}
+      <p class="dim meta">
+        {[row.username && row.custom_id, ...row.details.groups, `Created ${date(row.created_at)}`]
+          .filter(Boolean)
+          .join(" · ")}
+      </p>
+      <div class="requests">
+        {#if traffic && series?.total.requests}
+          <Chart
+            label="Requests: {rate(average(traffic, series))}/s on average"
+            drawing={drawing(traffic)}
+          />
+        {:else if traffic}<p class="dim blank">No requests in this time</p>
+        {:else if counting.error}<Empty loading={counting} />{/if}
+      </div>
+      {#if traffic}<Stale {traffic} />{/if}
+    {/if}
+  </div>
+  {#if row}
+    <Credentials consumer={row} isNarrow />
+    <Access consumer={row} isNarrow />
+    <Failures scope="consumer" id={row.id} isNarrow />
+  {/if}
+</section>
