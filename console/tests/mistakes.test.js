@@ -275,6 +275,7 @@ test("lists link to any name, count their views, and fold services", async () =>
   await page.getByRole("link", { name: /^Groups\s1$/ }).waitFor();
   await page.getByRole("link", { name: /^Expiring credentials\s1$/ }).click();
   await page.getByRole("link", { name: "..", exact: true }).click();
+  await page.getByRole("link", { name: "Open page" }).click();
   await page.getByRole("button", { name: "Rotate" }).waitFor();
 
   await page.goto(`${node.console}/services`);
