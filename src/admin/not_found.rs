@@ -23,7 +23,7 @@ pub fn explain(response: AdminResponse, catalog: &Catalog, params: &PathParams) 
 /// What is wrong with a segment that should name a row.
 pub fn hint(catalog: &Catalog, entity: &str, segment: &str) -> Option<String> {
     let entity = entities::entity(entity)?;
-    let kind = entity.noun();
+    let kind = entity.singular();
     if let Some(id) = uuid(segment) {
         return catalog
             .get(entity.name, &id)

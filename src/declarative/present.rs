@@ -370,7 +370,7 @@ fn has_generated(record: &RecordSchema) -> bool {
 /// The name of an entity's kind and its own name, for messages: `service 'payments'`.
 pub fn label(row: &Row, catalog: &Catalog) -> String {
     let body = row.object();
-    let kind = row.schema.noun();
+    let kind = row.schema.singular();
     let own = NAMES.iter().find_map(|field| body.get(*field)?.as_str());
     let mut text = match own {
         Some(own) => format!("{kind} '{own}'"),
@@ -393,7 +393,7 @@ pub fn label(row: &Row, catalog: &Catalog) -> String {
 
 fn parent_label(row: &Row, id: Uuid) -> String {
     let body = row.object();
-    let kind = row.schema.noun();
+    let kind = row.schema.singular();
     let name = row
         .schema
         .endpoint_key

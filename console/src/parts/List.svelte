@@ -43,6 +43,8 @@
     path: string;
     /** More parameters of the request. */
     query?: string;
+    /** Those that select rows. */
+    filter?: string;
     columns: Column[];
     one: string;
     many?: string;
@@ -53,10 +55,13 @@
     /** All rows, if the page searches and sorts them itself. Null until they are loaded. */
     own?: Row[] | null;
     exportRows?: (selected: Selected[]) => void;
+    /** The ID of the row that is open next to the list. */
+    opened?: string;
   }
   let {
     path,
     query = "",
+    filter = "",
     columns,
     one,
     many = `${one}s`,
@@ -65,6 +70,7 @@
     total = $bindable(-1),
     own,
     exportRows,
+    opened,
   }: Props = $props();
 
   const SIZE = 100;
@@ -79,7 +85,7 @@
   untrack(() => selection.open(path));
 
   const sorted = $derived(place.query.sort ?? sort);
-  const address = $derived(`${path}?${search(sort)}&size=${SIZE}${query}`);
+  const address = $derived(`${path}?${search(sort)}&size=${SIZE}${query}${filter}`);
 
   async function load(page: number) {
     const from = address;
@@ -131,7 +137,7 @@
 
   /** Everything that the search has found, also what isn't loaded yet. */
   async function found(): Promise<Selected[]> {
-    const listed = own ?? (await all(`${path}?${search(sort)}`));
+    const listed = own ?? (await all(`${path}?${search(sort)}${filter}`));
     return listed.map((row) => ({ path: collection, row }));
   }
 
@@ -175,7 +181,13 @@
     <tbody {@attach view.watch}>
       <Gap rows={Math.min(view.first, total)} />
       {#each visible as { at, row } (at)}
-        <tr aria-rowindex={at + 1} class={{ picked: selection.has(row?.id) }} data-row>
+        {const isOpen = $derived(!!opened && row?.id === opened)}
+        <tr
+          aria-rowindex={at + 1}
+          aria-current={isOpen || undefined}
+          class={{ picked: isOpen || selection.has(row?.id) }}
+          data-row
+        >
           {#if row}
             <Pick path={collection} {row} />
             {#each columns as { class: kind, cell }, column}

@@ -230,7 +230,7 @@ fn summary(method: &str, path: &str, entity: Option<EntityEndpoint>) -> String {
             format!("List {}", entity.name.replace('_', " "))
         }
         Some(EntityEndpoint::Collection(entity) | EntityEndpoint::Element(entity)) => {
-            format!("{verb}: {}", entity.noun())
+            format!("{verb}: {}", entity.singular())
         }
         None => format!("{verb} {path}"),
     }
