@@ -19,6 +19,7 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("diff", "use '{} config diff'"),
     ("dump", "use '{} config dump'"),
     ("export", "use '{} config db_export'"),
+    ("gateway", "use '{} config diff', 'sync' or 'dump'"),
     ("import", "use '{} config db_import'"),
     ("info", "use '{} version -a' or '{} health'"),
     (
@@ -99,6 +100,9 @@ pub fn on_argument(
             && ["-t", "--timeout", "-w", "--wait"].contains(&unknown)
         {
             return Some(format!("use '{} quit {unknown} SECONDS'", name.command));
+        }
+        if unknown == "--format" && command == Some("config") {
+            return Some("files are YAML, or JSON with --json".to_owned());
         }
         let setting = unknown.trim_start_matches('-').replace('-', "_");
         let known: Vec<&str> = TABLE.iter().map(|setting| setting.name).collect();

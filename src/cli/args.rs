@@ -32,7 +32,7 @@ pub struct NodeAccess {
     pub location: NodeLocation,
     /// Address of the Admin API, such as http://localhost:8001. By default, that of the node in the
     /// data directory, or the variable DECK_KONG_ADDR.
-    #[arg(short, long, value_name = "URL")]
+    #[arg(short, long, alias = "kong-addr", value_name = "URL")]
     pub address: Option<String>,
     /// Token for the Admin API, or @FILE to read it from a file.
     #[arg(long)]
@@ -413,7 +413,8 @@ pub enum ConfigCommand {
     },
     /// Find mistakes: unreachable routes, plugins that never run, weak secrets, and the like.
     Lint(Box<LintOptions>),
-    /// Write the configuration of a running node as a file for `sync`, which decK can read too.
+    /// Write the configuration of a running node as a file for `sync`. decK can read it too, unless
+    /// it has passwords.
     Dump(Box<DumpCommand>),
     /// Export the configuration to a file.
     #[command(name = "db_export")]

@@ -2,12 +2,14 @@
 
 use std::process::ExitCode;
 
+use schema::EntitySchema;
 use serde_json::Value;
 
 use super::args::{ChangesCommand, ChangesOptions, NodeAccess, RevertOptions};
 use super::connection::NodeConnection;
 use super::{CommandResult, Program, fail, print_error, print_line};
 use crate::admin::entities::page::escape;
+use crate::entities;
 
 /// How many changes to request at once.
 const PAGE: usize = 200;
@@ -15,6 +17,8 @@ const PAGE: usize = 200;
 const MAX_OPEN: usize = 64;
 /// Digits of an ID that are shown. The Admin API accepts them instead of the whole ID.
 const DIGITS: usize = 8;
+/// Maximum number of kinds of entities that a line of the list names.
+const MAX_KINDS: usize = 4;
 /// Fields that say nothing about an entity.
 const LEFT_OUT: &[&str] = &["id", "created_at", "updated_at"];
 
@@ -187,6 +191,11 @@ fn revert_in(
     }
     for row in done["rows"].as_array().into_iter().flatten() {
         print_line(&described(row));
+        if row["action"] == "updated" {
+            let mut lines = Vec::new();
+            fields("", &row["before"], &row["after"], &mut lines);
+            lines.iter().for_each(|line| print_line(line));
+        }
     }
     if !options.dry_run {
         let revert = short(&done["id"]);
@@ -255,13 +264,24 @@ fn author(change: &Value) -> String {
     }
 }
 
-/// `routes my-route updated`
+/// `route my-route updated`
 fn described(row: &Value) -> String {
     let [entity, action] =
         ["entity", "action"].map(|field| row[field].as_str().unwrap_or_default());
     let id = row["id"].as_str().unwrap_or_default();
     let name = row["name"].as_str().unwrap_or(id);
-    format!("{entity} {name} {action}")
+    format!("{} {name} {action}", noun(entity, 1))
+}
+
+/// What this many rows of an entity are called.
+fn noun(entity: &str, count: u64) -> String {
+    let known = entities::entity(entity).map(EntitySchema::singular);
+    let one = known.unwrap_or_else(|| "entity".to_owned());
+    match one.strip_suffix("entity") {
+        _ if count == 1 => one,
+        Some(start) => format!("{start}entities"),
+        None => format!("{one}s"),
+    }
 }
 
 /// `312 changes: 120 routes created, 5 plugins updated`
@@ -275,10 +295,15 @@ fn counted(changes: &[Value]) -> String {
             }
         }
     }
+    total.retain(|_, count: &mut u64| *count > 0);
+    if total.len() > MAX_KINDS {
+        for ((_, action), count) in std::mem::take(&mut total) {
+            *total.entry(("entities".to_owned(), action)).or_default() += count;
+        }
+    }
     let parts = total
         .into_iter()
-        .filter(|(_, count): &(_, u64)| *count > 0)
-        .map(|((entity, action), count)| format!("{count} {entity} {action}"));
+        .map(|((entity, action), count)| format!("{count} {} {action}", noun(&entity, count)));
     let parts = parts.collect::<Vec<_>>().join(", ");
     match changes.len() {
         1 => parts,

@@ -19,9 +19,11 @@ const MEMBERSHIPS: &str = "consumer_group_consumers";
 const WITHOUT_CHILDREN: [&str; 3] = ["certificates", "ca_certificates", "key_sets"];
 
 /// Fields that decK needs even if they have their default or could be derived.
-const ALWAYS_WRITTEN: [(&str, &str); 2] = [
+const ALWAYS_WRITTEN: [(&str, &str); 4] = [
     ("jwt_secrets", "algorithm"),
     ("mtls_auth_credentials", "id"),
+    ("oauth2_credentials", "client_type"),
+    ("oauth2_credentials", "hash_secret"),
 ];
 
 /// Options of a dump.

@@ -108,7 +108,7 @@ fn hashes_as_passwords(tree: &Tree) -> Option<String> {
     (count > 0).then(|| {
         format!(
             "'password' of {count} basicauth_credentials looks like a hash from a dump, but is \
-             used as the password. To keep hashes, write the consumers' IDs and `_transform: false`"
+             used as the password. To keep hashes, dump with --with-id and add `_transform: false`"
         )
     })
 }

@@ -28,6 +28,18 @@ pub fn result_key(parts: &[&str]) -> ResultKey {
 /// A result, once it is known, and until when it is valid.
 type PendingResult<T> = Arc<OnceCell<(T, Instant)>>;
 
+/// The result, after making the request if nobody else does.
+async fn resolve<T: Clone, F: Future<Output = (T, Duration)>>(
+    result: PendingResult<T>,
+    request: impl FnOnce() -> F,
+) -> T {
+    let known = result.get_or_init(|| async {
+        let (value, valid) = request().await;
+        (value, Instant::now() + valid.min(MAX_VALID))
+    });
+    known.await.0.clone()
+}
+
 /// Remembers the last results. Callers that need the same one at the same time share a request.
 pub struct SharedResults<T>(Mutex<LruCache<ResultKey, PendingResult<T>, ahash::RandomState>>);
 
@@ -48,14 +60,21 @@ impl<T: Clone> SharedResults<T> {
         key: ResultKey,
         request: impl FnOnce() -> F,
     ) -> T {
-        let result = self.pending(key);
-        let (value, _) = result
-            .get_or_init(|| async {
-                let (value, valid) = request().await;
-                (value, Instant::now() + valid.min(MAX_VALID))
-            })
-            .await;
-        value.clone()
+        resolve(self.pending(key), request).await
+    }
+
+    /// Like [`SharedResults::get`], but the request continues if its caller is gone: for requests
+    /// that can't be repeated. `None` if it has panicked.
+    pub async fn get_detached(
+        &self,
+        key: ResultKey,
+        request: impl Future<Output = (T, Duration)> + 'static,
+    ) -> Option<T>
+    where
+        T: 'static,
+    {
+        let task = tokio::task::spawn_local(resolve(self.pending(key), || request));
+        task.await.ok()
     }
 
     fn pending(&self, key: ResultKey) -> PendingResult<T> {

@@ -469,8 +469,7 @@ fn of_limits(stats: &LimitStats) -> Vec<MetricFamily> {
     vec![
         gauge(
             "troop_cluster_limits_windows",
-            "Shared rate-limit counters in use on this node (held), and those it owns or stands by for \
-                (owned)",
+            "Shared rate-limit counters that this node uses (held), owns or stands by for (owned)",
             windows,
         ),
         total(

@@ -312,6 +312,10 @@ pub trait RedisClient: Send + Sync {
 pub type RedisFuture<'a> =
     Pin<Box<dyn Future<Output = Result<Vec<Value>, RedisError>> + Send + 'a>>;
 
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
+}
+
 impl dyn RedisClient {
     /// The value of a key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RedisError> {
@@ -324,8 +328,19 @@ impl dyn RedisClient {
 
     /// Sets a key that expires after `ttl`, which has a resolution of milliseconds.
     pub async fn set(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<(), RedisError> {
-        let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1);
-        self.command("SET", (key, value, "PX", ttl)).await.map(drop)
+        let arguments = (key, value, "PX", milliseconds(ttl));
+        self.command("SET", arguments).await.map(drop)
+    }
+
+    /// Like `set`, but only if the key exists. Returns whether it does.
+    pub async fn replace(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        ttl: Duration,
+    ) -> Result<bool, RedisError> {
+        let arguments = (key, value, "PX", milliseconds(ttl), "XX");
+        Ok(self.command("SET", arguments).await? != Value::Nil)
     }
 
     /// Deletes keys and returns how many existed.

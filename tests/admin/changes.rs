@@ -181,14 +181,14 @@ fn commands_list_show_and_revert_changes() {
     let (node, _) = node_with_consumer();
     let list = run(&node, &["changes"]).stdout;
     assert!(
-        list.contains("2 changes: 1 consumers created, 1 keyauth_credentials created"),
+        list.contains("2 changes: 1 consumer created, 1 API key created"),
         "{list}"
     );
     let group = list.split(' ').next().expect("an ID");
     let shown = run(&node, &["changes", "show", group]).stdout;
-    assert!(shown.contains("+ consumers anna created"), "{shown}");
+    assert!(shown.contains("+ consumer anna created"), "{shown}");
     let tried = run(&node, &["undo", "--dry-run"]).stdout;
-    assert!(tried.contains("consumers anna deleted"), "{tried}");
+    assert!(tried.contains("consumer anna deleted"), "{tried}");
     node.admin.get("/consumers/anna").expect(200);
     run(&node, &["undo"]);
     node.admin.get("/consumers/anna").expect(404);
@@ -227,7 +227,7 @@ fn undo_reverts_only_the_last_command() {
     let access = ["--address", &address, "--token", created.stdout.trim()];
     let tried = run(&node, &[&["undo", "--dry-run"], &access[..]].concat());
     assert!(
-        tried.stdout.contains("services s deleted"),
+        tried.stdout.contains("service s deleted"),
         "{}",
         tried.stdout
     );
@@ -581,4 +581,23 @@ fn summaries_call_entities_as_people_do() {
     let certificate = json!({"cert": cert, "key": key, "snis": ["shop.test"]});
     node.admin.add("/certificates", certificate);
     assert_eq!(latest(), "\"Certificate shop.test created; 1 more\"");
+}
+
+#[test]
+fn a_refused_revert_names_the_author_and_a_dry_run_the_values() {
+    let node = Node::start(&[]);
+    node.admin
+        .add("/services", json!({"name": "s", "host": "h"}));
+    node.admin
+        .patch("/services/s", json!({"retries": 2}))
+        .expect(200);
+    let change = node.admin.get("/changes").expect(200)["data"][0].clone();
+    let id = change["id"].as_str().expect("an ID");
+    let tried = node.run(&["revert", id, "--dry-run"]);
+    assert!(tried.stdout.contains("retries: 2 -> 5"), "{}", tried.stdout);
+    node.admin
+        .patch("/services/s", json!({"retries": 3}))
+        .expect(200);
+    let refused = node.run(&["revert", id]);
+    assert!(refused.stderr.contains("127.0.0.1"), "{}", refused.stderr);
 }

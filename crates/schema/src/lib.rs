@@ -19,6 +19,7 @@
 //! | [`violations`] | a tree of errors, and Kong's message for it |
 //! | [`form`] | what forms need to know about a field: title, group, unit |
 //! | [`describe`] | formats schemas like `GET /schemas/...` |
+//! | [`walk`] | visits the values of a document together with their fields |
 
 #[cfg(test)]
 extern crate self as schema;
@@ -41,7 +42,7 @@ pub mod types;
 pub mod url;
 pub mod validate;
 pub mod violations;
-mod walk;
+pub mod walk;
 
 pub use check::Check;
 pub use closest::closest;

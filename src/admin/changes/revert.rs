@@ -43,9 +43,10 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         origin.guard.get_or_insert_with(|| Arc::new(LastUserGuard));
     }
     let id = origin.id;
+    let is_dry_run = call.query.is_on("dry_run");
     let shown: Vec<Value> = rows
         .iter()
-        .map(|row| shown::row(row, &call.context.schemas, false))
+        .map(|row| shown::row(row, &call.context.schemas, is_dry_run))
         .collect();
     let change = Change::Exact { rows, force };
     match call.write_as(change, origin).await {
@@ -146,7 +147,8 @@ async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) 
         .iter()
         .map(|change| {
             json!({"id": change.id(), "at": times::format(change.position.0),
-            "user": change.text("user"), "source": change.text("source")})
+            "user": change.text("user"), "client": change.text("client"),
+            "source": change.text("source")})
         })
         .collect();
     AdminResponse::json(

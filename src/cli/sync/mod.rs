@@ -115,9 +115,9 @@ pub fn diff(options: &SyncOptions, non_zero_exit_code: bool, name: Program) -> C
     let state = ConfiguredNode::read(&options.node, name)?;
     let document = StateDocument::read(&options.files, &options.select_tags)?;
     let file = state.load(&document, options)?;
-    file.print_warnings();
     let found = compare(&file, &state)?;
     report::print(&found, &state);
+    file.print_warnings();
     Ok(match found.is_empty() || !non_zero_exit_code {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(DIFFERENT),
@@ -128,9 +128,9 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
     let state = ConfiguredNode::read(&options.node, name)?;
     let document = StateDocument::read(&options.files, &options.select_tags)?;
     let file = state.load(&document, options)?;
-    file.print_warnings();
     let found = compare(&file, &state)?;
     report::print(&found, &state);
+    file.print_warnings();
     if found.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }

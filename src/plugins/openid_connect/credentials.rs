@@ -323,7 +323,7 @@ impl OpenIdConnect {
         let is_remembered = self.config.requests.cache_tokens && method != AuthMethod::RefreshToken;
         let tokens = match is_remembered {
             true => self.remembered_tokens(x, request, None).await?,
-            false => self.verified_tokens(x, request).await?,
+            false => self.verified_tokens(x, request, None).await?,
         };
         Ok(OidcIdentity::new(method, index, tokens))
     }

@@ -313,7 +313,7 @@ impl OpenIdConnect {
             grant: &grant,
             passed_on,
         };
-        let tokens = self.request_tokens(x, request).await?;
+        let tokens = self.request_tokens(x, request, None).await?;
         let mut scopes = self.config.requests.scopes.iter().flatten();
         if tokens.id_token.is_some() || scopes.any(|scope| scope == "openid") {
             self.verify_id_token(x, login.client, &tokens, Some(&login.nonce))

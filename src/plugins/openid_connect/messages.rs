@@ -147,7 +147,8 @@ pub fn tokens(
     now: f64,
     is_guest: bool,
 ) -> Result<OidcTokens, ProviderError> {
-    if (400..500).contains(&response.status) {
+    // a timeout or a rate limit says nothing about the credential
+    if (400..500).contains(&response.status) && !matches!(response.status, 408 | 429) {
         let code = error_code(response);
         return Err(match code.as_str() {
             "invalid_client" | "" if !is_guest => {
@@ -208,6 +209,7 @@ mod tests {
             (400, r#"{"error":"invalid_grant"}"#, true),
             (401, r#"{"error":"invalid_client"}"#, false),
             (404, "", false),
+            (429, r#"{"error":"temporarily_unavailable"}"#, false),
             (503, r#"{"error":"invalid_grant"}"#, false),
             (200, r#"{"access_token":"a","access_token":"b"}"#, false),
             (200, r#"{"access_token":"a","token_type":"DPoP"}"#, false),

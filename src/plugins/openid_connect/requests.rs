@@ -31,6 +31,8 @@ const REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// Responses that are valid for some time. Shared by all configurations.
 pub struct ProviderResponses {
     tokens: SharedResults<Result<OidcTokens, ProviderError>>,
+    /// Tokens for sessions before they are verified, in case the client disconnects.
+    refreshed: SharedResults<Result<OidcTokens, ProviderError>>,
     claims: SharedResults<Result<Arc<Object>, ProviderError>>,
 }
 
@@ -38,6 +40,7 @@ impl Default for ProviderResponses {
     fn default() -> Self {
         Self {
             tokens: SharedResults::new(REMEMBERED),
+            refreshed: SharedResults::new(REMEMBERED),
             claims: SharedResults::new(REMEMBERED),
         }
     }
@@ -48,6 +51,12 @@ pub enum FormEndpoint {
     Token,
     Introspection,
     Revocation,
+}
+
+async fn send(http: &ProviderClient, request: HttpRequest) -> Result<HttpResponse, ProviderError> {
+    let url = query_removed(&request.url).to_owned();
+    let response = http.send(request).await;
+    response.map_err(|error| ProviderError::Failed(format!("{url}: {error}")))
 }
 
 impl OpenIdConnect {
@@ -109,9 +118,24 @@ impl OpenIdConnect {
         x: &Exchange,
         endpoint: FormEndpoint,
         client: &RegisteredClient,
+        form: NamedValues,
+        headers: NamedValues,
+    ) -> Result<HttpResponse, ProviderError> {
+        let (http, request) = self
+            .form_request(x, endpoint, client, form, headers)
+            .await?;
+        send(&http, request).await
+    }
+
+    /// The request of [`OpenIdConnect::post`], and the HTTP client for it.
+    async fn form_request(
+        &self,
+        x: &Exchange,
+        endpoint: FormEndpoint,
+        client: &RegisteredClient,
         mut form: NamedValues,
         mut headers: NamedValues,
-    ) -> Result<HttpResponse, ProviderError> {
+    ) -> Result<(ProviderClient, HttpRequest), ProviderError> {
         let data = self.provider_data().await?;
         let options = &self.config.clients;
         let configured = match endpoint {
@@ -152,8 +176,8 @@ impl OpenIdConnect {
             ..request
         };
         match certificate {
-            true => self.send(&self.http_with_certificate(x)?, request).await,
-            false => self.send(&self.http, request).await,
+            true => Ok((self.http_with_certificate(x)?, request)),
+            false => Ok((self.http.clone(), request)),
         }
     }
 
@@ -175,16 +199,6 @@ impl OpenIdConnect {
             verify,
             max_response: MAX_RESPONSE,
         }
-    }
-
-    async fn send(
-        &self,
-        http: &ProviderClient,
-        request: HttpRequest,
-    ) -> Result<HttpResponse, ProviderError> {
-        let url = query_removed(&request.url).to_owned();
-        let response = http.send(request).await;
-        response.map_err(|error| ProviderError::Failed(format!("{url}: {error}")))
     }
 
     /// The HTTP client with the certificate for `tls_client_auth`.
@@ -209,11 +223,13 @@ impl OpenIdConnect {
         Ok(http)
     }
 
-    /// Requests tokens. The ID token isn't verified.
+    /// Requests tokens. The ID token isn't verified. With `kept`, they are remembered under this
+    /// key for this long, even if the client disconnects before they arrive.
     pub(super) async fn request_tokens(
         &self,
         x: &Exchange,
         request: TokenRequest<'_>,
+        kept: Option<(ResultKey, Duration)>,
     ) -> Result<OidcTokens, ProviderError> {
         let options = &self.config.requests;
         let TokenRequest {
@@ -230,8 +246,24 @@ impl OpenIdConnect {
         form.extend(passed_on.parameters);
         let mut headers = pairs(&options.token_headers_names, &options.token_headers_values);
         headers.extend(passed_on.headers);
-        let response = self.post(x, FormEndpoint::Token, client, form, headers);
-        tokens(&response.await?, unix_time(x), client.is_guest)
+        let request = self.form_request(x, FormEndpoint::Token, client, form, headers);
+        let (http, request) = request.await?;
+        let (now, is_guest) = (unix_time(x), client.is_guest);
+        let issued = async move { tokens(&send(&http, request).await?, now, is_guest) };
+        let Some((key, valid)) = kept else {
+            return issued.await;
+        };
+        let issued = self.responses.refreshed.get_detached(key, async move {
+            let issued = issued.await;
+            let valid = issued.as_ref().map_or(Duration::ZERO, |_| valid);
+            (issued, valid)
+        });
+        let interrupted = || {
+            Err(ProviderError::Failed(
+                "the request was interrupted".to_owned(),
+            ))
+        };
+        issued.await.unwrap_or_else(interrupted)
     }
 
     /// Requests tokens and verifies the ID token.
@@ -239,9 +271,10 @@ impl OpenIdConnect {
         &self,
         x: &Exchange,
         request: TokenRequest<'_>,
+        kept: Option<(ResultKey, Duration)>,
     ) -> Result<OidcTokens, ProviderError> {
         let index = request.index;
-        let tokens = self.request_tokens(x, request).await?;
+        let tokens = self.request_tokens(x, request, kept).await?;
         if tokens.id_token.is_some() {
             let verified = self.verify_id_token(x, index, &tokens, None).await;
             verified.map_err(|failure| match failure {
@@ -253,7 +286,8 @@ impl OpenIdConnect {
     }
 
     /// Like [`OpenIdConnect::verified_tokens`], but uses the response to an earlier request with
-    /// the same content. `valid` is how long to remember it, if not as long as the tokens.
+    /// the same content. `valid` is for a request that can't be repeated: its response is
+    /// remembered for this long, not as long as the tokens are valid.
     pub(super) async fn remembered_tokens(
         &self,
         x: &Exchange,
@@ -274,7 +308,8 @@ impl OpenIdConnect {
         key.extend(more.flat_map(|(name, value)| [&**name, &**value]));
         let key = result_key(&key);
         let result = self.responses.tokens.get(key, || async {
-            let tokens = self.verified_tokens(x, request).await;
+            let kept = valid.map(|valid| (key, valid));
+            let tokens = self.verified_tokens(x, request, kept).await;
             let options = &self.config.provider;
             let valid = match (&tokens, valid) {
                 (Ok(_), Some(valid)) => valid,
@@ -358,7 +393,7 @@ impl OpenIdConnect {
             })?;
             let url = with_arguments(url, &arguments);
             let request = self.request("GET", url, fields, self.config.provider.ssl_verify);
-            let response = self.send(&self.http, request).await?;
+            let response = send(&self.http, request).await?;
             if matches!(response.status, 401 | 403) {
                 let reason = "the user info endpoint rejects the access token";
                 return Err(ProviderError::Rejected(reason.to_owned()));

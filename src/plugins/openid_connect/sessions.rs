@@ -184,7 +184,7 @@ impl OidcSessions {
         // always a new ID, so that nobody can know it before the login
         let id = random_text();
         let times = SessionTimes::starting(unix_time(x));
-        let cookies = self.save(x, &id, times, Some(identity)).await?;
+        let cookies = self.save(x, &id, times, Some(identity), true).await?;
         Ok((id, cookies))
     }
 
@@ -206,7 +206,7 @@ impl OidcSessions {
             times.renewed = now;
         }
         let stored = Some(&session.identity).filter(|_| changed || renews || self.redis.is_none());
-        self.save(x, &session.id, times, stored).await
+        self.save(x, &session.id, times, stored, false).await
     }
 
     /// Writes a session. Without an identity, the stored one doesn't change.
@@ -216,6 +216,7 @@ impl OidcSessions {
         id: &str,
         times: SessionTimes,
         identity: Option<&OidcIdentity>,
+        is_new: bool,
     ) -> Result<Vec<String>, OidcFailure> {
         let identity = identity.map(|identity| OidcIdentity {
             tokens: identity.tokens.decoded(),
@@ -226,10 +227,19 @@ impl OidcSessions {
             let timeout = timeout.into_iter().find(|seconds| *seconds > 0.0);
             let timeout = timeout.map_or(YEAR, super::config::seconds).min(YEAR);
             let (key, data) = (store.key(id), self.key.seal_compressed(id, identity));
-            let stored = store.client.set(key.as_bytes(), data.as_bytes(), timeout);
-            stored.await.map_err(|error| {
+            let (key, data) = (key.as_bytes(), data.as_bytes());
+            let stored = match is_new {
+                true => store.client.set(key, data, timeout).await.map(|()| true),
+                false => store.client.replace(key, data, timeout).await,
+            };
+            let is_stored = stored.map_err(|error| {
                 OidcFailure::Unexpected(format!("cannot store session in Redis: {error}"))
             })?;
+            if !is_stored {
+                return Err(OidcFailure::unauthorized(
+                    "the user has logged out meanwhile",
+                ));
+            }
         }
         let ticket = OidcTicket {
             id: id.to_owned(),

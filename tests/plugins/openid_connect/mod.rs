@@ -7,11 +7,13 @@ mod provider;
 mod requests;
 mod sessions;
 
+use std::net::Shutdown;
+
 use serde_json::{Value, json};
 
 use crate::support::redis::RedisServer;
-use crate::support::{Client, Node, Response, Upstream, wait_for};
-use provider::{CLIENT, IdentityProvider, value};
+use crate::support::{Client, Connection, Node, Response, Upstream, wait_for};
+use provider::{ANNA, CLIENT, IdentityProvider, value};
 
 /// A gateway with the plugin, with these options besides the provider's.
 fn gateway(provider: &IdentityProvider, upstream: &Upstream, more: Value) -> Node {
@@ -215,6 +217,63 @@ fn requests_at_the_same_time_share_a_refreshed_token() {
     assert_eq!(browser.get(&node.proxy, "/").status, 200);
     assert_eq!(browser.get(&node.proxy, "/").status, 200);
     assert_eq!(provider.requests("/token").len(), 2);
+}
+
+/// A node with sessions in Redis, and the cookie of one whose access token has expired.
+fn expired_session(provider: &IdentityProvider, upstream: &Upstream, port: u16) -> (Node, String) {
+    let config = json!({"auth_methods": ["password", "session"], "logout_uri_suffix": "/logout",
+        "session_storage": "redis", "redis": {"port": port}, "cache_tokens": false});
+    let node = gateway(provider, upstream, config);
+    provider.state().lifetime = 1;
+    let mut cookie = String::new();
+    wait_for("Redis is connected", || {
+        let response = node.proxy.send("GET", "/", &[ANNA], "");
+        let set = response.header("Set-Cookie").unwrap_or_default();
+        cookie = set.split(';').next().unwrap_or_default().to_owned();
+        response.status == 200
+    });
+    provider.state().lifetime = 60;
+    (node, cookie)
+}
+
+/// Sends a request, and waits until the provider has received the refresh token.
+fn begin_refresh(provider: &IdentityProvider, node: &Node, cookie: &str) -> Connection {
+    let before = provider.received("/token").len();
+    let mut client = node.proxy.connect();
+    client.send(format!(
+        "GET / HTTP/1.1\r\nHost: a\r\nCookie: {cookie}\r\n\r\n"
+    ));
+    wait_for("the refresh", || provider.received("/token").len() > before);
+    client
+}
+
+#[test]
+fn a_refresh_does_not_undo_a_logout() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let server = RedisServer::start();
+    let (node, cookie) = expired_session(&provider, &upstream, server.port);
+    let headers = [("Cookie", &*cookie)];
+    let paused = provider.state();
+    let mut client = begin_refresh(&provider, &node, &cookie);
+    assert_eq!(node.proxy.send("POST", "/logout", &headers, "").status, 302);
+    drop(paused);
+    assert_eq!(client.response().status, 401);
+    assert_eq!(node.proxy.send("GET", "/", &headers, "").status, 401);
+}
+
+#[test]
+fn a_client_that_disconnects_during_a_refresh_keeps_its_session() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let server = RedisServer::start();
+    let (node, cookie) = expired_session(&provider, &upstream, server.port);
+    let paused = provider.state();
+    let mut client = begin_refresh(&provider, &node, &cookie);
+    let stream = client.stream();
+    stream.shutdown(Shutdown::Write).expect("a connection");
+    client.rest();
+    drop(paused);
+    let response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+    assert_eq!(response.status, 200);
 }
 
 #[test]

@@ -72,6 +72,7 @@ impl IdentityProvider {
         }));
         let of_server = Arc::clone(&state);
         let server = Upstream::respond(move |request| {
+            // while a test holds the state, requests wait here
             let mut state = of_server.lock().unwrap_or_else(PoisonError::into_inner);
             match state.is_down {
                 true => status(503),
