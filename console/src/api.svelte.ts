@@ -31,6 +31,9 @@ const READING = ["/explain", "/plugins/dry-run", "/reachability", "/search"];
 /** An entity, with the fields of its schema. */
 export type Row = Record<string, any>;
 
+/** By action, endpoints such as `/routes`. A single `*` stands for all. */
+export type Endpoints = Record<string, string[]>;
+
 export const connection = $state({
   /** When the gateway stopped responding, or closed its Admin API. */
   lostAt: 0,
@@ -41,8 +44,8 @@ export const connection = $state({
   needsToken: false,
   user: null as string | null,
   roles: [] as string[],
-  /** By collection and action, the roles that may do what this user may not. */
-  restricted: {} as Record<string, Record<string, string[]>>,
+  /** Where this user may write, and where the built-in roles may. Null without users. */
+  writable: null as { own: Endpoints; roles: [name: string, Endpoints][] } | null,
   /** The entities that this user can't see at all, and `credentials` if these are among them. */
   hidden: [] as string[],
   /** False for roles that only include some entities. */
@@ -57,7 +60,9 @@ export class ApiError extends Error {
   body: Row;
 
   constructor(status: number, body: Row) {
-    super(body.message ?? `The gateway responded with ${status}`);
+    // a batch only says which of its requests was rejected
+    const reason = body.rejected === undefined ? body : (body.results?.at(-1)?.body ?? body);
+    super(reason.message ?? `The gateway responded with ${status}`);
     this.status = status;
     this.body = body;
   }
@@ -222,7 +227,7 @@ export async function allowed<T>(reading: Promise<T>, otherwise: T): Promise<T> 
 export async function checkSession(): Promise<void> {
   const [state] = await exchange(`${base}session`, { headers: sessionHeader() });
   connection.user = state.user;
-  [connection.roles, connection.restricted] = [state.roles ?? [], state.restricted ?? {}];
+  [connection.roles, connection.writable] = [state.roles ?? [], state.writable ?? null];
   connection.hidden = state.hidden ?? [];
   connection.includesAllRows = state.includes_all_rows ?? true;
   connection.needsToken = state.needs_token && !state.user;

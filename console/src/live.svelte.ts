@@ -141,7 +141,8 @@ function ofPlugin(plugin: Row): Problem {
 
 /** The node that this page is connected to. */
 export function ownName(): string {
-  return health.nodes.find((member) => member.self)?.name ?? node.info?.hostname ?? "";
+  const own = health.nodes.find((member) => member.self);
+  return own?.name ?? node.info?.configuration.node_name ?? node.info?.hostname ?? "";
 }
 
 /** `doesn't respond`, or `isn't ready` if the node has closed its Admin API. */

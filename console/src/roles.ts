@@ -2,15 +2,36 @@
 // may not read is called hidden, so that nobody takes it for absent.
 
 import type { Attachment } from "svelte/attachments";
-import { connection } from "./api.svelte";
+import { connection, type Endpoints } from "./api.svelte";
 import { say } from "./state.svelte";
 
 type Action = "create" | "update" | "delete";
 
-/** Why the user may not do this in a collection, or at a path within it. Empty if they may. */
+/** The parts of a path without its names and IDs: `services` and `routes`. */
+function collections(path: string): string[] {
+  return path
+    .split("/")
+    .filter(Boolean)
+    .filter((_, at) => at % 2 === 0);
+}
+
+/** Whether the action can be permitted for some entity of the path's collection. */
+function permits(endpoints: Endpoints, action: Action, path: string): boolean {
+  const wanted = collections(path);
+  return endpoints[action].some((endpoint) => {
+    const own = collections(endpoint);
+    const isAlike = own.every((part, at) => part === "*" || part === wanted[at]);
+    return endpoint === "*" || (own.length === wanted.length && isAlike);
+  });
+}
+
+/** Why the user may not do this in a collection, or with an entity in it. Empty if they may. */
 export function restriction(action: Action, path: string): string {
-  const roles = connection.restricted[path.split("/").find(Boolean) ?? ""]?.[action];
-  return roles ? `Your role doesn't include this. These roles do: ${roles.join(", ")}` : "";
+  const { writable } = connection;
+  if (!writable || permits(writable.own, action, path)) return "";
+  const roles = writable.roles.filter(([, endpoints]) => permits(endpoints, action, path));
+  const names = roles.map(([name]) => name).join(", ");
+  return `Your role doesn't include this. These roles do: ${names}`;
 }
 
 /** Whether the user can't see these entities. `credentials` stands for any of their kinds. */

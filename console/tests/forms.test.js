@@ -199,8 +199,8 @@ test("the past configuration is compared, and a node is drained", async () => {
   await page.goto(`${node.console}/cluster`);
   await page.getByRole("combobox", { name: "Log level" }).selectOption("error");
   await page.getByText("Log level error for 10 minutes").waitFor();
-  page.once("dialog", (dialog) => dialog.accept());
   await page.getByRole("button", { name: "Drain" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Drain" }).click();
   await page.getByRole("button", { name: "Stop draining" }).click();
   await page.getByRole("heading", { name: "is ready" }).waitFor();
   await close(page);

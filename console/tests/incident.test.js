@@ -311,8 +311,8 @@ test("one node shows the load and the targets of another, and drains it", async 
     await page.getByText(/Propagation time\s+· p99/).waitFor();
     await page.locator(".matrix").getByRole("row", { name: /gw-2 \d/ }).waitFor();
     const row = page.getByRole("table", { name: "Nodes" }).getByRole("row", { name: /gw-2.*\d%/ });
-    page.once("dialog", (dialog) => dialog.accept());
     await row.getByRole("button", { name: "Drain" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Drain" }).click();
     await row.getByRole("button", { name: "Stop draining" }).waitFor();
     assert.equal((await fetch(`${nodes[1].admin}/status/ready`)).status, 503);
     assert.deepEqual(await problems(page), []);

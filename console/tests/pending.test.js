@@ -124,6 +124,15 @@ test("new entities have pages, and the key that is shown is applied", async (t) 
   assert.ok((await downloaded(page, "Download kong.yml")).includes(key));
   await apply(page);
   assert.equal((await node.get("/consumers/bob/key-auth")).data[0].key, key);
+
+  await follow(page, "Consumers");
+  await follow(page, "bob");
+  await page.getByRole("button", { name: "Rotate" }).click();
+  await page.getByText("starts again whenever a node loads the file").waitFor();
+  await page.getByRole("button", { name: "Add new key" }).click();
+  await page.getByRole("button", { name: "Done" }).click();
+  await page.getByRole("button", { name: "Review" }).click();
+  await page.getByText("ttl_ends").waitFor();
   await close(page);
 });
 

@@ -64,6 +64,28 @@ test("an operator is told that credentials are hidden", async () => {
   await close(page);
 });
 
+test("an operator can change the plugins of consumers, but nothing else about them", async () => {
+  const page = await openAs("olga", "/consumers/anna");
+  const dimmed = page.locator("[aria-disabled=true]");
+  for (const name of ["Edit", "Delete", "Add credential", "Add to group"]) {
+    await dimmed.filter({ hasText: name }).first().waitFor();
+  }
+  assert.equal(await page.getByRole("link", { name: "Add plugin" }).isEnabled(), true);
+  await page.getByRole("link", { name: "Node" }).first().click();
+  await dimmed.filter({ hasText: "Drain" }).waitFor();
+  assert.equal(await page.getByLabel("Log level").isEnabled(), false);
+  await close(page);
+});
+
+test("an operator creates a service that needs a key, without a consumer", async () => {
+  const page = await openAs("olga", "/new");
+  await page.getByText("Your role can't add consumers").waitFor();
+  await page.getByRole("textbox").first().fill("http://stock.test");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("stock is ready").waitFor();
+  await close(page);
+});
+
 test("a reader sees credentials", async () => {
   const page = await openAs("rita", "/consumers");
   await page.getByRole("row", { name: /anna.*key-auth/ }).waitFor();

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
+  import { accepted } from "../confirm.svelte";
   import { capitalized, count, duration, number, rate } from "../format";
   import { outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
@@ -11,6 +12,7 @@
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import { timeRange } from "../range";
+  import { needs, restriction } from "../roles";
   import { keepFresh, node, say, sayError } from "../state.svelte";
   import { loadByNode, periodOf } from "../traffic";
 
@@ -106,9 +108,10 @@
   }
 
   /** `path` is that of a node's readiness. */
-  function drain(path: string, name: string, isDraining: boolean) {
+  async function drain(path: string, name: string, isDraining: boolean) {
     if (isDraining) return change("POST", path, { status: "ready" }, `Stopped draining ${name}`);
-    if (!confirm(`Tell load balancers to stop sending requests to ${name}?`)) return;
+    const effect = "Load balancers stop sending requests to this node.";
+    if (!(await accepted(`Drain ${name}`, [effect]))) return;
     return change("POST", path, { status: "draining" }, `Draining ${name}`);
   }
 
@@ -118,7 +121,8 @@
   }
 
   async function forget(member: Row) {
-    if (!confirm(`Remove ${member.name ?? member.id} from the cluster?`)) return;
+    const effect = "The node is no longer a member of the cluster.";
+    if (!(await accepted(`Remove ${member.name ?? member.id}`, [effect]))) return;
     try {
       await request("DELETE", `/cluster/nodes/${member.id}`);
       say({ text: `Removed ${member.name ?? member.id}` });
@@ -134,6 +138,8 @@
     aria-label={label}
     value={current}
     onchange={(event) => setLogLevel(path, event.currentTarget.value)}
+    disabled={!!restriction("update", `${path}/log-level`)}
+    title={restriction("update", `${path}/log-level`)}
   >
     {#each new Set([...LOG_LEVELS, current]) as level}<option>{level}</option>{/each}
   </select>
@@ -151,7 +157,7 @@
   <dl class="figures">
     {#if cluster}
       <div class="figure">
-        <dt>Entities per node</dt>
+        <dt title="Entities, and what the cluster stores about itself">Records per node</dt>
         <dd>{number(cluster.records)}</dd>
       </div>
       {#if propagation?.changes}
@@ -236,12 +242,20 @@
           </td>
           <td class="num">
             {#if !each.alive}
-              <button type="button" class="link small" onclick={() => forget(each)}>Remove</button>
+              <button
+                type="button"
+                class="link small"
+                onclick={() => forget(each)}
+                {@attach needs("delete", path)}
+              >
+                Remove
+              </button>
             {:else if report?.ready || report?.draining}
               <button
                 type="button"
                 class="link small"
                 onclick={() => drain(`${path}/ready`, each.name, report.draining)}
+                {@attach needs("create", `${path}/ready`)}
               >
                 {report.draining ? "Stop draining" : "Drain"}
               </button>
@@ -273,6 +287,7 @@
           type="button"
           class="btn end"
           onclick={() => drain("/status/ready", ownName(), !isReady)}
+          {@attach needs("create", "/status/ready")}
         >
           {isReady ? "Drain" : "Stop draining"}
         </button>

@@ -200,7 +200,14 @@
           },
           { title: "Groups", class: "w4 c1", cell: groups, text: groupsOf },
           { title: "Credentials", class: "w3 c1", cell: credentials, text: credentialsOf },
-          { ...tagged, class: "w4 c2" },
+          view === VIEWS.expiring
+            ? {
+                title: "Expires",
+                class: "w4",
+                cell: firstExpiry,
+                text: (row) => utc(row.details.expires_at),
+              }
+            : { ...tagged, class: "w4 c2" },
           {
             title: "Last seen",
             class: "w3",
@@ -286,6 +293,10 @@
   {#if hides("credentials")}
     <span class="dim" title="Your role doesn't include all credentials">{credentialsOf(row)}</span>
   {:else if credentialsOf(row)}{credentialsOf(row)}{:else}<span class="dim">None</span>{/if}
+{/snippet}
+{#snippet firstExpiry(row: Row)}
+  {const end = $derived(row.details?.expires_at)}
+  {#if end}<span title={utc(end)}>{date(end)}</span>{/if}
 {/snippet}
 {#snippet requests(row: Row)}
   {const load = $derived(loads.get(row.id))}
@@ -392,6 +403,9 @@
         <Icon name="download" />Export CSV
       </button>
     </div>
+    {#if isConsumers && place.query.view in VIEWS && !view}
+      <p class="note gap-x">These are all consumers: your role doesn't include that view.</p>
+    {/if}
     {#if unknown}
       <p class="note gap-x" role="status">
         No consumer has this key, or you may not read credentials.

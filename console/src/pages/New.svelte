@@ -11,6 +11,7 @@
   import Icon from "../parts/Icon.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
+  import { needs, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
   import { adminUrl, node, proxyUrl, saySaved } from "../state.svelte";
 
@@ -55,7 +56,13 @@
   const name = $derived(ownName || (/^\d+$/.test(suggested) ? `service-${suggested}` : suggested));
   const ownPath = $derived(path && !path.startsWith("/") ? `/${path}` : path || "/");
   const plugin = $derived(ACCESS[access]);
-  const hasKey = $derived(access === "API key" || access === "Basic auth");
+  const needsKey = $derived(access === "API key" || access === "Basic auth");
+  /** Whether the first consumer and its key or password are created too. */
+  const hasKey = $derived(
+    needsKey &&
+      !restriction("create", "/consumers") &&
+      !restriction("create", `/consumers/*/${plugin}`),
+  );
   const client = $derived(ownClient || (name ? `${name}-client` : ""));
 
   /** One request each; all or none of them take effect. */
@@ -124,8 +131,8 @@
   const test = $derived.by(() => {
     const lines = [`curl '${proxyUrl()}${ownPath}'`];
     if (host) lines.push(`-H 'Host: ${host}'`);
-    if (plugin === "key-auth") lines.push(`-H 'apikey: ${secret}'`);
-    if (plugin === "basic-auth") lines.push(`-u '${client}:${secret}'`);
+    if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
+    if (plugin === "basic-auth") lines.push(`-u '${hasKey ? `${client}:${secret}` : "USER:PASS"}'`);
     if (plugin === "jwt") lines.push('-H "Authorization: Bearer $JWT"');
     return lines.join(" \\\n  ");
   });
@@ -328,6 +335,8 @@
               First consumer
               <input class="input short" placeholder={client || "Name"} bind:value={ownClient} />
             </label>
+          {:else if needsKey}
+            <p class="mid">Your role can't add consumers. Existing ones can call the service.</p>
           {/if}
           <label class="row mid">
             Restrict to group
@@ -391,6 +400,8 @@
         <p class="m">{name} is {writes.divert ? "not applied yet" : "ready"}</p>
         <p class="mid">
           {#if writes.divert}The test request works after you have applied the changes.
+          {:else if needsKey && !hasKey}
+            Put the credential of a consumer in the test request.
           {:else if plugin === "jwt"}
             Clients need a token. Add a jwt credential to their consumer, and sign tokens with it.
           {:else}
@@ -409,7 +420,9 @@
         </div>
       {/if}
       <div class="row spaced">
-        <button class="btn solid large" disabled={isSaving}>Create service<kbd>Ctrl ↵</kbd></button>
+        <button class="btn solid large" disabled={isSaving} {@attach needs("create", "services")}>
+          Create service<kbd>Ctrl ↵</kbd>
+        </button>
         <a class="btn plain" href={to("create", "services")}>Advanced</a>
       </div>
     {/if}

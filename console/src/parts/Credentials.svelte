@@ -2,7 +2,7 @@
   import { all, allowed, get, request, type Row } from "../api.svelte";
   import { elapsed, hoursAgo, masked } from "../format";
   import { keyOf, pageOf } from "../kinds";
-  import { needs, seesPart } from "../roles";
+  import { blocked, needs, restriction, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import Copy from "./Copy.svelte";
@@ -31,6 +31,8 @@
   const path = $derived(`/consumers/${consumer.id}`);
   const owner = $derived(keyOf("consumers", consumer));
 
+  /** For each kind, why the user may not add one. */
+  const refusals = $derived(kinds.map((kind) => restriction("create", `${path}/${kind.path}`)));
   /** Whether the user may not read some kinds. */
   let isPartial = $state(false);
   const loading = keepFresh(async () => {
@@ -88,11 +90,13 @@
     <select
       class="btn end"
       aria-label="Add credential"
-      {@attach needs("create", path)}
+      {@attach blocked(refusals.every(Boolean) ? (refusals[0] ?? "") : "")}
       onchange={(event) => go(form(event.currentTarget.value))}
     >
       <option value="">Add credential</option>
-      {#each kinds as kind}<option value={kind.path}>{kind.path}</option>{/each}
+      {#each kinds as kind, at}
+        <option value={kind.path} disabled={!!refusals[at]}>{kind.path}</option>
+      {/each}
     </select>
   </div>
   {#if credentials.length}
@@ -122,7 +126,11 @@
                   {#if isSecret && "ttl" in row}
                     <Rotate path="{path}/{kind}" {row} label={masked(text)} />
                   {/if}
-                  <a class="link small" href={form(kind, row.id)} {@attach needs("update", path)}>
+                  <a
+                    class="link small"
+                    href={form(kind, row.id)}
+                    {@attach needs("update", `${path}/${kind}`)}
+                  >
                     Edit
                   </a>
                   <Delete
@@ -156,7 +164,7 @@
         class="btn end"
         aria-label="Add to group"
         onchange={join}
-        {@attach needs("create", path)}
+        {@attach needs("create", `${path}/consumer_groups`)}
       >
         <option value="">Add to group</option>
         {#each choices.filter((each) => !groups.some((own) => own.id === each.id)) as group}
@@ -174,7 +182,7 @@
             class="link"
             aria-label="Remove from {group.name}"
             onclick={() => leave("consumer_groups", group)}
-            {@attach needs("delete", path)}
+            {@attach needs("delete", `${path}/consumer_groups`)}
           >
             ×
           </button>
@@ -188,7 +196,7 @@
             class="link"
             aria-label="Remove from {acl.group}"
             onclick={() => leave("acls", acl)}
-            {@attach needs("delete", path)}
+            {@attach needs("delete", `${path}/acls`)}
           >
             ×
           </button>

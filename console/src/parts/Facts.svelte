@@ -74,7 +74,7 @@
       aria-label="Edit {title}"
       disabled={!!edited}
       onclick={() => (edited = name)}
-      {@attach needs("update", schema)}
+      {@attach needs("update", kindOf(schema)?.path ?? schema)}
     >
       <Icon name="edit" />
     </button>

@@ -104,7 +104,7 @@
   class={summary ? "link" : "btn solid"}
   aria-label={summary && `Revert ${summary}`}
   onclick={open}
-  {@attach blocked(writes.divert ? FROM_FILE : restriction("create", "changes"))}
+  {@attach blocked(writes.divert ? FROM_FILE : restriction("create", "/changes/*/revert"))}
 >
   {#if summary}Revert{:else}<Icon name="revert" />Revert change{/if}
 </button>

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { request, type ApiError, type Row } from "../api.svelte";
+  import { request, writes, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { masked } from "../format";
   import { newSecret } from "../keys";
@@ -76,6 +76,12 @@
         {/each}
       </div>
       {#if error}<p class="note bad" role="alert">{error}</p>{/if}
+    {/if}
+    {#if writes.divert}
+      <p class="note warn">
+        The old key's time starts again whenever a node loads the file. Delete the key once its
+        client has the new one.
+      </p>
     {/if}
     <div class="row">
       <button class="btn solid" disabled={isBusy}>{isAdded ? "Done" : "Add new key"}</button>

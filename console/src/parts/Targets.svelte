@@ -34,6 +34,7 @@
   /** The ID of the target whose nodes are listed. */
   let opened = $state("");
   const path = $derived(`/upstreams/${upstream.id}`);
+  const targetsPath = $derived(`${path}/targets`);
   const query = $derived(`?upstreams=${encodeURIComponent(upstream.name)}&schema=targets`);
   const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
@@ -109,7 +110,7 @@
 
   async function run(target: Row, method: string, action: string, body?: Row) {
     try {
-      const address = `${path}/targets/${target.id}${action}`;
+      const address = `${targetsPath}/${target.id}${action}`;
       const drains = body?.weight === 0;
       if (drains && !(await confirmed(`Drain ${target.target}`, [method, address, body]))) return;
       if (action === "/unhealthy") {
@@ -129,7 +130,11 @@
   <div class="head">
     <h2>Targets</h2>
     {#if missing.length}<span class="warn small">Without {missing.join(", ")}</span>{/if}
-    <a class="btn end" href={to("create", "targets") + query} {@attach needs("create", path)}>
+    <a
+      class="btn end"
+      href={to("create", "targets") + query}
+      {@attach needs("create", targetsPath)}
+    >
       <Icon name="plus" />Add target
     </a>
   </div>
@@ -196,14 +201,14 @@
                   type="button"
                   class="link small"
                   onclick={() => run(target, "PATCH", "", { weight: target.weight ? 0 : 100 })}
-                  {@attach needs("update", path)}
+                  {@attach needs("update", targetsPath)}
                 >
                   {target.weight ? "Drain" : "Use again"}
                 </button>
                 <a
                   class="link small"
                   href={to("edit", "targets", target.id) + query}
-                  {@attach needs("update", path)}
+                  {@attach needs("update", targetsPath)}
                 >
                   Edit
                 </a>
@@ -240,7 +245,7 @@
                     type="button"
                     class="btn"
                     onclick={() => run(target, "PUT", `/${action}`)}
-                    {@attach needs("update", path)}
+                    {@attach needs("update", targetsPath)}
                   >
                     Mark {action}
                   </button>

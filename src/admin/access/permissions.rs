@@ -175,14 +175,16 @@ impl AdminPermissions {
         self.verdict(action, path) == Some(true)
     }
 
-    /// Whether an action can be permitted anywhere in a collection.
-    pub fn may_permit(&self, action: AdminAction, collection: &str) -> bool {
-        let mut rules = self.endpoints.iter().filter(|rule| !rule.negative);
-        rules.any(|rule| {
-            let first = rule.segments.iter().flatten().next();
-            rule.actions.iter().any(|known| known == action.as_str())
-                && (first.is_none_or(|first| first == "*") || rule.is_below(collection))
-        })
+    /// The endpoints at which an action can be permitted, such as `/routes/*`. `*` stands for all.
+    pub fn endpoints_for(&self, action: AdminAction) -> Vec<String> {
+        let rules = self.endpoints.iter().filter(|rule| {
+            !rule.negative && rule.actions.iter().any(|known| known == action.as_str())
+        });
+        let endpoints = rules.map(|rule| match &rule.segments {
+            Some(segments) => format!("/{}", segments.join("/")),
+            None => "*".to_owned(),
+        });
+        endpoints.collect()
     }
 
     /// What the most specific rule says. Of equally specific ones, negative rules win.

@@ -31,8 +31,11 @@ pub fn change(may_read: impl Fn(&str) -> bool, change: &PastChange) -> Value {
 /// A row: what happened to it, and with `versions`, how it was before and after.
 pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
     let context = schemas.context();
-    let [before, after] = [&row.before, &row.after]
-        .map(|version| version.as_deref().map(|version| public(version, &context)));
+    let [before, after] = [&row.before, &row.after].map(|version| {
+        version
+            .as_deref()
+            .map(|version| with_end(version, &context))
+    });
     let action = match (&before, &after) {
         (_, None) => "deleted",
         (None, Some(_)) if !row.missed => "created",
@@ -63,6 +66,15 @@ pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
         }
     }
     shown
+}
+
+/// A row without its secrets, and with the time at which its `ttl` ends.
+fn with_end(row: &Row, context: &ValidationContext) -> Object {
+    let mut body = public(row, context);
+    if let Some(end) = row.expires() {
+        body.insert("ttl_ends".to_owned(), times::format(end).into());
+    }
+    body
 }
 
 /// A row without its secrets.
