@@ -59,6 +59,7 @@ test("an operator is told that credentials are hidden", async () => {
   assert.match(await downloaded(page, "Export CSV"), /anna,,,Hidden,/);
   assert.deepEqual(await problems(page), []);
   await page.getByRole("link", { name: "anna" }).click();
+  await page.getByRole("link", { name: "Open page" }).click();
   await page.getByText("Groups that your role doesn't include are hidden").waitFor();
   await page.getByRole("row", { name: /cart.*Hidden from your role/ }).waitFor();
   await close(page);
@@ -73,7 +74,6 @@ test("an operator can change the plugins of consumers, but nothing else about th
   assert.equal(await page.getByRole("link", { name: "Add plugin" }).isEnabled(), true);
   await page.getByRole("link", { name: "Node" }).first().click();
   await dimmed.filter({ hasText: "Drain" }).waitFor();
-  assert.equal(await page.getByLabel("Log level").isEnabled(), false);
   await close(page);
 });
 

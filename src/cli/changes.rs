@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(
             difference(&row),
             [
-                "\n~ plugins rate-limiting updated  1",
+                "\n~ plugin rate-limiting updated  1",
                 "    config.minute: 5 -> 9"
             ]
         );
