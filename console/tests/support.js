@@ -16,8 +16,8 @@ const program = process.env.TROOP ?? new URL("../../target/debug/troop", import.
 export const isSlow = program.includes("/debug/") || !!process.env.SLOW;
 const axe = readFileSync(new URL("../node_modules/axe-core/axe.min.js", import.meta.url), "utf8");
 
-export function launch() {
-  return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
+export function launch(args = []) {
+  return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
 }
 
 /** A server that responds with the path, for requests behind the gateway. */
@@ -111,9 +111,13 @@ async function isUp(node) {
 }
 
 /** A page that fails the test if it logs an error. */
-export async function open(browser, node, path, { width = 1440, theme = "light" } = {}) {
+export async function open(browser, node, path, { width = 1440, theme = "light", scale = 1 } = {}) {
   const viewport = { width, height: 900 };
-  const context = await browser.newContext({ viewport, colorScheme: theme });
+  const context = await browser.newContext({
+    viewport,
+    colorScheme: theme,
+    deviceScaleFactor: scale,
+  });
   if (process.env.DIST) {
     await context.route(/\/(app|chart|forms)\.(js|css)$/, (route) => {
       const name = new URL(route.request().url()).pathname.split("/").at(-1);
