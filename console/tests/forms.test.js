@@ -153,7 +153,7 @@ test("a limit shows what it would have rejected, and its edit can be shared", as
   const page = await open(browser, node, `/plugins/${id}`);
   await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
   await page.getByRole("spinbutton", { name: "year" }).fill("2");
-  const impact = /3 of 5 requests\s+\(60%\)\.\s+All .* importer\.\s+The saved limit: none/;
+  const impact = /3 of 5 requests\s+\(60%\)\.\s+All .* importer\.\s+The saved limit .* none/;
   await page.getByText(impact).waitFor();
   assert.deepEqual(await problems(page), []);
   await page.getByRole("button", { name: "Copy as link" }).click();

@@ -54,7 +54,7 @@
     <div class="head">
       <h2>Access</h2>
       <span class="dim small">
-        {#if isHidden}At most{/if}
+        {isHidden ? "At most" : "Can call"}
         {number(routes.filter(({ result }) => result !== "denied").length)} of
         {count(routes.length, "route")}
       </span>

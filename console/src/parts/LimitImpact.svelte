@@ -67,7 +67,7 @@
           <a class="m" href={pageOf(first.entity, { id: first.id })}>{nameOf(first)}</a>.
         {/if}
         {#if saved}
-          The saved limit: {saved.rejected ? count(saved.rejected, "request") : "none"}.
+          The saved limit would have rejected {saved.rejected ? number(saved.rejected) : "none"}.
         {/if}
       {/if}
     </p>

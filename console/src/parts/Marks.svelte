@@ -29,7 +29,7 @@
 <div class="marks">
   {#each shown as { mark, left, isBad } (mark.address)}
     <a
-      class={["mark", { flip: left < 50 }]}
+      class={["mark", { flip: left < 50, cause: isBad }]}
       style:left="{left}%"
       style:--left={left}
       href={mark.address}

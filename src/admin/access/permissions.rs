@@ -199,7 +199,7 @@ impl AdminPermissions {
 
     /// Whether the user can see entities of this kind, also while their address is looked up.
     fn sees(&self, entity: &'static EntitySchema) -> bool {
-        let own = self.verdict(AdminAction::Read, &fixed(entity.path()));
+        let own = own_collection(entity).and_then(|path| self.verdict(AdminAction::Read, &path));
         let mut rules = self.endpoints.iter().filter(|rule| !rule.negative);
         own == Some(true)
             || own.is_none() && rules.any(|rule| rule.is_below(entity.path()))
@@ -378,6 +378,11 @@ fn fixed(path: &str) -> Vec<NamedSegment> {
     segments.map(|segment| vec![segment.to_owned()]).collect()
 }
 
+/// The path of all rows of an entity. Targets only exist below their upstream.
+fn own_collection(entity: &EntitySchema) -> Option<Vec<NamedSegment>> {
+    (entity.name != "targets").then(|| fixed(entity.path()))
+}
+
 /// What paths can call a row.
 pub fn names(row: &Row) -> NamedSegment {
     let fields = row.indexed();
@@ -415,7 +420,7 @@ fn addresses(
     } else {
         parents
     };
-    let mut collections = vec![fixed(entity.path())];
+    let mut collections = Vec::from_iter(own_collection(entity));
     for (parent, parent_name) in parents {
         let mut element = fixed(parent.path());
         element.push(parent_name.clone());

@@ -25,17 +25,23 @@ pub struct FoundChange {
 }
 
 impl FoundChange {
-    /// Finds what the client asks for: an ID, or its first digits.
+    /// Finds what the client asks for: an ID, or its first digits. Changes of which it may read
+    /// nothing aren't found.
     pub async fn of(call: &AdminRequest) -> Result<Self, AdminResponse> {
         let (first, last) = range(call.param("change")).ok_or_else(|| {
             AdminResponse::message(400, "expected the ID of a change, or its first 4 digits")
         })?;
-        read(call, move |history| load(history, first, last))
-            .await?
-            .ok_or_else(|| {
-                AdminResponse::not_found()
-                    .hint("GET /changes lists the changes that this node knows of")
-            })?
+        let unknown = || {
+            AdminResponse::not_found()
+                .hint("GET /changes lists the changes that this node knows of")
+        };
+        let found = read(call, move |history| load(history, first, last)).await?;
+        let found = found.ok_or_else(unknown)??;
+        let mut rows = found.rows.iter();
+        match found.rows.is_empty() || rows.any(|row| call.may_read(row.entity.name)) {
+            true => Ok(found),
+            false => Err(unknown()),
+        }
     }
 }
 
@@ -105,9 +111,6 @@ pub async fn get(call: AdminRequest) -> AdminResult {
         .iter()
         .filter(|row| call.may_read(row.entity.name))
         .collect();
-    if visible.is_empty() && !found.rows.is_empty() {
-        return Err(AdminResponse::not_found());
-    }
     let rows = visible
         .iter()
         .skip(skipped)

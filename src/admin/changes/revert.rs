@@ -21,6 +21,12 @@ const MAX_NAMED: usize = 20;
 
 pub async fn revert(call: AdminRequest) -> AdminResult {
     let found = FoundChange::of(&call).await?;
+    // before any validation, whose errors could contain their values
+    let mut restored = found.rows.iter().filter(|row| row.before.is_some());
+    if restored.any(|row| !call.may_read(row.entity.name)) {
+        let message = "this would restore entities that your role doesn't include";
+        return Err(AdminResponse::message(403, message));
+    }
     if found.rows.iter().any(|row| row.missed) {
         return Err(AdminResponse::message(
             409,
@@ -46,6 +52,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     let is_dry_run = call.query.is_on("dry_run");
     let shown: Vec<Value> = rows
         .iter()
+        .filter(|row| call.may_read(row.entity.name))
         .map(|row| shown::row(row, &call.context.schemas, is_dry_run))
         .collect();
     let change = Change::Exact { rows, force };
@@ -108,13 +115,13 @@ fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, W
 
 /// Names the later changes that prevent a revert.
 async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) -> AdminResponse {
-    let Some(entities) = error.changed_rows().cloned() else {
+    let Some(Value::Array(changed)) = error.changed_rows() else {
         return error.into();
     };
+    let is_readable = |row: &&Value| call.may_read(row["entity"].as_str().unwrap_or_default());
+    let entities: Vec<&Value> = changed.iter().filter(is_readable).collect();
     let ids: Vec<Uuid> = entities
-        .as_array()
-        .into_iter()
-        .flatten()
+        .iter()
         .filter_map(|row| row["id"].as_str()?.parse().ok())
         .take(MAX_NAMED)
         .collect();

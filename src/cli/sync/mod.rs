@@ -107,6 +107,11 @@ impl ConfiguredNode {
         // nobody gains rights by a backup, and nobody is locked out by a file without users
         let users = "users, roles and permissions of the Admin API, which 'troop admin' manages";
         file.ignore(is_access_control, users);
+        let mut rows = file.rows.iter();
+        if self.has_batch && rows.any(|row| self.forbidden.contains(&row.schema.name)) {
+            let warning = "the file has entities that you may not read, so they seem to be new";
+            file.warnings.push(warning.to_owned());
+        }
         Ok(file)
     }
 }
