@@ -171,7 +171,9 @@ impl OpenIdConnect {
         if has_expired || !disabled.any(|method| *method == AuthMethod::Session) {
             let cookies = sessions.extend(x, &session, has_expired).await?;
             if !cookies.is_empty() {
-                self.change_response(x).cookies.extend(cookies);
+                let changes = self.change_response(x);
+                changes.cookies.extend(cookies);
+                changes.extended = Some(session.id.clone());
             }
         }
         let identity = session.identity;

@@ -39,7 +39,8 @@
 //! then log users out, too.
 //!
 //! When users log out, the cookie is deleted in their browser, but a copy of it stays valid until
-//! the session expires. With `session_storage: redis`, copies become invalid, too.
+//! the session expires, and a request that another node is still handling can set it again. With
+//! `session_storage: redis`, all copies become invalid.
 //!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.
@@ -170,6 +171,8 @@ pub struct OpenIdConnect {
 struct ResponseChanges {
     /// `Set-Cookie` headers.
     cookies: Vec<String>,
+    /// The ID of the session that these cookies extend.
+    extended: Option<String>,
     identity: Option<identity::OidcIdentity>,
 }
 
@@ -271,8 +274,12 @@ impl Plugin for OpenIdConnect {
         let Some(changes) = self.response.take(x) else {
             return;
         };
-        for cookie in changes.cookies {
-            x.response.headers.append("Set-Cookie", cookie);
+        // the user may have logged out with another request meanwhile
+        let extended = self.sessions.as_ref().zip(changes.extended);
+        if !extended.is_some_and(|(sessions, id)| sessions.has_ended(&id)) {
+            for cookie in changes.cookies {
+                x.response.headers.append("Set-Cookie", cookie);
+            }
         }
         if let Some(identity) = changes.identity {
             self.downstream_headers

@@ -1,8 +1,11 @@
 //! Sessions, with which users stay logged in. They contain the user's tokens.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lru::LruCache;
+use parking_lot::Mutex;
 use schema::Violations;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -17,6 +20,8 @@ use crate::services::redis::RedisClient;
 
 /// How long Redis keeps sessions without timeouts.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How many logouts a node remembers.
+const MAX_ENDED: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
 
 pub struct OidcSessions {
     key: SessionKey,
@@ -28,7 +33,11 @@ pub struct OidcSessions {
     bindings: Vec<SessionBinding>,
     /// `None` if sessions are only in cookies.
     redis: Option<SessionStore>,
+    ended: Arc<EndedSessions>,
 }
+
+/// The IDs of the last sessions that have ended on this node. Shared by all configurations.
+struct EndedSessions(Mutex<LruCache<String, ()>>);
 
 /// Redis, and the start of its keys.
 struct SessionStore {
@@ -104,6 +113,9 @@ impl OidcSessions {
                 .clone()
                 .map_or_else(Vec::new, |set| set.0),
             redis,
+            ended: services
+                .shared
+                .get(|| EndedSessions(Mutex::new(LruCache::sparse(MAX_ENDED)))),
         })
     }
 
@@ -253,8 +265,14 @@ impl OidcSessions {
         })
     }
 
+    /// Whether a session has recently ended on this node.
+    pub fn has_ended(&self, id: &str) -> bool {
+        self.ended.0.lock().contains(id)
+    }
+
     /// Ends a session. Its cookies must be deleted, too.
     pub async fn end(&self, id: &str) -> Result<(), OidcFailure> {
+        self.ended.0.lock().put(id.to_owned(), ());
         if let Some(store) = &self.redis {
             let deleted = store.client.delete(&[store.key(id).as_bytes()]).await;
             deleted.map_err(|error| {

@@ -219,14 +219,23 @@ fn requests_at_the_same_time_share_a_refreshed_token() {
     assert_eq!(provider.requests("/token").len(), 2);
 }
 
-/// A node with sessions in Redis, and the cookie of one whose access token has expired.
-fn expired_session(provider: &IdentityProvider, upstream: &Upstream, port: u16) -> (Node, String) {
-    let config = json!({"auth_methods": ["password", "session"], "logout_uri_suffix": "/logout",
-        "session_storage": "redis", "redis": {"port": port}, "cache_tokens": false});
+/// A node, and the cookie of a session whose access token has expired. Sessions are in cookies
+/// unless there is a server.
+fn expired_session(
+    provider: &IdentityProvider,
+    upstream: &Upstream,
+    server: Option<&RedisServer>,
+) -> (Node, String) {
+    let mut config = json!({"auth_methods": ["password", "session"],
+        "logout_uri_suffix": "/logout", "cache_tokens": false});
+    if let Some(server) = server {
+        config["session_storage"] = "redis".into();
+        config["redis"] = json!({"port": server.port});
+    }
     let node = gateway(provider, upstream, config);
     provider.state().lifetime = 1;
     let mut cookie = String::new();
-    wait_for("Redis is connected", || {
+    wait_for("a login", || {
         let response = node.proxy.send("GET", "/", &[ANNA], "");
         let set = response.header("Set-Cookie").unwrap_or_default();
         cookie = set.split(';').next().unwrap_or_default().to_owned();
@@ -251,7 +260,7 @@ fn begin_refresh(provider: &IdentityProvider, node: &Node, cookie: &str) -> Conn
 fn a_refresh_does_not_undo_a_logout() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
-    let (node, cookie) = expired_session(&provider, &upstream, server.port);
+    let (node, cookie) = expired_session(&provider, &upstream, Some(&server));
     let headers = [("Cookie", &*cookie)];
     let paused = provider.state();
     let mut client = begin_refresh(&provider, &node, &cookie);
@@ -262,10 +271,24 @@ fn a_refresh_does_not_undo_a_logout() {
 }
 
 #[test]
+fn a_refresh_sets_no_cookie_after_a_logout() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let (node, cookie) = expired_session(&provider, &upstream, None);
+    let paused = provider.state();
+    let mut client = begin_refresh(&provider, &node, &cookie);
+    let logout = node
+        .proxy
+        .send("POST", "/logout", &[("Cookie", &cookie)], "");
+    assert_eq!(logout.status, 302);
+    drop(paused);
+    assert_eq!(client.response().header("Set-Cookie"), None);
+}
+
+#[test]
 fn a_client_that_disconnects_during_a_refresh_keeps_its_session() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
-    let (node, cookie) = expired_session(&provider, &upstream, server.port);
+    let (node, cookie) = expired_session(&provider, &upstream, Some(&server));
     let paused = provider.state();
     let mut client = begin_refresh(&provider, &node, &cookie);
     let stream = client.stream();
