@@ -301,6 +301,35 @@ export function placed(fields: Field[], errors: unknown): Row {
   return general.length ? { ...result, "@entity": general } : result;
 }
 
+/**
+ * The errors of the document `rejected` that may still apply to `now`: not those of edited fields,
+ * nor those that quote one.
+ */
+export function withoutSolved(errors: Row, rejected: Row, now: Row): Row {
+  const edited: string[] = [];
+  type Keep = (name: string, error: unknown, isEdited: boolean) => boolean;
+  const filtered = (tree: Row, before: Row | null, after: Row | null, keep: Keep): Row => {
+    const entries = Object.entries(tree).flatMap(([name, error]) => {
+      const [old, own] = name === "@entity" ? [before, after] : [before?.[name], after?.[name]];
+      if (error?.constructor !== Object) {
+        const isEdited = JSON.stringify(old) !== JSON.stringify(own);
+        return keep(name, error, isEdited) ? [[name, error]] : [];
+      }
+      const rest = filtered(error, old, own, keep);
+      return Object.keys(rest).length ? [[name, rest]] : [];
+    });
+    return Object.fromEntries(entries);
+  };
+  const untouched = filtered(errors, rejected, now, (name, _, isEdited) => {
+    if (isEdited) edited.push(name);
+    return !isEdited;
+  });
+  // `true` marks the other fields of a message
+  return filtered(untouched, null, null, (_, error) =>
+    edited.every((name) => error !== true && !String(error).includes(`${name}'`)),
+  );
+}
+
 /** The messages in a tree of errors. */
 export function messagesOf(errors: unknown): string[] {
   if (typeof errors === "string") return [errors];

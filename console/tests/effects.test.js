@@ -229,3 +229,24 @@ test("what is copied for decK has the forms that it expects", async (t) => {
   assert.match(password, /DECK_PASSWORD/);
   await close(page);
 });
+
+test("a drained target gets its former weight back", async (t) => {
+  const node = await gateway(t);
+  await node.add("/upstreams/pool/targets", { target: "127.0.0.1:9", weight: 7 });
+  const page = await open(browser, node, "/upstreams/pool");
+  const row = page.getByRole("row", { name: "127.0.0.1:9" });
+  await row.getByRole("button", { name: "Drain" }).click();
+  await row.getByRole("button", { name: "Use again" }).click();
+  await page.getByText("127.0.0.1:9 of upstream pool weight 0 → 7").waitFor();
+  await close(page);
+});
+
+test("an error disappears when one of its fields is edited", async (t) => {
+  const page = await open(browser, await gateway(t), "/create/plugins/rate-limiting");
+  const invalid = page.locator("[aria-invalid=true]");
+  await page.getByLabel(/minute/i).first().press("Control+Enter");
+  await invalid.first().waitFor();
+  await page.getByLabel(/minute/i).first().fill("20");
+  await invalid.first().waitFor({ state: "detached" });
+  await close(page);
+});

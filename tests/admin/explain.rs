@@ -214,6 +214,11 @@ fn wrong_credentials_are_not_counted_and_cannot_be_guessed() {
         .send("POST", "/explain", &token, request.to_string());
     let explained = explained.expect(200);
     assert_eq!(explained["needs_credentials"], false);
+    let summary = explained["summary"].to_string();
+    assert!(
+        summary.contains("can't check whether key-auth"),
+        "{summary}"
+    );
     assert!(
         explained["assumptions"].to_string().contains("key-auth"),
         "{explained}"

@@ -111,7 +111,9 @@
   async function drain(path: string, name: string, isDraining: boolean) {
     if (isDraining) return change("POST", path, { status: "ready" }, `Stopped draining ${name}`);
     const effect = "Load balancers stop sending requests to this node.";
-    if (!(await accepted(`Drain ${name}`, [effect]))) return;
+    const isLast = reports.filter(({ ready }) => ready).length <= 1;
+    const effects = isLast ? [effect, "No other node is ready for requests."] : [effect];
+    if (!(await accepted(`Drain ${name}`, effects))) return;
     return change("POST", path, { status: "draining" }, `Draining ${name}`);
   }
 

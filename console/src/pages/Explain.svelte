@@ -166,7 +166,8 @@
   <div class="cols wide-left rule fill">
     <section class="region">
       <p class="lead" role="status">
-        <Status is={fails ? "bad" : "ok"} label={fails ? "fails" : "works"} /><span>
+        {#if found.unchecked.length && !fails}<Status is="off" label="unknown" />
+        {:else}<Status is={fails ? "bad" : "ok"} label={fails ? "fails" : "works"} />{/if}<span>
           {found.summary}
         </span>
       </p>

@@ -26,6 +26,7 @@
     setAt,
     unknown,
     valueAt,
+    withoutSolved,
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
@@ -85,6 +86,8 @@
   let text = $state("");
   let textError = $state("");
   let errors: Row = $state({});
+  /** The document that the errors are about. */
+  let rejected: Row = $state.raw({});
   let problem: { message: string; hint?: string } | null = $state(null);
   /** The fields that somebody else has changed since the form was opened. */
   let clashes: Clash[] = $state.raw([]);
@@ -124,7 +127,9 @@
     Object.keys(body.config ? { ...body, ...body.config } : body).length - (body.config ? 1 : 0),
   );
   const isEdited = $derived(isReady && (current !== opened || !!textError));
-  const invalid = $derived(messagesOf(errors).length);
+  /** The errors, without those whose fields were edited since. */
+  const unsolved = $derived(withoutSolved(errors, rejected, $state.snapshot(doc)));
+  const invalid = $derived(messagesOf(unsolved).length);
   const canShare = $derived(
     !isNew && changed > 0 && SHARED.includes(kind.path) && !hasSecrets(fields, body),
   );
@@ -311,7 +316,7 @@
       ? Object.fromEntries(Object.keys(wrong).map((name) => [name, error.message]))
       : (denied ?? placed(fields, wrong));
     const { "@entity": general, ...own } = errors;
-    errors = own;
+    [errors, rejected] = [own, $state.snapshot(doc)];
     const message = general?.join(". ") ?? (Object.keys(own).length ? "" : error.message);
     problem = message || hint ? { message, hint } : null;
     if (isUnique) void findHolder(wrong);
@@ -398,7 +403,7 @@
   <div class="editor in-place stack" bind:this={root} onkeydown={smallKeys}>
     {@render notes()}
     {#if isReady}
-      <Fields id="entity" {fields} bind:value={doc} {errors} saved={before} />
+      <Fields id="entity" {fields} bind:value={doc} errors={unsolved} saved={before} />
       {#if changed}<Diff before={former} after={yaml(named(snapshot))} />{/if}
     {/if}
     <div class="row">
@@ -441,7 +446,7 @@
               id="config"
               fields={own}
               bind:value={doc.config}
-              errors={errors.config}
+              errors={unsolved.config}
               saved={isNew ? undefined : before.config}
             />
             {#if doc.route?.id}
@@ -452,7 +457,7 @@
               id="entity"
               fields={own}
               bind:value={doc}
-              {errors}
+              errors={unsolved}
               saved={isNew ? undefined : before}
             />
           {/if}
@@ -460,7 +465,7 @@
       {:else}
         {#if invalid}
           <div class="note bad spaced" role="alert" tabindex="-1">
-            {#each located(errors) as line}<p>{line}</p>{/each}
+            {#each located(unsolved) as line}<p>{line}</p>{/each}
           </div>
         {/if}
         <textarea

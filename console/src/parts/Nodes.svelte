@@ -13,18 +13,24 @@
   keepFresh(async () => (loads = await loadByNode()), 5);
 
   const lost = $derived(health.nodes.filter((member) => !member.alive).length);
+  const draining = $derived(
+    health.problems.filter(({ rule }) => rule === "draining").map(({ entity }) => entity),
+  );
 </script>
 
 <section class="region rule nodes">
   <span class="row">
     <h2><a href={to("cluster")}>Nodes</a></h2>
     <span class={["small", lost ? "bad" : "dim"]}>
-      {lost ? `${lost} of ${count(health.nodes.length, "node")} unhealthy` : "All healthy"}
+      {#if lost}{lost} of {count(health.nodes.length, "node")} unhealthy
+      {:else if draining.length}{draining.length} draining
+      {:else}All healthy{/if}
     </span>
   </span>
   {#each health.nodes as member (member.id)}
     <span class="row small">
       {#if connection.lostAt}<Status is="off" label="unknown" />
+      {:else if draining.includes(member.id)}<Status is="warn" label="draining" />
       {:else}
         <Status is={member.alive ? "ok" : "bad"} label={member.alive ? "healthy" : "unhealthy"} />
       {/if}

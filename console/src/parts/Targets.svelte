@@ -1,11 +1,11 @@
 <script lang="ts">
-  import { get, request, type Row } from "../api.svelte";
+  import { get, request, writes, type Row } from "../api.svelte";
   import { accepted, confirmed, effectsOf } from "../confirm.svelte";
   import { capitalized, duration, elapsed, percent, rate } from "../format";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
   import { needs } from "../roles";
-  import { to } from "../router.svelte";
+  import { go, to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
   import { loadTraffic, RECENT, type Series } from "../traffic";
   import Delete from "./Delete.svelte";
@@ -108,6 +108,21 @@
   const addresses = $derived(targets.flatMap(addressesOf));
   const unhealthy = $derived(targets.filter((target) => stateOf(target)[0] === "bad"));
 
+  /** The weight that a target had before it was drained. 0 if the history doesn't say. */
+  async function formerWeight(target: Row): Promise<number> {
+    const { data } = await get(`/changes?id=${target.id}&size=1`);
+    if (writes.divert || !data.length) return 0;
+    const { rows } = await get(`/changes/${data[0].id}`);
+    return rows.find(({ id }: Row) => id === target.id)?.before?.weight ?? 0;
+  }
+
+  /** Restores the weight of a drained target, or asks for one. */
+  async function use(target: Row) {
+    const weight = await formerWeight(target).catch(() => 0);
+    if (weight) await run(target, "PATCH", "", { weight });
+    else go(to("edit", "targets", target.id) + query);
+  }
+
   async function run(target: Row, method: string, action: string, body?: Row) {
     try {
       const address = `${targetsPath}/${target.id}${action}`;
@@ -200,7 +215,7 @@
                 <button
                   type="button"
                   class="link small"
-                  onclick={() => run(target, "PATCH", "", { weight: target.weight ? 0 : 100 })}
+                  onclick={() => (target.weight ? run(target, "PATCH", "", { weight: 0 }) : use(target))}
                   {@attach needs("update", targetsPath)}
                 >
                   {target.weight ? "Drain" : "Use again"}

@@ -135,6 +135,14 @@ impl RouteScope {
         scope
     }
 
+    /// For requests that the gateway rejects itself, which never reach the upstream.
+    pub fn without_upstream(mut self, catalog: &Catalog) -> Self {
+        let upstream = Upstream::entity().name;
+        self.ids.retain(|id| catalog.get(upstream, id).is_none());
+        self.host = None;
+        self
+    }
+
     fn is_affected_by(&self, changed: &ChangedRow) -> bool {
         let versions = [&changed.before, &changed.after];
         versions.into_iter().flatten().any(|row| {
@@ -212,9 +220,12 @@ mod tests {
             row(Target::entity(), target),
             row(PluginRow::entity(), json!({"id": id(5), "name": "cors"})),
         ] {
-            let name = related.schema.name;
-            let found = change(related, None).affecting(&scope, &catalog, &schemas);
+            let (name, change) = (related.schema.name, change(related, None));
+            let found = change.affecting(&scope, &catalog, &schemas);
             assert!(found.is_some(), "{name}");
+            let own = RouteScope::of(&route, &catalog).without_upstream(&catalog);
+            let can_reject = change.affecting(&own, &catalog, &schemas).is_some();
+            assert_eq!(can_reject, matches!(name, "routes" | "plugins"), "{name}");
         }
         let consumers = json!({"id": id(6), "name": "cors", "consumer": {"id": id(9)}});
         for other in [

@@ -70,6 +70,8 @@ pub enum AlertRule {
     Store,
     /// A node has an outdated configuration or isn't reachable.
     Lag,
+    /// A node tells load balancers to send it no requests.
+    Draining,
     /// A node has lost log records.
     Logs,
     /// An entity was changed on several nodes at the same time.
@@ -86,6 +88,7 @@ impl AlertRule {
             Self::Credential => "credential",
             Self::Store => "store",
             Self::Lag => "lag",
+            Self::Draining => "draining",
             Self::Logs => "logs",
             Self::Conflict => "conflict",
         }
@@ -328,6 +331,7 @@ async fn evaluate(
     let mut alerts = requests::alerts(context, &catalog, &all.responses, known).await;
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
+    alerts.extend(nodes::draining(&all.responses, known));
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     alerts.extend(memory.unreachable.alerts(context, known).await);
     alerts.extend(nodes::conflicts(context, known).await);

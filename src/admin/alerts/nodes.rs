@@ -84,6 +84,22 @@ pub fn stores(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Ale
     alerts.collect()
 }
 
+/// Nodes that tell load balancers to send them no requests.
+pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+    let are_all = reports.iter().all(|(_, report)| report.is_draining);
+    let nodes = reports.iter().filter(|(_, report)| report.is_draining);
+    let alerts = nodes.map(|(node, _)| {
+        let mut alert = Alert::new(AlertRule::Draining, AlertEntity::node(node), known);
+        alert.message = format!("{} is draining", node.name);
+        if are_all {
+            alert.severity = AlertSeverity::Failing;
+            alert.detail = Some("no node is ready for requests".to_owned());
+        }
+        alert
+    });
+    alerts.collect()
+}
+
 /// Log records that nodes have lost, as far as the coordinator has seen.
 #[derive(Default)]
 pub struct LostLogs {
@@ -289,6 +305,23 @@ mod tests {
             let alerts = targets(&catalog, &reports, &known);
             assert_eq!(alerts[0].severity, severity);
             assert_eq!(alerts[0].message, message);
+        }
+    }
+
+    #[test]
+    fn draining_is_a_failure_if_no_node_is_left() {
+        let report = |is_draining| NodeReport {
+            is_draining,
+            ..NodeReport::default()
+        };
+        for (other, expected) in [
+            (false, vec![AlertSeverity::Warning]),
+            (true, vec![AlertSeverity::Failing; 2]),
+        ] {
+            let reports = [(node("a"), report(true)), (node("b"), report(other))];
+            let alerts = draining(&reports, &AlertList::default());
+            let found: Vec<_> = alerts.iter().map(|alert| alert.severity).collect();
+            assert_eq!(found, expected);
         }
     }
 

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::admin::all_nodes::NodeQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::health::TargetState;
+use crate::admin::running_node::Readiness;
 use crate::model::Upstream;
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 use crate::services::traffic::{self, TrafficKey};
@@ -31,6 +32,9 @@ pub struct NodeReport {
     /// Whether the node may lack changes of others.
     #[serde(default)]
     pub is_outdated: bool,
+    /// Whether the node tells load balancers to send it no requests.
+    #[serde(default)]
+    pub is_draining: bool,
     /// All routes with recent requests.
     pub routes: Vec<(Uuid, RouteTraffic)>,
     /// Upstreams with unhealthy targets.
@@ -77,6 +81,7 @@ impl NodeQuery for ReportQuery {
         NodeReport {
             store_problem: context.running.store_problem(),
             is_outdated: context.running.outdated().is_some(),
+            is_draining: context.running.readiness() == Readiness::Draining,
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),

@@ -189,7 +189,10 @@ async fn find_starts(
     let changes = cause::changes(context, from, u64::MAX).await;
     let new = unusual.iter_mut().filter(|route| route.is_new);
     for ((route, onset), time) in new.zip(&onsets).zip(times) {
-        let scope = RouteScope::of(route.row, catalog);
+        let mut scope = RouteScope::of(route.row, catalog);
+        if route.rule == AlertRule::Rejections {
+            scope = scope.without_upstream(catalog);
+        }
         // without its first request, the problem can have begun anywhere in the step
         let (start, end) = match time {
             Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),

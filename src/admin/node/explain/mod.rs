@@ -207,6 +207,10 @@ fn explanation(
     let plugins = snapshot.effective_plugins(entry, client);
     let mut listed = shown::plugins(snapshot, &plugins);
     headers::add_effects(&mut listed, &received, &trial);
+    let forbidden = trial
+        .untried
+        .iter()
+        .filter(|name| crate::plugins::plugin(name).is_some_and(|plugin| !may_run(plugin, user)));
     let mut explanation = json!({
         "tls": handshake,
         "request": request,
@@ -214,6 +218,7 @@ fn explanation(
         "needs_credentials": needs_credentials,
         "authorized_response": authorized_response.filter(|_| needs_credentials),
         "assumptions": assumptions,
+        "unchecked": forbidden.collect::<Vec<_>>(),
         "route": entry.map(|entry| shown::route(snapshot, &entry.route)),
         "other_routes": considered,
         "route_count": count,

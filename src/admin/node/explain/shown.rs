@@ -215,6 +215,11 @@ pub fn summary(explanation: &Value) -> String {
     if let Some(broken) = running.iter().find(|plugin| plugin["problem"].is_string()) {
         text.push_str(&format!("The plugin {} can't be used. ", name(broken)));
     }
+    if let Some(plugin) = explanation["unchecked"][0].as_str() {
+        text.push_str(&format!(
+            "Your role can't check whether {plugin} rejects the request. If it doesn't: "
+        ));
+    }
     if explanation["needs_credentials"] == true {
         text.push_str(&format!("{} With valid credentials: ", responds(response)));
         response = &explanation["authorized_response"];
