@@ -1,6 +1,8 @@
 //! Sessions of browsers: encrypted cookies, and how long their content is valid.
 
 use std::io::{Read, Write};
+use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -9,11 +11,13 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
+use lru::LruCache;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::http::cookie;
-use crate::plugin::Exchange;
+use crate::plugin::{Exchange, Services};
 
 /// Browsers ignore larger cookies.
 const MAX_COOKIE: usize = 4096;
@@ -213,6 +217,28 @@ impl CookieSettings {
 
     fn part(&self, number: usize) -> String {
         format!("{}{number}", self.name)
+    }
+}
+
+/// The IDs of the last sessions that have ended on this node. Responses that were already under way
+/// must not set their cookies again.
+pub struct EndedSessions(Mutex<LruCache<String, ()>>);
+
+impl EndedSessions {
+    const MAX: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
+
+    pub fn of(services: &Services) -> Arc<Self> {
+        services
+            .shared
+            .get(|| Self(Mutex::new(LruCache::sparse(Self::MAX))))
+    }
+
+    pub fn add(&self, id: &str) {
+        self.0.lock().put(id.to_owned(), ());
+    }
+
+    pub fn contains(&self, id: &str) -> bool {
+        self.0.lock().contains(id)
     }
 }
 

@@ -116,8 +116,9 @@
     return rows.find(({ id }: Row) => id === target.id)?.before?.weight ?? 0;
   }
 
-  /** Restores the weight of a drained target, or asks for one. */
-  async function use(target: Row) {
+  /** Drains a target, or restores its weight. If that is unknown, asks for one. */
+  async function toggle(target: Row) {
+    if (target.weight) return run(target, "PATCH", "", { weight: 0 });
     const weight = await formerWeight(target).catch(() => 0);
     if (weight) await run(target, "PATCH", "", { weight });
     else go(to("edit", "targets", target.id) + query);
@@ -215,7 +216,7 @@
                 <button
                   type="button"
                   class="link small"
-                  onclick={() => (target.weight ? run(target, "PATCH", "", { weight: 0 }) : use(target))}
+                  onclick={() => toggle(target)}
                   {@attach needs("update", targetsPath)}
                 >
                   {target.weight ? "Drain" : "Use again"}

@@ -155,8 +155,10 @@ impl OpenIdConnect {
             let reply = self.log_out(x, sessions, &session).await?;
             return Err(OidcFailure::Reply(reply));
         }
-        let end = session.identity.tokens.expires_at;
-        let has_expired = end.is_some_and(|end| unix_time(x) + REFRESH_EARLY >= end);
+        let tokens = &session.identity.tokens;
+        let can_refresh = self.config.session.refresh_tokens && tokens.refresh_token.is_some();
+        let now = unix_time(x) + if can_refresh { REFRESH_EARLY } else { 0.0 };
+        let has_expired = tokens.expires_at.is_some_and(|end| now >= end);
         if has_expired {
             if !self.config.session.refresh_tokens {
                 return Err(OidcFailure::unauthorized("the session has expired"));

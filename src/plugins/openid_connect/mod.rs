@@ -58,7 +58,8 @@
 //! | `authorization_code` | None: the user is sent to the provider's login page |
 //!
 //! Upstreams get the access token in `Authorization`. `upstream_headers_claims` sends claims in
-//! other headers.
+//! other headers. Unverified tokens are removed from headers and the query. The body isn't read if
+//! there is another credential, so upstreams must not trust an `access_token` in it.
 //!
 //! Tokens whose `token_type` is `refresh_token` are not accepted as access tokens.
 //! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. Those that are bound to a client

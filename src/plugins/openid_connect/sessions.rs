@@ -1,11 +1,8 @@
 //! Sessions, with which users stay logged in. They contain the user's tokens.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lru::LruCache;
-use parking_lot::Mutex;
 use schema::Violations;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -13,15 +10,15 @@ use sha2::{Digest, Sha256};
 use super::config::{SessionBinding, SessionOptions};
 use super::identity::{OidcFailure, OidcIdentity};
 use super::{is_https, random_text, unix_time};
-use crate::kit::session::{CookieScope, CookieSettings, SessionKey, SessionTimeouts, SessionTimes};
+use crate::kit::session::{
+    CookieScope, CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes,
+};
 use crate::model::hex;
 use crate::plugin::{Exchange, Services};
 use crate::services::redis::RedisClient;
 
 /// How long Redis keeps sessions without timeouts.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How many logouts a node remembers.
-const MAX_ENDED: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
 
 pub struct OidcSessions {
     key: SessionKey,
@@ -35,9 +32,6 @@ pub struct OidcSessions {
     redis: Option<SessionStore>,
     ended: Arc<EndedSessions>,
 }
-
-/// The IDs of the last sessions that have ended on this node. Shared by all configurations.
-struct EndedSessions(Mutex<LruCache<String, ()>>);
 
 /// Redis, and the start of its keys.
 struct SessionStore {
@@ -113,9 +107,7 @@ impl OidcSessions {
                 .clone()
                 .map_or_else(Vec::new, |set| set.0),
             redis,
-            ended: services
-                .shared
-                .get(|| EndedSessions(Mutex::new(LruCache::sparse(MAX_ENDED)))),
+            ended: EndedSessions::of(services),
         })
     }
 
@@ -267,12 +259,12 @@ impl OidcSessions {
 
     /// Whether a session has recently ended on this node.
     pub fn has_ended(&self, id: &str) -> bool {
-        self.ended.0.lock().contains(id)
+        self.ended.contains(id)
     }
 
     /// Ends a session. Its cookies must be deleted, too.
     pub async fn end(&self, id: &str) -> Result<(), OidcFailure> {
-        self.ended.0.lock().put(id.to_owned(), ());
+        self.ended.add(id);
         if let Some(store) = &self.redis {
             let deleted = store.client.delete(&[store.key(id).as_bytes()]).await;
             deleted.map_err(|error| {

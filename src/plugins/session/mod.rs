@@ -34,8 +34,9 @@
 //!
 //! Clients log out with `POST` or `DELETE` and the query argument `session_logout`. With
 //! `storage = cookie`, this deletes the cookie in the browser, but a copy of the cookie stays valid
-//! until it expires. With `storage = kong`, sessions are stored with the configuration, so that
-//! copies become invalid, too. Nodes with `database = off` only support `cookie`.
+//! until it expires, and a request that another node is still handling can set it again. With
+//! `storage = kong`, sessions are stored with the configuration, so that copies become invalid,
+//! too. Nodes with `database = off` only support `cookie`.
 //!
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
 //! within a day if that is unlimited. After that, it still works, but gets no cookie.
@@ -74,7 +75,9 @@ use crate::http::query::{self, QueryValue};
 use crate::kit::auth::{self, AuthenticatedClient};
 use crate::kit::durations::seconds;
 use crate::kit::form::FormBody;
-use crate::kit::session::{CookieSettings, SessionKey, SessionTimeouts, SessionTimes, may_start};
+use crate::kit::session::{
+    CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes, may_start,
+};
 use crate::model::Consumer;
 use crate::plugin::exchange::{Credential, CredentialLocation};
 use crate::plugin::listing::Listing;
@@ -98,6 +101,7 @@ pub struct Session {
     cookies: Vec<SessionCookie>,
     /// `None` if sessions are only in cookies.
     storage: Option<Arc<PendingSessions>>,
+    ended: Arc<EndedSessions>,
     services: Arc<Services>,
     state: RequestState<SessionState>,
 }
@@ -179,6 +183,7 @@ impl Plugin for Session {
             cookies: config.cookies(),
             config,
             storage,
+            ended: EndedSessions::of(&env.services),
             services: Arc::clone(&env.services),
             state: RequestState::new(env.id),
         })
@@ -200,14 +205,15 @@ impl Plugin for Session {
         let is_logout = self.is_logout(x).await?;
         let consumer = x.configuration.get::<Consumer>(identity.consumer);
         let Some(consumer) = consumer.filter(|_| !is_logout) else {
-            if let Some(storage) = &self.storage {
-                let mut ids = BTreeSet::new();
-                for ticket in tickets.iter().flatten() {
-                    ids.insert(&ticket.id);
-                    ids.extend(&ticket.issued_with);
-                }
-                for id in ids {
-                    storage.delete(x, &self.services, id).await?;
+            let mut ids = BTreeSet::new();
+            for ticket in tickets.iter().flatten() {
+                ids.insert(&ticket.id);
+                ids.extend(&ticket.issued_with);
+            }
+            for id in ids {
+                match &self.storage {
+                    Some(storage) => storage.delete(x, &self.services, id).await?,
+                    None => self.ended.add(id),
                 }
             }
             self.state.set(x, SessionState::Ended);
@@ -265,6 +271,11 @@ impl Plugin for Session {
             Some(ticket) => timeouts.is_to_be_renewed(&ticket.times, time),
             None => true,
         };
+        let own = tickets[0].as_ref();
+        let touches = own.is_some_and(|ticket| timeouts.is_to_be_touched(&ticket.times, time));
+        if (renews || touches) && first(&tickets).is_some_and(|ticket| self.has_ended(ticket)) {
+            return;
+        }
         if renews {
             let mut ids = Vec::new();
             ids.resize_with(self.cookies.len(), || {
@@ -274,7 +285,7 @@ impl Plugin for Session {
                 (0..ids.len()).map(|at| Some(self.issue(x, at, &ids, &identity, &tickets, now)));
             tickets = issued.collect();
         } else if let Some(ticket) = &mut tickets[0]
-            && timeouts.is_to_be_touched(&ticket.times, time)
+            && touches
         {
             ticket.times.used = time;
             self.send(x, &self.cookies[0], ticket);
@@ -309,6 +320,14 @@ impl Session {
             }));
         }
         Some((found?, tickets))
+    }
+
+    /// Whether the client has logged out since its request has started.
+    fn has_ended(&self, ticket: &SessionTicket) -> bool {
+        match &self.storage {
+            Some(storage) => !storage.exists(&self.services, &ticket.id),
+            None => self.ended.contains(&ticket.id),
+        }
     }
 
     /// Whether another session of this client can be stored. Counts it.

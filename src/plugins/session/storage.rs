@@ -130,6 +130,18 @@ impl PendingSessions {
         }
     }
 
+    /// Whether a session exists now, not only when a request has started.
+    pub fn exists(&self, services: &Services, id: &str) -> bool {
+        // in this order, as it may just have been written
+        let is_pending = self.sessions.lock().contains_key(id);
+        is_pending
+            || services.configuration.load().is_some_and(|configuration| {
+                configuration
+                    .find::<StoredSession>("session_id", id)
+                    .is_some()
+            })
+    }
+
     /// Deletes a session. `Err` is the response if that fails.
     pub async fn delete(&self, x: &Exchange, services: &Services, id: &str) -> Result<(), Reply> {
         self.sessions.lock().remove(id);

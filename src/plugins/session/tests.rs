@@ -82,6 +82,25 @@ fn a_cookie_identifies_the_consumer_until_it_expires() {
 }
 
 #[test]
+fn a_slow_response_does_not_undo_a_logout() {
+    for storage in ["cookie", "kong"] {
+        let plugin = plugin::<Session>(json!({"storage": storage, "rolling_timeout": 1000,
+            "idling_timeout": 0}));
+        let cookie = cookies(&request(&plugin, "", true, 0.0));
+        let [mut slow, mut logout] = [("GET", "/"), ("POST", "/?session_logout")]
+            .map(|(method, target)| exchange(method, target, &[("Cookie", &cookie)]));
+        for x in [&mut slow, &mut logout] {
+            x.configuration = configuration();
+            x.timing.started_at = SystemTime::now() + Duration::from_secs(900);
+        }
+        run(plugin.access(&mut slow)).expect("the request continues");
+        run(plugin.access(&mut logout)).expect_err("a response");
+        plugin.header_filter(&mut slow);
+        assert_eq!(cookies(&slow), "", "{storage}");
+    }
+}
+
+#[test]
 fn a_credential_cannot_fill_the_store() {
     let plugin = plugin::<Session>(json!({"storage": "kong", "rolling_timeout": 1000}));
     let starts = |later| !cookies(&request(&plugin, "", true, later)).is_empty();

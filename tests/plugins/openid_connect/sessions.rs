@@ -135,8 +135,8 @@ fn sessions_and_their_renewal_can_be_disabled() {
         (response.status, response.header("Set-Cookie")),
         (200, None)
     );
-    provider.state().lifetime = 1;
-    for (refreshes, expected) in [(true, 200), (false, 401)] {
+    for (lifetime, refreshes, expected) in [(0, true, 200), (0, false, 401), (5, false, 200)] {
+        provider.state().lifetime = lifetime;
         let config = config(json!({"refresh_tokens": refreshes}));
         configure(&node, &provider, config);
         let cookie = log_in(&node);
