@@ -141,8 +141,7 @@ function ofPlugin(plugin: Row): Problem {
 
 /** The node that this page is connected to. */
 export function ownName(): string {
-  const own = health.nodes.find((member) => member.self);
-  return own?.name ?? node.info?.configuration.node_name ?? node.info?.hostname ?? "";
+  return health.nodes.find((member) => member.self)?.name ?? node.info?.hostname ?? "";
 }
 
 /** `doesn't respond`, or `isn't ready` if the node has closed its Admin API. */

@@ -250,3 +250,21 @@ test("an error disappears when one of its fields is edited", async (t) => {
   await invalid.first().waitFor({ state: "detached" });
   await close(page);
 });
+
+test("a service whose targets are all drained is failing, and a new one isn't ready", async (t) => {
+  const node = await gateway(t);
+  for (const { id } of (await node.get("/upstreams/pool/targets")).data) {
+    await node.send("PATCH", `/upstreams/pool/targets/${id}`, { weight: 0 });
+  }
+  const page = await open(browser, node, "/");
+  await page.getByText("all of them are drained").waitFor();
+  await page.goto(`${node.console}/new`);
+  await page.getByRole("textbox").first().fill("http://pool");
+  await page.getByText("Not reachable").waitFor();
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("Requests fail until the service is reachable").waitFor();
+  await page.goto(`${node.console}/create/consumers`);
+  await page.getByRole("textbox", { name: "Username" }).fill("bob ");
+  await page.getByText("This begins or ends with a space").waitFor();
+  await close(page);
+});

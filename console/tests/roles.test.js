@@ -82,7 +82,7 @@ test("an operator creates a service that needs a key, without a consumer", async
   await page.getByText("Your role can't add consumers").waitFor();
   await page.getByRole("textbox").first().fill("http://stock.test");
   await page.getByRole("button", { name: "Create service" }).click();
-  await page.getByText("stock is ready").waitFor();
+  await page.getByText(/stock is (ready|created)/).waitFor();
   await close(page);
 });
 

@@ -427,10 +427,18 @@ fn release(location: &NodeLocation, name: Program) -> CommandResult {
 fn status(location: &NodeLocation, name: Program) -> CommandResult {
     let status = call(location, name, "GET", "/cluster/status")?;
     print_line(&format!(
-        "{:36}  {:20}  {:5}  {:5}  {:>8}  {:10}  {}",
+        "{:36}  {:20}  {:5}  {:8}  {:>8}  {:10}  {}",
         "id", "name", "alive", "ready", "lag ms", "version", "digest"
     ));
-    let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
+    let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
+    // only each node itself knows this; a node that is still joining can't ask the others
+    let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_default();
+    for report in reports["data"].as_array().into_iter().flatten() {
+        let node = nodes.iter_mut().find(|node| node["id"] == report["id"]);
+        if let Some(node) = node.filter(|_| report["draining"] == true) {
+            node["ready"] = "draining".into();
+        }
+    }
     for node in &nodes {
         let [id, name, alive, ready, lag, version, digest] =
             ["id", "name", "alive", "ready", "lag", "version", "digest"].map(|field| {
@@ -442,7 +450,7 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
                 }
             });
         print_line(&format!(
-            "{id:36}  {name:20}  {alive:5}  {ready:5}  {lag:>8}  {version:10}  {digest}"
+            "{id:36}  {name:20}  {alive:5}  {ready:8}  {lag:>8}  {version:10}  {digest}"
         ));
     }
     for error in nodes.iter().filter_map(last_error) {

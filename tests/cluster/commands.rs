@@ -303,3 +303,13 @@ fn health_overrides_apply_to_all_nodes() {
         );
     }
 }
+
+#[test]
+fn the_status_names_nodes_that_are_draining() {
+    let cluster = Cluster::start(2);
+    assert!(cluster.nodes[1].run(&["drain"]).success);
+    wait_for("the other node shows it", || {
+        let shown = cluster.nodes[0].run(&["cluster", "status"]);
+        !shown.success && shown.stdout.matches("draining").count() == 1
+    });
+}

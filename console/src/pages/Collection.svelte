@@ -313,7 +313,7 @@
 {#snippet algorithm(row: Row)}<span class="dim">{row.algorithm}</span>{/snippet}
 {#snippet health(row: Row)}
   {const own = $derived(row.details)}
-  {#if !own?.targets}<span class="dim">No targets</span>
+  {#if !own?.targets}<span class="dim">No active targets</span>
   {:else if own.available_targets < own.targets}
     <span class="row warn">
       <Status is={own.available_targets ? "warn" : "bad"} label="unhealthy" />

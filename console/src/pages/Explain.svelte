@@ -1,7 +1,7 @@
 <script lang="ts">
   import { get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
-  import { capitalized, date, duration, expiry, nameOf } from "../format";
+  import { capitalized, count, date, duration, expiry, nameOf } from "../format";
   import { handedOver, shareable } from "../keys";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
@@ -196,7 +196,8 @@
           </li>
         {/if}
         <li>
-          {@render step(first, "Route", `${found.route_count} routes considered`, !found.route)}
+          {const considered = $derived(`${count(found.route_count, "route")} considered`)}
+          {@render step(first, "Route", considered, !found.route)}
           <table class="inset">
             <caption class="hidden">Routes considered</caption>
             <thead>

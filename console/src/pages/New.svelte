@@ -154,8 +154,9 @@
   }
   $effect(() => {
     const wanted = parsed ? fullUrl : "";
+    if (created) return;
     [reached, urlProblem] = [null, ""];
-    if (!wanted || created) return;
+    if (!wanted) return;
     return afterPause(async (isCurrent) => {
       try {
         const found = await post("/reachability", { url: wanted });
@@ -396,10 +397,15 @@
     <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
     <pre class="diff" tabindex="0" aria-label="Test request">{test}</pre>
     {#if created}
-      <div class="note ok" role="status">
-        <p class="m">{name} is {writes.divert ? "not applied yet" : "ready"}</p>
+      {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
+      <div class={["note", obstruction ? "warn" : "ok"]} role="status">
+        <p class="m">
+          {name} is {writes.divert ? "not applied yet" : obstruction ? "created" : "ready"}
+        </p>
         <p class="mid">
           {#if writes.divert}The test request works after you have applied the changes.
+          {:else if obstruction}
+            Requests fail until the service is reachable: {obstruction}
           {:else if needsKey && !hasKey}
             Put the credential of a consumer in the test request.
           {:else if plugin === "jwt"}

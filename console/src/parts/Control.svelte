@@ -192,6 +192,9 @@
       </button>
     {/if}
   </span>
+  {#if typeof value === "string" && value !== value.trim() && !field.encrypted}
+    <p class="warn small">This begins or ends with a space</p>
+  {/if}
 {:else}
   <textarea
     class="input code"

@@ -110,6 +110,7 @@
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
   <h2 class="big">Revert this change?</h2>
+  {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#each restored.slice(0, SHOWN) as row (row.id)}
     <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b></p>
     <Diff
@@ -118,7 +119,6 @@
     />
   {/each}
   {#if total > SHOWN}<p class="dim">and {total - SHOWN} more</p>{/if}
-  {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#if later}
     <div class="note warn" role="alert">
       <p class="m">This overwrites later changes of the same entities</p>

@@ -60,7 +60,10 @@ pub fn targets(
             (some, all) if some < all => format!(" (on {some} of {all} nodes)"),
             _ => String::new(),
         };
-        alert.detail = Some(named.join(", ") + &nodes);
+        alert.detail = Some(match targets {
+            0 => "all of them are drained".to_owned(),
+            _ => named.join(", ") + &nodes,
+        });
         alert.extent =
             json!({"unhealthy": unhealthy.len(), "targets": targets, "addresses": named});
         alerts.push(alert);
@@ -86,7 +89,8 @@ pub fn stores(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Ale
 
 /// Nodes that tell load balancers to send them no requests.
 pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
-    let are_all = reports.iter().all(|(_, report)| report.is_draining);
+    // outside of a cluster, a node doesn't know whether there are others
+    let are_all = reports.len() > 1 && reports.iter().all(|(_, report)| report.is_draining);
     let nodes = reports.iter().filter(|(_, report)| report.is_draining);
     let alerts = nodes.map(|(node, _)| {
         let mut alert = Alert::new(AlertRule::Draining, AlertEntity::node(node), known);

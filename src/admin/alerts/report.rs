@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prometheus::core::Collector;
-use schema::EntityType;
+use schema::{EntityType, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -11,7 +11,8 @@ use crate::admin::all_nodes::NodeQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::health::TargetState;
 use crate::admin::running_node::Readiness;
-use crate::model::Upstream;
+use crate::catalog::{Catalog, Row};
+use crate::model::{Service, Upstream};
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 use crate::services::traffic::{self, TrafficKey};
 
@@ -124,17 +125,28 @@ fn upstreams(context: &AdminContext) -> Vec<UnhealthyUpstream> {
             matches!(target.state, TargetState::Unhealthy | TargetState::DnsError)
         });
         let unhealthy = unhealthy.map(|target| format!("{}:{}", target.host, target.port));
+        let is_drained = !health.hosts.is_empty() && targets.clone().next().is_none();
         let report = UnhealthyUpstream {
             id: row.id,
-            is_available: health.healthy,
+            is_available: health.healthy && !is_drained,
             targets: targets.clone().count(),
             unhealthy: unhealthy.collect(),
         };
-        if !report.unhealthy.is_empty() {
+        if !report.unhealthy.is_empty() || is_drained && has_service(row, &catalog) {
             reports.push(report);
         }
     }
     reports
+}
+
+/// Whether an enabled service sends its requests to an upstream.
+fn has_service(upstream: &Row, catalog: &Catalog) -> bool {
+    let name = upstream.name();
+    catalog.rows(Service::entity().name).any(|service| {
+        let fields = service.object();
+        fields.get("host").and_then(Value::as_str) == name.as_deref()
+            && fields.get("enabled") != Some(&Value::Bool(false))
+    })
 }
 
 fn lost_log_records(context: &AdminContext) -> BTreeMap<String, u64> {
