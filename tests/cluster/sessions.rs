@@ -28,6 +28,8 @@ fn signing_out_ends_the_session_on_every_node() {
         cluster.add_with(&[("admin_gui_listen", &*listen), ("password", TOKEN)]);
     }
     for node in &cluster.nodes {
+        // until then, the token counts as a failed attempt
+        wait_for("the node is ready", || ready(node));
         wait_for("the nodes agree", || {
             let token = [("Kong-Admin-Token", TOKEN)];
             let status = node.admin.send("GET", "/cluster/status", &token, "").json();

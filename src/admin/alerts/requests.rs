@@ -175,36 +175,43 @@ async fn find_starts(
         with_steps: true,
     };
     let (series, _) = series::collect(context, query).await;
-    let mut onsets = Vec::new();
-    for route in unusual.iter().filter(|route| route.is_new) {
-        let found = series.get(&route.row.id.to_string());
-        let start = found.and_then(|series| start(series, route.rule, route.usual));
-        onsets.push(onset_of(route, start.unwrap_or(last), found));
-    }
-    let times = onset::times(context, &onsets).await;
-    let earliest = onsets.iter().map(|onset| onset.period.start).min();
-    let from = earliest
-        .unwrap_or_default()
-        .saturating_sub(cause::MAX_DISTANCE);
-    let changes = cause::changes(context, from, u64::MAX).await;
-    let new = unusual.iter_mut().filter(|route| route.is_new);
-    for ((route, onset), time) in new.zip(&onsets).zip(times) {
+    let series_of = |route: &UnusualRoute<'_>| series.get(&route.row.id.to_string());
+    let onset_after = |route: &UnusualRoute<'_>, changed: &[u64]| {
+        let found = series_of(route);
+        let start = found.and_then(|series| start(series, route.rule, route.usual, changed));
+        onset_of(route, start.unwrap_or(last), found)
+    };
+    let new = unusual.iter().filter(|route| route.is_new);
+    let earliest = new
+        .clone()
+        .map(|route| onset_after(route, &[]).period.start);
+    let from = earliest.min().unwrap_or_default();
+    let changes = cause::changes(context, from.saturating_sub(cause::MAX_DISTANCE), u64::MAX).await;
+    let (mut onsets, mut candidates) = (Vec::new(), Vec::new());
+    for route in new {
         let mut scope = RouteScope::of(route.row, catalog);
         if route.rule == AlertRule::Rejections {
             scope = scope.without_upstream(catalog);
         }
+        let affecting = changes.iter().filter_map(|change| {
+            let shown = change.affecting(&scope, catalog, &context.schemas)?;
+            Some((change.at(), shown))
+        });
+        let affecting: Vec<_> = affecting.collect();
+        let changed: Vec<u64> = affecting.iter().map(|(at, _)| *at).collect();
+        onsets.push(onset_after(route, &changed));
+        candidates.push(affecting);
+    }
+    let times = onset::times(context, &onsets).await;
+    let new = unusual.iter_mut().filter(|route| route.is_new);
+    for (((route, onset), time), affecting) in new.zip(&onsets).zip(times).zip(candidates) {
         // without its first request, the problem can have begun anywhere in the step
         let (start, end) = match time {
             Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),
             None => (onset.period.end - step * 1000, onset.period.end),
         };
         let period = start.saturating_sub(cause::MAX_DISTANCE)..end;
-        let possible = changes.iter();
-        let possible = possible.filter(|change| period.contains(&change.at()));
-        let mut earlier = possible.filter_map(|change| {
-            let shown = change.affecting(&scope, catalog, &context.schemas)?;
-            Some((change.at(), shown))
-        });
+        let mut earlier = affecting.into_iter().filter(|(at, _)| period.contains(at));
         route.alert.since = start;
         if let Some((at, shown)) = earlier.next() {
             // a problem doesn't begin before its cause
@@ -236,16 +243,19 @@ fn onset_of(route: &UnusualRoute<'_>, step: u32, series: Option<&FoundSeries>) -
     }
 }
 
-/// The first step of the current problem. A single better step doesn't end it.
-fn start(series: &FoundSeries, rule: AlertRule, usual: f64) -> Option<u32> {
+/// The first step of the current problem. A single better step doesn't end it, unless the route was
+/// changed between it and the problem. `changed` has the times of changes, in milliseconds.
+fn start(series: &FoundSeries, rule: AlertRule, usual: f64, changed: &[u64]) -> Option<u32> {
     let limit = limit(rule, usual);
     let (mut start, mut better) = (None, 0);
     for (step, counts) in series.steps.iter().rev() {
         if share(rule, &totals_of(counts)) > limit {
             (start, better) = (Some(*step), 0);
-        } else if start.is_some() {
+        } else if let Some(bad) = start {
             better += 1;
-            if better == 2 {
+            let [from, until] =
+                [*step, bad + 1].map(|at| u64::from(at) * RESOLUTIONS[0].step * 1000);
+            if better == 2 || changed.iter().any(|at| (from..until).contains(at)) {
                 break;
             }
         }
@@ -424,7 +434,11 @@ mod tests {
             };
             series.steps.insert(step, counts);
         }
-        assert_eq!(start(&series, AlertRule::Failures, 0.0), Some(4));
+        let during = |step: u64| step * RESOLUTIONS[0].step * 1000 + 1;
+        for (changed, expected) in [(during(4), 4), (during(5), 6), (during(7), 4)] {
+            let found = start(&series, AlertRule::Failures, 0.0, &[changed]);
+            assert_eq!(found, Some(expected));
+        }
     }
 
     #[test]
