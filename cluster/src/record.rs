@@ -316,7 +316,7 @@ impl Record {
     }
 
     /// Whether the edits were concurrent: the later one did not replace the earlier one or a
-    /// successor of it. Two deletions have the same result and don't conflict.
+    /// successor of it. Two deletions don't conflict, nor do two defaults: nobody has lost an edit.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         let (winner, loser) = if self.beats(other) {
             (self, other)
@@ -324,7 +324,8 @@ impl Record {
             (other, self)
         };
         let differ = winner.is_alive() || loser.is_alive();
-        differ && winner.rank() != loser.rank() && winner.base < loser.version
+        let is_edit = !(winner.version.is_default() && loser.version.is_default());
+        differ && is_edit && winner.rank() != loser.rank() && winner.base < loser.version
     }
 
     /// A hash of the whole record, for digests.

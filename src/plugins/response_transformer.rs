@@ -43,7 +43,7 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | 500 | The body can't be modified |
+//! | 502 | The body can't be modified |
 
 use bytes::Bytes;
 use schema::{Record, Violations};

@@ -98,8 +98,8 @@ pub enum StoreError {
     )]
     Damaged { path: PathBuf, reason: String },
     #[error(
-        "{path} belongs to a cluster node: start it with cluster = on, or choose another prefix \
-         and import the configuration from a running node"
+        "{path} belongs to a cluster node and can only be read while that runs with cluster = on. \
+         For a single node, choose another prefix and import an export of a running node"
     )]
     OfACluster { path: PathBuf },
     #[error(

@@ -1,7 +1,7 @@
 //! Numbers of requests over time, and the alerts that result from them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
@@ -113,6 +113,38 @@ fn an_alert_blames_neither_later_changes_nor_other_routes() {
     assert!(!others.contains("route other"), "{alert}");
     let last = &node.admin.get("/changes").expect(200)["data"][0];
     assert!(alert["since"].as_str() < last["at"].as_str(), "{alert}");
+}
+
+#[test]
+fn an_open_alert_names_the_change_before_the_next_problem() {
+    let upstream = Upstream::start("ok");
+    let node = Node::start(&[]);
+    let service = json!({"name": "pay", "url": upstream.url(), "retries": 0});
+    node.admin.add("/services", service);
+    let route = json!({"name": "all", "paths": ["/"]});
+    node.admin.add("/services/pay/routes", route);
+    let set_port = |port: u16| {
+        let port = json!({"port": port});
+        node.admin.patch("/services/pay", port).expect(200);
+    };
+    let fail_at = |port: u16| {
+        set_port(port);
+        wait_for("an alert names the change", || {
+            node.proxy.get("/");
+            let alerts = node.admin.get("/alerts").expect(200);
+            let summary = alerts["data"][0]["change"]["summary"].as_str();
+            summary.is_some_and(|summary| summary.ends_with(&format!("→ {port}")))
+        });
+    };
+    fail_at(1);
+    set_port(upstream.address.port());
+    // requests are counted in steps of 10 seconds
+    let step = || UNIX_EPOCH.elapsed().expect("a time").as_secs() / 10;
+    let first = step();
+    wait_for("a step without failures", || {
+        node.proxy.is_ok("/") && step() >= first + 2
+    });
+    fail_at(2);
 }
 
 fn requests_to(node: &Node, route: &str) -> u64 {

@@ -128,6 +128,17 @@ fn edit(version: RecordVersion, base: RecordVersion) -> Record {
 }
 
 #[test]
+fn defaults_of_several_nodes_do_not_conflict() {
+    let [first, second] = [1, 2].map(|time| {
+        edit(
+            version(RecordVersion::DEFAULT_LIFE, time),
+            RecordVersion::NONE,
+        )
+    });
+    assert!(!first.conflicts_with(&second));
+}
+
+#[test]
 fn later_edits_do_not_conflict_with_earlier_ones() {
     let (first, second, third) = (
         edit(version(1, 1), RecordVersion::NONE),

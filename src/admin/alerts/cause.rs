@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
-use crate::catalog::{Catalog, Row, Schemas, WriteError};
+use crate::catalog::{Catalog, Row, Schemas, WriteError, row};
 use crate::model::{PluginRow, Route, Service, Target, Upstream};
 
 /// How long before a problem a change can be, in milliseconds.
@@ -39,6 +39,17 @@ pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<Earli
         }
         Err(_) => Vec::new(),
     }
+}
+
+/// Whether a problem that begins now can have a change before it.
+pub async fn has_recent_change(context: &AdminContext) -> bool {
+    let history = Arc::clone(&context.history);
+    let filter = HistoryFilter {
+        from: row::now().saturating_sub(MAX_DISTANCE),
+        ..HistoryFilter::default()
+    };
+    let page = spawn_blocking(move || history.page(&filter, None, 1)).await;
+    matches!(page, Ok(Ok(page)) if !page.changes.is_empty())
 }
 
 fn read(

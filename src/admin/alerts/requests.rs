@@ -47,6 +47,8 @@ struct UnusualRoute<'a> {
     recent: RequestTotals,
     alert: Alert,
     is_new: bool,
+    /// Whether to look for the start: it is new, or a change can have led to another problem.
+    is_examined: bool,
 }
 
 /// How many of these requests the rule is about.
@@ -133,9 +135,15 @@ pub async fn alerts(
                     recent: traffic.recent,
                     alert: Alert::new(rule, AlertEntity::of(row), known),
                     is_new: before.is_none(),
+                    is_examined: before.is_none(),
                 });
             }
         }
+    }
+    if unusual.iter().any(|route| !route.is_new) && cause::has_recent_change(context).await {
+        unusual
+            .iter_mut()
+            .for_each(|route| route.is_examined = true);
     }
     find_starts(context, catalog, &mut unusual).await;
     let totals = totals(context, &unusual).await;
@@ -152,14 +160,14 @@ pub async fn alerts(
     described.collect()
 }
 
-/// Finds out when new problems began, and the change before.
+/// Finds out when problems began, and the change before.
 async fn find_starts(
     context: &Arc<AdminContext>,
     catalog: &Catalog,
     unusual: &mut [UnusualRoute<'_>],
 ) {
-    let new = unusual.iter().filter(|route| route.is_new);
-    let ids: Vec<String> = new.map(|route| route.row.id.to_string()).collect();
+    let examined = unusual.iter().filter(|route| route.is_examined);
+    let ids: Vec<String> = examined.map(|route| route.row.id.to_string()).collect();
     if ids.is_empty() {
         return;
     }
@@ -181,14 +189,14 @@ async fn find_starts(
         let start = found.and_then(|series| start(series, route.rule, route.usual, changed));
         onset_of(route, start.unwrap_or(last), found)
     };
-    let new = unusual.iter().filter(|route| route.is_new);
-    let earliest = new
+    let examined = unusual.iter().filter(|route| route.is_examined);
+    let earliest = examined
         .clone()
         .map(|route| onset_after(route, &[]).period.start);
     let from = earliest.min().unwrap_or_default();
     let changes = cause::changes(context, from.saturating_sub(cause::MAX_DISTANCE), u64::MAX).await;
     let (mut onsets, mut candidates) = (Vec::new(), Vec::new());
-    for route in new {
+    for route in examined {
         let mut scope = RouteScope::of(route.row, catalog);
         if route.rule == AlertRule::Rejections {
             scope = scope.without_upstream(catalog);
@@ -203,15 +211,23 @@ async fn find_starts(
         candidates.push(affecting);
     }
     let times = onset::times(context, &onsets).await;
-    let new = unusual.iter_mut().filter(|route| route.is_new);
-    for (((route, onset), time), affecting) in new.zip(&onsets).zip(times).zip(candidates) {
+    let examined = unusual.iter_mut().filter(|route| route.is_examined);
+    for (((route, onset), time), affecting) in examined.zip(&onsets).zip(times).zip(candidates) {
         // without its first request, the problem can have begun anywhere in the step
         let (start, end) = match time {
             Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),
             None => (onset.period.end - step * 1000, onset.period.end),
         };
         let period = start.saturating_sub(cause::MAX_DISTANCE)..end;
-        let mut earlier = affecting.into_iter().filter(|(at, _)| period.contains(at));
+        let earlier = affecting.into_iter().filter(|(at, _)| period.contains(at));
+        let mut earlier = earlier.peekable();
+        // another problem: requests have succeeded in between, and there is another change
+        let known = route.alert.since;
+        let is_another =
+            onset.period.start > known && earlier.peek().is_some_and(|(at, _)| *at > known);
+        if !route.is_new && !is_another {
+            continue;
+        }
         route.alert.since = start;
         if let Some((at, shown)) = earlier.next() {
             // a problem doesn't begin before its cause

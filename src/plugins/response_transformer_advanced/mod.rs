@@ -83,7 +83,7 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | 500 | The body can't be modified |
+//! | 502 | The body can't be modified |
 
 mod config;
 mod header_removal;

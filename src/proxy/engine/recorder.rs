@@ -181,11 +181,16 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
         if let Some(failure) = attempt.and_then(|attempt| attempt.error.as_deref()) {
             return Some(failure.to_owned());
         }
-        return Some(match &error.message {
-            ReplyBody::Message(message) => message.clone(),
-            ReplyBody::Bytes(body) => json_message(body).unwrap_or_else(|| default_message(status)),
+        let message = match &error.message {
+            ReplyBody::Message(message) => Some(message.clone()),
+            ReplyBody::Bytes(body) => json_message(body),
+            _ => None,
+        };
+        return Some(message.unwrap_or_else(|| match error.plugin {
+            // the default messages of these are about the upstream
+            Some(plugin) if status >= 502 => format!("the plugin {plugin} responded with {status}"),
             _ => default_message(status),
-        });
+        }));
     }
     Some(match outcome {
         RequestOutcome::Ok | RequestOutcome::Rejected => return None,
