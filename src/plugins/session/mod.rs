@@ -31,6 +31,8 @@
 //!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.
+//! This relies on `Sec-Fetch-*` headers, which browsers only send with HTTPS. It doesn't cover
+//! images and scripts, so avoid `cookie_same_site = None`.
 //!
 //! Clients log out with `POST` or `DELETE` and the query argument `session_logout`. With
 //! `storage = cookie`, this deletes the cookie in the browser, but a copy of the cookie stays valid
@@ -41,7 +43,8 @@
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
 //! within a day if that is unlimited. After that, it still works, but gets no cookie.
 //!
-//! With `remember` and `storage = kong`, logging out with one of the two cookies ends both.
+//! With `storage = kong`, logging out ends all cookies that come from the same login: renewed ones,
+//! and both with `remember`. For this, `/sessions` keeps an entry whose ID begins with `logout-`.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
 //! the consumer.
@@ -127,6 +130,9 @@ impl SessionCookie {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SessionTicket {
     id: String,
+    /// With stored sessions, the ID of the login. Unlike `id`, it stays when a session is renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<String>,
     /// With stored sessions, the IDs for all of the plugin's cookies, so that those that a client
     /// doesn't send can be ended too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -135,6 +141,13 @@ struct SessionTicket {
     times: SessionTimes,
     /// `None` if it is stored.
     identity: Option<SessionIdentity>,
+}
+
+impl SessionTicket {
+    /// The ID under which it is stored that its login has ended.
+    fn logout_id(&self) -> Option<String> {
+        self.login.as_ref().map(|login| format!("logout-{login}"))
+    }
 }
 
 /// Who is logged in.
@@ -205,6 +218,9 @@ impl Plugin for Session {
         let is_logout = self.is_logout(x).await?;
         let consumer = x.configuration.get::<Consumer>(identity.consumer);
         let Some(consumer) = consumer.filter(|_| !is_logout) else {
+            if is_logout {
+                self.end_logins(x, &tickets);
+            }
             let mut ids = BTreeSet::new();
             for ticket in tickets.iter().flatten() {
                 ids.insert(&ticket.id);
@@ -308,7 +324,15 @@ impl Session {
             let ticket = cookie.settings.values(x).find_map(|value| {
                 let ticket: SessionTicket = self.key.open(&purpose, value)?;
                 let identity = match &self.storage {
-                    Some(storage) => self.key.open(&ticket.id, &storage.find(x, &ticket.id)?)?,
+                    Some(storage) => {
+                        if ticket
+                            .logout_id()
+                            .is_some_and(|id| storage.find(x, &id).is_some())
+                        {
+                            return None;
+                        }
+                        self.key.open(&ticket.id, &storage.find(x, &ticket.id)?)?
+                    }
                     None => ticket.identity.clone()?,
                 };
                 let is_valid = cookie.timeouts.is_valid(&ticket.times, now);
@@ -320,6 +344,30 @@ impl Session {
             }));
         }
         Some((found?, tickets))
+    }
+
+    /// Ends the stored sessions that were renewed from the same logins, such as those of a thief.
+    fn end_logins(&self, x: &Exchange, tickets: &[Option<SessionTicket>]) {
+        let Some(storage) = &self.storage else { return };
+        let ttls = self.cookies.iter().map(SessionCookie::stored_ttl);
+        let is_unlimited = ttls.clone().any(|ttl| ttl == 0.0);
+        let logout = NewSession {
+            data: "logout".to_owned(),
+            now: x.timing.unix_time(),
+            ttl: if is_unlimited {
+                0.0
+            } else {
+                ttls.fold(0.0, f64::max)
+            },
+            replaces: None,
+        };
+        for id in tickets
+            .iter()
+            .flatten()
+            .filter_map(SessionTicket::logout_id)
+        {
+            storage.add(id, logout.clone());
+        }
     }
 
     /// Whether the client has logged out since its request has started.
@@ -377,6 +425,10 @@ impl Session {
         let time = now.as_secs_f64();
         let ticket = SessionTicket {
             id: ids[at].clone(),
+            login: self.storage.as_ref().map(|_| {
+                let known = first(tickets).and_then(|ticket| ticket.login.clone());
+                known.unwrap_or_else(|| ids[0].clone())
+            }),
             issued_with: match self.storage.is_some() && ids.len() > 1 {
                 true => ids.to_vec(),
                 false => Vec::new(),

@@ -101,6 +101,19 @@ fn a_slow_response_does_not_undo_a_logout() {
 }
 
 #[test]
+fn a_logout_ends_copies_that_were_renewed() {
+    let plugin = plugin::<Session>(json!({"storage": "kong", "rolling_timeout": 1000,
+        "idling_timeout": 0}));
+    let own = cookies(&request(&plugin, "", true, 0.0));
+    let renewed = cookies(&request(&plugin, &own, false, 900.0));
+    assert_eq!(username(&request(&plugin, &renewed, false, 900.0)), "bob");
+    let mut logout = exchange("POST", "/?session_logout", &[("Cookie", &own)]);
+    logout.configuration = configuration();
+    run(plugin.access(&mut logout)).expect_err("a response");
+    assert_eq!(username(&request(&plugin, &renewed, false, 900.0)), "");
+}
+
+#[test]
 fn a_credential_cannot_fill_the_store() {
     let plugin = plugin::<Session>(json!({"storage": "kong", "rolling_timeout": 1000}));
     let starts = |later| !cookies(&request(&plugin, "", true, later)).is_empty();
