@@ -84,6 +84,18 @@
   }
 </script>
 
+{#snippet remove(collection: string, group: Row, name: string)}
+  <button
+    type="button"
+    class="link"
+    aria-label="Remove from {name}"
+    onclick={() => leave(collection, group)}
+    {@attach needs("delete", `${path}/${collection}`)}
+  >
+    ×
+  </button>
+{/snippet}
+
 <section class="region">
   <div class="head">
     <h2>Credentials</h2>
@@ -177,29 +189,13 @@
       {#each groups as group (group.id)}
         <span class="chip">
           <a href={pageOf("consumer_groups", group)}>{group.name}</a>
-          <button
-            type="button"
-            class="link"
-            aria-label="Remove from {group.name}"
-            onclick={() => leave("consumer_groups", group)}
-            {@attach needs("delete", `${path}/consumer_groups`)}
-          >
-            ×
-          </button>
+          {@render remove("consumer_groups", group, group.name)}
         </span>
       {/each}
       {#each acls as acl (acl.id)}
         <span class="chip">
           {acl.group} <span class="dim">acl</span>
-          <button
-            type="button"
-            class="link"
-            aria-label="Remove from {acl.group}"
-            onclick={() => leave("acls", acl)}
-            {@attach needs("delete", `${path}/acls`)}
-          >
-            ×
-          </button>
+          {@render remove("acls", acl, acl.group)}
         </span>
       {/each}
     </p>

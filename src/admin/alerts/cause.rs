@@ -155,8 +155,7 @@ impl RouteScope {
     }
 
     fn is_affected_by(&self, changed: &ChangedRow) -> bool {
-        let versions = [&changed.before, &changed.after];
-        versions.into_iter().flatten().any(|row| {
+        changed.versions().any(|row| {
             let parents = row.parents();
             let is_global = row.schema.name == PluginRow::entity().name && parents.is_empty();
             // deleted upstreams aren't in the catalog

@@ -47,8 +47,6 @@ struct UnusualRoute<'a> {
     recent: RequestTotals,
     alert: Alert,
     is_new: bool,
-    /// Whether to look for the start: it is new, or a change can have led to another problem.
-    is_examined: bool,
 }
 
 /// How many of these requests the rule is about.
@@ -135,15 +133,9 @@ pub async fn alerts(
                     recent: traffic.recent,
                     alert: Alert::new(rule, AlertEntity::of(row), known),
                     is_new: before.is_none(),
-                    is_examined: before.is_none(),
                 });
             }
         }
-    }
-    if unusual.iter().any(|route| !route.is_new) && cause::has_recent_change(context).await {
-        unusual
-            .iter_mut()
-            .for_each(|route| route.is_examined = true);
     }
     find_starts(context, catalog, &mut unusual).await;
     let totals = totals(context, &unusual).await;
@@ -166,7 +158,11 @@ async fn find_starts(
     catalog: &Catalog,
     unusual: &mut [UnusualRoute<'_>],
 ) {
-    let examined = unusual.iter().filter(|route| route.is_examined);
+    // after a change, an open alert may be about another problem
+    let has_changed =
+        unusual.iter().any(|route| !route.is_new) && cause::has_recent_change(context).await;
+    let is_examined = |route: &UnusualRoute<'_>| route.is_new || has_changed;
+    let examined = unusual.iter().filter(|route| is_examined(route));
     let ids: Vec<String> = examined.map(|route| route.row.id.to_string()).collect();
     if ids.is_empty() {
         return;
@@ -183,13 +179,12 @@ async fn find_starts(
         with_steps: true,
     };
     let (series, _) = series::collect(context, query).await;
-    let series_of = |route: &UnusualRoute<'_>| series.get(&route.row.id.to_string());
     let onset_after = |route: &UnusualRoute<'_>, changed: &[u64]| {
-        let found = series_of(route);
+        let found = series.get(&route.row.id.to_string());
         let start = found.and_then(|series| start(series, route.rule, route.usual, changed));
         onset_of(route, start.unwrap_or(last), found)
     };
-    let examined = unusual.iter().filter(|route| route.is_examined);
+    let examined = unusual.iter().filter(|route| is_examined(route));
     let earliest = examined
         .clone()
         .map(|route| onset_after(route, &[]).period.start);
@@ -211,7 +206,7 @@ async fn find_starts(
         candidates.push(affecting);
     }
     let times = onset::times(context, &onsets).await;
-    let examined = unusual.iter_mut().filter(|route| route.is_examined);
+    let examined = unusual.iter_mut().filter(|route| is_examined(route));
     for (((route, onset), time), affecting) in examined.zip(&onsets).zip(times).zip(candidates) {
         // without its first request, the problem can have begun anywhere in the step
         let (start, end) = match time {

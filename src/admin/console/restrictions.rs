@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
-use crate::admin::access::{AdminUser, roles};
+use crate::admin::access::roles;
 use crate::admin::usage;
 use crate::catalog::Catalog;
 
@@ -14,23 +14,22 @@ const WRITES: [AdminAction; 3] = [
 ];
 
 /// By action, the endpoints at which the user may write (`own`), and those of each built-in role.
-pub fn writable(user: &AdminUser, catalog: &Catalog) -> Value {
-    let by_action = |permissions: AdminPermissions| -> Value {
+pub fn writable(own: &AdminPermissions, catalog: &Catalog) -> Value {
+    let by_action = |permissions: &AdminPermissions| -> Value {
         let endpoints = WRITES.map(|action| (action.as_str(), permissions.endpoints_for(action)));
         endpoints.into_iter().collect()
     };
     let built_in = roles::BuiltInRole::all().iter().map(|role| {
         let permissions = roles::permissions(catalog, [role.id].into_iter());
-        json!([role.name, by_action(permissions)])
+        json!([role.name, by_action(&permissions)])
     });
-    let own = roles::permissions(catalog, roles::roles_of(catalog, user.id));
     json!({"own": by_action(own), "roles": built_in.collect::<Value>()})
 }
 
 /// The entities that the user can't see at all, and `credentials` if some kinds of them are among
 /// these. The page must not say that there are none.
-pub fn hidden(user: &AdminUser, catalog: &Catalog) -> Value {
-    let mut hidden = roles::permissions(catalog, roles::roles_of(catalog, user.id)).hidden();
+pub fn hidden(own: &AdminPermissions) -> Value {
+    let mut hidden = own.hidden();
     if usage::credentials().any(|entity| hidden.contains(entity.name)) {
         hidden.insert("credentials");
     }

@@ -61,8 +61,9 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
             Ok(user) => {
                 let own = roles::roles_of(&catalog, user.id);
                 body["roles"] = own.filter_map(|id| roles::name_of(&catalog, id)).collect();
-                body["writable"] = restrictions::writable(&user, &catalog);
-                body["hidden"] = restrictions::hidden(&user, &catalog);
+                let permissions = roles::permissions(&catalog, roles::roles_of(&catalog, user.id));
+                body["writable"] = restrictions::writable(&permissions, &catalog);
+                body["hidden"] = restrictions::hidden(&permissions);
                 body["includes_all_rows"] = user.includes_all_rows().into();
                 body["user"] = user.name.as_str().into();
             }

@@ -27,8 +27,8 @@
 //! Without a percentage, a single failure in the trial opens the circuit again.
 //!
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
-//! It also fails if the upstream aborts its response, except in a trial, which only waits for
-//! the headers, or if the client has read so slowly that the upstream had to wait for a second.
+//! It also fails if the upstream aborts its response. An abort doesn't count in a trial, which only
+//! waits for the headers, or after a slow client has kept the upstream waiting for a second.
 //! A stream that is idle for longer than `read_timeout` hasn't failed.
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
