@@ -1,6 +1,6 @@
 // What several pages need: the node, counts for the navigation, messages.
 
-import { allowed, connection, get, post, writes, type Row } from "./api.svelte";
+import { allowed, connection, get, post, writes, type ApiError, type Row } from "./api.svelte";
 import { accepted, effectsOfRevert } from "./confirm.svelte";
 
 export const node = $state({
@@ -120,15 +120,18 @@ export function proxyUrl(): string {
 export interface Loading {
   isDone: boolean;
   error: string;
+  /** Whether the user's role is the reason. */
+  isDenied: boolean;
 }
 
 /** Calls `load` now, after own changes, when the page becomes visible, and regularly. */
 export function keepFresh(load: () => Promise<unknown>, everySeconds = 0): Loading {
-  const loading = $state({ isDone: false, error: "" });
+  const loading = $state({ isDone: false, error: "", isDenied: false });
   const run = () =>
     load().then(
       () => Object.assign(loading, { isDone: true, error: "" }),
-      (error: Error) => (loading.error = error.message),
+      ({ message, status }: ApiError) =>
+        Object.assign(loading, { error: message, isDenied: status === 403 }),
     );
   $effect(() => {
     void connection.changes;

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::actors::replication::Replication;
 use crate::admin::alerts::AlertQuery;
 use crate::admin::alerts::onset::OnsetQuery;
+use crate::admin::alerts::pause::PauseQuery;
 use crate::admin::alerts::report::ReportQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
@@ -41,6 +42,7 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<AlertQuery>(),
     QueryEntry::of::<ReportQuery>(),
     QueryEntry::of::<OnsetQuery>(),
+    QueryEntry::of::<PauseQuery>(),
     QueryEntry::of::<TrafficQuery>(),
     QueryEntry::of::<LimitQuery>(),
     QueryEntry::of::<NearLimitQuery>(),

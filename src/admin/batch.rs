@@ -11,11 +11,10 @@ use serde_json::{Value, json};
 use crate::admin::body::DecodedBody;
 use crate::admin::draft::{DraftNode, body_of};
 use crate::admin::query::QueryParams;
-use crate::admin::request::{AdminRequest, WriteOptions};
+use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
 use crate::admin::{entities, overrides, usage};
-use crate::catalog::condition::Precondition;
 use crate::catalog::{Change, Schemas};
 
 /// Maximum number of requests.
@@ -153,23 +152,8 @@ pub async fn assume(call: &mut AdminRequest, batch: &MethodHandler) -> Result<bo
         return Ok(false);
     };
     call.context = DraftNode::editable(&call.context, &call.context.schemas).context;
-    let earlier = AdminRequest {
-        context: Arc::clone(&call.context),
-        catalog: Arc::clone(&call.catalog),
-        method: call.method.clone(),
-        path: call.path.clone(),
-        client: call.client,
-        local: call.local,
-        user: call.user.clone(),
-        is_abandoned: Arc::clone(&call.is_abandoned),
-        params: call.params.clone(),
-        query: QueryParams::default(),
-        body: DecodedBody::Json(json!({"requests": requests, "results": false})),
-        precondition: Precondition::default(),
-        audit_id: None,
-        write_options: Arc::new(WriteOptions::default()),
-        subscription: None,
-    };
+    let body = json!({"requests": requests, "results": false});
+    let earlier = call.part(DecodedBody::Json(body));
     batch(earlier).await.map_err(|rejection| {
         let message = "the assumed changes can't be made";
         let body = json!({"message": message, "assumed": body_of(&rejection)});
@@ -266,17 +250,9 @@ async fn respond(
         catalog,
         method,
         path: path.to_owned(),
-        client: call.client,
-        local: call.local,
-        user: call.user.clone(),
-        is_abandoned: Arc::clone(&call.is_abandoned),
         params,
         query,
-        body,
-        precondition: Precondition::default(),
-        audit_id: None,
-        write_options: Arc::new(WriteOptions::default()),
-        subscription: None,
+        ..call.part(body)
     })
     .await
 }

@@ -69,6 +69,28 @@ pub struct WriteOptions {
 }
 
 impl AdminRequest {
+    /// A call that is made as a part of this one: by the same client, but without its query and
+    /// headers.
+    pub fn part(&self, body: DecodedBody) -> Self {
+        Self {
+            context: Arc::clone(&self.context),
+            catalog: Arc::clone(&self.catalog),
+            method: self.method.clone(),
+            path: self.path.clone(),
+            client: self.client,
+            local: self.local,
+            user: self.user.clone(),
+            is_abandoned: Arc::clone(&self.is_abandoned),
+            params: self.params.clone(),
+            query: QueryParams::default(),
+            body,
+            precondition: Precondition::default(),
+            audit_id: None,
+            write_options: Arc::default(),
+            subscription: None,
+        }
+    }
+
     /// Changes the configuration. When this returns, the change is durable and in effect.
     pub async fn write(&self, change: Change) -> Result<Written, WriteError> {
         self.write_as(change, self.origin()).await

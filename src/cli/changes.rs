@@ -163,11 +163,13 @@ pub fn revert(id: &str, options: &RevertOptions, name: Program) -> CommandResult
 pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
     let newest = newest(&node, "", 1)?;
-    let newest = newest.first().and_then(ListedGroup::id);
-    let Some(id) = newest.and_then(Value::as_str) else {
+    let newest = newest.first();
+    let id = newest.and_then(ListedGroup::id).and_then(Value::as_str);
+    let Some((id, line)) = id.zip(newest.and_then(ListedGroup::line)) else {
         return fail("there is no change to undo");
     };
     revert_in(&node, id, options, name)
+        .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))
 }
 
 fn revert_in(

@@ -432,7 +432,10 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
     ));
     let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     // only each node itself knows this; a node that is still joining can't ask the others
-    let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_default();
+    let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_else(|error| {
+        print_error(&format!("cannot tell which nodes are draining: {error:#}"));
+        Value::Null
+    });
     for report in reports["data"].as_array().into_iter().flatten() {
         let node = nodes.iter_mut().find(|node| node["id"] == report["id"]);
         if let Some(node) = node.filter(|_| report["draining"] == true) {

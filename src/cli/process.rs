@@ -263,9 +263,10 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
     if is_deleted(settings) {
         return fail(deleted(settings, pid));
     }
-    let mut status = Value::Null;
+    let (mut status, mut is_draining) = (Value::Null, false);
     if has_socket(settings) {
         must_be_healthy(settings)?;
+        is_draining = must_not_be(settings, &[Readiness::Draining]).is_err();
         let response = api::call_within(settings, "GET", "/status", "", HEALTHY_WITHIN)?;
         status = serde_json::from_str(&response.body).unwrap_or_default();
     }
@@ -282,6 +283,10 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         Some(reason) => {
             format!("handles requests at {prefix}, but its configuration may be outdated: {reason}")
         }
+        None if is_draining => format!(
+            "is healthy at {prefix}, but draining; `{} drain --undo` makes it ready again",
+            name.command
+        ),
         None => format!("is healthy at {prefix}"),
     };
     print_line(&format!(

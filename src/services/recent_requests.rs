@@ -208,6 +208,16 @@ impl RecentRequests {
         found.truncate(filter.size);
         found
     }
+
+    /// The requests to a route with an outcome, newest first.
+    pub fn of_route(&self, route: Uuid, outcome: RequestOutcome) -> Vec<Arc<RecentRequest>> {
+        self.find(&RequestFilter {
+            route: Some(route),
+            outcome: Some(outcome),
+            size: usize::MAX,
+            ..RequestFilter::default()
+        })
+    }
 }
 
 impl KeptRequests {

@@ -180,6 +180,13 @@ fn the_values_and_names_of_the_guide_work() {
 }
 
 #[test]
+fn a_host_for_postgres_selects_it_as_the_database() {
+    let objects = with_values(&["env.pg_host=db.internal"]).expect("valid values");
+    let container = container(find(&objects, "Deployment", "kong-kong"));
+    assert_eq!(variable(container, "KONG_DATABASE"), "postgres");
+}
+
+#[test]
 fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
     let values = ["autoscaling.enabled=true", "autoscaling.maxReplicas=9"];
     let objects = with_values(&values).expect("good values");
@@ -247,9 +254,10 @@ fn unknown_and_unusable_values_are_named() {
         "cluster.enabled=true",
         "udpProxy.enabled=true",
         "env.database=cassandra",
+        "env.status_listen=0.0.0.0:81",
     ];
     let error = with_values(&unusable).expect_err("these can't be used");
-    for name in ["cluster.enabled", "udpProxy.enabled", "env.database"] {
+    for (name, _) in unusable.iter().filter_map(|value| value.split_once('=')) {
         assert!(error.contains(name), "{name} is missing: {error}");
     }
 }

@@ -662,6 +662,8 @@ fn drain_undo_makes_a_node_ready_again() {
     let node = Node::start(&[]);
     let settings = [("prefix", node.prefix_text())];
     assert!(troop(&["drain"], &settings).success);
+    let health = troop(&["health"], &settings);
+    assert!(health.success && health.stdout.contains("but draining"));
     assert_eq!(node.status.get("/status/ready").status, 503);
     let done = troop(&["drain", "--undo"], &settings);
     assert_eq!(

@@ -1,7 +1,7 @@
 //! Numbers of requests over time, and the alerts that result from them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -138,11 +138,10 @@ fn an_open_alert_names_the_change_before_the_next_problem() {
     };
     fail_at(1);
     set_port(upstream.address.port());
-    // requests are counted in steps of 10 seconds
-    let step = || UNIX_EPOCH.elapsed().expect("a time").as_secs() / 10;
-    let first = step();
-    wait_for("a step without failures", || {
-        node.proxy.is_ok("/") && step() >= first + 2
+    // much shorter than the steps in which requests are counted
+    let fixed = Instant::now();
+    wait_for("a pause", || {
+        node.proxy.is_ok("/") && fixed.elapsed() > Duration::from_secs(2)
     });
     fail_at(2);
 }

@@ -193,6 +193,15 @@
     return result;
   });
 
+  /** What has been reverted, unless the revert has been reverted too. */
+  const reverted = $derived.by(() => {
+    const ids = new Set<string>();
+    for (const { id, group, reverts } of counted ?? changes) {
+      if (reverts && !ids.has(id) && !ids.has(group)) ids.add(reverts);
+    }
+    return ids;
+  });
+
   function exportCsv() {
     const rows = found.map((each) => [utc(each.at), summary(each), author(each), each.id]);
     download("changes.csv", csv(["Time", "Change", "By", "ID"], rows));
@@ -276,6 +285,7 @@
                 >
                   {entry.text}
                 </a>
+                {#if reverted.has(entry.id)}<span class="chip">Reverted</span>{/if}
                 {#if entry.size > 1}
                   <span class="dim">
                     {count(entry.size, filter.length ? "matching change" : "change")}

@@ -26,6 +26,14 @@
   /** How long people don't type before something is checked, in milliseconds. */
   const PAUSE = 400;
 
+  /** Why the entities can't be created, and the number of the question that it is about. */
+  interface Failure {
+    message: string;
+    hint?: string;
+    question?: number;
+  }
+  const QUESTIONS: Record<string, number> = { Service: 1, Route: 2 };
+
   let url = $state("");
   let ownName = $state("");
   let host = $state("");
@@ -36,8 +44,10 @@
   let limit: number | null = $state(null);
   let period = $state("minute");
   let ownClient = $state("");
+  /** The route that gets the requests now; `isFree` if the gateway says that there is none. */
   let taken = $state.raw<Row | null>(null);
-  let problem: { message: string; hint?: string } | null = $state(null);
+  let isFree = $state(false);
+  let problem: Failure | null = $state(null);
   let isSaving = $state(false);
   let created = $state.raw<Row | null>(null);
   const secret = newSecret();
@@ -168,11 +178,11 @@
       }
     });
   });
-  /** Why the entities can't be created, for example because a name is taken. */
-  let obstacle: { message: string; hint?: string } | null = $state.raw(null);
+  /** What a dry run has found, for example that a name is taken. */
+  let obstacle = $state.raw<Failure | null>(null);
   $effect(() => {
     const tried = body;
-    obstacle = null;
+    obstacle = problem = null;
     if (!parsed || created) return;
     return afterPause(async (isCurrent) => {
       try {
@@ -184,19 +194,14 @@
     });
   });
 
-  let timer = 0;
   $effect(() => {
     const target = `http://${host || "localhost"}${ownPath}`;
-    const isGiven = !!(path || host) && !created;
-    clearTimeout(timer);
-    taken = null;
-    if (!isGiven) return;
-    timer = window.setTimeout(() => {
-      post("/explain", { url: target }).then(
-        (found) => (taken = found.route),
-        () => (taken = null),
-      );
-    }, 200);
+    [taken, isFree] = [null, false];
+    if (!(path || host) || created || host.includes("/")) return;
+    return afterPause(async (isCurrent) => {
+      const { route } = await post("/explain", { url: target });
+      if (isCurrent()) [taken, isFree] = [route, !route];
+    });
   });
 
   async function create(event: Event) {
@@ -214,11 +219,12 @@
     }
   }
 
-  function explained(error: unknown): { message: string; hint?: string } {
-    const failed = (error as ApiError).body?.results?.length;
+  function explained(error: unknown): Failure {
+    const failed = requests[(error as ApiError).body?.rejected];
     const { message, body } = rejection(error);
-    const kind = failed ? `${requests[failed - 1]?.kind ?? "Request"}: ` : "";
-    return { message: kind + message, hint: body?.hint };
+    if (!failed) return { message, hint: body?.hint };
+    const question = QUESTIONS[failed.kind] ?? (failed.body.name === "rate-limiting" ? 4 : 3);
+    return { message: `${failed.kind}: ${message}`, hint: body?.hint, question };
   }
 
   function forDeck(): string {
@@ -245,6 +251,20 @@
     form.requestSubmit();
   }
 </script>
+
+{#snippet trouble(question?: number)}
+  {const failure = $derived(problem ?? obstacle)}
+  {#if failure && failure.question === question && !(question === 1 && urlProblem)}
+    <div
+      class={["note", problem ? "bad" : "warn"]}
+      role="alert"
+      {@attach (note) => void (problem && note.scrollIntoView({ block: "nearest" }))}
+    >
+      <p class="m">{failure.message}</p>
+      {#if failure.hint}<p class="mid">{failure.hint}</p>{/if}
+    </div>
+  {/if}
+{/snippet}
 
 <svelte:window onkeydown={keys} />
 <Top title="New service" path={[["Services & routes", to("services")]]} />
@@ -283,6 +303,7 @@
           {reached.problem}
         {/if}
       </p>
+      {@render trouble(1)}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">2</span>Host and path</legend>
@@ -307,7 +328,9 @@
           <span class="warn">
             <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}
           </span> ·
-        {:else if path || host}<span class="ok"><Icon name="check" /> Available</span> ·{/if}
+        {:else if isFree && obstacle?.question !== 2}
+          <span class="ok"><Icon name="check" /> Available</span> ·
+        {/if}
         {#if ownPath === "/"}Without a path, the route matches all paths
         {:else}
           {const prefix = $derived(ownPath.replace(/\/$/, ""))}
@@ -319,6 +342,7 @@
           </button>
         {/if}
       </p>
+      {@render trouble(2)}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">3</span>Access</legend>
@@ -345,6 +369,7 @@
           </label>
         </div>
       {/if}
+      {@render trouble(3)}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">4</span>Rate limit</legend>
@@ -363,6 +388,7 @@
         </select>
         <span class="mid">per {plugin ? "consumer" : "IP address"}</span>
       </div>
+      {@render trouble(4)}
     </fieldset>
   </div>
   <div class="region roomy sunk">
@@ -418,13 +444,7 @@
         <p class="row"><a class="btn" href={pageOf("routes", created)}>Open route</a></p>
       </div>
     {:else}
-      {const failure = $derived(problem ?? obstacle)}
-      {#if failure}
-        <div class={["note", problem ? "bad" : "warn"]} role="alert">
-          <p class="m">{failure.message}</p>
-          {#if failure.hint}<p class="mid">{failure.hint}</p>{/if}
-        </div>
-      {/if}
+      {@render trouble()}
       <div class="row spaced">
         <button class="btn solid large" disabled={isSaving} {@attach needs("create", "services")}>
           Create service<kbd>Ctrl ↵</kbd>

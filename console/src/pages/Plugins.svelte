@@ -35,10 +35,12 @@
   });
   const uses = $derived(Map.groupBy(used, (plugin) => plugin.name));
 
-  const q = $derived((place.query.q ?? "").toLowerCase());
+  const words = $derived((place.query.q ?? "").toLowerCase().split(/[\s_-]+/));
   const found = $derived(
     available.filter(({ name, title, group }) =>
-      `${name} ${title} ${group}`.toLowerCase().includes(q),
+      words.every((word) =>
+        `${name} ${name.replaceAll("-", "")} ${title} ${group}`.toLowerCase().includes(word),
+      ),
     ),
   );
   const shelves = $derived([...Map.groupBy(found, (plugin) => plugin.group)]);

@@ -315,6 +315,8 @@
               <span class="row">
                 {#if problem && !isDisabled(route)}
                   <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
+                {:else if !isDisabled(route) && load && load.total.failed * 2 > load.total.requests}
+                  <Status is="warn" label="most requests have failed" />
                 {:else}
                   <Status
                     is={isDisabled(route) ? "off" : "ok"}

@@ -14,10 +14,14 @@
 </script>
 
 {#snippet failure()}
-  <p class="note bad" role="alert">
-    {title ? `${title} can't be loaded` : "This can't be loaded"}: {loading.error}
-    <button type="button" class="link" onclick={() => connection.changes++}>Try again</button>
-  </p>
+  {#if loading.isDenied}
+    <p class="note">Your role doesn't include {title ? `“${title}”` : "this"}: {loading.error}</p>
+  {:else}
+    <p class="note bad" role="alert">
+      {title ? `${title} can't be loaded` : "This can't be loaded"}: {loading.error}
+      <button type="button" class="link" onclick={() => connection.changes++}>Try again</button>
+    </p>
+  {/if}
 {/snippet}
 
 {#if title}

@@ -23,7 +23,7 @@
     return found;
   });
   /** Several texts would cover each other. */
-  const isAlone = $derived(shown.length === 1);
+  const labeled = $derived(shown.length === 1 ? shown[0] : shown.findLast(({ isBad }) => isBad));
 </script>
 
 <div class="marks">
@@ -37,7 +37,7 @@
       aria-label="Change: {mark.text}, {timeOfDay(mark.at)}"
       tabindex={isBad ? undefined : -1}
     >
-      {#if isBad || isAlone}<span>{mark.text}</span>{/if}
+      {#if mark === labeled?.mark}<span>{mark.text}</span>{/if}
     </a>
   {/each}
 </div>

@@ -149,6 +149,10 @@ labels:
 {{- if and $values.autoscaling.enabled $values.deployment.daemonset -}}
 {{- $problems = append $problems "autoscaling.enabled and deployment.daemonset exclude each other" -}}
 {{- end -}}
+{{- $status := toString $values.status.http.containerPort -}}
+{{- if and (kindIs "string" $values.env.status_listen) $values.status.http.enabled (not (regexMatch (printf ":%s\\b" $status) $values.env.status_listen)) -}}
+{{- $problems = append $problems (printf "env.status_listen must include port %s, which the probes use; or set status.http.containerPort" $status) -}}
+{{- end -}}
 {{- $missing := dict
     "certificates.enabled" "mount the Secrets that cert-manager creates with secretVolumes, and set env.ssl_cert and env.ssl_cert_key"
     "cluster.enabled" "it is for Kong's hybrid mode, which Troop doesn't have; its nodes share their configuration without it"

@@ -9,6 +9,7 @@
 //! | [`report`] | what each node knows |
 //! | [`requests`] | routes with too many failed or rejected requests |
 //! | [`onset`] | the moment in which a problem began |
+//! | [`pause`] | whether a problem had ended between two changes |
 //! | [`cause`] | the change before a problem |
 //! | [`nodes`] | problems of nodes, upstreams and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |
@@ -17,6 +18,7 @@ mod cause;
 mod expiry;
 mod nodes;
 pub mod onset;
+pub mod pause;
 pub mod report;
 mod requests;
 

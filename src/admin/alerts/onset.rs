@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::context::AdminContext;
-use crate::services::recent_requests::{RequestFilter, RequestOutcome};
+use crate::services::recent_requests::RequestOutcome;
 
 /// The requests with which a problem began.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,12 +31,8 @@ impl NodeQuery for OnsetQuery {
 
     fn respond(self, context: &AdminContext) -> Vec<Vec<u64>> {
         let ends = self.0.iter().map(|onset| {
-            let found = context.services.recent_requests.find(&RequestFilter {
-                route: Some(onset.route),
-                outcome: Some(onset.outcome),
-                size: usize::MAX,
-                ..RequestFilter::default()
-            });
+            let requests = &context.services.recent_requests;
+            let found = requests.of_route(onset.route, onset.outcome);
             let ends = found.iter().map(|each| each.at + each.latency.total);
             let mut ends: Vec<u64> = ends.filter(|end| onset.period.contains(end)).collect();
             ends.sort_unstable();

@@ -10,12 +10,13 @@ use uuid::Uuid;
 
 use super::cause::{self, RouteScope};
 use super::onset::{self, Onset};
+use super::pause::{self, Pause};
 use super::report::{NodeReport, RouteTraffic};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, MAX_ALERTS, alert_id};
 use crate::admin::all_nodes::NodeLabel;
 use crate::admin::context::AdminContext;
 use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
-use crate::catalog::{Catalog, Row};
+use crate::catalog::{Catalog, Row, row};
 use crate::model::{Route, grouped};
 use crate::services::recent_requests::RequestOutcome;
 use crate::services::traffic;
@@ -37,6 +38,8 @@ const MAX_OTHER_CHANGES: usize = 3;
 const MIN_SHARE: f64 = 0.01;
 /// How much the clocks of nodes can differ, in milliseconds.
 const CLOCK_TOLERANCE: u64 = 100;
+/// Between how many of the last changes of a route pauses are looked for.
+const MAX_PAUSES: usize = 4;
 
 /// A route whose requests are failing or rejected more often than usual.
 struct UnusualRoute<'a> {
@@ -190,7 +193,7 @@ async fn find_starts(
         .map(|route| onset_after(route, &[]).period.start);
     let from = earliest.min().unwrap_or_default();
     let changes = cause::changes(context, from.saturating_sub(cause::MAX_DISTANCE), u64::MAX).await;
-    let (mut onsets, mut candidates) = (Vec::new(), Vec::new());
+    let (mut onsets, mut candidates, mut pauses) = (Vec::new(), Vec::new(), Vec::new());
     for route in examined {
         let mut scope = RouteScope::of(route.row, catalog);
         if route.rule == AlertRule::Rejections {
@@ -202,8 +205,19 @@ async fn find_starts(
         });
         let affecting: Vec<_> = affecting.collect();
         let changed: Vec<u64> = affecting.iter().map(|(at, _)| *at).collect();
-        onsets.push(onset_after(route, &changed));
+        let onset = onset_after(route, &changed);
+        pauses.extend(possible_pauses(route, &onset, &changed));
+        onsets.push(onset);
         candidates.push(affecting);
+    }
+    let pauses = pause::confirmed(context, pauses).await;
+    for onset in &mut onsets {
+        let mut pauses = pauses.iter();
+        let last =
+            pauses.find(|pause| (pause.route, pause.outcome) == (onset.route, onset.outcome));
+        if let Some(Pause { period, .. }) = last {
+            onset.period = period.end..row::now();
+        }
     }
     let times = onset::times(context, &onsets).await;
     let examined = unusual.iter_mut().filter(|route| is_examined(route));
@@ -232,6 +246,21 @@ async fn find_starts(
             route.alert.other_changes = others.map(|(_, shown)| shown).collect();
         }
     }
+}
+
+/// The periods between the changes since a problem began. `changed` has their times, newest first.
+fn possible_pauses(route: &UnusualRoute<'_>, onset: &Onset, changed: &[u64]) -> Vec<Pause> {
+    let since = match route.is_new {
+        true => onset.period.start,
+        false => onset.period.start.max(route.alert.since),
+    };
+    let pairs = changed.windows(2).filter(|pair| pair[1] > since);
+    let pauses = pairs.take(MAX_PAUSES).map(|pair| Pause {
+        route: onset.route,
+        outcome: onset.outcome,
+        period: pair[1]..pair[0],
+    });
+    pauses.collect()
 }
 
 /// Where to look for the first requests of a problem that began in this step.

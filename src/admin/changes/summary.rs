@@ -147,12 +147,15 @@ fn compare(
                 };
                 compare([old, new], inner, None, &format!("{field}."), fields);
             }
-            _ if new.as_str().is_some_and(|text| text.starts_with(HIDDEN)) => {
-                fields.push(format!("{field} changed"));
-            }
+            _ if new.as_str().is_some_and(is_unreadable) => fields.push(format!("{field} changed")),
             _ => fields.push(format!("{field} {}", values(old, new, known))),
         }
     }
+}
+
+/// Whether the start of a text says nothing: that of a secret, a certificate or code.
+fn is_unreadable(text: &str) -> bool {
+    text.starts_with(HIDDEN) || text.trim_end().contains('\n')
 }
 
 /// `60,000 → 200 ms`
@@ -236,5 +239,6 @@ mod tests {
         let old = service(json!({"name": "s", "path": "/"}));
         let text = summary(old, service(json!({"name": "s", "path": path})), 1);
         assert!(text.len() < 80 && text.ends_with('…'), "{text}");
+        assert!(is_unreadable("-----BEGIN CERTIFICATE-----\nMIIB"));
     }
 }

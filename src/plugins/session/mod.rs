@@ -219,7 +219,7 @@ impl Plugin for Session {
         let consumer = x.configuration.get::<Consumer>(identity.consumer);
         let Some(consumer) = consumer.filter(|_| !is_logout) else {
             if is_logout {
-                self.end_logins(x, &tickets);
+                self.end_logins(x, &tickets).await?;
             }
             let mut ids = BTreeSet::new();
             for ticket in tickets.iter().flatten() {
@@ -325,10 +325,8 @@ impl Session {
                 let ticket: SessionTicket = self.key.open(&purpose, value)?;
                 let identity = match &self.storage {
                     Some(storage) => {
-                        if ticket
-                            .logout_id()
-                            .is_some_and(|id| storage.find(x, &id).is_some())
-                        {
+                        let find = |id| x.configuration.find::<StoredSession>("session_id", id);
+                        if ticket.logout_id().as_deref().and_then(find).is_some() {
                             return None;
                         }
                         self.key.open(&ticket.id, &storage.find(x, &ticket.id)?)?
@@ -347,27 +345,27 @@ impl Session {
     }
 
     /// Ends the stored sessions that were renewed from the same logins, such as those of a thief.
-    fn end_logins(&self, x: &Exchange, tickets: &[Option<SessionTicket>]) {
-        let Some(storage) = &self.storage else { return };
-        let ttls = self.cookies.iter().map(SessionCookie::stored_ttl);
-        let is_unlimited = ttls.clone().any(|ttl| ttl == 0.0);
-        let logout = NewSession {
-            data: "logout".to_owned(),
-            now: x.timing.unix_time(),
-            ttl: if is_unlimited {
-                0.0
-            } else {
-                ttls.fold(0.0, f64::max)
-            },
-            replaces: None,
+    async fn end_logins(
+        &self,
+        x: &Exchange,
+        tickets: &[Option<SessionTicket>],
+    ) -> Result<(), Reply> {
+        let Some(storage) = &self.storage else {
+            return Ok(());
         };
-        for id in tickets
-            .iter()
-            .flatten()
-            .filter_map(SessionTicket::logout_id)
-        {
-            storage.add(id, logout.clone());
+        let tickets = tickets.iter().flatten();
+        let ids: BTreeSet<_> = tickets.filter_map(SessionTicket::logout_id).collect();
+        let ttl = self.longest_ttl().unwrap_or(0.0);
+        for id in ids {
+            storage.add_logout(x, &self.services, &id, ttl).await?;
         }
+        Ok(())
+    }
+
+    /// For how many seconds the sessions of any cookie are stored. `None` if that is unlimited.
+    fn longest_ttl(&self) -> Option<f64> {
+        let mut ttls = self.cookies.iter().map(SessionCookie::stored_ttl);
+        ttls.try_fold(0.0, |longest, ttl| (ttl > 0.0).then(|| ttl.max(longest)))
     }
 
     /// Whether the client has logged out since its request has started.
@@ -381,9 +379,7 @@ impl Session {
     /// Whether another session of this client can be stored. Counts it.
     fn has_room(&self, identity: &SessionIdentity, now: Duration) -> bool {
         self.storage.as_ref().is_none_or(|storage| {
-            let ttls = self.cookies.iter().map(SessionCookie::stored_ttl);
-            let ttls = ttls.map(|ttl| if ttl > 0.0 { ttl } else { DAY });
-            storage.admit(identity, now, seconds(ttls.fold(0.0, f64::max)))
+            storage.admit(identity, now, seconds(self.longest_ttl().unwrap_or(DAY)))
         })
     }
 

@@ -149,8 +149,36 @@ impl PendingSessions {
             return Ok(());
         };
         let deleted = delete(services, &stored).await;
-        deleted.map_err(|_| Reply::error(503, "The session can't be ended at the moment"))
+        deleted.map_err(|_| not_ended())
     }
+
+    /// Stores that a login has ended, for `ttl` seconds. `Err` is the response if that fails.
+    pub async fn add_logout(
+        &self,
+        x: &Exchange,
+        services: &Services,
+        id: &str,
+        ttl: f64,
+    ) -> Result<(), Reply> {
+        let mut fields = lifetime(x.timing.unix_time(), ttl);
+        fields.insert("session_id".to_owned(), id.into());
+        let change = EntityChange::Create {
+            entity: StoredSession::entity(),
+            fields,
+        };
+        match services.entities.change(vec![change], None).await {
+            // another request can have done it at the same time
+            Err(error) if !self.exists(services, id) => {
+                tracing::error!(%error, "cannot store logout");
+                Err(not_ended())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn not_ended() -> Reply {
+    Reply::error(503, "The session can't be ended at the moment")
 }
 
 async fn delete(services: &Services, session: &StoredSession) -> Result<(), EntityError> {
