@@ -23,6 +23,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use {{ $labels.plugin }}"
           description: Requests that the plugin applies to are rejected, or handled without it if it only writes logs. GET /status lists the plugins and reasons.
+      - alert: TroopVaultFails
+        expr: max by (job, name) (troop_alerts{job="troop",rule="vault"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} cannot get secrets from a vault"
+          description: Earlier values stay in effect for resurrect_ttl, but not after a restart. The log has the reason.
       - alert: TroopStoreNotWritable
         expr: troop_store_writable{job="troop"} == 0
         for: 1m

@@ -83,7 +83,7 @@ export async function loadHealth(): Promise<void> {
 
 function ofAlert(alert: Row): Problem {
   const { kind, id, name } = alert.entity;
-  const isOfCluster = ["conflict", "store", "lag", "draining", "logs"].includes(alert.rule);
+  const isOfCluster = kind === "nodes" || alert.rule === "conflict";
   const page = isOfCluster ? undefined : kindOf(kind);
   const section = isOfCluster ? "cluster" : (page?.section ?? "consumers");
   return {

@@ -95,6 +95,8 @@ pub enum ChangeSource {
     SignOut,
     /// The settings `declarative_config` and `declarative_config_string`.
     DeclarativeConfig,
+    /// The setting `password`, with which a node creates the first user.
+    Settings,
     /// `config db_import`.
     Import,
     /// The configuration that a node had before it joined the cluster.

@@ -81,6 +81,8 @@ struct SecretEntry {
     next: Option<Instant>,
     /// Whether a fetch is running.
     is_fetching: bool,
+    /// Whether the last fetch has failed.
+    is_failing: bool,
     used: Option<Instant>,
 }
 
@@ -150,6 +152,9 @@ impl SecretCache {
     fn start_fetch(self: &Arc<Self>, secret: &RemoteSecret) {
         let is_fetching = {
             let mut entries = self.entries.lock();
+            if !self.knows(secret) {
+                self.take_over(secret, &mut entries);
+            }
             let entry = entries.entry(secret.clone()).or_default();
             entry.used = Some(Instant::now());
             std::mem::replace(&mut entry.is_fetching, true)
@@ -166,6 +171,30 @@ impl SecretCache {
                 cache.put(&secret, fetched.unwrap_or(late));
             }
         });
+    }
+
+    /// Gives a secret the last value that it had with other lifetimes, so that these can be changed
+    /// while its vault fails.
+    fn take_over(&self, secret: &RemoteSecret, entries: &mut HashMap<RemoteSecret, SecretEntry>) {
+        let known = self.known.load_full();
+        let others = known.iter().filter_map(|(other, value)| {
+            let fetched = entries.get(other)?.fetched?;
+            (other.is_same(secret) && value.is_ok()).then_some((fetched, value))
+        });
+        let last = others.max_by_key(|(fetched, _)| *fetched);
+        let limit = secret.lifetimes.longest_use();
+        if let Some((fetched, value)) = last.filter(|(fetched, _)| fetched.elapsed() < limit) {
+            entries.entry(secret.clone()).or_default().fetched = Some(fetched);
+            self.set(secret, value.clone());
+        }
+    }
+
+    /// Only called with the lock of `entries`, so that no value is lost.
+    fn set(&self, secret: &RemoteSecret, value: Result<Arc<str>, Arc<str>>) {
+        let mut next = RemoteSecrets::clone(&self.known.load());
+        next.insert(secret.clone(), value);
+        self.known.store(Arc::new(next));
+        self.changes.send_replace(());
     }
 
     async fn fetch(&self, secret: &RemoteSecret) -> Result<String, VaultFailure> {
@@ -206,7 +235,7 @@ impl SecretCache {
         let (now, lifetimes) = (Instant::now(), secret.lifetimes);
         let mut entries = self.entries.lock();
         let entry = entries.entry(secret.clone()).or_default();
-        entry.is_fetching = false;
+        (entry.is_fetching, entry.is_failing) = (false, result.is_err());
         let value: Result<Arc<str>, Arc<str>> = match result {
             Ok(value) => {
                 entry.fetched = Some(now);
@@ -216,7 +245,7 @@ impl SecretCache {
             Err(failure) => {
                 let (vault, resource) = (secret.kind.name(), &*secret.resource);
                 entry.next = Some(now + PAUSE.max(Duration::from_secs(lifetimes.neg_ttl)));
-                let limit = Duration::from_secs(lifetimes.ttl + lifetimes.resurrect_ttl);
+                let limit = lifetimes.longest_use();
                 if entry.fetched.is_some_and(|fetched| now - fetched < limit) {
                     tracing::warn!(vault, resource, error = %failure, "cannot get a secret again; \
                         its last value stays in effect");
@@ -234,17 +263,14 @@ impl SecretCache {
             _ => false,
         };
         if !is_same {
-            let mut next = RemoteSecrets::clone(&known);
-            next.insert(secret.clone(), value);
-            self.known.store(Arc::new(next));
-            self.changes.send_replace(());
+            self.set(secret, value);
         }
     }
 
     /// Fetches the secrets that are due for a refresh, and forgets those that are no longer needed.
     fn refresh(self: &Arc<Self>, needed: &HashSet<RemoteSecret>) {
         let now = Instant::now();
-        let mut due = Vec::new();
+        let (mut due, mut failing) = (Vec::new(), HashMap::new());
         let mut entries = self.entries.lock();
         for secret in needed {
             let entry = entries.entry(secret.clone()).or_default();
@@ -256,6 +282,15 @@ impl SecretCache {
             if is_due && !entry.is_fetching {
                 due.push(secret);
             }
+            *failing.entry(secret.kind).or_default() += i64::from(entry.is_failing);
+        }
+        // those that are no longer needed don't fail anymore
+        for secret in entries.keys() {
+            failing.entry(secret.kind).or_default();
+        }
+        for (kind, count) in failing {
+            let gauge = self.services.metrics.failing_secrets();
+            gauge.with_label_values(&[kind.name()]).set(count);
         }
         let before = entries.len();
         entries.retain(|_, entry| {

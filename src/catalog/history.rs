@@ -63,6 +63,10 @@ pub struct PastChange {
 /// and its number on this node.
 pub type HistoryPosition = (u64, u64);
 
+/// A field in the origin of changes that a node of a cluster has received late. Later changes may
+/// have replaced some of their rows by then.
+pub const LATE: &str = "late";
+
 /// Stands for changes that no known tool has made.
 pub const NO_TOOL: &str = "none";
 
@@ -158,6 +162,11 @@ impl PastChange {
     /// A text of the origin.
     pub fn text(&self, field: &str) -> Option<&str> {
         self.origin.get(field).and_then(Value::as_str)
+    }
+
+    /// Whether the node may lack some of its rows, if the history is complete `since` this time.
+    pub fn may_be_partial(&self, since: u64) -> bool {
+        self.position.0 < since && self.origin.contains_key(LATE)
     }
 
     pub fn id(&self) -> Uuid {

@@ -4,6 +4,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use schema::{Object, Value};
 
@@ -30,6 +31,18 @@ pub struct RemoteSecret {
     pub lifetimes: SecretLifetimes,
 }
 
+impl RemoteSecret {
+    /// Whether at most their lifetimes differ.
+    pub fn is_same(&self, other: &Self) -> bool {
+        let lifetimes = self.lifetimes;
+        *self
+            == Self {
+                lifetimes,
+                ..other.clone()
+            }
+    }
+}
+
 /// The values of secrets, or why there are none.
 pub type RemoteSecrets = HashMap<RemoteSecret, Result<Arc<str>, Arc<str>>>;
 
@@ -45,6 +58,11 @@ pub struct SecretLifetimes {
 }
 
 impl SecretLifetimes {
+    /// How long a value is used if the vault fails.
+    pub fn longest_use(self) -> Duration {
+        Duration::from_secs(self.ttl + self.resurrect_ttl)
+    }
+
     /// Removes them from a vault's configuration.
     pub fn take(config: &mut Object) -> Self {
         let [ttl, neg_ttl, resurrect_ttl] = ["ttl", "neg_ttl", "resurrect_ttl"].map(|name| {

@@ -68,8 +68,13 @@ impl ListedGroup {
             }
             changes => counted(changes),
         };
+        let mut changes = self.changes.iter();
+        let note = match changes.any(|change| change["incomplete"].is_string()) {
+            true => " (may be incomplete on this node)",
+            false => "",
+        };
         Some(format!(
-            "{}  {}  {:24}  {what}",
+            "{}  {}  {:24}  {what}{note}",
             short(self.id()?),
             time(newest),
             author(newest)
@@ -140,6 +145,9 @@ fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
             for change in changes {
                 let id = change["id"].as_str().unwrap_or_default();
                 print_line(&format!("{id}  {}  {}", time(change), author(change)));
+            }
+            if let Some(reason) = change["incomplete"].as_str() {
+                print_line(&format!("({reason})"));
             }
         }
         for row in change["rows"].as_array().into_iter().flatten() {

@@ -113,7 +113,7 @@ async fn create(context: &AdminContext, password: &str, is_awaited: &watch::Send
                 input: assignment,
             },
         ]);
-        let mut origin = ChangeOrigin::new(ChangeSource::AdminApi, None);
+        let mut origin = ChangeOrigin::new(ChangeSource::Settings, None);
         // nodes that are down may know that the user was changed or deleted
         origin.is_default = true;
         let decided = context

@@ -1,6 +1,7 @@
 //! The history of changes on the nodes of a cluster.
 
 use std::collections::HashSet;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -65,6 +66,29 @@ fn a_node_that_joins_later_says_what_it_has_missed() {
     let path = format!("/changes/{id}/revert");
     later.admin.json("POST", &path, Value::Null).expect(409);
     first.admin.json("POST", &path, Value::Null).expect(200);
+}
+
+#[test]
+fn a_node_that_joins_later_does_not_revert_a_part_of_a_change() {
+    let mut cluster = Cluster::start(1);
+    let admin = &cluster.nodes[0].admin;
+    let requests = ["anna", "bob"]
+        .map(|name| json!({"method": "POST", "path": "/consumers", "body": {"username": name}}));
+    let batch = json!({"requests": requests});
+    admin.post("/batch", batch).expect(200);
+    let (id, made) = (ids(&cluster.nodes[0]).remove(0), Instant::now());
+    wait_for("the change is older", || {
+        admin.patch("/consumers/anna", json!({"custom_id": moment()}));
+        made.elapsed() > Duration::from_millis(500)
+    });
+    cluster.add();
+    cluster.meet();
+    let later = &cluster.nodes[1].admin;
+    let path = format!("/changes/{}", id.as_str().expect("an ID"));
+    assert!(later.get(&path).expect(200)["incomplete"].is_string());
+    let revert = format!("{path}/revert");
+    later.json("POST", &revert, Value::Null).expect(409);
+    later.get("/consumers/bob").expect(200);
 }
 
 #[test]

@@ -95,7 +95,12 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
     wait_for("the vault denies access", || {
         node.log().contains("its last value stays in effect")
     });
-    assert_eq!(node.proxy.get("/").status, 200);
+    let longer = json!({"config": {"resurrect_ttl": 999_999}});
+    node.admin.patch("/vaults/my-vault", longer).expect(200);
+    wait_for("the failure is an alert", || {
+        assert_eq!(node.proxy.get("/").status, 200);
+        node.admin.get("/alerts").expect(200)["data"][0]["rule"] == "vault"
+    });
     assert_eq!(last(&upstream).as_deref(), Some("two"));
 
     // without its secret, the plugin must not let requests through

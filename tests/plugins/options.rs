@@ -318,16 +318,27 @@ fn a_logout_ends_the_session_of_a_cookie_that_was_not_sent() {
     node.admin
         .add("/consumers/anna/key-auth", json!({"key": "k"}));
     node.add_plugin("key-auth", json!({"anonymous": "guest"}));
-    node.add_plugin("session", json!({"storage": "kong", "remember": true}));
+    node.add_plugin(
+        "session",
+        json!({"storage": "kong", "remember": true, "stale_ttl": 2}),
+    );
     let response = node.proxy.get("/?apikey=k");
     let lines = response.header_values("Set-Cookie");
     let cookies = [0, 1].map(|at| [("Cookie", lines[at].split(';').next().expect("a cookie"))]);
-    wait_for("both are stored", || {
-        node.admin.get("/sessions").json()["data"][1].is_object()
+    let stored = || node.admin.get("/sessions").json()["data"].clone();
+    wait_for("it is stored", || stored()[0].is_object());
+    let first = stored();
+    let mut requests = 1;
+    wait_for("it is renewed", || {
+        requests += 1;
+        node.proxy.send("GET", "/", &cookies[1], "");
+        stored()[0]["data"] != first[0]["data"]
     });
+    assert_eq!(stored().as_array().map(Vec::len), Some(1));
     let logout = node.proxy.send("POST", "/?session_logout", &cookies[0], "");
     assert_eq!(logout.status, 200);
     node.proxy.send("GET", "/", &cookies[1], "");
-    let requests = upstream.requests();
-    assert_eq!(requests[1].header("X-Consumer-Username"), Some("guest"));
+    let last = &upstream.requests()[requests];
+    assert_eq!(last.header("X-Consumer-Username"), Some("guest"));
+    assert_eq!(stored(), json!([]));
 }

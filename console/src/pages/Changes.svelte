@@ -335,6 +335,7 @@
           )}
           {#if first.client}· {first.client}{/if}
         </p>
+        {#if shown.incomplete}<p class="note warn">{capitalized(shown.incomplete)}</p>{/if}
         <p>
           <button
             type="button"

@@ -10,12 +10,14 @@ use schema::{Object, Value};
 use uuid::Uuid;
 
 use super::records;
-use crate::catalog::Row;
-use crate::catalog::history::{AppliedChange, ChangedRow};
+use crate::catalog::history::{AppliedChange, ChangedRow, LATE};
+use crate::catalog::{Row, row};
 use crate::store::RecordHistory;
 
 /// Namespace for the IDs of changes that nodes with an earlier version have made.
 const NAMESPACE: Uuid = Uuid::from_u128(0x1e2f_5a0c_3f0b_4c5e_9a53_70cf_6d2b_81a4);
+/// Changes that take longer to arrive are [`LATE`], in milliseconds.
+const IN_TIME: u64 = 250;
 
 /// The changes that replace records, in the order of arrival.
 pub fn of(updates: &[RecordUpdate]) -> RecordHistory {
@@ -34,7 +36,7 @@ pub fn of(updates: &[RecordUpdate]) -> RecordHistory {
         let place = *places.entry(id).or_insert(history.changes.len());
         if place == history.changes.len() {
             history.changes.push(AppliedChange {
-                origin,
+                origin: marked_if_late(origin, after),
                 rows: Vec::new(),
             });
         }
@@ -43,10 +45,22 @@ pub fn of(updates: &[RecordUpdate]) -> RecordHistory {
     history
 }
 
-/// `None` for records that are not entities.
+fn marked_if_late(origin: Arc<str>, record: &Record) -> Arc<str> {
+    if row::now().saturating_sub(record.version.stamp.millis()) <= IN_TIME {
+        return origin;
+    }
+    let mut origin: Object = serde_json::from_str(&origin).unwrap_or_default();
+    origin.insert(LATE.to_owned(), true.into());
+    Value::Object(origin).to_string().into()
+}
+
+/// `None` for records that are not entities, and for defaults that several nodes have written.
 fn changed_row(before: Option<&Record>, after: &Record) -> Option<ChangedRow> {
     let (entity, id) = records::named(&after.key)?;
     let known = before.map_or(RecordVersion::NONE, |before| before.version);
+    if known.is_default() && after.version.is_default() {
+        return None;
+    }
     Some(ChangedRow {
         entity,
         id,

@@ -74,6 +74,8 @@ pub enum AlertRule {
     Lag,
     /// A node tells load balancers to send it no requests.
     Draining,
+    /// A node can't get secrets from a vault.
+    Vault,
     /// A node has lost log records.
     Logs,
     /// An entity was changed on several nodes at the same time.
@@ -91,6 +93,7 @@ impl AlertRule {
             Self::Store => "store",
             Self::Lag => "lag",
             Self::Draining => "draining",
+            Self::Vault => "vault",
             Self::Logs => "logs",
             Self::Conflict => "conflict",
         }
@@ -334,6 +337,7 @@ async fn evaluate(
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
+    alerts.extend(nodes::vaults(&all.responses, known));
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     alerts.extend(memory.unreachable.alerts(context, known).await);
     alerts.extend(nodes::conflicts(context, known).await);

@@ -104,6 +104,25 @@ pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<A
     alerts.collect()
 }
 
+/// Nodes that can't get secrets from a vault.
+pub fn vaults(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+    let alerts = reports.iter().filter_map(|(node, report)| {
+        let secrets = match report.failing_secrets {
+            0 => return None,
+            1 => "1 secret".to_owned(),
+            count => format!("{count} secrets"),
+        };
+        let mut alert = Alert::new(AlertRule::Vault, AlertEntity::node(node), known);
+        alert.message = format!("{} can't get {secrets} from a vault", node.name);
+        let detail = "earlier values stay in effect for resurrect_ttl, but not after a restart; \
+            the log has the reason";
+        alert.detail = Some(detail.to_owned());
+        alert.extent = json!({"secrets": report.failing_secrets});
+        Some(alert)
+    });
+    alerts.collect()
+}
+
 /// Log records that nodes have lost, as far as the coordinator has seen.
 #[derive(Default)]
 pub struct LostLogs {

@@ -74,6 +74,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
             .iter()
             .map(|row| shown::row(row, &call.context.schemas, false));
         item["first"] = rows.collect();
+        if change.may_be_partial(since) {
+            item["incomplete"] = super::one::PARTIAL.into();
+        }
         data.push(item);
     }
     let mut body = json!({"data": data, "next": null, "since": times::format(since)});

@@ -14,6 +14,9 @@ use crate::catalog::history::{ChangeHistory, ChangedRow, PastChange, combined};
 const MAX_BYTES: u64 = 128 << 20;
 /// Minimum length of an abbreviated ID.
 const MIN_DIGITS: usize = 4;
+/// Says that a change may have more rows.
+pub const PARTIAL: &str = "this node was not there when the change was made and may know only a \
+    part of it; send the request to another node of the cluster";
 
 /// A change, or all changes of a group, from the oldest to the newest.
 pub struct FoundChange {
@@ -22,6 +25,8 @@ pub struct FoundChange {
     pub changes: Vec<PastChange>,
     /// The effect of all changes together.
     pub rows: Vec<ChangedRow>,
+    /// Whether this node may lack some of the rows.
+    pub is_partial: bool,
 }
 
 impl FoundChange {
@@ -91,8 +96,10 @@ fn load(
     for change in &changes {
         rows.extend(history.rows(change, usize::MAX)?);
     }
+    let since = history.since()?;
     Ok(Some(Ok(FoundChange {
         id,
+        is_partial: changes.iter().any(|change| change.may_be_partial(since)),
         changes,
         rows: combined(rows),
     })))
@@ -123,6 +130,9 @@ pub async fn get(call: AdminRequest) -> AdminResult {
         .map(|change| shown::change(|entity| call.may_read(entity), change));
     let mut body = json!({"id": found.id, "changes": changes.collect::<Vec<_>>(), "rows": rows,
         "total": visible.len(), "next": null});
+    if found.is_partial {
+        body["incomplete"] = PARTIAL.into();
+    }
     if skipped + rows.len() < visible.len() {
         let next = skipped + size;
         body["next"] = format!("/changes/{}?offset={next}&size={size}", found.id).into();

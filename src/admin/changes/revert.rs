@@ -7,7 +7,7 @@ use schema::{ValidationContext, validate};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::one::FoundChange;
+use super::one::{FoundChange, PARTIAL};
 use super::{read, shown, times};
 use crate::actors::authority::ChangeGuard;
 use crate::admin::access::is_set_up;
@@ -34,6 +34,11 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
              were before; send the request to another node of the cluster",
         ));
     }
+    let force = call.query.is_on("force");
+    if found.is_partial && !force {
+        let message = format!("{PARTIAL}, or add --force (?force=1) to revert this part");
+        return Err(AdminResponse::message(409, message));
+    }
     let rows = found.rows.iter().cloned();
     let rows: Vec<ChangedRow> = rows.map(reversed).collect();
     let restored = call.context.validate(|_, context| {
@@ -43,7 +48,6 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     let rows = restored.await?;
     let mut origin = call.origin();
     origin.reverts = Some(found.id);
-    let force = call.query.is_on("force");
     // the guard of a user never allows this
     if !force {
         origin.guard.get_or_insert_with(|| Arc::new(LastUserGuard));

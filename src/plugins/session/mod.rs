@@ -44,7 +44,8 @@
 //! within a day if that is unlimited. After that, it still works, but gets no cookie.
 //!
 //! With `storage = kong`, logging out ends all cookies that come from the same login: renewed ones,
-//! and both with `remember`. For this, `/sessions` keeps an entry whose ID begins with `logout-`.
+//! and both with `remember`. This also works with a cookie that is no longer valid, because
+//! somebody else has renewed a copy of it.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
 //! the consumer.
@@ -89,10 +90,12 @@ use crate::plugin::{
     Scopes, Services,
 };
 use config::Config;
-use storage::{NewSession, PendingSessions, StoredSession};
+use storage::{PendingSession, PendingSessions, StoredSession};
 
 /// For how many seconds sessions that never expire are counted.
 const DAY: f64 = 86_400.0;
+/// Minimum time between two writes of a session that its timeouts don't require, in seconds.
+const MIN_INTERVAL: f64 = 1.0;
 
 /// For plugins without a secret. Different on each node.
 static NODE_SECRET: LazyLock<String> = LazyLock::new(|| Uuid::new_v4().to_string());
@@ -129,25 +132,31 @@ impl SessionCookie {
 /// The content of a cookie.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SessionTicket {
+    /// The same for all cookies that come from a login.
     id: String,
-    /// With stored sessions, the ID of the login. Unlike `id`, it stays when a session is renewed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    login: Option<String>,
-    /// With stored sessions, the IDs for all of the plugin's cookies, so that those that a client
-    /// doesn't send can be ended too.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    issued_with: Vec<String>,
+    /// With stored sessions, how often the cookie had been issued.
+    number: u64,
     #[serde(flatten)]
     times: SessionTimes,
     /// `None` if it is stored.
     identity: Option<SessionIdentity>,
 }
 
-impl SessionTicket {
-    /// The ID under which it is stored that its login has ended.
-    fn logout_id(&self) -> Option<String> {
-        self.login.as_ref().map(|login| format!("logout-{login}"))
-    }
+/// The data of a stored session.
+#[derive(Serialize, Deserialize)]
+struct StoredLogin {
+    identity: SessionIdentity,
+    /// The last one of each cookie.
+    renewals: Vec<Renewal>,
+    /// When the last cookie expires, as a Unix timestamp in seconds. `None` is never.
+    end: Option<f64>,
+}
+
+/// When a cookie was issued, and how often it had been then.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Renewal {
+    number: u64,
+    at: f64,
 }
 
 /// Who is logged in.
@@ -212,32 +221,19 @@ impl Plugin for Session {
             // only the gateway may set it
             CredentialLocation::Header(session_header(name)).clear(x, false);
         }
-        let Some((identity, tickets)) = self.open(x) else {
+        let session = self.open(x);
+        if session.is_none() && !self.has_stored_session(x) {
+            return Ok(());
+        }
+        if self.is_logout(x).await? {
+            self.end(x).await?;
+            return Err(Reply::empty(200));
+        }
+        let Some((identity, tickets)) = session else {
             return Ok(());
         };
-        let is_logout = self.is_logout(x).await?;
-        let consumer = x.configuration.get::<Consumer>(identity.consumer);
-        let Some(consumer) = consumer.filter(|_| !is_logout) else {
-            if is_logout {
-                self.end_logins(x, &tickets).await?;
-            }
-            let mut ids = BTreeSet::new();
-            for ticket in tickets.iter().flatten() {
-                ids.insert(&ticket.id);
-                ids.extend(&ticket.issued_with);
-            }
-            for id in ids {
-                match &self.storage {
-                    Some(storage) => storage.delete(x, &self.services, id).await?,
-                    None => self.ended.add(id),
-                }
-            }
-            self.state.set(x, SessionState::Ended);
-            return if is_logout {
-                Err(Reply::empty(200))
-            } else {
-                Ok(())
-            };
+        let Some(consumer) = x.configuration.get::<Consumer>(identity.consumer) else {
+            return self.end(x).await;
         };
         let credential = Credential {
             id: identity.credential.clone(),
@@ -293,13 +289,10 @@ impl Plugin for Session {
             return;
         }
         if renews {
-            let mut ids = Vec::new();
-            ids.resize_with(self.cookies.len(), || {
-                BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
-            });
-            let issued =
-                (0..ids.len()).map(|at| Some(self.issue(x, at, &ids, &identity, &tickets, now)));
-            tickets = issued.collect();
+            match self.issue(x, identity, &tickets, now) {
+                Some(issued) => tickets = issued,
+                None => return,
+            }
         } else if let Some(ticket) = &mut tickets[0]
             && touches
         {
@@ -314,29 +307,37 @@ impl Plugin for Session {
 }
 
 impl Session {
-    /// The session of a request, with the valid tickets for each cookie.
+    /// All tickets in a cookie of the request that this plugin has issued, valid or not.
+    fn tickets<'a>(
+        &'a self,
+        x: &'a Exchange,
+        cookie: &'a SessionCookie,
+    ) -> impl Iterator<Item = SessionTicket> {
+        let values = cookie.settings.values(x);
+        values.filter_map(move |value| self.key.open(&self.purpose(cookie), value))
+    }
+
+    /// The IDs in all tickets of a request.
+    fn ids(&self, x: &Exchange) -> BTreeSet<String> {
+        let cookies = self.cookies.iter();
+        let tickets = cookies.flat_map(|cookie| self.tickets(x, cookie));
+        tickets.map(|ticket| ticket.id).collect()
+    }
+
+    /// The session of a request, with its valid tickets for each cookie.
     fn open(&self, x: &Exchange) -> Option<(SessionIdentity, Vec<Option<SessionTicket>>)> {
         let now = x.timing.unix_time().as_secs_f64();
         let mut found = None;
         let mut tickets = Vec::with_capacity(self.cookies.len());
-        for cookie in &self.cookies {
-            let purpose = self.purpose(cookie);
-            let ticket = cookie.settings.values(x).find_map(|value| {
-                let ticket: SessionTicket = self.key.open(&purpose, value)?;
-                let identity = match &self.storage {
-                    Some(storage) => {
-                        let find = |id| x.configuration.find::<StoredSession>("session_id", id);
-                        if ticket.logout_id().as_deref().and_then(find).is_some() {
-                            return None;
-                        }
-                        self.key.open(&ticket.id, &storage.find(x, &ticket.id)?)?
-                    }
-                    None => ticket.identity.clone()?,
-                };
-                let is_valid = cookie.timeouts.is_valid(&ticket.times, now);
-                is_valid.then_some((ticket, identity))
+        for (at, cookie) in self.cookies.iter().enumerate() {
+            let ticket = self.tickets(x, cookie).find_map(|ticket| {
+                let is_same = first(&tickets).is_none_or(|other| other.id == ticket.id);
+                if !is_same || !cookie.timeouts.is_valid(&ticket.times, now) {
+                    return None;
+                }
+                Some((self.identity_of(&ticket, at, now)?, ticket))
             });
-            tickets.push(ticket.map(|(ticket, identity)| {
+            tickets.push(ticket.map(|(identity, ticket)| {
                 found.get_or_insert(identity);
                 ticket
             }));
@@ -344,21 +345,39 @@ impl Session {
         Some((found?, tickets))
     }
 
-    /// Ends the stored sessions that were renewed from the same logins, such as those of a thief.
-    async fn end_logins(
-        &self,
-        x: &Exchange,
-        tickets: &[Option<SessionTicket>],
-    ) -> Result<(), Reply> {
-        let Some(storage) = &self.storage else {
-            return Ok(());
-        };
-        let tickets = tickets.iter().flatten();
-        let ids: BTreeSet<_> = tickets.filter_map(SessionTicket::logout_id).collect();
-        let ttl = self.longest_ttl().unwrap_or(0.0);
-        for id in ids {
-            storage.add_logout(x, &self.services, &id, ttl).await?;
+    /// Who a ticket in the cookie with index `at` stands for. `None` if its session has ended, or
+    /// if it has been replaced.
+    fn identity_of(&self, ticket: &SessionTicket, at: usize, now: f64) -> Option<SessionIdentity> {
+        if self.storage.is_none() {
+            return ticket.identity.clone();
         }
+        let login = self.stored(&ticket.id)?;
+        let last = login.renewals.get(at).copied().unwrap_or_default();
+        // another node may have renewed it just now
+        let is_current = ticket.number >= last.number;
+        let is_stale = ticket.number + 1 == last.number && now < last.at + self.config.stale_ttl;
+        (is_current || is_stale).then_some(login.identity)
+    }
+
+    fn stored(&self, id: &str) -> Option<StoredLogin> {
+        let data = self.storage.as_ref()?.find(&self.services, id)?;
+        self.key.open(id, &data)
+    }
+
+    /// Whether a ticket of the request belongs to a stored session, which it can still end.
+    fn has_stored_session(&self, x: &Exchange) -> bool {
+        self.storage.is_some() && self.ids(x).iter().any(|id| self.stored(id).is_some())
+    }
+
+    /// Ends all sessions that the request has tickets for.
+    async fn end(&self, x: &mut Exchange) -> PhaseResult {
+        for id in self.ids(x) {
+            match &self.storage {
+                Some(storage) => storage.delete(&self.services, &id).await?,
+                None => self.ended.add(&id),
+            }
+        }
+        self.state.set(x, SessionState::Ended);
         Ok(())
     }
 
@@ -371,7 +390,7 @@ impl Session {
     /// Whether the client has logged out since its request has started.
     fn has_ended(&self, ticket: &SessionTicket) -> bool {
         match &self.storage {
-            Some(storage) => !storage.exists(&self.services, &ticket.id),
+            Some(storage) => storage.find(&self.services, &ticket.id).is_none(),
             None => self.ended.contains(&ticket.id),
         }
     }
@@ -406,50 +425,92 @@ impl Session {
         Ok(form.find(&self.config.logout_post_arg) != QueryValue::Nothing)
     }
 
-    /// Starts or renews a session and sets the cookie with index `at`. `ids` and `tickets` are the
-    /// new IDs and the old tickets for all cookies.
+    /// Starts or renews a session, sets its cookies and returns their tickets. `None` if it can't
+    /// be stored.
     fn issue(
         &self,
         x: &mut Exchange,
-        at: usize,
-        ids: &[String],
-        identity: &SessionIdentity,
-        tickets: &[Option<SessionTicket>],
+        identity: SessionIdentity,
+        old: &[Option<SessionTicket>],
         now: Duration,
-    ) -> SessionTicket {
-        let (cookie, old) = (&self.cookies[at], tickets[at].as_ref());
+    ) -> Option<Vec<Option<SessionTicket>>> {
         let time = now.as_secs_f64();
-        let ticket = SessionTicket {
-            id: ids[at].clone(),
-            login: self.storage.as_ref().map(|_| {
-                let known = first(tickets).and_then(|ticket| ticket.login.clone());
-                known.unwrap_or_else(|| ids[0].clone())
-            }),
-            issued_with: match self.storage.is_some() && ids.len() > 1 {
-                true => ids.to_vec(),
-                false => Vec::new(),
-            },
-            times: SessionTimes {
-                created: old.map_or(time, |old| old.times.created),
-                ..SessionTimes::starting(time)
-            },
-            identity: self.storage.is_none().then(|| identity.clone()),
+        let id = match first(old) {
+            Some(ticket) => ticket.id.clone(),
+            None => BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
         };
-        if let Some(storage) = &self.storage {
-            let replaced = match old {
-                Some(old) => Some(&old.id),
-                None => first(tickets).and_then(|other| other.issued_with.get(at)),
+        let (renewals, identity) = match self.storage {
+            Some(_) => (self.store(&id, identity, old, now)?, None),
+            None => {
+                let renewal = Renewal {
+                    number: 0,
+                    at: time,
+                };
+                (vec![renewal; old.len()], Some(identity))
+            }
+        };
+        let cookies = self.cookies.iter().zip(old).zip(renewals);
+        let tickets = cookies.map(|((cookie, old), renewal)| {
+            let ticket = SessionTicket {
+                id: id.clone(),
+                number: renewal.number,
+                times: SessionTimes {
+                    created: old.as_ref().map_or(time, |old| old.times.created),
+                    renewed: renewal.at,
+                    used: time,
+                },
+                identity: identity.clone(),
             };
-            let session = NewSession {
-                data: self.key.seal(&ticket.id, identity),
-                now,
-                ttl: cookie.stored_ttl(),
-                replaces: replaced.map(|id| (id.clone(), self.config.stale_ttl)),
-            };
-            storage.add(ticket.id.clone(), session);
+            self.send(x, cookie, &ticket);
+            Some(ticket)
+        });
+        Some(tickets.collect())
+    }
+
+    /// Stores that a session's cookies are issued. If they have just been, the same ones are issued
+    /// again, so that a client can't cause a write with each request.
+    fn store(
+        &self,
+        id: &str,
+        identity: SessionIdentity,
+        old: &[Option<SessionTicket>],
+        now: Duration,
+    ) -> Option<Vec<Renewal>> {
+        let (time, is_new) = (now.as_secs_f64(), first(old).is_none());
+        let (mut renewals, end) = match is_new {
+            true => (Vec::new(), Some(time)),
+            false => self.stored(id).map(|login| (login.renewals, login.end))?,
+        };
+        // plugins with and without `remember` can share sessions
+        renewals.resize(renewals.len().max(old.len()), Renewal::default());
+        let mut cookies = self.cookies.iter().zip(&renewals);
+        if cookies.all(|(cookie, last)| self.is_recent(cookie, last, time)) {
+            return Some(renewals);
         }
-        self.send(x, cookie, &ticket);
-        ticket
+        for (last, old) in renewals.iter_mut().zip(old) {
+            let number = last.number.max(old.as_ref().map_or(0, |old| old.number)) + 1;
+            *last = Renewal { number, at: time };
+        }
+        let ends = end.zip(self.longest_ttl());
+        let login = StoredLogin {
+            identity,
+            renewals,
+            end: ends.map(|(end, ttl)| end.max(time + ttl)),
+        };
+        let session = PendingSession {
+            data: self.key.seal(id, &login),
+            now,
+            ttl: login.end.map(|end| end - time),
+            is_new,
+        };
+        let is_added = self.storage.as_ref()?.add(id, session);
+        is_added.then_some(login.renewals)
+    }
+
+    fn is_recent(&self, cookie: &SessionCookie, last: &Renewal, now: f64) -> bool {
+        let times = SessionTimes::starting(last.at);
+        now - last.at < self.config.stale_ttl.max(MIN_INTERVAL)
+            && !cookie.timeouts.is_to_be_renewed(&times, now)
     }
 
     fn send(&self, x: &mut Exchange, cookie: &SessionCookie, ticket: &SessionTicket) {

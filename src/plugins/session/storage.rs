@@ -1,7 +1,8 @@
 //! Stores sessions with the configuration (`storage = kong`).
 //!
-//! Sessions start when response headers are sent, which can't wait for a write. Therefore, new
-//! sessions are kept in memory until a background task has written them.
+//! Each login is one row, which renewals update and a logout deletes. Sessions start and are
+//! renewed when response headers are sent, which can't wait for a write. Therefore, they are kept
+//! in memory until a background task has written them.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -11,17 +12,19 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::Mutex;
 use schema::types::Id;
-use schema::{Entity, EntityType, Object, Value, json};
+use schema::{Entity, EntityType, Object};
 use serde::Deserialize;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::SessionIdentity;
-use crate::plugin::{Exchange, Reply, Services};
+use crate::plugin::{Reply, Services};
 use crate::services::entities::{EntityChange, EntityError};
 
 /// Maximum number of sessions that are not written yet.
 const MAX_PENDING: usize = 10_000;
+/// How often to write sessions if logouts get in between.
+const MAX_ATTEMPTS: usize = 10;
 /// Maximum number of sessions that a credential starts on a node within their lifetime.
 pub const MAX_STARTED: u32 = 1000;
 /// Maximum number of credentials whose sessions are counted.
@@ -51,19 +54,19 @@ pub struct StoredSession {
 
 /// A session to be written.
 #[derive(Clone, Debug)]
-pub struct NewSession {
+pub struct PendingSession {
     pub data: String,
     /// Unix time.
     pub now: Duration,
-    /// In seconds.
-    pub ttl: f64,
-    /// ID of the session that this one replaces, and for how many seconds that is still accepted.
-    pub replaces: Option<(String, f64)>,
+    /// In seconds. `None` is unlimited.
+    pub ttl: Option<f64>,
+    /// Whether it has no row yet.
+    pub is_new: bool,
 }
 
-/// New sessions, by ID. Shared by all configurations of the plugin.
+/// New and renewed sessions, by ID. Shared by all configurations of the plugin.
 pub struct PendingSessions {
-    sessions: Mutex<HashMap<String, NewSession>>,
+    sessions: Mutex<HashMap<String, PendingSession>>,
     added: Notify,
     /// By consumer and credential: until when sessions are counted, and how many have started.
     started: Mutex<LruCache<(Uuid, String), (Duration, u32)>>,
@@ -105,16 +108,22 @@ impl PendingSessions {
         count <= MAX_STARTED
     }
 
-    pub fn add(&self, id: String, session: NewSession) {
+    /// Has a session written. `false` if too many are waiting.
+    pub fn add(&self, id: &str, mut session: PendingSession) -> bool {
         let mut sessions = self.sessions.lock();
-        if sessions.len() >= MAX_PENDING {
-            drop(sessions);
-            tracing::warn!("session not stored: too many sessions are waiting to be written");
-            return;
+        match sessions.get(id) {
+            Some(earlier) => session.is_new = earlier.is_new,
+            None if sessions.len() >= MAX_PENDING => {
+                drop(sessions);
+                tracing::warn!("session not stored: too many sessions are waiting to be written");
+                return false;
+            }
+            None => {}
         }
-        sessions.insert(id, session);
+        sessions.insert(id.to_owned(), session);
         drop(sessions);
         self.added.notify_one();
+        true
     }
 
     #[cfg(test)]
@@ -122,66 +131,49 @@ impl PendingSessions {
         self.sessions.lock().is_empty()
     }
 
-    /// The data of a session.
-    pub fn find(&self, x: &Exchange, id: &str) -> Option<String> {
-        match x.configuration.find::<StoredSession>("session_id", id) {
-            Some(stored) => stored.data.clone(),
-            None => Some(self.sessions.lock().get(id)?.data.clone()),
-        }
-    }
-
-    /// Whether a session exists now, not only when a request has started.
-    pub fn exists(&self, services: &Services, id: &str) -> bool {
+    /// The current data of a session.
+    pub fn find(&self, services: &Services, id: &str) -> Option<String> {
         // in this order, as it may just have been written
-        let is_pending = self.sessions.lock().contains_key(id);
-        is_pending
-            || services.configuration.load().is_some_and(|configuration| {
-                configuration
-                    .find::<StoredSession>("session_id", id)
-                    .is_some()
-            })
+        let pending = self.sessions.lock().get(id).cloned();
+        match pending {
+            Some(pending) if pending.is_new => Some(pending.data),
+            // without its row, the client has logged out
+            Some(pending) => stored(services, id).map(|_| pending.data),
+            None => stored(services, id)?.data.clone(),
+        }
     }
 
     /// Deletes a session. `Err` is the response if that fails.
-    pub async fn delete(&self, x: &Exchange, services: &Services, id: &str) -> Result<(), Reply> {
+    pub async fn delete(&self, services: &Services, id: &str) -> Result<(), Reply> {
         self.sessions.lock().remove(id);
-        let Some(stored) = x.configuration.find::<StoredSession>("session_id", id) else {
-            return Ok(());
-        };
-        let deleted = delete(services, &stored).await;
-        deleted.map_err(|_| not_ended())
+        let deleted = delete(services, id).await;
+        deleted.map_err(|_| Reply::error(503, "The session can't be ended at the moment"))
     }
 
-    /// Stores that a login has ended, for `ttl` seconds. `Err` is the response if that fails.
-    pub async fn add_logout(
-        &self,
-        x: &Exchange,
-        services: &Services,
-        id: &str,
-        ttl: f64,
-    ) -> Result<(), Reply> {
-        let mut fields = lifetime(x.timing.unix_time(), ttl);
-        fields.insert("session_id".to_owned(), id.into());
-        let change = EntityChange::Create {
-            entity: StoredSession::entity(),
-            fields,
+    /// Notes that a session has been written. `false` if the client has logged out meanwhile.
+    fn finish(&self, id: &str, written: &PendingSession) -> bool {
+        let mut sessions = self.sessions.lock();
+        let Some(current) = sessions.get_mut(id) else {
+            return false;
         };
-        match services.entities.change(vec![change], None).await {
-            // another request can have done it at the same time
-            Err(error) if !self.exists(services, id) => {
-                tracing::error!(%error, "cannot store logout");
-                Err(not_ended())
-            }
-            _ => Ok(()),
+        let is_open = current.is_new == written.is_new;
+        current.is_new = false;
+        if current.data == written.data {
+            sessions.remove(id);
         }
+        is_open
     }
 }
 
-fn not_ended() -> Reply {
-    Reply::error(503, "The session can't be ended at the moment")
+fn stored(services: &Services, id: &str) -> Option<Arc<StoredSession>> {
+    let configuration = services.configuration.load()?;
+    configuration.find::<StoredSession>("session_id", id)
 }
 
-async fn delete(services: &Services, session: &StoredSession) -> Result<(), EntityError> {
+async fn delete(services: &Services, id: &str) -> Result<(), EntityError> {
+    let Some(session) = stored(services, id) else {
+        return Ok(());
+    };
     let change = EntityChange::Delete {
         entity: StoredSession::entity(),
         id: session.id,
@@ -195,7 +187,7 @@ async fn delete(services: &Services, session: &StoredSession) -> Result<(), Enti
     }
 }
 
-/// Writes new sessions, many at once.
+/// Writes sessions, many at once.
 pub async fn write_sessions(services: Arc<Services>) {
     let pending = PendingSessions::of(&services);
     loop {
@@ -206,79 +198,54 @@ pub async fn write_sessions(services: Arc<Services>) {
             .iter()
             .map(|(id, session)| (id.clone(), session.clone()))
             .collect();
-        if !batch.is_empty() {
-            write_batch(&services, &pending, batch).await;
-        }
+        write_batch(&services, &pending, &batch).await;
     }
 }
 
 async fn write_batch(
     services: &Services,
     pending: &PendingSessions,
-    batch: Vec<(String, NewSession)>,
+    batch: &[(String, PendingSession)],
 ) {
-    let changes = batch
-        .iter()
-        .map(|(id, session)| EntityChange::Create {
-            entity: StoredSession::entity(),
-            fields: fields(id, session),
-        })
-        .collect();
-    let written = services.entities.change(changes, None).await;
-    if let Err(error) = &written {
+    let mut written = Ok(());
+    for _ in 0..MAX_ATTEMPTS {
+        let changes = batch
+            .iter()
+            .filter_map(|(id, new)| change(services, id, new));
+        let changes: Vec<_> = changes.collect();
+        written = match changes.is_empty() {
+            true => Ok(()),
+            false => services.entities.change(changes, None).await,
+        };
+        // otherwise, a client has just logged out
+        if written != Err(EntityError::Missing) {
+            break;
+        }
+    }
+    if let Err(error) = written {
         tracing::error!(%error, sessions = batch.len(), "cannot store sessions");
     }
     for (id, session) in batch {
-        let was_ended = pending.sessions.lock().remove(&id).is_none();
-        if written.is_err() {
-            continue;
-        }
-        if was_ended {
-            // the client has logged out meanwhile
-            end(services, &id, 0.0, session.now).await;
-        }
-        if let Some((old, ttl)) = session.replaces {
-            end(services, &old, ttl, session.now).await;
+        if !pending.finish(id, session) && session.is_new {
+            // an error was logged
+            let _ = delete(services, id).await;
         }
     }
 }
 
-fn fields(id: &str, session: &NewSession) -> Object {
-    let mut fields = lifetime(session.now, session.ttl);
-    fields.insert("session_id".to_owned(), id.into());
-    fields.insert("data".to_owned(), session.data.as_str().into());
-    fields
-}
-
-/// Fields with the end of a session. 0 is unlimited.
-fn lifetime(now: Duration, ttl: f64) -> Object {
-    let end = (now.as_secs_f64() + ttl) as i64;
-    let expires = if ttl > 0.0 { json!(end) } else { Value::Null };
-    Object::from_iter([
-        ("expires".to_owned(), expires),
-        ("ttl".to_owned(), ttl.into()),
-    ])
-}
-
-/// Ends a session after `ttl` seconds.
-async fn end(services: &Services, id: &str, ttl: f64, now: Duration) {
-    let configuration = services.configuration.load();
-    let found = configuration
-        .as_ref()
-        .and_then(|configuration| configuration.find::<StoredSession>("session_id", id));
-    let Some(session) = found else { return };
-    if ttl <= 0.0 {
-        // an error was logged
-        let _ = delete(services, &session).await;
-        return;
+/// `None` if the session has ended.
+fn change(services: &Services, id: &str, session: &PendingSession) -> Option<EntityChange> {
+    let entity = StoredSession::entity();
+    let end = |ttl| (session.now.as_secs_f64() + ttl) as i64;
+    let mut fields = Object::from_iter([
+        ("data".to_owned(), session.data.as_str().into()),
+        ("expires".to_owned(), session.ttl.map(end).into()),
+        ("ttl".to_owned(), session.ttl.unwrap_or(0.0).into()),
+    ]);
+    if session.is_new {
+        fields.insert("session_id".to_owned(), id.into());
+        return Some(EntityChange::Create { entity, fields });
     }
-    let change = EntityChange::Update {
-        entity: StoredSession::entity(),
-        id: session.id,
-        fields: lifetime(now, ttl),
-    };
-    match services.entities.change(vec![change], None).await {
-        Ok(()) | Err(EntityError::Missing) => {}
-        Err(error) => tracing::error!(%error, "cannot shorten session"),
-    }
+    let id = stored(services, id)?.id;
+    Some(EntityChange::Update { entity, id, fields })
 }

@@ -107,10 +107,46 @@ fn a_logout_ends_copies_that_were_renewed() {
     let own = cookies(&request(&plugin, "", true, 0.0));
     let renewed = cookies(&request(&plugin, &own, false, 900.0));
     assert_eq!(username(&request(&plugin, &renewed, false, 900.0)), "bob");
+    for (later, name) in [(909.0, "bob"), (911.0, "")] {
+        assert_eq!(username(&request(&plugin, &own, false, later)), name);
+    }
     let mut logout = exchange("POST", "/?session_logout", &[("Cookie", &own)]);
     logout.configuration = configuration();
+    logout.timing.started_at = SystemTime::now() + Duration::from_secs(920);
     run(plugin.access(&mut logout)).expect_err("a response");
-    assert_eq!(username(&request(&plugin, &renewed, false, 900.0)), "");
+    assert_eq!(username(&request(&plugin, &renewed, false, 920.0)), "");
+}
+
+#[test]
+fn a_cookie_that_is_sent_again_and_again_causes_few_writes() {
+    let plugin = plugin::<Session>(json!({"storage": "kong", "remember": true}));
+    let mut x = request(&plugin, "", true, 0.0);
+    let id = plugin.ids(&request(&plugin, &cookies(&x), false, 0.0));
+    for later in 0..25 {
+        let both = cookies(&x);
+        let (_, remember) = both.split_once("; ").expect("two cookies");
+        x = request(&plugin, remember, false, f64::from(later) * 0.9);
+        assert_eq!(plugin.ids(&x), id);
+    }
+    let login = id.first().and_then(|id| plugin.stored(id));
+    assert_eq!(login.expect("a session").renewals[1].number, 3);
+}
+
+#[test]
+fn a_plugin_with_shorter_timeouts_does_not_shorten_a_shared_session() {
+    let env = env();
+    let [long, short]: [Session; 2] = [(true, 3600), (false, 4)].map(|(remember, timeout)| {
+        let config = json!({"storage": "kong", "secret": "s", "remember": remember,
+            "rolling_timeout": timeout});
+        plugin_with(config, &env)
+    });
+    let both = cookies(&request(&long, "", true, 0.0));
+    let x = request(&short, &both, false, 3.5);
+    assert!(cookies(&x).starts_with("session="));
+    let login = long.ids(&x).first().and_then(|id| long.stored(id));
+    let end = login.and_then(|login| login.end).expect("an end");
+    assert!(end > x.timing.unix_time().as_secs_f64() + DAY);
+    assert_eq!(username(&request(&long, &both, false, 100.0)), "bob");
 }
 
 #[test]
