@@ -28,8 +28,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} cannot get secrets from a vault"
-          description: Earlier values stay in effect for resurrect_ttl, but not after a restart. The log has the reason.
+          summary: The vault {{ $labels.name }} does not return secrets
+          description: Earlier values stay in effect for resurrect_ttl, but not after a restart. GET /alerts has the reason.
       - alert: TroopStoreNotWritable
         expr: troop_store_writable{job="troop"} == 0
         for: 1m

@@ -147,9 +147,10 @@ export function masked(secret: string): string {
 /** What a row is called. */
 export function nameOf(row: Row): string {
   const name =
+    // the `name` of a vault is its kind
+    row.prefix ??
     row.name ??
     row.username ??
-    row.prefix ??
     row.custom_id ??
     row.target ??
     row.group ??

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use schema::Object;
 
 use super::authority::{Authority, ChangeOrigin, ChangeSource, WriteConcern};
+use crate::catalog::condition::{EntityTags, Precondition};
 use crate::catalog::{Change, RowKey};
 use crate::services::entities::{EntityChange, EntityError, EntityFuture, EntityWriter};
 
@@ -46,14 +47,18 @@ fn add(change: EntityChange, all: &mut Vec<Change>) {
         }),
         EntityChange::Delete { entity, id } => {
             // deleting a missing entity succeeds, but updating it does not
-            add(
-                EntityChange::Update {
-                    entity,
-                    id,
-                    fields: Object::new(),
-                },
-                all,
-            );
+            let update = Change::Update {
+                entity,
+                key: RowKey::Id(id),
+                scope: None,
+                input: Object::new(),
+            };
+            // the nodes of a cluster agree on who makes a conditional change
+            let exists = Precondition {
+                if_match: Some(EntityTags::Any),
+                if_none_match: None,
+            };
+            all.push(Change::If(exists, Box::new(update)));
             all.push(Change::Delete {
                 entity,
                 key: RowKey::Id(id),

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use schema::RecordType;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -21,6 +22,7 @@ use super::catalog::Configuration;
 use crate::catalog::secret::{RemoteSecret, RemoteSecrets};
 use crate::catalog::vault::{VaultError, Vaults, process_variable};
 use crate::catalog::{Catalog, Change, WriteError, Written};
+use crate::metrics::Metrics;
 use crate::model::VaultKind;
 use crate::plugin::Services;
 use aws::AwsSecrets;
@@ -81,9 +83,46 @@ struct SecretEntry {
     next: Option<Instant>,
     /// Whether a fetch is running.
     is_fetching: bool,
-    /// Whether the last fetch has failed.
-    is_failing: bool,
+    /// Why the last fetch has failed.
+    failure: Option<Arc<str>>,
     used: Option<Instant>,
+}
+
+/// A secret in use whose last fetch has failed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FailingSecret {
+    /// The prefix of its vault.
+    pub vault: Arc<str>,
+    pub resource: Arc<str>,
+    pub reason: Arc<str>,
+    /// Whether an earlier value is in effect.
+    pub has_value: bool,
+}
+
+/// Those of this node.
+#[derive(Default)]
+pub struct FailingSecrets(ArcSwap<Vec<FailingSecret>>);
+
+impl FailingSecrets {
+    pub fn of(services: &Services) -> Arc<Self> {
+        services.shared.get(Self::default)
+    }
+
+    pub fn all(&self) -> Vec<FailingSecret> {
+        self.0.load().to_vec()
+    }
+
+    fn set(&self, secrets: Vec<FailingSecret>, metrics: &Metrics) {
+        let help = "Secrets that their vault did not return at the last attempt";
+        let gauge = || metrics.gauge("troop_vault_failing_secrets", help, &["vault"]);
+        let secrets = Arc::new(secrets);
+        let before = self.0.swap(Arc::clone(&secrets));
+        let vaults: HashSet<_> = before.iter().chain(&*secrets).map(|s| &s.vault).collect();
+        for vault in vaults {
+            let count = secrets.iter().filter(|s| s.vault == *vault).count();
+            gauge().with_label_values(&[vault]).set(count as i64);
+        }
+    }
 }
 
 impl SecretCache {
@@ -235,7 +274,8 @@ impl SecretCache {
         let (now, lifetimes) = (Instant::now(), secret.lifetimes);
         let mut entries = self.entries.lock();
         let entry = entries.entry(secret.clone()).or_default();
-        (entry.is_fetching, entry.is_failing) = (false, result.is_err());
+        entry.is_fetching = false;
+        entry.failure = (result.as_ref().err()).map(|failure| Arc::clone(&failure.reason));
         let value: Result<Arc<str>, Arc<str>> = match result {
             Ok(value) => {
                 entry.fetched = Some(now);
@@ -270,7 +310,7 @@ impl SecretCache {
     /// Fetches the secrets that are due for a refresh, and forgets those that are no longer needed.
     fn refresh(self: &Arc<Self>, needed: &HashSet<RemoteSecret>) {
         let now = Instant::now();
-        let (mut due, mut failing) = (Vec::new(), HashMap::new());
+        let (mut due, mut failing) = (Vec::new(), Vec::new());
         let mut entries = self.entries.lock();
         for secret in needed {
             let entry = entries.entry(secret.clone()).or_default();
@@ -282,16 +322,14 @@ impl SecretCache {
             if is_due && !entry.is_fetching {
                 due.push(secret);
             }
-            *failing.entry(secret.kind).or_default() += i64::from(entry.is_failing);
+            failing.extend(entry.failure.clone().map(|reason| FailingSecret {
+                vault: Arc::clone(&secret.vault),
+                resource: Arc::clone(&secret.resource),
+                reason,
+                has_value: matches!(self.known.load().get(secret), Some(Ok(_))),
+            }));
         }
-        // those that are no longer needed don't fail anymore
-        for secret in entries.keys() {
-            failing.entry(secret.kind).or_default();
-        }
-        for (kind, count) in failing {
-            let gauge = self.services.metrics.failing_secrets();
-            gauge.with_label_values(&[kind.name()]).set(count);
-        }
+        FailingSecrets::of(&self.services).set(failing, &self.services.metrics);
         let before = entries.len();
         entries.retain(|_, entry| {
             entry.is_fetching || entry.used.is_some_and(|used| now - used < UNUSED_FOR)

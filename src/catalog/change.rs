@@ -77,8 +77,10 @@ impl Change {
 
     /// The kind of the row whose version the change depends on.
     pub fn conditional_entity(&self) -> Option<&'static EntitySchema> {
-        let Self::If(_, change) = self else {
-            return None;
+        let change = match self {
+            Self::If(_, change) => change,
+            Self::All(changes) => return changes.iter().find_map(Self::conditional_entity),
+            _ => return None,
         };
         match &**change {
             Self::Upsert { entity, .. }

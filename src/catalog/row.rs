@@ -15,7 +15,8 @@ use crate::clock;
 use crate::model::WORKSPACE_ID;
 
 /// Fields that can name an entity, in order of preference. None of them is secret.
-const NAMES: &[&str] = &["name", "username", "custom_id", "target", "group", "prefix"];
+/// The `name` of a vault is its kind, so `prefix` comes first.
+const NAMES: &[&str] = &["prefix", "name", "username", "custom_id", "target", "group"];
 
 /// A row. The body is stored as JSON text, which is small, can be sent without conversion, and is
 /// shared with the cluster's record. The typed struct is created on demand.

@@ -23,6 +23,8 @@ const REFERRING: [&str; 2] = ["plugins", "certificates"];
 /// Identifies a secret. Has no `Debug`, because the configuration contains credentials.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct RemoteSecret {
+    /// The prefix of its vault.
+    pub vault: Arc<str>,
     pub kind: VaultKind,
     /// The vault's configuration as JSON, without the lifetimes.
     pub config: Arc<str>,

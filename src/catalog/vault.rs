@@ -172,6 +172,7 @@ impl<'a> Vaults<'a> {
         }
         let lifetimes = SecretLifetimes::take(&mut config);
         Ok(Some(RemoteSecret {
+            vault: reference.vault.into(),
             kind,
             config: Value::Object(config).to_string().into(),
             resource: reference.resource.as_str().into(),

@@ -245,7 +245,7 @@ fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value
     match body["changes"].as_array().map(Vec::is_empty) {
         Some(false) => text.push_str("\nrevert these first, or overwrite them with --force"),
         Some(true) => text.push_str("; --force overwrites them"),
-        None => {}
+        None => text.extend(body["hint"].as_str().map(|hint| format!("\n{hint}"))),
     }
     fail(text)
 }

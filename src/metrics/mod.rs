@@ -103,12 +103,6 @@ impl Metrics {
         self.registry.register(collector).expect(DECLARED);
     }
 
-    /// Secrets in use whose last fetch has failed, by the kind of their vault.
-    pub fn failing_secrets(&self) -> IntGaugeVec {
-        let help = "Secrets that their vault did not return at the last attempt";
-        self.gauge("troop_vault_failing_secrets", help, &["vault"])
-    }
-
     /// Lost log records, by plugin and reason.
     pub fn log_records_dropped(&self) -> IntCounterVec {
         self.counter(

@@ -46,7 +46,7 @@ struct ShutdownLimit {
 
 impl Proxy {
     /// Starts the workers with open sockets. They accept connections when the node is `ready`;
-    /// until then, these wait.
+    /// until then, these wait for a while.
     pub fn start(
         settings: &Settings,
         sockets: Vec<BoundListener>,

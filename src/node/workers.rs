@@ -28,6 +28,10 @@ use crate::snapshot::Snapshot;
 
 /// How often to close expired idle connections to upstreams.
 const SWEEP: Duration = Duration::from_secs(5);
+/// How long connections wait for a node that isn't ready.
+const MAX_WAIT: Duration = Duration::from_secs(15);
+/// How often to close new connections after that.
+const CLOSE_EVERY: Duration = Duration::from_millis(50);
 
 /// What is needed to create workers.
 #[derive(Clone)]
@@ -137,6 +141,7 @@ async fn work(
     if let Some(mut ready) = parts.ready {
         tokio::select! {
             _ = ready.wait_for(|ready| *ready) => (),
+            () = close_waiting(&own) => (),
             _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => (),
         }
     }
@@ -155,6 +160,21 @@ async fn work(
     }
     client.retire();
     worker.end(stages).await;
+}
+
+/// Closes connections if the node takes long to become ready, so that clients can try another one.
+/// Never returns.
+async fn close_waiting(sockets: &[(ListenerOptions, TcpListener)]) {
+    tokio::time::sleep(MAX_WAIT).await;
+    tracing::warn!("closing new connections to the proxy until the node is ready");
+    loop {
+        for (_, socket) in sockets {
+            while socket.set_nonblocking(true).is_ok() && socket.accept().is_ok() {
+                tokio::task::yield_now().await;
+            }
+        }
+        tokio::time::sleep(CLOSE_EVERY).await;
+    }
 }
 
 /// Sends the numbers of requests regularly, until the worker's last connection is closed.

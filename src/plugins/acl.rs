@@ -48,6 +48,7 @@ use schema::{Check, EntitySchema, EntityType, Record, Violations};
 use serde::Deserialize;
 
 use crate::kit::auth::acl_group::AclGroup;
+use crate::kit::auth::group_list;
 use crate::model::ConsumerGroup;
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
@@ -117,7 +118,7 @@ impl Plugin for Acl {
             return Err(Reply::error(403, "You cannot consume this service"));
         }
         if !self.hide_groups_header {
-            x.request.headers.set(header, groups.join(", "));
+            x.request.headers.set(header, group_list(&groups));
         }
         Ok(())
     }

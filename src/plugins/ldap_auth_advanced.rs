@@ -232,7 +232,12 @@ impl Plugin for LdapAuthAdvanced {
         let anonymous = self.anonymous.as_deref();
         let locations = &self.login.credential_locations;
         if auth::already_authenticated(x, anonymous, locations) {
-            return Ok(());
+            // a session can come from a route that allows other groups
+            let groups = x.authenticated.external_groups.as_deref();
+            return match x.authenticated.is_ldap_user {
+                true => self.check_groups(groups.unwrap_or_default()),
+                false => Ok(()),
+            };
         }
         let services = &self.services;
         let verified = self
@@ -245,22 +250,28 @@ impl Plugin for LdapAuthAdvanced {
             Ok(user) => self.groups.of(user),
             Err(_) => Vec::new(),
         };
-        if verified.is_ok() && !self.allows(&groups) {
-            return Err(Reply::error(403, "User not in authorized LDAP Group"));
+        if verified.is_ok() {
+            self.check_groups(&groups)?;
         }
         let outcome = verified.and_then(|user| self.client(x, &user));
         let is_user = outcome.is_ok();
         auth::finish_authentication(x, &self.services, anonymous, locations, outcome)?;
+        x.authenticated.is_ldap_user = is_user;
         if is_user && !groups.is_empty() {
-            let header = groups.join(", ");
-            x.request.headers.set("X-Authenticated-Groups", header);
-            x.authenticated.external_groups = Some(groups);
+            auth::set_external_groups(x, groups);
         }
         Ok(())
     }
 }
 
 impl LdapAuthAdvanced {
+    fn check_groups(&self, groups: &[String]) -> PhaseResult {
+        match self.allows(groups) {
+            true => Ok(()),
+            false => Err(Reply::error(403, "User not in authorized LDAP Group")),
+        }
+    }
+
     fn allows(&self, groups: &[String]) -> bool {
         self.groups_required.is_empty()
             || self

@@ -8,13 +8,15 @@ use crate::plugins::oauth2::{add_oauth2, post, status};
 use crate::support::{Upstream, wait_for};
 
 #[test]
-fn a_token_of_one_node_is_valid_on_the_others() {
+fn tokens_are_valid_on_all_nodes_and_codes_only_once() {
     let upstream = Upstream::start("ok");
     let mut cluster = Cluster::start(1);
-    cluster.add_with(&[("trusted_ips", "127.0.0.1")]);
+    for _ in 0..2 {
+        cluster.add_with(&[("trusted_ips", "127.0.0.1")]);
+    }
     cluster.meet();
-    let [first, second] = &cluster.nodes[..] else {
-        panic!("there are two nodes")
+    let [first, second, third] = &cluster.nodes[..] else {
+        panic!("there are three nodes")
     };
     let service = json!({"name": "s", "url": upstream.url()});
     second.admin.add("/services", service);
@@ -26,6 +28,21 @@ fn a_token_of_one_node_is_valid_on_the_others() {
     wait_for("the other node accepts the token", || {
         status(&first.proxy, &token) == 200
     });
+    for _ in 0..10 {
+        let form = "client_id=app&response_type=code&provision_key=pk&authenticated_userid=u1";
+        let body = post(&second.proxy, "/oauth2/authorize", form).expect(200);
+        let uri = body["redirect_uri"].as_str().expect("a URL");
+        let (_, code) = uri.split_once("code=").expect("a code");
+        let form =
+            format!("grant_type=authorization_code&client_id=app&client_secret=secret&code={code}");
+        let mut statuses = std::thread::scope(|scope| {
+            let exchanges = [second, third]
+                .map(|node| scope.spawn(|| post(&node.proxy, "/oauth2/token", &form).status));
+            exchanges.map(|exchange| exchange.join().expect("a status"))
+        });
+        statuses.sort_unstable();
+        assert_eq!(statuses, [200, 400]);
+    }
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Clusters whose nodes share a secret instead of having certificates.
 
-use std::net::SocketAddr;
+use std::io::Read;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -75,6 +77,11 @@ fn nodes_with_another_secret_are_rejected() {
     });
     assert_eq!(nodes(&cluster[0]).len(), 1);
     assert!(!stranger.status.is_ok("/status/ready"));
+    // clients don't wait for it forever
+    let mut client = TcpStream::connect(stranger.proxy.address).expect("a connection");
+    let limit = Some(Duration::from_secs(60));
+    client.set_read_timeout(limit).expect("a timeout");
+    assert_eq!(client.read(&mut [0]).expect("it is closed"), 0);
 }
 
 #[test]

@@ -110,6 +110,11 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
         node.log()
             .contains("the vault responds with 403 permission denied")
     );
+    wait_for("the alert says that the node has no value", || {
+        let alerts = node.admin.get("/alerts").expect(200);
+        let alert = &alerts["data"][0];
+        alert["message"] == "my-vault doesn't return team/gateway" && alert["severity"] == "failing"
+    });
     set(&content, json!({"header": "X-Secret:three"}));
     wait_for("the plugin has its secret", || {
         node.proxy.get("/").status == 200

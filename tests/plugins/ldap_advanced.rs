@@ -155,6 +155,35 @@ fn groups_can_be_required() {
 }
 
 #[test]
+fn a_session_does_not_replace_the_required_groups() {
+    let server = OpenLdap::with_entries(ENTRIES);
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    for name in ["guest", "anna", "bob"] {
+        node.admin.add("/consumers", json!({"username": name}));
+    }
+    node.add_plugin("session", json!({}));
+    let all = json!({"anonymous": "guest"});
+    node.add_plugin("ldap-auth-advanced", config(&server, all));
+    let route = json!({"name": "admin", "paths": ["/admin"]});
+    node.admin.add("/services/s/routes", route);
+    let admins = json!({"anonymous": "guest", "groups_required": ["admins"]});
+    let plugin = json!({"name": "ldap-auth-advanced", "config": config(&server, admins)});
+    node.admin.add("/routes/admin/plugins", plugin);
+    // anna:secret and bob:secret
+    for (login, expected) in [
+        ("ldap YW5uYTpzZWNyZXQ=", 200),
+        ("ldap Ym9iOnNlY3JldA==", 403),
+    ] {
+        let response = node.proxy.send("GET", "/", &[("Authorization", login)], "");
+        let cookie = response.header("Set-Cookie").expect("a session");
+        let cookie = [("Cookie", cookie.split(';').next().expect("a value"))];
+        let response = node.proxy.send("GET", "/admin", &cookie, "");
+        assert_eq!(response.status, expected, "{login}");
+    }
+}
+
+#[test]
 fn without_an_account_users_read_their_own_entry() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");

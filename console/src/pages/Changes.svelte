@@ -57,6 +57,7 @@
     /** The address of all changes by the same user or from the same source. */
     same: string;
     size: number;
+    isReverted: boolean;
   }
 
   let changes: Row[] = $state.raw([]);
@@ -173,6 +174,15 @@
     wholeGroups = isCut ? { [group]: all } : {};
   });
 
+  /** What has been reverted, unless the revert has been reverted too. */
+  const reverted = $derived.by(() => {
+    const ids = new Set<string>();
+    for (const { id, group, reverts } of counted ?? changes) {
+      if (reverts && !ids.has(id) && !ids.has(group)) ids.add(reverts);
+    }
+    return ids;
+  });
+
   const entries = $derived.by(() => {
     const groups = Map.groupBy(changes, (change) => change.group ?? change.id);
     const result: Entry[] = [];
@@ -188,18 +198,10 @@
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
         size: own.length,
+        isReverted: reverted.has(group) || own.every(({ id }) => reverted.has(id)),
       });
     }
     return result;
-  });
-
-  /** What has been reverted, unless the revert has been reverted too. */
-  const reverted = $derived.by(() => {
-    const ids = new Set<string>();
-    for (const { id, group, reverts } of counted ?? changes) {
-      if (reverts && !ids.has(id) && !ids.has(group)) ids.add(reverts);
-    }
-    return ids;
   });
 
   function exportCsv() {
@@ -285,7 +287,7 @@
                 >
                   {entry.text}
                 </a>
-                {#if reverted.has(entry.id)}<span class="chip">Reverted</span>{/if}
+                {#if entry.isReverted}<span class="chip">Reverted</span>{/if}
                 {#if entry.size > 1}
                   <span class="dim">
                     {count(entry.size, filter.length ? "matching change" : "change")}

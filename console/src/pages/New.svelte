@@ -33,6 +33,15 @@
     question?: number;
   }
   const QUESTIONS: Record<string, number> = { Service: 1, Route: 2 };
+  const TAKEN: Record<string, Failure> = {
+    Service: { question: 1, message: "A service has this name", hint: "Choose another one." },
+    Route: { question: 1, message: "A route has this name", hint: "Choose another one." },
+    Consumer: {
+      question: 3,
+      message: "A consumer has this name",
+      hint: "Choose another one. Existing consumers can call the service with their credentials.",
+    },
+  };
 
   let url = $state("");
   let ownName = $state("");
@@ -57,14 +66,16 @@
   const suggested = $derived(
     path
       .split("/")
-      .filter(Boolean)
+      .filter((part) => (path.startsWith("~") ? /^[\w-]+$/.test(part) : part))
       .at(-1)
       ?.replace(/[^\w.~-]/g, "") ||
       parsed?.hostname.replace(/^\[|\]$/g, "").split(".")[0] ||
       "",
   );
   const name = $derived(ownName || (/^\d+$/.test(suggested) ? `service-${suggested}` : suggested));
-  const ownPath = $derived(path && !path.startsWith("/") ? `/${path}` : path || "/");
+  const ownPath = $derived(/^[/~]/.test(path) ? path : `/${path}`);
+  const isPattern = $derived(path.startsWith("~"));
+  const hosts = $derived(host.split(/[\s,]+/).filter(Boolean));
   const plugin = $derived(ACCESS[access]);
   const needsKey = $derived(access === "API key" || access === "Basic auth");
   /** Whether the first consumer and its key or password are created too. */
@@ -80,7 +91,7 @@
     const service = `/services/${encodeURIComponent(name)}`;
     const consumer = `/consumers/${encodeURIComponent(client)}`;
     const route: Row = { name, paths: [ownPath] };
-    if (host) route.hosts = [host.trim()];
+    if (hosts.length) route.hosts = hosts;
     if (keepsPath) route.strip_path = false;
     const list: { path: string; body: Row; kind: string; text: string }[] = [
       { path: "/services", body: { name, url: fullUrl }, kind: "Service", text: fullUrl },
@@ -88,7 +99,7 @@
         path: `${service}/routes`,
         body: route,
         kind: "Route",
-        text: `${host}${ownPath}`,
+        text: hosts.length > 1 ? `${hosts.join(", ")} ${ownPath}` : `${hosts.join()}${ownPath}`,
       },
     ];
     if (plugin) {
@@ -139,8 +150,8 @@
   });
 
   const test = $derived.by(() => {
-    const lines = [`curl '${proxyUrl()}${ownPath}'`];
-    if (host) lines.push(`-H 'Host: ${host}'`);
+    const lines = [`curl '${proxyUrl()}${isPattern ? "/PATH" : ownPath}'`];
+    if (hosts.length) lines.push(`-H 'Host: ${hosts[0].replace("*", "example")}'`);
     if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
     if (plugin === "basic-auth") lines.push(`-u '${hasKey ? `${client}:${secret}` : "USER:PASS"}'`);
     if (plugin === "jwt") lines.push('-H "Authorization: Bearer $JWT"');
@@ -195,9 +206,10 @@
   });
 
   $effect(() => {
-    const target = `http://${host || "localhost"}${ownPath}`;
+    const target = `http://${hosts[0] ?? "localhost"}${ownPath}`;
     [taken, isFree] = [null, false];
-    if (!(path || host) || created || host.includes("/")) return;
+    const isPlain = !isPattern && hosts.length < 2 && !host.includes("/");
+    if (!(path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
       const { route } = await post("/explain", { url: target });
       if (isCurrent()) [taken, isFree] = [route, !route];
@@ -223,6 +235,9 @@
     const failed = requests[(error as ApiError).body?.rejected];
     const { message, body } = rejection(error);
     if (!failed) return { message, hint: body?.hint };
+    if (body?.name === "unique constraint violation" && failed.kind in TAKEN) {
+      return TAKEN[failed.kind];
+    }
     const question = QUESTIONS[failed.kind] ?? (failed.body.name === "rate-limiting" ? 4 : 3);
     return { message: `${failed.kind}: ${message}`, hint: body?.hint, question };
   }
@@ -332,11 +347,15 @@
           <span class="ok"><Icon name="check" /> Available</span> ·
         {/if}
         {#if ownPath === "/"}Without a path, the route matches all paths
+        {:else if isPattern}
+          A regular expression. What it matches is {keepsPath ? "forwarded" : "removed"} ·
         {:else}
           {const prefix = $derived(ownPath.replace(/\/$/, ""))}
           {const base = $derived(parsed?.pathname.replace(/\/$/, "") ?? "")}
           <code>{prefix}/7</code> is forwarded as
           <code>{base}{keepsPath ? prefix : ""}/7</code> ·
+        {/if}
+        {#if ownPath !== "/"}
           <button type="button" class="link" onclick={() => (keepsPath = !keepsPath)}>
             {keepsPath ? "Remove the path" : "Keep full path"}
           </button>
@@ -437,7 +456,8 @@
           {:else if plugin === "jwt"}
             Clients need a token. Add a jwt credential to their consumer, and sign tokens with it.
           {:else}
-            The test request works now.
+            {#if isPattern}Put a path that matches in the test request.
+            {:else}The test request works now.{/if}
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}
         </p>

@@ -20,10 +20,21 @@
   };
   /** Smaller differences, in requests per second, are noise. */
   const NOISE = 0.1;
+  /** How many steps before and after the change are compared. Timeouts take a while. */
+  const [EARLIER, LATER] = [3, 12];
 
   let drawing = $state.raw<Drawing | null>(null);
-  let before = $state(0);
-  let after = $state(0);
+  /** Failures per second; `null` if no whole step is known. */
+  let before: number | null = $state(null);
+  let after: number | null = $state(null);
+  /** In the step with the change, which has requests of both sides. */
+  let during = $state(0);
+  const trend = $derived.by(() => {
+    if (before === null || after === null) return "";
+    if (after > 2 * before + NOISE) return "rose";
+    if (before > 2 * after + NOISE) return "fell";
+    return during > 2 * before + NOISE ? "peak" : "same";
+  });
 
   const at = $derived(seconds(change.at));
   const problem = $derived(causedBy([change.id, change.group]));
@@ -40,9 +51,9 @@
     return found.length && isOne ? found[0] : ["all", ""];
   });
 
-  function mean(points: Points): number {
+  function mean(points: Points): number | null {
     const known = points.filter((value) => value !== null);
-    return known.reduce((sum, value) => sum + value, 0) / (known.length || 1);
+    return known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null;
   }
 
   keepFresh(async () => {
@@ -65,21 +76,20 @@
     const traffic = await loadTraffic(of, options, range);
     const points = rates(traffic, traffic.data[0]?.points.failed);
     const times = ends(traffic, points.length);
-    before = mean(points.filter((_, index) => times[index] <= time));
-    after = mean(points.filter((_, index) => times[index] > time));
+    const own = times.findIndex((end) => end > time);
+    before = own < 0 ? null : (mean(points.slice(0, own).slice(-EARLIER)) ?? 0);
+    after = own < 0 ? null : mean(points.slice(own + 1, own + 1 + LATER));
+    during = points[own] ?? 0;
+    const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
     drawing = {
       times,
-      lines: [{ label: "Failed", values: points, color: hasRisen() ? "--c-5xx" : "--c-2xx-line" }],
+      lines: [{ label: "Failed", values: points, color }],
       unit: "/s",
       height: 110,
       parts: 1,
       hasTimes: true,
     };
   }, 15);
-
-  function hasRisen(): boolean {
-    return after > 2 * before + NOISE;
-  }
 </script>
 
 {#if drawing && drawing.times.length > 2}
@@ -92,8 +102,12 @@
         {problem.rule === "failures" ? "started failing" : "had a problem"}
         {elapsed(problem.since - at)} later.
       {/if}
-      {#if hasRisen()}Failures rose from {number(before)}/s to {number(after)}/s.
-      {:else if !problem}No more requests failed than before.{/if}
+      {#if trend === "rose" || trend === "fell"}
+        Failures {trend} from {number(before ?? 0)}/s to {number(after ?? 0)}/s.
+      {:else if trend === "peak"}More requests failed for a short time around this change.
+      {:else if !problem}
+        {trend ? "No more requests failed than just before." : "It is too early to tell."}
+      {/if}
     </p>
     <div class="marked">
       <Chart label="Failed requests before and after the change" {drawing} />

@@ -139,7 +139,14 @@
             {/if}
           </ul>
         {:else}<p class="m">{summary(change)}</p>{/if}
-        {#if reverted}<p class="dim">This stays here until requests no longer fail.</p>{/if}
+        {#if reverted}
+          <p class="dim">
+            {#if now === 0}
+              No requests {measure === "failed" ? "failed" : "were rejected"} in the last seconds.
+              This goes away if it stays that way.
+            {:else}This stays here until requests no longer fail.{/if}
+          </p>
+        {/if}
         {#each problem.otherChanges ?? [] as other (other.id)}
           <div>
             <span class="dim">Before that, at {timeOfDay(other.at)}:</span>

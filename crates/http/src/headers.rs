@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::HopByHop;
-use crate::syntax::{is_token, is_value, same};
+use crate::syntax::{is_token, is_value, same, same_variable};
 
 /// Header fields of a message.
 ///
@@ -236,6 +236,7 @@ impl Headers {
     }
 
     /// Like `set`, for a valid name and a value without control characters.
+    #[inline]
     pub fn set_checked(&mut self, name: &[u8], value: &[u8]) {
         let known = self.marks;
         let field = self.push(name, value);
@@ -290,6 +291,16 @@ impl Headers {
     pub fn retain(&mut self, mut keep: impl FnMut(&[u8], &[u8]) -> bool) {
         let bytes = &self.bytes;
         self.fields.retain(|f| keep(f.name(bytes), f.value(bytes)));
+    }
+
+    /// Like `retain`, but only asks about the fields that are [`same_variable`] as this name.
+    pub fn retain_alike(&mut self, name: &[u8], mut keep: impl FnMut(&[u8], &[u8]) -> bool) {
+        // such names only differ in punctuation, so they have the same mark unless it is at an end
+        let mut ends = name.first().into_iter().chain(name.last());
+        if self.marks & mark(name) == 0 && ends.all(u8::is_ascii_alphanumeric) {
+            return;
+        }
+        self.retain(|found, value| !same_variable(found, name) || keep(found, value));
     }
 
     /// Replaces the first field with the same name by this one, which is already in the buffer, and
@@ -373,6 +384,18 @@ mod tests {
         assert!(headers.remove("x-a"));
         assert!(!headers.remove("x-a"));
         assert_eq!(headers.len(), 1);
+    }
+
+    #[test]
+    fn names_that_services_confuse_are_found() {
+        for (name, other) in [("X-Key", "x_KEY"), ("-a", "_A"), ("a.", "a~"), ("a", "A")] {
+            let mut headers = Headers::new();
+            headers.append(other, "1");
+            headers.retain_alike(b"other", |_, _| false);
+            assert_eq!(headers.len(), 1);
+            headers.retain_alike(name.as_bytes(), |_, _| false);
+            assert!(headers.is_empty(), "{name}");
+        }
     }
 
     /// The written headers, without those whose names `keep` rejects.

@@ -19,18 +19,27 @@ pub const MAX_DISTANCE: u64 = 120_000;
 const MAX_CHANGES: usize = 100;
 const MAX_ROWS: usize = 500;
 /// Fields without an effect on requests.
-const LABELS: [&str; 4] = ["tags", "instance_name", "created_at", "updated_at"];
+const LABELS: [&str; 5] = [
+    "tags",
+    "instance_name",
+    "description",
+    "created_at",
+    "updated_at",
+];
 
 /// A change and its rows.
 pub struct EarlierChange {
     change: PastChange,
     rows: Vec<ChangedRow>,
+    /// The plugins that have secrets in its vaults, with the vault's ID.
+    dependents: Vec<(Uuid, Arc<Row>)>,
 }
 
 /// The changes in a period, newest first. Times are in milliseconds since the Unix epoch.
 pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<EarlierChange> {
     let history = Arc::clone(&context.history);
-    let read = spawn_blocking(move || read(&*history, from, until)).await;
+    let catalog = context.catalog.load_full();
+    let read = spawn_blocking(move || read(&*history, &catalog, from, until)).await;
     match read {
         Ok(Ok(changes)) => changes,
         Ok(Err(error)) => {
@@ -54,6 +63,7 @@ pub async fn has_recent_change(context: &AdminContext) -> bool {
 
 fn read(
     history: &dyn ChangeHistory,
+    catalog: &Catalog,
     from: u64,
     until: u64,
 ) -> Result<Vec<EarlierChange>, WriteError> {
@@ -65,12 +75,28 @@ fn read(
     let mut changes = Vec::new();
     for change in history.page(&filter, None, MAX_CHANGES)?.changes {
         let rows = history.rows(&change, MAX_ROWS)?;
-        changes.push(EarlierChange { change, rows });
+        changes.push(EarlierChange::new(change, rows, catalog));
     }
     Ok(changes)
 }
 
 impl EarlierChange {
+    fn new(change: PastChange, rows: Vec<ChangedRow>, catalog: &Catalog) -> Self {
+        let versions = rows.iter().flat_map(ChangedRow::versions);
+        let mut dependents = Vec::new();
+        for vault in versions.filter(|row| row.schema.name == "vaults") {
+            let start = format!("{{vault://{}/", vault.name().unwrap_or_default());
+            let plugins = catalog.rows(PluginRow::entity().name);
+            let plugins = plugins.filter(|plugin| plugin.text().contains(&start));
+            dependents.extend(plugins.map(|plugin| (vault.id, Arc::clone(plugin))));
+        }
+        Self {
+            change,
+            rows,
+            dependents,
+        }
+    }
+
     /// When it was made, in milliseconds since the Unix epoch.
     pub fn at(&self) -> u64 {
         self.change.position.0
@@ -84,7 +110,11 @@ impl EarlierChange {
         schemas: &Schemas,
     ) -> Option<Value> {
         let mut rows = self.rows.iter();
-        let row = rows.find(|row| scope.is_affected_by(row) && affects_requests(row))?;
+        let row = rows.find(|row| {
+            let dependents = self.dependents.iter().filter(|(id, _)| *id == row.id);
+            let mut affected = row.versions().chain(dependents.map(|(_, plugin)| plugin));
+            affected.any(|row| scope.contains(row)) && affects_requests(row)
+        })?;
         let mut change = shown::change(|_| true, &self.change);
         if let Some(change) = change.as_object_mut() {
             change.remove("entities");
@@ -111,7 +141,8 @@ fn affects_requests(changed: &ChangedRow) -> bool {
     before != after
 }
 
-/// What can affect the requests to a route: itself, its service, upstream and targets, and plugins.
+/// What can affect the requests to a route: itself, its service, upstream and targets, and
+/// plugins with their vaults.
 pub struct RouteScope {
     ids: Vec<Uuid>,
     /// The service's host, which can be the name of an upstream.
@@ -154,23 +185,20 @@ impl RouteScope {
         self
     }
 
-    fn is_affected_by(&self, changed: &ChangedRow) -> bool {
-        changed.versions().any(|row| {
-            let parents = row.parents();
-            let is_global = row.schema.name == PluginRow::entity().name && parents.is_empty();
-            // deleted upstreams aren't in the catalog
-            let is_upstream = row.schema.name == Upstream::entity().name
-                && self.host.is_some()
-                && row.object().get("name").and_then(Value::as_str) == self.host.as_deref();
-            // other routes of the service have no effect, nor have their plugins
-            let is_part = [PluginRow::entity().name, Target::entity().name]
-                .contains(&row.schema.name)
-                && parents.iter().any(|(_, id)| self.ids.contains(id))
-                && !parents
-                    .iter()
-                    .any(|(entity, id)| *entity == Route::entity().name && !self.ids.contains(id));
-            is_global || is_upstream || is_part || self.ids.contains(&row.id)
-        })
+    fn contains(&self, row: &Row) -> bool {
+        let parents = row.parents();
+        let is_global = row.schema.name == PluginRow::entity().name && parents.is_empty();
+        // deleted upstreams aren't in the catalog
+        let is_upstream = row.schema.name == Upstream::entity().name
+            && self.host.is_some()
+            && row.object().get("name").and_then(Value::as_str) == self.host.as_deref();
+        // other routes of the service have no effect, nor have their plugins
+        let is_part = [PluginRow::entity().name, Target::entity().name].contains(&row.schema.name)
+            && parents.iter().any(|(_, id)| self.ids.contains(id))
+            && !parents
+                .iter()
+                .any(|(entity, id)| *entity == Route::entity().name && !self.ids.contains(id));
+        is_global || is_upstream || is_part || self.ids.contains(&row.id)
     }
 }
 
@@ -192,22 +220,29 @@ mod tests {
         Uuid::from_u128(number)
     }
 
-    fn change(row: Arc<Row>, before: Option<Arc<Row>>) -> EarlierChange {
-        EarlierChange {
-            change: PastChange {
-                position: (1, 1),
-                origin: serde_json::Map::new(),
-                rows: BTreeMap::new(),
-                bytes: 0,
-            },
-            rows: vec![ChangedRow {
-                entity: row.schema,
-                id: row.id,
-                before,
-                after: Some(row),
-                missed: false,
-            }],
-        }
+    fn change(row: Arc<Row>, before: Option<Arc<Row>>, catalog: &Catalog) -> EarlierChange {
+        let change = PastChange {
+            position: (1, 1),
+            origin: serde_json::Map::new(),
+            rows: BTreeMap::new(),
+            bytes: 0,
+        };
+        let row = ChangedRow {
+            entity: row.schema,
+            id: row.id,
+            before,
+            after: Some(row),
+            missed: false,
+        };
+        EarlierChange::new(change, vec![row], catalog)
+    }
+
+    fn vault(number: u128, prefix: &str) -> Arc<Row> {
+        let entity = crate::entities::entity("vaults").expect("an entity");
+        row(
+            entity,
+            json!({"id": id(number), "name": "env", "prefix": prefix}),
+        )
     }
 
     #[test]
@@ -219,7 +254,10 @@ mod tests {
         let service = json!({"id": id(2), "name": "payments", "host": "up", "read_timeout": 60});
         let service = row(Service::entity(), service);
         let upstream = row(Upstream::entity(), json!({"id": id(3), "name": "up"}));
-        let rows = [&route, &service, &upstream].map(Arc::clone);
+        let plugin = json!({"id": id(8), "name": "session", "route": {"id": id(1)},
+            "config": {"secret": "{vault://used/secret}"}});
+        let plugin = row(PluginRow::entity(), plugin);
+        let rows = [&route, &service, &upstream, &plugin].map(Arc::clone);
         let catalog = Catalog::of(rows);
         let scope = RouteScope::of(&route, &catalog);
         let schemas = Schemas::bare();
@@ -228,29 +266,35 @@ mod tests {
             Arc::clone(&route),
             Arc::clone(&upstream),
             row(Target::entity(), target),
+            vault(10, "used"),
             row(PluginRow::entity(), json!({"id": id(5), "name": "cors"})),
         ] {
-            let (name, change) = (related.schema.name, change(related, None));
+            let (name, change) = (related.schema.name, change(related, None, &catalog));
             let found = change.affecting(&scope, &catalog, &schemas);
             assert!(found.is_some(), "{name}");
             let own = RouteScope::of(&route, &catalog).without_upstream(&catalog);
             let can_reject = change.affecting(&own, &catalog, &schemas).is_some();
-            assert_eq!(can_reject, matches!(name, "routes" | "plugins"), "{name}");
+            assert_eq!(
+                can_reject,
+                matches!(name, "routes" | "plugins" | "vaults"),
+                "{name}"
+            );
         }
         let consumers = json!({"id": id(6), "name": "cors", "consumer": {"id": id(9)}});
         for other in [
             row(Route::entity(), json!({"id": id(7), "paths": ["/"]})),
             row(PluginRow::entity(), consumers),
+            vault(11, "use"),
         ] {
             assert_eq!(
-                change(other, None).affecting(&scope, &catalog, &schemas),
+                change(other, None, &catalog).affecting(&scope, &catalog, &schemas),
                 None
             );
         }
         let mut faster = service.object();
         faster.insert("read_timeout".to_owned(), 3.into());
         let faster = row(Service::entity(), faster.into());
-        let found = change(faster, Some(service)).affecting(&scope, &catalog, &schemas);
+        let found = change(faster, Some(service), &catalog).affecting(&scope, &catalog, &schemas);
         let found = found.expect("the service is behind the route");
         assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
         assert_eq!(found["entity"]["kind"], "services");

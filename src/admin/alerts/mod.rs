@@ -11,7 +11,7 @@
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
 //! | [`cause`] | the change before a problem |
-//! | [`nodes`] | problems of nodes, upstreams and the cluster |
+//! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |
 
 mod cause;
@@ -50,7 +50,14 @@ const MAX_ALERTS: usize = 1_000;
 /// The kind of an alert about a node.
 const NODES: &str = "nodes";
 /// Metrics need no token, so only these kinds are labeled by name. Others only have an ID.
-const PUBLIC_KINDS: [&str; 5] = ["certificates", NODES, "routes", "services", "upstreams"];
+const PUBLIC_KINDS: [&str; 6] = [
+    "certificates",
+    NODES,
+    "routes",
+    "services",
+    "upstreams",
+    "vaults",
+];
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/alerts", "GET", handler(list));
@@ -74,7 +81,7 @@ pub enum AlertRule {
     Lag,
     /// A node tells load balancers to send it no requests.
     Draining,
-    /// A node can't get secrets from a vault.
+    /// A vault doesn't return secrets.
     Vault,
     /// A node has lost log records.
     Logs,
@@ -337,7 +344,7 @@ async fn evaluate(
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
-    alerts.extend(nodes::vaults(&all.responses, known));
+    alerts.extend(nodes::vaults(&catalog, &all.responses, known));
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     alerts.extend(memory.unreachable.alerts(context, known).await);
     alerts.extend(nodes::conflicts(context, known).await);

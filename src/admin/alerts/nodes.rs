@@ -1,4 +1,4 @@
-//! Problems of nodes, upstreams and the cluster.
+//! Problems of nodes, upstreams, vaults and the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::report::{NodeReport, UnhealthyUpstream};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
 use crate::actors::replication::is_command;
+use crate::actors::vaults::FailingSecret;
 use crate::admin::all_nodes::{self, NodeLabel};
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, row};
@@ -104,20 +105,40 @@ pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<A
     alerts.collect()
 }
 
-/// Nodes that can't get secrets from a vault.
-pub fn vaults(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
-    let alerts = reports.iter().filter_map(|(node, report)| {
-        let secrets = match report.failing_secrets {
-            0 => return None,
-            1 => "1 secret".to_owned(),
-            count => format!("{count} secrets"),
+/// Vaults that don't return secrets.
+pub fn vaults(
+    catalog: &Catalog,
+    reports: &[(NodeLabel, NodeReport)],
+    known: &AlertList,
+) -> Vec<Alert> {
+    let mut vaults = BTreeMap::<&str, Vec<(&str, &FailingSecret)>>::new();
+    for (node, report) in reports {
+        for secret in &report.failing_secrets {
+            let seen = vaults.entry(&secret.vault).or_default();
+            seen.push((&node.name, secret));
+        }
+    }
+    let alerts = vaults.into_iter().filter_map(|(prefix, seen)| {
+        let row = catalog.find("vaults", "prefix", prefix)?;
+        let mut alert = Alert::new(AlertRule::Vault, AlertEntity::of(row), known);
+        let secrets: BTreeSet<&str> = seen.iter().map(|(_, secret)| &*secret.resource).collect();
+        let without = seen.iter().filter(|(_, secret)| !secret.has_value);
+        let without: BTreeSet<&str> = without.map(|(node, _)| *node).collect();
+        let (_, first) = seen.iter().min_by_key(|(_, secret)| &secret.resource)?;
+        alert.message = match secrets.len() - 1 {
+            0 => format!("{prefix} doesn't return {}", first.resource),
+            more => format!("{prefix} doesn't return {} and {more} more", first.resource),
         };
-        let mut alert = Alert::new(AlertRule::Vault, AlertEntity::node(node), known);
-        alert.message = format!("{} can't get {secrets} from a vault", node.name);
-        let detail = "earlier values stay in effect for resurrect_ttl, but not after a restart; \
-            the log has the reason";
-        alert.detail = Some(detail.to_owned());
-        alert.extent = json!({"secrets": report.failing_secrets});
+        let effect = match Vec::from_iter(without.iter().copied()).join(", ") {
+            nodes if nodes.is_empty() => "nodes use their last value until they restart".to_owned(),
+            nodes => {
+                alert.severity = AlertSeverity::Failing;
+                format!("plugins that need it can't be used on {nodes}")
+            }
+        };
+        alert.detail = Some(format!("{}; {effect}", first.reason));
+        let named: Vec<&str> = secrets.into_iter().take(MAX_NAMED).collect();
+        alert.extent = json!({"secrets": named, "nodes_without_value": without});
         Some(alert)
     });
     alerts.collect()

@@ -7,6 +7,7 @@ use schema::{EntityType, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::actors::vaults::{FailingSecret, FailingSecrets};
 use crate::admin::all_nodes::NodeQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::health::TargetState;
@@ -42,9 +43,8 @@ pub struct NodeReport {
     pub upstreams: Vec<UnhealthyUpstream>,
     /// Log records lost since the node's start, by plugin.
     pub lost_log_records: BTreeMap<String, u64>,
-    /// How many secrets their vaults don't return.
     #[serde(default)]
-    pub failing_secrets: u64,
+    pub failing_secrets: Vec<FailingSecret>,
 }
 
 /// The traffic of a route.
@@ -89,7 +89,7 @@ impl NodeQuery for ReportQuery {
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),
-            failing_secrets: failing_secrets(context),
+            failing_secrets: FailingSecrets::of(&context.services).all(),
         }
     }
 }
@@ -151,14 +151,6 @@ fn has_service(upstream: &Row, catalog: &Catalog) -> bool {
         fields.get("host").and_then(Value::as_str) == name.as_deref()
             && fields.get("enabled") != Some(&Value::Bool(false))
     })
-}
-
-fn failing_secrets(context: &AdminContext) -> u64 {
-    let families = context.services.metrics.failing_secrets().collect();
-    let metrics = families.iter().flat_map(|family| family.get_metric());
-    metrics
-        .map(|each| each.get_gauge().get_value() as u64)
-        .sum()
 }
 
 fn lost_log_records(context: &AdminContext) -> BTreeMap<String, u64> {

@@ -36,8 +36,8 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     }
     let force = call.query.is_on("force");
     if found.is_partial && !force {
-        let message = format!("{PARTIAL}, or add --force (?force=1) to revert this part");
-        return Err(AdminResponse::message(409, message));
+        let hint = "to revert the part that it knows, add ?force=1 (--force)";
+        return Err(AdminResponse::message(409, PARTIAL).hint(hint));
     }
     let rows = found.rows.iter().cloned();
     let rows: Vec<ChangedRow> = rows.map(reversed).collect();

@@ -3,13 +3,28 @@
 
 use serde_json::{Map, Value};
 
-/// Checks `exp` and `nbf`, if the claims have them. `now` and `leeway` are in seconds.
-pub fn check_times(claims: &Map<String, Value>, now: f64, leeway: f64) -> Result<(), &'static str> {
-    match ["exp", "nbf"].map(|name| claims.get(name).map(Value::as_f64)) {
-        [Some(None), _] | [_, Some(None)] => Err("the token is invalid"),
-        [Some(Some(end)), _] if end + leeway <= now => Err("the token has expired"),
-        [_, Some(Some(start))] if start > now + leeway => Err("the token is not valid yet"),
-        _ => Ok(()),
+/// The claims `exp` and `nbf`, if a token has them. `Some(None)` if one is not a number.
+#[derive(Clone, Copy, Debug)]
+pub struct TokenTimes([Option<Option<f64>>; 2]);
+
+impl TokenTimes {
+    pub fn of(claims: &Map<String, Value>) -> Self {
+        Self(["exp", "nbf"].map(|name| claims.get(name).map(Value::as_f64)))
+    }
+
+    /// Whether the token expires.
+    pub fn has_end(self) -> bool {
+        matches!(self.0, [Some(Some(_)), _])
+    }
+
+    /// `now` and `leeway` are in seconds.
+    pub fn check(self, now: f64, leeway: f64) -> Result<(), &'static str> {
+        match self.0 {
+            [Some(None), _] | [_, Some(None)] => Err("the token is invalid"),
+            [Some(Some(end)), _] if end + leeway <= now => Err("the token has expired"),
+            [_, Some(Some(start))] if start > now + leeway => Err("the token is not valid yet"),
+            _ => Ok(()),
+        }
     }
 }
 

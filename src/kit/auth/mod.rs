@@ -107,6 +107,19 @@ pub fn already_authenticated(
     done
 }
 
+/// Sets the client's groups from a directory, a session or a token, also for the upstream.
+pub fn set_external_groups(x: &mut Exchange, groups: Vec<String>) {
+    let list = group_list(&groups);
+    x.request.headers.set("X-Authenticated-Groups", list);
+    x.authenticated.external_groups = Some(groups);
+}
+
+/// Groups for a header. Commas are percent-encoded, so that no name looks like several.
+pub fn group_list(groups: &[String]) -> String {
+    let names: Vec<_> = groups.iter().map(|name| name.replace(',', "%2C")).collect();
+    names.join(", ")
+}
+
 /// Whether this is a preflight request that does not need authentication because `run_on_preflight`
 /// is off. Identity headers are removed unless another plugin has authenticated the client.
 pub fn passes_as_preflight(x: &mut Exchange, run_on_preflight: bool) -> bool {

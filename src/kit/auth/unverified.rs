@@ -4,7 +4,7 @@
 //! without checking the signature, or read the username from `Authorization`. Therefore, after a
 //! client is authenticated, other credentials are removed from the request.
 
-use crate::http::syntax::{same, same_variable};
+use crate::http::syntax::same;
 use crate::http::{cookie, query};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::CredentialLocation;
@@ -15,21 +15,18 @@ impl CredentialLocation {
     /// plugin has verified the one with exactly this name.
     pub fn clear(&self, x: &mut Exchange, keep_verified: bool) {
         match self {
+            // only names with punctuation can be confused, so most requests end here
+            Self::Header(name) | Self::Scheme(name, _)
+                if keep_verified && name.bytes().all(|b| b.is_ascii_alphanumeric()) => {}
             Self::Header(name) => {
-                // only names with punctuation can be confused, so most requests end here
-                if keep_verified && name.bytes().all(|b| b.is_ascii_alphanumeric()) {
-                    return;
-                }
-                x.request.headers.retain(|found, _| {
-                    !same_variable(found, name.as_bytes())
-                        || keep_verified && same(found, name.as_bytes())
-                });
+                let name = name.as_bytes();
+                let headers = &mut x.request.headers;
+                headers.retain_alike(name, |found, _| keep_verified && same(found, name));
             }
             Self::Scheme(name, scheme) => {
-                x.request.headers.retain(|found, value| {
-                    !same_variable(found, name.as_bytes())
-                        || keep_verified && same(found, name.as_bytes())
-                        || credential(value, scheme).is_none()
+                let name = name.as_bytes();
+                x.request.headers.retain_alike(name, |found, value| {
+                    keep_verified && same(found, name) || credential(value, scheme).is_none()
                 });
             }
             Self::Argument(name) => {

@@ -67,13 +67,17 @@ impl FinishedRequest {
 
     /// A copy of the request as it is now.
     pub fn copy(x: &Exchange) -> Self {
+        Self::with_headers(x, x.request.headers.clone(), x.response.headers.clone())
+    }
+
+    fn with_headers(x: &Exchange, headers: Headers, response_headers: Headers) -> Self {
         let credential = x.authenticated.credential.as_ref();
         Self {
             id: x.request_id,
             method: x.request.method.clone(),
             version: x.request.version,
             target: x.request.target.clone(),
-            headers: x.request.headers.clone(),
+            headers,
             client: x.client.clone(),
             configuration: Arc::clone(&x.configuration),
             route: x.route.clone(),
@@ -85,7 +89,7 @@ impl FinishedRequest {
             credential: credential.map(|credential| credential.id.clone()),
             is_certificate_valid: x.authenticated.certificate,
             status: x.response.status,
-            response_headers: x.response.headers.clone(),
+            response_headers,
             source: x.source,
             timing: x.timing.clone(),
             attempts: x.attempts.clone(),
@@ -137,7 +141,20 @@ impl RequestEncoder {
         self.encode_with(x, 0, encode);
     }
 
-    /// The same for a function that holds this many bytes itself.
+    /// The same for a function that reads no headers, so that they needn't be copied.
+    pub fn encode_without_headers(
+        &self,
+        x: &Exchange,
+        encode: impl FnOnce(&FinishedRequest) + Send + 'static,
+    ) {
+        let plugin = self.plugin;
+        let request = FinishedRequest::with_headers(x, Headers::new(), Headers::new());
+        self.encoder.run(request.memory(), move || {
+            guard_sync(plugin, || encode(&request));
+        });
+    }
+
+    /// Like `encode`, for a function that holds this many bytes itself.
     pub fn encode_with(
         &self,
         x: &mut Exchange,

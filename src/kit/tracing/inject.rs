@@ -119,6 +119,7 @@ pub fn inject(
 }
 
 /// Sets a header whose value only has digits, letters and separators.
+#[inline]
 fn set(headers: &mut Headers, name: &str, value: &[u8]) {
     headers.set_checked(name.as_bytes(), value);
 }

@@ -10,7 +10,7 @@ local rawget, rawset = rawget, rawset
 local setmetatable, tostring, type = setmetatable, tostring, type
 
 -- Runs the functions of a phase. Code that returns a function is only run once; from then on, that
--- function is used.
+-- function is used. Most phases have one function, which then becomes `only`.
 local function run(code)
   local functions, started = code.functions, code.started
   for i = 1, #functions do
@@ -26,10 +26,7 @@ local function run(code)
       end
     end
   end
-  if rawget(state, "request") then
-    state.finish_output()
-    state.share_groups()
-  end
+  code.only = #functions == 1 and functions[1]
 end
 
 -- The coroutines in which `serve` runs.
@@ -39,11 +36,24 @@ local servers = setmetatable({}, { __mode = "k" })
 -- it with the arguments for the next phase.
 local function serve(code, request)
   servers[running()] = true
-  local done = native.done
+  -- local variables are faster
+  local done, state, rawget, yield = native.done, state, rawget, raw_yield
   while true do
-    state.phase, state.plugin, state.request = code.phase, code.plugin, request
-    run(code)
-    code, request = raw_yield(done)
+    state.phase = code.phase
+    state.plugin = code.plugin
+    state.request = request
+    local only = code.only
+    if only then
+      state.running = 1
+      only()
+    else
+      run(code)
+    end
+    if rawget(state, "request") then
+      state.finish_output()
+      state.share_groups()
+    end
+    code, request = yield(done)
   end
 end
 

@@ -6,7 +6,6 @@ use mlua::{BString, Lua, LuaString, Table, Value, Variadic};
 
 use super::set;
 use crate::http::Headers;
-use crate::http::syntax::same_variable;
 use crate::lua::current::{CurrentRequest, LuaRequest, with};
 use crate::plugin::Exchange;
 
@@ -165,8 +164,8 @@ fn change<'v>(
         headers.retain(|found, _| !replaces || !found.eq_ignore_ascii_case(name));
     } else {
         // a service may confuse the client's `X_User` with this `X-User`
-        headers.retain(|found, _| {
-            !same_variable(found, name) || !replaces && found.eq_ignore_ascii_case(name)
+        headers.retain_alike(name, |found, _| {
+            !replaces && found.eq_ignore_ascii_case(name)
         });
     }
     for value in values {

@@ -232,7 +232,7 @@ impl OAuth2Introspection {
             .get(key, || self.introspect(token, path, method));
         let is_usable = |claims: &Map<String, Value>| {
             let now = x.timing.unix_time().as_secs_f64();
-            access_token::check_times(claims, now, 0.0).is_ok()
+            access_token::TokenTimes::of(claims).check(now, 0.0).is_ok()
                 && access_token::check_bearer(claims).is_ok()
         };
         match result.await {

@@ -217,9 +217,7 @@ impl OpenIdConnect {
         x.authenticated.groups.extend(groups);
         if let Some(path) = &options.authenticated_groups_claim {
             let groups = identity.claim(path).map(values).unwrap_or_default();
-            let headers = &mut x.request.headers;
-            headers.set("X-Authenticated-Groups", groups.join(", "));
-            x.authenticated.external_groups = Some(groups);
+            auth::set_external_groups(x, groups);
         }
         self.upstream_headers.clear(x);
         self.upstream_headers.set(&mut x.request.headers, &identity);

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::proxies::{ProviderClient, ProviderProxies};
+use super::tokens::ProviderClaims;
 use crate::kit::auth::key_set::PublicKeySet;
 use crate::kit::auth::token_cache::TokenCache;
 use crate::plugin::Services;
@@ -90,7 +91,7 @@ pub struct ProviderData {
     pub keys: PublicKeySet,
     /// The claims of the tokens that these keys have verified.
     #[serde(skip)]
-    pub verified: TokenCache<Arc<Object>>,
+    pub verified: TokenCache<ProviderClaims>,
     /// Key sets as they were published, by URL.
     key_sets: Vec<(String, Value)>,
     /// Whether all key sets could be fetched.

@@ -1,5 +1,6 @@
 //! Verifies access tokens that clients send, and ID tokens from the provider.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use aws_lc_rs::digest;
@@ -12,9 +13,31 @@ use super::identity::{OidcFailure, OidcIdentity, OidcTokens, has_required, text,
 use super::provider::ProviderData;
 use super::{OpenIdConnect, unix_time};
 use crate::kit::auth;
+use crate::kit::auth::access_token::TokenTimes;
 use crate::kit::auth::key_set::{SignatureError, SignedToken};
 use crate::kit::auth::oauth2_token::OAuth2Token;
 use crate::plugin::Exchange;
+
+/// The claims of a token with a valid signature, and those that each request checks.
+#[derive(Debug)]
+pub struct ProviderClaims {
+    all: Arc<Object>,
+    times: TokenTimes,
+    issuer: Option<String>,
+    /// Whether it can be used as a bearer token.
+    bearer: Result<(), &'static str>,
+}
+
+impl ProviderClaims {
+    fn new(all: Object) -> Self {
+        Self {
+            times: TokenTimes::of(&all),
+            issuer: all.get("iss").and_then(Value::as_str).map(str::to_owned),
+            bearer: auth::access_token::check_bearer(&all),
+            all: Arc::new(all),
+        }
+    }
+}
 
 impl OpenIdConnect {
     /// Authenticates a client with its access token.
@@ -26,13 +49,14 @@ impl OpenIdConnect {
         if self.has(AuthMethod::Bearer)
             && let Some((data, claims)) = self.signed_claims(x, &text).await?
         {
-            self.check_jwt(x, &data, &claims)?;
-            check_bearer(&claims)?;
+            self.check_signed(x, &data, &claims)?;
+            self.check_session(x, &claims.all)?;
+            claims.bearer.map_err(OidcFailure::unauthorized)?;
             let mut identity = self.identity(x, AuthMethod::Bearer, text);
-            identity.access_token = Some(claims);
+            identity.access_token = Some(Arc::clone(&claims.all));
             if self.config.credentials.introspect_jwt_tokens {
                 let claims = Box::pin(self.introspect(x, &identity.tokens.access_token)).await?;
-                self.check_times(x, &claims)?;
+                self.check_times(x, TokenTimes::of(&claims))?;
                 check_bearer(&claims)?;
                 identity.introspection = Some(claims);
             }
@@ -46,7 +70,7 @@ impl OpenIdConnect {
         let method = AuthMethod::Introspection;
         if self.has(method) && self.supports(method).await? {
             let claims = Box::pin(self.introspect(x, &text)).await?;
-            self.check_times(x, &claims)?;
+            self.check_times(x, TokenTimes::of(&claims))?;
             check_bearer(&claims)?;
             let mut identity = self.identity(x, method, text);
             identity.introspection = Some(claims);
@@ -76,34 +100,47 @@ impl OpenIdConnect {
         &self,
         x: &Exchange,
         text: &str,
-    ) -> Result<Option<(Arc<ProviderData>, Arc<Object>)>, OidcFailure> {
+    ) -> Result<Option<(Arc<ProviderData>, Rc<ProviderClaims>)>, OidcFailure> {
         if let Some(data) = self.provider.known()
             && let Some((_, claims)) = data.verified.get(text)
         {
-            return Ok(Some((data, Arc::clone(&*claims))));
+            return Ok(Some((data, claims)));
         }
         let Some(token) = SignedToken::parse(text) else {
             return Ok(None);
         };
         let data = Box::pin(self.verify_signature(x, &token)).await?;
-        let claims = Arc::new(token.claims().ok_or_else(invalid_token)?);
-        // a secret is only valid for one client of one plugin
-        if !token.uses_secret() {
-            data.verified.insert(text, Arc::clone(&claims));
-        }
+        let claims = ProviderClaims::new(token.claims().ok_or_else(invalid_token)?);
+        let claims = match token.uses_secret() {
+            // a secret is only valid for one client of one plugin
+            true => Rc::new(claims),
+            false => data.verified.insert(text, claims).1,
+        };
         Ok(Some((data, claims)))
     }
 
-    /// Checks that a JSON Web Token is for this gateway, now.
-    fn check_jwt(
+    /// Checks that a token expires, is valid now, and is from the provider.
+    fn check_signed(
         &self,
         x: &Exchange,
         data: &ProviderData,
-        claims: &Object,
+        claims: &ProviderClaims,
     ) -> Result<(), OidcFailure> {
-        check_end(claims)?;
-        self.check_times(x, claims)?;
-        self.check_issuer(data, claims)?;
+        if !claims.times.has_end() {
+            return Err(OidcFailure::unauthorized("the token has no expiration"));
+        }
+        self.check_times(x, claims.times)?;
+        let issuer = claims.issuer.as_deref();
+        match issuer.is_some_and(|issuer| self.is_issuer(data, issuer)) {
+            true => Ok(()),
+            false => Err(OidcFailure::unauthorized(
+                "the token is from another issuer",
+            )),
+        }
+    }
+
+    /// Checks that a token belongs to the client's `jwt_session_cookie`.
+    fn check_session(&self, x: &Exchange, claims: &Object) -> Result<(), OidcFailure> {
         if let Some(cookie) = &self.config.credentials.jwt_session_cookie {
             let claim = claims.get(&self.config.credentials.jwt_session_claim);
             let expected = claim.and_then(text);
@@ -158,10 +195,9 @@ impl OpenIdConnect {
         }
     }
 
-    /// Checks `exp` and `nbf`, if the claims have them.
-    fn check_times(&self, x: &Exchange, claims: &Object) -> Result<(), OidcFailure> {
+    fn check_times(&self, x: &Exchange, times: TokenTimes) -> Result<(), OidcFailure> {
         let (now, leeway) = (unix_time(x), self.config.access.leeway);
-        auth::access_token::check_times(claims, now, leeway).map_err(OidcFailure::unauthorized)
+        times.check(now, leeway).map_err(OidcFailure::unauthorized)
     }
 
     /// Whether this is the name of the provider.
@@ -169,16 +205,6 @@ impl OpenIdConnect {
         match &self.config.provider.issuers_allowed {
             Some(allowed) => allowed.iter().any(|known| known == name),
             None => name == data.issuer,
-        }
-    }
-
-    fn check_issuer(&self, data: &ProviderData, claims: &Object) -> Result<(), OidcFailure> {
-        let issuer = claims.get("iss").and_then(Value::as_str);
-        match issuer.is_some_and(|issuer| self.is_issuer(data, issuer)) {
-            true => Ok(()),
-            false => Err(OidcFailure::unauthorized(
-                "the token is from another issuer",
-            )),
         }
     }
 
@@ -194,10 +220,9 @@ impl OpenIdConnect {
         let text = tokens.id_token.as_deref().unwrap_or_default();
         let token = SignedToken::parse(text).ok_or_else(invalid_token)?;
         let data = self.verify_signature(x, &token).await?;
-        let claims = token.claims().ok_or_else(invalid_token)?;
-        check_end(&claims)?;
-        self.check_times(x, &claims)?;
-        self.check_issuer(&data, &claims)?;
+        let claims = ProviderClaims::new(token.claims().ok_or_else(invalid_token)?);
+        self.check_signed(x, &data, &claims)?;
+        let claims = Arc::unwrap_or_clone(claims.all);
         let id = self.clients.get(client).map(|client| client.id.as_str());
         let id = id.unwrap_or_default();
         let audiences = claims.get("aud").map(|claim| values(&audience_list(claim)));
@@ -317,14 +342,6 @@ fn audience_list(claim: &Value) -> Value {
 
 fn check_bearer(claims: &Object) -> Result<(), OidcFailure> {
     auth::access_token::check_bearer(claims).map_err(OidcFailure::unauthorized)
-}
-
-/// Checks that a token expires.
-fn check_end(claims: &Object) -> Result<(), OidcFailure> {
-    match claims.get("exp").is_some_and(Value::is_number) {
-        true => Ok(()),
-        false => Err(OidcFailure::unauthorized("the token has no expiration")),
-    }
 }
 
 fn invalid_token() -> OidcFailure {

@@ -29,6 +29,11 @@
 //! needs `anonymous`, otherwise it also rejects clients with a session. Reject anonymous clients
 //! with `request-termination`, as above.
 //!
+//! As in Kong, a session replaces the authentication on all routes that accept its cookie, also on
+//! those whose authentication plugin is stricter. Only `groups_required` of `ldap-auth-advanced` is
+//! checked again, for users that this plugin has identified. Protect other routes with `acl`, or
+//! give them a `session` plugin with another `audience`.
+//!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.
 //! This relies on `Sec-Fetch-*` headers, which browsers only send with HTTPS. It doesn't cover
@@ -38,7 +43,8 @@
 //! `storage = cookie`, this deletes the cookie in the browser, but a copy of the cookie stays valid
 //! until it expires, and a request that another node is still handling can set it again. With
 //! `storage = kong`, sessions are stored with the configuration, so that copies become invalid,
-//! too. Nodes with `database = off` only support `cookie`.
+//! too. Other nodes accept such a session, and its logout, once they have received it, usually
+//! within 100 ms. Nodes with `database = off` only support `cookie`.
 //!
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
 //! within a day if that is unlimited. After that, it still works, but gets no cookie.
@@ -165,6 +171,7 @@ struct SessionIdentity {
     consumer: Uuid,
     credential: String,
     groups: Option<Vec<String>>,
+    is_ldap_user: bool,
 }
 
 /// What the access phase found, for the response.
@@ -246,10 +253,9 @@ impl Plugin for Session {
         };
         auth::authenticate(x, client);
         if let Some(groups) = &identity.groups {
-            let headers = &mut x.request.headers;
-            headers.set("X-Authenticated-Groups", groups.join(", "));
-            x.authenticated.external_groups = Some(groups.clone());
+            auth::set_external_groups(x, groups.clone());
         }
+        x.authenticated.is_ldap_user = identity.is_ldap_user;
         if let (Some(names), Some(ticket)) = (&self.config.request_headers, first(&tickets)) {
             let values = self.describe(x, names, ticket);
             set_headers(&mut x.request.headers, values);
@@ -498,7 +504,7 @@ impl Session {
             end: ends.map(|(end, ttl)| end.max(time + ttl)),
         };
         let session = PendingSession {
-            data: self.key.seal(id, &login),
+            data: Some(self.key.seal(id, &login)),
             now,
             ttl: login.end.map(|end| end - time),
             is_new,
@@ -566,6 +572,7 @@ fn identity(x: &Exchange) -> Option<SessionIdentity> {
         consumer: x.authenticated.consumer.as_ref()?.id,
         credential: x.authenticated.credential.as_ref()?.id.clone(),
         groups: x.authenticated.external_groups.clone(),
+        is_ldap_user: x.authenticated.is_ldap_user,
     })
 }
 

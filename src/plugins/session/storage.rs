@@ -55,7 +55,8 @@ pub struct StoredSession {
 /// A session to be written.
 #[derive(Clone, Debug)]
 pub struct PendingSession {
-    pub data: String,
+    /// `None` if the client has logged out before it was written.
+    pub data: Option<String>,
     /// Unix time.
     pub now: Duration,
     /// In seconds. `None` is unlimited.
@@ -112,6 +113,7 @@ impl PendingSessions {
     pub fn add(&self, id: &str, mut session: PendingSession) -> bool {
         let mut sessions = self.sessions.lock();
         match sessions.get(id) {
+            Some(earlier) if earlier.data.is_none() => return false,
             Some(earlier) => session.is_new = earlier.is_new,
             None if sessions.len() >= MAX_PENDING => {
                 drop(sessions);
@@ -136,32 +138,31 @@ impl PendingSessions {
         // in this order, as it may just have been written
         let pending = self.sessions.lock().get(id).cloned();
         match pending {
-            Some(pending) if pending.is_new => Some(pending.data),
+            Some(pending) if pending.is_new => pending.data,
             // without its row, the client has logged out
-            Some(pending) => stored(services, id).map(|_| pending.data),
+            Some(pending) => stored(services, id).and(pending.data),
             None => stored(services, id)?.data.clone(),
         }
     }
 
     /// Deletes a session. `Err` is the response if that fails.
     pub async fn delete(&self, services: &Services, id: &str) -> Result<(), Reply> {
-        self.sessions.lock().remove(id);
+        if let Some(pending) = self.sessions.lock().get_mut(id) {
+            // it may be written just now
+            pending.data = None;
+            self.added.notify_one();
+        }
         let deleted = delete(services, id).await;
         deleted.map_err(|_| Reply::error(503, "The session can't be ended at the moment"))
     }
 
-    /// Notes that a session has been written. `false` if the client has logged out meanwhile.
-    fn finish(&self, id: &str, written: &PendingSession) -> bool {
+    /// Notes that a session has been written. It stays if it has changed meanwhile.
+    fn finish(&self, id: &str, written: &PendingSession) {
         let mut sessions = self.sessions.lock();
-        let Some(current) = sessions.get_mut(id) else {
-            return false;
-        };
-        let is_open = current.is_new == written.is_new;
-        current.is_new = false;
-        if current.data == written.data {
-            sessions.remove(id);
+        match sessions.get_mut(id) {
+            Some(current) if current.data != written.data => current.is_new = false,
+            _ => drop(sessions.remove(id)),
         }
-        is_open
     }
 }
 
@@ -226,19 +227,20 @@ async fn write_batch(
         tracing::error!(%error, sessions = batch.len(), "cannot store sessions");
     }
     for (id, session) in batch {
-        if !pending.finish(id, session) && session.is_new {
-            // an error was logged
-            let _ = delete(services, id).await;
-        }
+        pending.finish(id, session);
     }
 }
 
-/// `None` if the session has ended.
+/// `None` if the session has ended and has no row.
 fn change(services: &Services, id: &str, session: &PendingSession) -> Option<EntityChange> {
     let entity = StoredSession::entity();
+    let Some(data) = &session.data else {
+        let id = stored(services, id)?.id;
+        return Some(EntityChange::Delete { entity, id });
+    };
     let end = |ttl| (session.now.as_secs_f64() + ttl) as i64;
     let mut fields = Object::from_iter([
-        ("data".to_owned(), session.data.as_str().into()),
+        ("data".to_owned(), data.as_str().into()),
         ("expires".to_owned(), session.ttl.map(end).into()),
         ("ttl".to_owned(), session.ttl.unwrap_or(0.0).into()),
     ]);

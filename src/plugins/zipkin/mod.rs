@@ -282,7 +282,7 @@ impl Plugin for Zipkin {
         {
             let reporter = Arc::clone(reporter);
             self.encoder
-                .encode(x, move |request| reporter.report(request, &trace));
+                .encode_without_headers(x, move |request| reporter.report(request, &trace));
         }
     }
 }

@@ -197,6 +197,8 @@ impl ZipkinReporter {
         span.parent_id = trace.parent_id.map(short_hex);
         span.kind = "SERVER";
         span.remote_endpoint = self.endpoint(None, Some(x.client.ip), Some(x.client.peer.port()));
+        // first, so that clients can't replace others
+        span.tags.extend(trace.request.tags.iter().cloned());
         span.tag("lc", "kong");
         span.tag("http.method", trace.request.method.as_str());
         span.tag("http.host", &*host_name(&trace.request.host));
@@ -205,7 +207,6 @@ impl ZipkinReporter {
         for tag in self.config.static_tags.iter().flatten() {
             span.tag(&tag.name, &tag.value);
         }
-        span.tags.extend(trace.request.tags.iter().cloned());
         span.tag("http.status_code", x.status);
         span.tag("kong.node.id", &self.node_id);
         if let Some(consumer) = &x.consumer {
