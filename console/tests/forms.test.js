@@ -35,12 +35,20 @@ test("a new service is checked while people type", async () => {
   await page.getByText("Reachable", { exact: true }).waitFor();
   await page.getByRole("textbox", { name: "Path" }).fill("/orders");
   await page.getByText("Now goes to orders").waitFor();
-  await page.getByText(/^Service: .*orders/).waitFor();
+  const taken = page.getByRole("group", { name: "Service URL" }).getByText("has this name");
+  await taken.waitFor();
   assert.deepEqual(await problems(page), []);
   await page.getByRole("textbox", { name: "Path" }).fill("/invoices");
   await page.getByText("Available").waitFor();
-  await page.getByText(/^Service: .*orders/).waitFor({ state: "hidden" });
-  page.once("dialog", (dialog) => dialog.accept());
+  await taken.waitFor({ state: "hidden" });
+  await page.getByRole("textbox", { name: "Path" }).fill("~/bills/(");
+  await page.getByRole("group", { name: "Host and path" }).getByRole("alert").waitFor();
+  await page.getByRole("textbox", { name: "Path" }).fill("~/bills/\\d+$");
+  await page.getByRole("textbox", { name: "Host" }).fill("a.test, b.test");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("bills is ready").waitFor();
+  const { hosts, paths } = await node.get("/routes/bills");
+  assert.deepEqual([hosts, paths], [["a.test", "b.test"], ["~/bills/\\d+$"]]);
   await close(page);
 });
 

@@ -93,7 +93,9 @@ fn costs_are_not_lower_if_the_server_hides_its_types() {
     node.admin
         .add("/graphql-rate-limiting-advanced/costs", name);
     assert_eq!(ask(&node, "{page{name}}"), expected(200, "7", "993"));
-    assert!(node.log().contains("cannot read GraphQL schema"));
+    wait_for("it is logged", || {
+        node.log().contains("cannot read GraphQL schema")
+    });
 }
 
 #[test]
