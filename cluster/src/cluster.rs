@@ -84,6 +84,8 @@ pub struct ClusterConfig {
     pub engine: engine::EngineConfig,
     /// Software version, as shown to other nodes.
     pub version: String,
+    /// Kinds of records whose lost edits aren't conflicts, as nobody has to look at them.
+    pub without_conflicts: Vec<&'static str>,
 }
 
 impl ClusterConfig {
@@ -95,6 +97,7 @@ impl ClusterConfig {
             mesh,
             engine,
             version: version.to_owned(),
+            without_conflicts: Vec::new(),
         }
     }
 }

@@ -50,6 +50,8 @@ export const connection = $state({
   hidden: [] as string[],
   /** False for roles that only include some entities. */
   includesAllRows: true,
+  /** The tag that such a role needs on new entities. */
+  tag: null as string | null,
   /** Counts this page's own changes, so that lists are loaded again. */
   changes: 0,
 });
@@ -230,6 +232,7 @@ export async function checkSession(): Promise<void> {
   [connection.roles, connection.writable] = [state.roles ?? [], state.writable ?? null];
   connection.hidden = state.hidden ?? [];
   connection.includesAllRows = state.includes_all_rows ?? true;
+  connection.tag = state.tag ?? null;
   connection.needsToken = state.needs_token && !state.user;
 }
 

@@ -79,6 +79,8 @@ const NOUNS: Record<string, string> = {
   header_cert_auth_credentials: "header-cert-auth credential",
   oauth2_credentials: "OAuth 2.0 client",
   consumer_group_consumers: "group member",
+  rbac_role_endpoints: "endpoint permission",
+  rbac_role_entities: "entity permission",
 };
 
 /** `route`, `API key` */

@@ -25,6 +25,8 @@ export interface Problem {
   change: Row | null;
   /** Those before it, newest first. */
   otherChanges?: Row[];
+  /** Whether the user's role doesn't include the last change before it. */
+  isChangeHidden?: boolean;
 }
 
 class Health {
@@ -101,6 +103,7 @@ function ofAlert(alert: Row): Problem {
     since: alert.extent?.expires ? 0 : seconds(alert.since),
     change: alert.change,
     otherChanges: alert.other_changes,
+    isChangeHidden: alert.change_hidden,
   };
 }
 

@@ -44,6 +44,11 @@ export function seesPart(...entities: string[]): boolean {
   return !connection.includesAllRows || entities.some(hides);
 }
 
+/** The fields without which the user can't create an entity. */
+export function ownFields(): { tags?: string[] } {
+  return connection.tag ? { tags: [connection.tag] } : {};
+}
+
 /** What an empty list says: `text`, unless there may be `many` that the user can't see. */
 export function none(text: string, many: string, entity = many): string {
   return seesPart(entity) ? `No ${many} that your role includes` : text;

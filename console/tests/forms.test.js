@@ -275,5 +275,16 @@ test("a team sees what it may not set or read", async () => {
   assert.equal(await page.getByRole("link", { name: "Public" }).count(), 0, "this is unknown");
   await page.getByRole("link", { name: "Changes" }).first().click();
   await page.getByText("Your role doesn't include the history").waitFor();
+
+  await page.goto(`${node.console}/new`);
+  await page.getByRole("textbox", { name: "Service URL" }).fill("http://second.test");
+  await page.getByRole("textbox", { name: "Path" }).fill("/second");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("link", { name: "Open route" }).waitFor();
+  assert.deepEqual((await node.get("/services/second")).tags, tags);
+  await page.goto(`${node.console}/create/consumers`);
+  await page.getByRole("textbox", { name: "Username" }).fill("of-the-team");
+  await page.getByRole("button", { name: "Create consumer" }).click();
+  await page.getByText("Created consumer of-the-team").waitFor();
   await close(page);
 });

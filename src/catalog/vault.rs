@@ -196,6 +196,14 @@ impl<'a> Vaults<'a> {
         name.to_uppercase().replace('-', "_")
     }
 
+    /// The value of a text that may be a reference. Empty if it can't be resolved.
+    pub fn value_of(&self, text: &str) -> String {
+        match is_reference(text) {
+            true => self.resolve(text).unwrap_or_default(),
+            false => text.to_owned(),
+        }
+    }
+
     /// The value of a reference.
     pub fn resolve(&self, reference: &str) -> Result<String, VaultError> {
         let reference = VaultReference::parse(reference)?;

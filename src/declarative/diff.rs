@@ -52,7 +52,7 @@ impl Ownership<'_> {
     /// Whether a row belongs to the file. Users of the Admin API and what plugins create for
     /// clients, such as tokens, never do.
     pub fn includes(self, row: &Row, catalog: &Catalog) -> bool {
-        if !row.schema.exported || row.schema.issued || is_access_control(row.schema) {
+        if !row.schema.is_configuration() || is_access_control(row.schema) {
             return false;
         }
         if self.tags.is_empty() {

@@ -9,10 +9,10 @@ use super::tree::{DocumentEntity, EntityPosition, similar_list};
 
 /// Fields that identify an entity for users, in order of preference. None of them is secret.
 pub(super) const NAMES: &[&str] = &[
+    "prefix",
     "name",
     "username",
     "custom_id",
-    "prefix",
     "group",
     "target",
     "kid",

@@ -140,10 +140,12 @@ impl Leaf {
 }
 
 /// When the first of an entity's certificates (`cert` and `cert_alt`) expires, in seconds since the
-/// Unix epoch. References to vaults are ignored.
-pub fn first_expiry(entity: &schema::Object) -> Option<i64> {
+/// Unix epoch. `value_of` resolves references to vaults.
+pub fn first_expiry(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<i64> {
     let texts = ["cert", "cert_alt"].map(|field| entity.get(field)?.as_str());
-    let leaves = texts.into_iter().filter_map(|text| Leaf::of(text?).ok());
+    let leaves = texts
+        .into_iter()
+        .filter_map(|text| Leaf::of(&value_of(text?)).ok());
     leaves.map(|leaf| leaf.not_after).min()
 }
 

@@ -13,6 +13,7 @@ use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use crate::entities::ENTITIES;
 use crate::node::StartError;
 use crate::settings::{Settings, files};
 
@@ -95,6 +96,8 @@ impl ClusterIdentity {
             settings.node_name.as_deref().unwrap_or(hostname),
             version,
         );
+        let entities = ENTITIES.iter().filter(|entity| !entity.is_configuration());
+        config.without_conflicts = entities.map(|entity| entity.name).collect();
         if settings.cluster_size_hint > SMALL_CLUSTER {
             config.engine.gossip_interval = SLOW_GOSSIP_INTERVAL;
         }

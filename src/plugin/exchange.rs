@@ -289,8 +289,8 @@ pub struct Authenticated {
     pub groups: Vec<Uuid>,
     /// Groups from another source, such as a directory, a session or a token.
     pub external_groups: Option<Vec<String>>,
-    /// Whether these are all groups of a user in an LDAP directory.
-    pub is_ldap_user: bool,
+    /// For a user in an LDAP directory, where these groups were looked for.
+    pub group_source: Option<u64>,
     /// Whether the client's certificate is valid. `None` if no plugin has verified it.
     pub certificate: Option<bool>,
     /// Whether this is an `OPTIONS` request that needed no credentials (`run_on_preflight`).

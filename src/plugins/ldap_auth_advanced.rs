@@ -61,8 +61,9 @@ use std::sync::Arc;
 
 use schema::check::Condition;
 use schema::types::Host;
-use schema::{Check, Record, Violations};
+use schema::{Check, Record, Violations, json};
 use serde::Deserialize;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::kit::durations::not_negative;
@@ -80,6 +81,8 @@ pub struct LdapAuthAdvanced {
     login: LdapLogin,
     search: UserSearch,
     groups: GroupNames,
+    /// The same for plugins that find the same groups for a user.
+    group_source: u64,
     /// One of these lists of groups is required.
     groups_required: Vec<Vec<String>>,
     /// `None` if there are no consumers.
@@ -185,6 +188,14 @@ impl Plugin for LdapAuthAdvanced {
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        let source = json!([
+            &*config.ldap_host,
+            config.base_dn,
+            config.attribute,
+            config.group_base_dn,
+            config.group_name_attribute,
+            config.group_member_attribute,
+        ]);
         let options = LdapLoginOptions {
             server: DirectoryOptions {
                 host: config.ldap_host.to_string(),
@@ -201,6 +212,7 @@ impl Plugin for LdapAuthAdvanced {
         };
         let required = config.groups_required.unwrap_or_default();
         Ok(Self {
+            group_source: xxh3_64(source.to_string().as_bytes()),
             login: LdapLogin::new(options, env.services.network.clone()),
             groups: GroupNames {
                 base: config
@@ -231,13 +243,15 @@ impl Plugin for LdapAuthAdvanced {
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let anonymous = self.anonymous.as_deref();
         let locations = &self.login.credential_locations;
-        if auth::already_authenticated(x, anonymous, locations) {
-            // a session can come from a route that allows other groups
+        // a session can come from a route that allows other groups, or finds them elsewhere
+        let known = x.authenticated.group_source;
+        let known = known.filter(|_| !self.groups_required.is_empty());
+        if known.is_some_and(|source| source != self.group_source) {
+            x.authenticated.group_source = None;
+            x.authenticated.external_groups = None;
+        } else if auth::already_authenticated(x, anonymous, locations) {
             let groups = x.authenticated.external_groups.as_deref();
-            return match x.authenticated.is_ldap_user {
-                true => self.check_groups(groups.unwrap_or_default()),
-                false => Ok(()),
-            };
+            return known.map_or(Ok(()), |_| self.check_groups(groups.unwrap_or_default()));
         }
         let services = &self.services;
         let verified = self
@@ -256,7 +270,7 @@ impl Plugin for LdapAuthAdvanced {
         let outcome = verified.and_then(|user| self.client(x, &user));
         let is_user = outcome.is_ok();
         auth::finish_authentication(x, &self.services, anonymous, locations, outcome)?;
-        x.authenticated.is_ldap_user = is_user;
+        x.authenticated.group_source = is_user.then_some(self.group_source);
         if is_user && !groups.is_empty() {
             auth::set_external_groups(x, groups);
         }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::Cluster;
+use super::{Cluster, publish};
 use crate::plugins::acme::{AcmeServer, certificate, wait_for_certificate};
 use crate::plugins::oauth2::{add_oauth2, post, status};
 use crate::support::{Upstream, wait_for};
@@ -43,6 +43,37 @@ fn tokens_are_valid_on_all_nodes_and_codes_only_once() {
         statuses.sort_unstable();
         assert_eq!(statuses, [200, 400]);
     }
+}
+
+#[test]
+fn a_session_that_two_nodes_renew_is_no_conflict() {
+    let upstream = Upstream::start("ok");
+    let cluster = Cluster::start(2);
+    let (nodes, admin) = (&cluster.nodes, &cluster.nodes[0].admin);
+    publish(&nodes[0], "s", &upstream);
+    admin.add("/consumers", json!({"username": "anna"}));
+    admin.add("/consumers/anna/key-auth", json!({"key": "k"}));
+    nodes[0].add_plugin("key-auth", json!({"anonymous": "anna"}));
+    let config = json!({"storage": "kong", "remember": true, "stale_ttl": 1});
+    nodes[0].add_plugin("session", config);
+    let response = nodes[0].proxy.get("/s?apikey=k");
+    let remember = response.header_values("Set-Cookie")[1].split(';').next();
+    let cookie = [("Cookie", remember.expect("a cookie"))];
+    wait_for("it is renewed, and the cookie has expired", || {
+        std::thread::scope(|scope| {
+            let requests = [0, 1]
+                .map(|at| scope.spawn(move || nodes[at].proxy.send("GET", "/s", &cookie, "")));
+            let responses = requests.map(|request| request.join().expect("a response"));
+            responses
+                .iter()
+                .all(|each| each.header("Set-Cookie").is_none())
+        })
+    });
+    cluster.meet();
+    assert_eq!(
+        admin.get("/cluster/conflicts").expect(200)["data"],
+        json!([])
+    );
 }
 
 #[test]

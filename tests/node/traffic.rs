@@ -96,6 +96,10 @@ fn an_alert_blames_neither_later_changes_nor_other_routes() {
     node.admin.patch("/services/pay", timeout).expect(200);
     let hosts = json!({"hosts": ["other.test"]});
     node.admin.patch("/routes/other", hosts).expect(200);
+    for number in 0..150 {
+        let consumer = json!({"username": format!("synced-{number}")});
+        node.admin.add("/consumers", consumer);
+    }
     let fail = || assert_eq!(node.proxy.get("/slow").status, 504);
     // too few for an alert
     (0..6).for_each(|_| fail());

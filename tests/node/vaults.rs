@@ -1,6 +1,7 @@
 //! Secrets of vaults on other servers, which respond like the real ones.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use serde_json::{Value, json};
@@ -113,13 +114,38 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
     wait_for("the alert says that the node has no value", || {
         let alerts = node.admin.get("/alerts").expect(200);
         let alert = &alerts["data"][0];
-        alert["message"] == "my-vault doesn't return team/gateway" && alert["severity"] == "failing"
+        alert["message"] == "my-vault doesn't return the secret team/gateway"
+            && alert["severity"] == "failing"
     });
     set(&content, json!({"header": "X-Secret:three"}));
     wait_for("the plugin has its secret", || {
         node.proxy.get("/").status == 200
     });
     assert_eq!(last(&upstream).as_deref(), Some("three"));
+}
+
+#[test]
+fn a_certificate_in_a_vault_is_an_alert_when_it_expires() {
+    let key = KeyPair::generate().expect("a key");
+    let mut fields = rcgen::CertificateParams::new(["v.test".to_owned()]).expect("a name");
+    fields.not_after = time::OffsetDateTime::now_utc() + Duration::from_secs(300_000);
+    let certificate = fields.self_signed(&key).expect("a certificate");
+    let secret = json!({"cert": certificate.pem(), "key": key.serialize_pem()});
+    let vault = hashicorp(&VaultContent::new(Mutex::new(secret)));
+    let node = Node::start(&[]);
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
+        "mount": "kv", "token": "t1"});
+    let entity = json!({"name": "hcv", "prefix": "tls", "config": config});
+    node.admin.add("/vaults", entity);
+    let entity = json!({"cert": "{vault://tls/team/gateway/cert}",
+        "key": "{vault://tls/team/gateway/key}", "snis": ["v.test"]});
+    node.admin.add("/certificates", entity);
+    let listed = node.admin.get("/certificates?details=1").expect(200);
+    assert_eq!(listed["data"][0]["details"]["names"], json!(["v.test"]));
+    wait_for("it is an alert", || {
+        let alerts = node.admin.get("/alerts").expect(200);
+        alerts["data"][0]["message"] == "the certificate of v.test expires in 3 days"
+    });
 }
 
 /// The APIs of AWS, Google Cloud and Azure.

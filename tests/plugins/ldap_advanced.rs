@@ -170,6 +170,12 @@ fn a_session_does_not_replace_the_required_groups() {
     let admins = json!({"anonymous": "guest", "groups_required": ["admins"]});
     let plugin = json!({"name": "ldap-auth-advanced", "config": config(&server, admins)});
     node.admin.add("/routes/admin/plugins", plugin);
+    let route = json!({"name": "other", "paths": ["/other"]});
+    node.admin.add("/services/s/routes", route);
+    let others = json!({"anonymous": "guest", "groups_required": ["admins"],
+        "group_base_dn": "ou=others,dc=test"});
+    let plugin = json!({"name": "ldap-auth-advanced", "config": config(&server, others)});
+    node.admin.add("/routes/other/plugins", plugin);
     // anna:secret and bob:secret
     for (login, expected) in [
         ("ldap YW5uYTpzZWNyZXQ=", 200),
@@ -180,6 +186,10 @@ fn a_session_does_not_replace_the_required_groups() {
         let cookie = [("Cookie", cookie.split(';').next().expect("a value"))];
         let response = node.proxy.send("GET", "/admin", &cookie, "");
         assert_eq!(response.status, expected, "{login}");
+        node.proxy.send("GET", "/other", &cookie, "");
+        let request = upstream.requests().pop().expect("a request");
+        assert_eq!(request.header("X-Consumer-Username"), Some("guest"));
+        assert_eq!(request.header("X-Authenticated-Groups"), None);
     }
 }
 

@@ -132,7 +132,7 @@ impl Driver {
         let mut engine = Engine::new(config.engine.clone(), stored);
         let conflict_log = ConflictLogWriter::new(storage.clone(), &conflicts);
         let quota_log = QuotaWriter::new(storage.clone(), leases.clone());
-        engine.restore_conflicts(conflicts);
+        engine.restore_conflicts(conflicts.ignoring(config.without_conflicts.clone()));
         let (gossip_sender, gossip_receiver) = membership::channel();
         let own = Member {
             name: config.engine.name.clone(),

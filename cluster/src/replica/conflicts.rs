@@ -71,6 +71,7 @@ pub struct Conflicts {
     /// Number of the newest entry, even if it was dropped.
     last: u64,
     total: u64,
+    ignored: Vec<&'static str>,
 }
 
 impl Conflicts {
@@ -83,7 +84,15 @@ impl Conflicts {
         log
     }
 
+    /// Leaves out records of these kinds from now on.
+    pub fn ignoring(self, ignored: Vec<&'static str>) -> Self {
+        Self { ignored, ..self }
+    }
+
     pub(super) fn add(&mut self, record: Record, reason: ConflictReason) {
+        if self.ignored.contains(&&*record.key.kind) {
+            return;
+        }
         let mut recent = self
             .entries
             .iter()

@@ -35,7 +35,7 @@
     ["deck", "decK", (change) => change.tool === "deck", "&tool=deck"],
     [
       "problems",
-      "Before a problem",
+      "Before a current problem",
       (change) => !!causedBy([change.id, change.group ?? change.id]),
     ],
     ["reverts", "Reverts", (change) => !!change.reverts],

@@ -175,6 +175,9 @@
       <Delete path="/{kind.path}/{row.id}" one={kind.one} {row} done={() => go(back)} />
     </div>
   </div>
+  {#if problem?.rule === "vault"}
+    <p class="note gap-x {problem.is}" role="status">{problem.message}: {problem.detail}</p>
+  {/if}
   {#if hasTabs}<EntityTabs path={kind.path} {row} />{/if}
   {#if isEdited}
     {#await import("../forms") then { Editor }}

@@ -11,7 +11,7 @@
   import Icon from "../parts/Icon.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
-  import { needs, restriction } from "../roles";
+  import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
   import { adminUrl, node, proxyUrl, saySaved } from "../state.svelte";
 
@@ -39,7 +39,7 @@
     Consumer: {
       question: 3,
       message: "A consumer has this name",
-      hint: "Choose another one. Existing consumers can call the service with their credentials.",
+      hint: "Choose another one. You can give existing consumers access afterwards.",
     },
   };
 
@@ -143,7 +143,7 @@
         list.push({ path: `${consumer}/acls`, body: { group }, kind: "Group", text });
       }
     }
-    return list;
+    return list.map((each) => ({ ...each, body: { ...each.body, ...ownFields() } as Row }));
   });
   const body = $derived({
     requests: requests.map(({ path, body }) => ({ method: "POST", path, body })),
@@ -254,7 +254,12 @@
       const list = plugin === "key-auth" ? "keyauth_credentials" : "basicauth_credentials";
       const credential = requests.find((each) => each.kind === "Credential")!.body;
       file.consumers = [
-        { username: client, [list]: [credential], ...(group && { acls: [{ group }] }) },
+        {
+          username: client,
+          ...ownFields(),
+          [list]: [credential],
+          ...(group && { acls: [{ group }] }),
+        },
       ];
     }
     return yaml(file);
@@ -342,6 +347,10 @@
         {#if taken}
           <span class="warn">
             <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}
+          </span> ·
+        {:else if !isPattern && /[*{},]/.test(path)}
+          <span class="warn">
+            <Status is="warn" label="Note" /> This is one literal prefix; patterns start with ~
           </span> ·
         {:else if isFree && obstacle?.question !== 2}
           <span class="ok"><Icon name="check" /> Available</span> ·

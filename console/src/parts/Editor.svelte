@@ -9,6 +9,7 @@
   import { kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { pending } from "../pending.svelte";
   import { lookUp } from "../references";
+  import { ownFields } from "../roles";
   import { protect, release } from "../router.svelte";
   import {
     availablePlugins,
@@ -172,7 +173,7 @@
         !(parent && field.reference && kindOf(field.reference)?.path === parent.path),
     );
     before = complete(fields, row);
-    doc = complete(fields, { ...row, ...preset });
+    doc = complete(fields, { ...row, ...(isNew && ownFields()), ...preset });
     opened = yaml(compact(fields, $state.snapshot(doc)));
     id = row.id;
     if (location.hash.startsWith(EDIT)) readLink();

@@ -1,10 +1,10 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { elapsed, number, seconds } from "../format";
+  import { capitalized, elapsed, number, seconds } from "../format";
   import { causedBy } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
-  import { ends, loadTraffic, markOf, rates, type Points } from "../traffic";
+  import { ends, loadTraffic, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
   import Status from "./Status.svelte";
@@ -23,18 +23,17 @@
   /** How many steps before and after the change are compared. Timeouts take a while. */
   const [EARLIER, LATER] = [3, 12];
 
-  let drawing = $state.raw<Drawing | null>(null);
-  /** Failures per second; `null` if no whole step is known. */
-  let before: number | null = $state(null);
-  let after: number | null = $state(null);
-  /** In the step with the change, which has requests of both sides. */
-  let during = $state(0);
-  const trend = $derived.by(() => {
-    if (before === null || after === null) return "";
-    if (after > 2 * before + NOISE) return "rose";
-    if (before > 2 * after + NOISE) return "fell";
-    return during > 2 * before + NOISE ? "peak" : "same";
-  });
+  /** How the requests per second with an outcome have changed. */
+  interface Effect {
+    measure: "failed" | "rejected";
+    /** Empty if no whole step after the change is known. */
+    trend: "rose" | "fell" | "peak" | "same" | "";
+    before: number;
+    after: number;
+    drawing: Drawing;
+  }
+
+  let effect = $state.raw<Effect | null>(null);
 
   const at = $derived(seconds(change.at));
   const problem = $derived(causedBy([change.id, change.group]));
@@ -56,6 +55,24 @@
     return known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null;
   }
 
+  function compared(measure: Effect["measure"], traffic: Traffic, time: number): Effect {
+    const points = rates(traffic, traffic.data[0]?.points[measure]);
+    const times = ends(traffic, points.length);
+    // the step with the change has requests of both sides
+    const own = times.findIndex((end) => end > time);
+    const before = mean(points.slice(0, own).slice(-EARLIER)) ?? 0;
+    const after = own < 0 ? null : mean(points.slice(own + 1, own + 1 + LATER));
+    const isMore = (one: number, other: number) => one > 2 * other + NOISE;
+    let trend: Effect["trend"] = isMore(points[own] ?? 0, before) ? "peak" : "same";
+    if (after === null) trend = "";
+    else if (isMore(after, before)) trend = "rose";
+    else if (isMore(before, after)) trend = "fell";
+    const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
+    const lines = [{ label: capitalized(measure), values: points, color }];
+    const drawing: Drawing = { times, lines, unit: "/s", height: 110, parts: 1, hasTimes: true };
+    return { measure, trend, before, after: after ?? 0, drawing };
+  }
+
   keepFresh(async () => {
     const [of, id] = subject;
     const time = at;
@@ -63,7 +80,7 @@
     // older requests are only known by the hour
     const around = now - time < HOUR ? HOUR / 4 : now - time < DAY ? 1.5 * HOUR : DAY / 2;
     if (now - time > WEEK - around) {
-      drawing = null;
+      effect = null;
       return;
     }
     const range = {
@@ -72,27 +89,19 @@
       until: Math.min(now, time + around),
       isLive: false,
     };
-    const options: Record<string, string> = { measure: "failed", ...(id && { id }) };
-    const traffic = await loadTraffic(of, options, range);
-    const points = rates(traffic, traffic.data[0]?.points.failed);
-    const times = ends(traffic, points.length);
-    const own = times.findIndex((end) => end > time);
-    before = own < 0 ? null : (mean(points.slice(0, own).slice(-EARLIER)) ?? 0);
-    after = own < 0 ? null : mean(points.slice(own + 1, own + 1 + LATER));
-    during = points[own] ?? 0;
-    const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
-    drawing = {
-      times,
-      lines: [{ label: "Failed", values: points, color }],
-      unit: "/s",
-      height: 110,
-      parts: 1,
-      hasTimes: true,
-    };
+    const effects = await Promise.all(
+      (["failed", "rejected"] as const).map(async (measure) => {
+        const traffic = await loadTraffic(of, { measure, ...(id && { id }) }, range);
+        return compared(measure, traffic, time);
+      }),
+    );
+    const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
+    effect = having("rose") ?? having("fell") ?? effects[0];
   }, 15);
 </script>
 
-{#if drawing && drawing.times.length > 2}
+{#if effect && effect.drawing.times.length > 2}
+  {const { measure, trend, before, after, drawing } = $derived(effect)}
   <section class="region">
     <div class="head"><h2>Impact</h2></div>
     <p>
@@ -103,14 +112,15 @@
         {elapsed(problem.since - at)} later.
       {/if}
       {#if trend === "rose" || trend === "fell"}
-        Failures {trend} from {number(before ?? 0)}/s to {number(after ?? 0)}/s.
+        {measure === "failed" ? "Failures" : "Rejections"}
+        {trend} from {number(before)}/s to {number(after)}/s.
       {:else if trend === "peak"}More requests failed for a short time around this change.
       {:else if !problem}
         {trend ? "No more requests failed than just before." : "It is too early to tell."}
       {/if}
     </p>
     <div class="marked">
-      <Chart label="Failed requests before and after the change" {drawing} />
+      <Chart label="{capitalized(measure)} requests before and after the change" {drawing} />
       <Marks
         marks={[{ ...markOf(change), text: "Changed" }]}
         from={drawing.times[0]}

@@ -21,6 +21,8 @@
   /** How long before the problem the chart begins, in seconds. */
   const LEAD = 600;
   const MAX_EDITS = 4;
+  /** After how many seconds without failures a revert seems to have helped. */
+  const QUIET = 5;
   const MEASURES: Record<string, string> = { failures: "failed", rejections: "rejected" };
 
   const change = $derived(problem.change);
@@ -33,12 +35,16 @@
 
   /** Why most of the recent requests have failed or were rejected. */
   let reason = $state("");
+  /** For how many seconds there has been no such request. */
+  let quiet = $state(0);
   keepFresh(async () => {
     if (!measure) return;
     const found = await get(`/requests?route=${problem.entity}&outcome=${measure}&size=20`);
     const alike = [...Map.groupBy(found.data as Row[], (request) => request.reason).values()];
     reason = alike.sort((a, b) => b.length - a.length)[0]?.[0].reason ?? "";
-  }, 15);
+    const [last] = found.data;
+    quiet = last ? clock.now - seconds(last.at) - last.latency.total / 1000 : 0;
+  }, 5);
 
   const earlier = $derived(change ? problem.since - seconds(change.at) : 0);
   let drawing = $state.raw<Drawing | null>(null);
@@ -141,9 +147,9 @@
         {:else}<p class="m">{summary(change)}</p>{/if}
         {#if reverted}
           <p class="dim">
-            {#if now === 0}
-              No requests {measure === "failed" ? "failed" : "were rejected"} in the last seconds.
-              This goes away if it stays that way.
+            {#if quiet >= QUIET}
+              No request has {measure === "failed" ? "failed" : "been rejected"} for
+              {elapsed(quiet)}. This goes away if it stays that way.
             {:else}This stays here until requests no longer fail.{/if}
           </p>
         {/if}
@@ -155,6 +161,8 @@
             {:else}<Revert id={other.id} summary={summary(other)} />{/if}
           </div>
         {/each}
+      {:else if problem.isChangeHidden}
+        <p>Something that your role doesn't include was changed just before. Ask an admin.</p>
       {/if}
     </div>
     {#if drawing}

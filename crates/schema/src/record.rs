@@ -236,6 +236,11 @@ pub struct Transform {
 pub type TypedRow = std::sync::Arc<dyn std::any::Any + Send + Sync>;
 
 impl EntitySchema {
+    /// Whether people manage the rows, unlike sessions and tokens.
+    pub fn is_configuration(&self) -> bool {
+        self.exported && !self.issued
+    }
+
     pub fn new<T: serde::de::DeserializeOwned + Send + Sync + 'static>(
         record: &'static RecordSchema,
     ) -> Self {

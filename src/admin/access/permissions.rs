@@ -229,6 +229,20 @@ impl AdminPermissions {
         self.entities.is_empty()
     }
 
+    /// A tag with which the user may create entities, if they need one.
+    pub fn own_tag(&self) -> Option<&str> {
+        let create = AdminAction::Create.as_str();
+        let mut rules = self.entities.iter();
+        rules.find_map(|rule| match &rule.rows {
+            EntityRuleTarget::Tag(tag)
+                if !rule.negative && rule.actions.iter().any(|action| action == create) =>
+            {
+                Some(tag.as_str())
+            }
+            _ => None,
+        })
+    }
+
     /// The entities that the user can't see.
     pub fn hidden(&self) -> HashSet<&'static str> {
         let hidden = ENTITIES.iter().filter(|entity| !self.sees(entity));

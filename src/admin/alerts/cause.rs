@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use actix_web::rt::task::spawn_blocking;
-use schema::EntityType;
+use schema::{EntitySchema, EntityType};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -15,9 +15,12 @@ use crate::model::{PluginRow, Route, Service, Target, Upstream};
 
 /// How long before a problem a change can be, in milliseconds.
 pub const MAX_DISTANCE: u64 = 120_000;
-/// How many changes are considered: the last ones, and the first rows of each.
-const MAX_CHANGES: usize = 100;
-const MAX_ROWS: usize = 500;
+/// How many changes are considered: the last ones, and the first rows of each. decK makes a change
+/// for each entity.
+const MAX_CHANGES: usize = 5_000;
+const MAX_ROWS: usize = 5_000;
+/// Maximum number of rows of all these changes.
+const MAX_TOTAL: usize = 20_000;
 /// Fields without an effect on requests.
 const LABELS: [&str; 5] = [
     "tags",
@@ -31,8 +34,34 @@ const LABELS: [&str; 5] = [
 pub struct EarlierChange {
     change: PastChange,
     rows: Vec<ChangedRow>,
-    /// The plugins that have secrets in its vaults, with the vault's ID.
-    dependents: Vec<(Uuid, Arc<Row>)>,
+    /// For each row that affects requests, its index and which ones.
+    effects: Vec<(usize, RowEffect)>,
+}
+
+/// What a version of a row applies to.
+struct RowEffect {
+    id: Uuid,
+    is_global: bool,
+    /// The name of an upstream.
+    upstream: Option<String>,
+    /// What a plugin or target belongs to.
+    owners: Vec<(&'static str, Uuid)>,
+}
+
+impl RowEffect {
+    fn of(row: &Row) -> Self {
+        let is = |entity: &EntitySchema| row.schema.name == entity.name;
+        let owners = match is(PluginRow::entity()) || is(Target::entity()) {
+            true => row.parents(),
+            false => Vec::new(),
+        };
+        Self {
+            id: row.id,
+            is_global: is(PluginRow::entity()) && owners.is_empty(),
+            upstream: is(Upstream::entity()).then(|| row.name()).flatten(),
+            owners,
+        }
+    }
 }
 
 /// The changes in a period, newest first. Times are in milliseconds since the Unix epoch.
@@ -48,6 +77,18 @@ pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<Earli
         }
         Err(_) => Vec::new(),
     }
+}
+
+/// The last change of an entity before a problem with it that begins now.
+pub async fn last_change_of(context: &AdminContext, catalog: &Catalog, id: &str) -> Option<Value> {
+    let id: Uuid = id.parse().ok()?;
+    let from = row::now().saturating_sub(MAX_DISTANCE);
+    let changes = changes(context, from, u64::MAX).await;
+    changes.iter().find_map(|change| {
+        let mut rows = change.rows.iter();
+        let row = rows.find(|row| row.id == id && row.before.is_some() && affects_requests(row))?;
+        Some(change.shown(row, catalog, &context.schemas))
+    })
 }
 
 /// Whether a problem that begins now can have a change before it.
@@ -72,9 +113,13 @@ fn read(
         until,
         ..HistoryFilter::default()
     };
-    let mut changes = Vec::new();
+    let (mut changes, mut total) = (Vec::new(), 0);
     for change in history.page(&filter, None, MAX_CHANGES)?.changes {
+        if total >= MAX_TOTAL {
+            break;
+        }
         let rows = history.rows(&change, MAX_ROWS)?;
+        total += rows.len();
         changes.push(EarlierChange::new(change, rows, catalog));
     }
     Ok(changes)
@@ -82,18 +127,16 @@ fn read(
 
 impl EarlierChange {
     fn new(change: PastChange, rows: Vec<ChangedRow>, catalog: &Catalog) -> Self {
-        let versions = rows.iter().flat_map(ChangedRow::versions);
-        let mut dependents = Vec::new();
-        for vault in versions.filter(|row| row.schema.name == "vaults") {
-            let start = format!("{{vault://{}/", vault.name().unwrap_or_default());
-            let plugins = catalog.rows(PluginRow::entity().name);
-            let plugins = plugins.filter(|plugin| plugin.text().contains(&start));
-            dependents.extend(plugins.map(|plugin| (vault.id, Arc::clone(plugin))));
+        let mut effects = Vec::new();
+        for (at, row) in rows.iter().enumerate() {
+            let versions = row.versions().filter(|_| affects_requests(row));
+            let affected = versions.flat_map(|version| with_dependents(version, catalog));
+            effects.extend(affected.map(|row| (at, RowEffect::of(row))));
         }
         Self {
             change,
             rows,
-            dependents,
+            effects,
         }
     }
 
@@ -109,12 +152,13 @@ impl EarlierChange {
         catalog: &Catalog,
         schemas: &Schemas,
     ) -> Option<Value> {
-        let mut rows = self.rows.iter();
-        let row = rows.find(|row| {
-            let dependents = self.dependents.iter().filter(|(id, _)| *id == row.id);
-            let mut affected = row.versions().chain(dependents.map(|(_, plugin)| plugin));
-            affected.any(|row| scope.contains(row)) && affects_requests(row)
-        })?;
+        let mut effects = self.effects.iter();
+        let (at, _) = effects.find(|(_, effect)| scope.is_affected_by(effect))?;
+        Some(self.shown(&self.rows[*at], catalog, schemas))
+    }
+
+    /// The change, described by one of its rows.
+    fn shown(&self, row: &ChangedRow, catalog: &Catalog, schemas: &Schemas) -> Value {
         let mut change = shown::change(|_| true, &self.change);
         if let Some(change) = change.as_object_mut() {
             change.remove("entities");
@@ -122,8 +166,19 @@ impl EarlierChange {
         let entity = shown::row(row, schemas, false);
         change["summary"] = summary::of(std::slice::from_ref(row), 1, catalog, schemas).into();
         change["entity"] = json!({"kind": row.entity.path(), "id": row.id, "name": entity["name"]});
-        Some(change)
+        change
     }
+}
+
+/// A row, and for a vault the plugins that have secrets in it.
+fn with_dependents<'a>(row: &'a Row, catalog: &'a Catalog) -> Vec<&'a Row> {
+    let mut rows = vec![row];
+    if row.schema.name == "vaults" {
+        let start = format!("{{vault://{}/", row.name().unwrap_or_default());
+        let plugins = catalog.rows(PluginRow::entity().name).map(Arc::as_ref);
+        rows.extend(plugins.filter(|plugin| plugin.text().contains(&start)));
+    }
+    rows
 }
 
 /// Whether more has changed than what describes an entity to people.
@@ -185,28 +240,21 @@ impl RouteScope {
         self
     }
 
-    fn contains(&self, row: &Row) -> bool {
-        let parents = row.parents();
-        let is_global = row.schema.name == PluginRow::entity().name && parents.is_empty();
+    fn is_affected_by(&self, row: &RowEffect) -> bool {
         // deleted upstreams aren't in the catalog
-        let is_upstream = row.schema.name == Upstream::entity().name
-            && self.host.is_some()
-            && row.object().get("name").and_then(Value::as_str) == self.host.as_deref();
+        let is_upstream = row.upstream.is_some() && row.upstream == self.host;
+        let is_own = |id| self.ids.contains(id);
         // other routes of the service have no effect, nor have their plugins
-        let is_part = [PluginRow::entity().name, Target::entity().name].contains(&row.schema.name)
-            && parents.iter().any(|(_, id)| self.ids.contains(id))
-            && !parents
-                .iter()
-                .any(|(entity, id)| *entity == Route::entity().name && !self.ids.contains(id));
-        is_global || is_upstream || is_part || self.ids.contains(&row.id)
+        let is_part = row.owners.iter().any(|(_, id)| is_own(id))
+            && (row.owners.iter())
+                .all(|(entity, id)| *entity != Route::entity().name || is_own(id));
+        row.is_global || is_upstream || is_part || is_own(&row.id)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-
-    use schema::EntitySchema;
 
     use super::*;
 

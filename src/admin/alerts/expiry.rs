@@ -13,6 +13,7 @@ use crate::admin::all_nodes;
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::admin::usage::{self, UsageQuery};
+use crate::catalog::vault::{Vaults, process_variable};
 use crate::catalog::{Catalog, Row, row};
 use crate::model::{Certificate, Consumer, Sni, pem};
 use crate::services::usage::hour;
@@ -52,6 +53,7 @@ impl ExpiryCache {
             [Certificate::entity(), Sni::entity()]
                 .iter()
                 .all(|entity| before.same_rows(&catalog, entity.name))
+                && before.same_vaults(&catalog)
         });
         if !is_same {
             let source = Arc::clone(&catalog);
@@ -96,10 +98,12 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
 /// Certificates with SNIs, and those that services and upstreams use.
 fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
     let entity = Certificate::entity();
+    let vaults = Vaults::of(catalog, &process_variable);
     let mut found = Vec::new();
     for row in catalog.rows(entity.name) {
         let users: Vec<&Arc<Row>> = catalog.referring_to(entity, row.id).collect();
-        let (Some(first), Some(end)) = (users.first(), pem::first_expiry(&row.object())) else {
+        let end = pem::first_expiry(&row.object(), |text| vaults.value_of(text));
+        let (Some(first), Some(end)) = (users.first(), end) else {
             continue;
         };
         let mut entity = AlertEntity::of(row);

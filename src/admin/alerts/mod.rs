@@ -344,7 +344,12 @@ async fn evaluate(
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
-    alerts.extend(nodes::vaults(&catalog, &all.responses, known));
+    for mut alert in nodes::vaults(&catalog, &all.responses, known) {
+        if known.find(&alert.id).is_none() {
+            alert.change = cause::last_change_of(context, &catalog, &alert.entity.id).await;
+        }
+        alerts.push(alert);
+    }
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     alerts.extend(memory.unreachable.alerts(context, known).await);
     alerts.extend(nodes::conflicts(context, known).await);
@@ -394,14 +399,17 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     shown["since"] = times::format(alert.since).into();
     let user = call.user.as_ref();
     let reads_history = user.is_none_or(|user| user.may_get(&["changes"]));
-    let changes = alert.change.iter().chain(&alert.other_changes);
-    let mut readable = changes.filter(|change| {
+    let is_readable = |change: &&Value| {
         let mut entities = entities::ENTITIES.iter();
         let entity = entities.find(|entity| change["entity"]["kind"] == entity.path());
         reads_history && entity.is_some_and(|entity| call.may_read(entity.name))
-    });
-    shown["change"] = readable.next().cloned().unwrap_or_default();
-    shown["other_changes"] = readable.cloned().collect();
+    };
+    // an earlier change must not look like the cause
+    let change = alert.change.as_ref().filter(is_readable);
+    shown["change_hidden"] = (alert.change.is_some() && change.is_none()).into();
+    shown["change"] = change.cloned().unwrap_or_default();
+    let others = alert.other_changes.iter().filter(is_readable);
+    shown["other_changes"] = others.cloned().collect();
     shown
 }
 

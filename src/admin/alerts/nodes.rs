@@ -126,11 +126,16 @@ pub fn vaults(
         let without: BTreeSet<&str> = without.map(|(node, _)| *node).collect();
         let (_, first) = seen.iter().min_by_key(|(_, secret)| &secret.resource)?;
         alert.message = match secrets.len() - 1 {
-            0 => format!("{prefix} doesn't return {}", first.resource),
-            more => format!("{prefix} doesn't return {} and {more} more", first.resource),
+            0 => format!("{prefix} doesn't return the secret {}", first.resource),
+            more => format!(
+                "{prefix} doesn't return the secret {} and {more} more",
+                first.resource
+            ),
         };
         let effect = match Vec::from_iter(without.iter().copied()).join(", ") {
-            nodes if nodes.is_empty() => "nodes use their last value until they restart".to_owned(),
+            nodes if nodes.is_empty() => {
+                "nodes use their last value until resurrect_ttl ends or they restart".to_owned()
+            }
             nodes => {
                 alert.severity = AlertSeverity::Failing;
                 format!("plugins that need it can't be used on {nodes}")

@@ -1,5 +1,6 @@
 //! What each node knows about current problems.
 
+use std::cmp::max_by_key;
 use std::collections::BTreeMap;
 
 use prometheus::core::Collector;
@@ -19,6 +20,8 @@ use crate::services::traffic::{self, TrafficKey};
 
 /// How much recent traffic failures and rejections are judged by, in seconds.
 pub const WINDOW: u64 = 120;
+/// How many earlier requests are needed to know how many rejections are usual.
+pub const MIN_USUAL: u64 = 100;
 /// The end of the window, in which a problem must still exist.
 const END: u64 = 30;
 
@@ -96,10 +99,13 @@ impl NodeQuery for ReportQuery {
 
 fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {
     let now = traffic::now();
-    let (short, long) = (&RESOLUTIONS[0], &RESOLUTIONS[2]);
+    let short = &RESOLUTIONS[0];
     let last = (now / short.step) as u32;
     // the current problem isn't usual yet
-    let end = (now.saturating_sub(WINDOW) / long.step).saturating_sub(1) as u32;
+    let end = |at: usize| {
+        let step = now.saturating_sub(WINDOW) / RESOLUTIONS[at].step;
+        step.saturating_sub(1) as u32
+    };
     let mut routes = Vec::new();
     context.services.traffic.visit(None, |key, series| {
         let TrafficKey::Route(id) = key else { return };
@@ -108,7 +114,13 @@ fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {
             let traffic = RouteTraffic {
                 recent,
                 latest: series.totals(0, last.saturating_sub((END / short.step) as u32), last),
-                usual: series.totals(2, 0, end),
+                usual: match series.totals(2, 0, end(2)) {
+                    // a new route has no whole step of 5 minutes yet
+                    day if day.requests < MIN_USUAL => {
+                        max_by_key(day, series.totals(1, 0, end(1)), |totals| totals.requests)
+                    }
+                    day => day,
+                },
             };
             routes.push((*id, traffic));
         }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::cause::{self, RouteScope};
 use super::onset::{self, Onset};
 use super::pause::{self, Pause};
-use super::report::{NodeReport, RouteTraffic};
+use super::report::{MIN_USUAL, NodeReport, RouteTraffic};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, MAX_ALERTS, alert_id};
 use crate::admin::all_nodes::NodeLabel;
 use crate::admin::context::AdminContext;
@@ -28,10 +28,10 @@ const MIN_REQUESTS: u64 = 10;
 const MIN_FAILED: u64 = 3;
 /// Fewer rejections are often a coincidence.
 const MIN_REJECTED: u64 = 50;
-/// How many earlier requests are needed to know how many rejections are usual.
-const MIN_USUAL: u64 = 100;
 /// How many periods are looked at for the extent of problems.
 const MAX_QUERIES: usize = 16;
+/// How many of the last changes that affect a route are considered.
+const MAX_CANDIDATES: usize = 100;
 /// How many changes an alert names besides the last one.
 const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
@@ -203,7 +203,7 @@ async fn find_starts(
             let shown = change.affecting(&scope, catalog, &context.schemas)?;
             Some((change.at(), shown))
         });
-        let affecting: Vec<_> = affecting.collect();
+        let affecting: Vec<_> = affecting.take(MAX_CANDIDATES).collect();
         let changed: Vec<u64> = affecting.iter().map(|(at, _)| *at).collect();
         let onset = onset_after(route, &changed);
         pauses.extend(possible_pauses(route, &onset, &changed));

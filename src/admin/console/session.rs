@@ -65,6 +65,7 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
                 body["writable"] = restrictions::writable(&permissions, &catalog);
                 body["hidden"] = restrictions::hidden(&permissions);
                 body["includes_all_rows"] = user.includes_all_rows().into();
+                body["tag"] = permissions.own_tag().into();
                 body["user"] = user.name.as_str().into();
             }
             Err(rejection) if rejection.status == 401 => {}

@@ -20,6 +20,7 @@ use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
 use crate::admin::usage;
 use crate::catalog::Catalog;
+use crate::catalog::vault::{Vaults, process_variable};
 use crate::model::{ConsumerGroupConsumer, Route, Sni, pem};
 use crate::plugin::summary;
 use crate::plugins;
@@ -86,12 +87,12 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
             DetailKind::Plugin => add_summaries(&context, &mut body),
             DetailKind::Upstream => add_health(&context, &mut body),
             DetailKind::Certificate => {
-                add_validity(&mut body);
+                add_validity(&context.catalog.load(), &mut body);
                 if reads_routes {
                     add_routes(&catalog, &mut body);
                 }
             }
-            DetailKind::Authority => add_validity(&mut body),
+            DetailKind::Authority => add_validity(&context.catalog.load(), &mut body),
         }
         body
     });
@@ -198,10 +199,11 @@ fn add_health(context: &AdminContext, body: &mut Value) {
 }
 
 /// Private keys aren't needed for an overview, so they stay here.
-fn add_validity(body: &mut Value) {
+fn add_validity(catalog: &Catalog, body: &mut Value) {
+    let vaults = Vaults::of(catalog, &process_variable);
     for certificate in entities(body) {
         let text = certificate["cert"].as_str().unwrap_or_default();
-        certificate["details"] = pem::summary(text)
+        certificate["details"] = pem::summary(&vaults.value_of(text))
             .map(|summary| json!(summary))
             .unwrap_or_default();
         if let Some(certificate) = certificate.as_object_mut() {
@@ -248,7 +250,7 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).expect("valid");
         let certificate = json!({"cert": made.cert.pem(), "key": "s3cret", "key_alt": "s3cret"});
         let mut list = json!({"data": [certificate, {"cert": "{vault://env/cert}"}]});
-        add_validity(&mut list);
+        add_validity(&Catalog::of([]), &mut list);
         assert!(!list.to_string().contains("s3cret"));
         let [first, second] = [0, 1].map(|at| &list["data"][at]["details"]);
         assert_eq!(first["names"], json!(["shop.test"]));
@@ -260,6 +262,6 @@ mod tests {
         assert_eq!(first["self_signed"], true);
         let fingerprint = first["fingerprint"].as_str().map(str::len);
         assert_eq!(fingerprint, Some(64));
-        assert!(second.is_null(), "the certificate is in a vault");
+        assert!(second.is_null(), "the variable is not set");
     }
 }

@@ -103,7 +103,7 @@ impl ConfiguredNode {
         let schemas = options.left_out.added_to(&self.schemas);
         let mut file = document.load(&self.catalog, &schemas)?;
         let issued = "tokens and sessions, as only plugins create them";
-        file.ignore(|entity| !entity.exported || entity.issued, issued);
+        file.ignore(|entity| !entity.is_configuration(), issued);
         // nobody gains rights by a backup, and nobody is locked out by a file without users
         let users = "users, roles and permissions of the Admin API, which 'troop admin' manages";
         file.ignore(is_access_control, users);

@@ -207,6 +207,18 @@ fn memory_is_limited() {
 }
 
 #[test]
+fn a_returned_function_is_used_also_if_the_first_run_has_failed() {
+    let source = "if not ran then ran = true error('once') end \
+        return function() kong.response.exit(401) end";
+    let guard = code(LuaPhase::Access, source);
+    let statuses = [(); 3].map(|()| {
+        let done = run(guard.run(&mut exchange("GET", "/", &[]), LuaPhase::Access));
+        done.expect_err("a response").status
+    });
+    assert_eq!(statuses, [500, 401, 401]);
+}
+
+#[test]
 fn errors_have_their_line() {
     for (source, expected) in [
         (

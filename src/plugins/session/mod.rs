@@ -31,8 +31,9 @@
 //!
 //! As in Kong, a session replaces the authentication on all routes that accept its cookie, also on
 //! those whose authentication plugin is stricter. Only `groups_required` of `ldap-auth-advanced` is
-//! checked again, for users that this plugin has identified. Protect other routes with `acl`, or
-//! give them a `session` plugin with another `audience`.
+//! checked again, for users that this plugin has identified; if it has looked for their groups
+//! elsewhere, they need their credentials. Protect other routes with `acl`, or give them a
+//! `session` plugin with another `audience`.
 //!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.
@@ -171,7 +172,7 @@ struct SessionIdentity {
     consumer: Uuid,
     credential: String,
     groups: Option<Vec<String>>,
-    is_ldap_user: bool,
+    group_source: Option<u64>,
 }
 
 /// What the access phase found, for the response.
@@ -255,7 +256,7 @@ impl Plugin for Session {
         if let Some(groups) = &identity.groups {
             auth::set_external_groups(x, groups.clone());
         }
-        x.authenticated.is_ldap_user = identity.is_ldap_user;
+        x.authenticated.group_source = identity.group_source;
         if let (Some(names), Some(ticket)) = (&self.config.request_headers, first(&tickets)) {
             let values = self.describe(x, names, ticket);
             set_headers(&mut x.request.headers, values);
@@ -572,7 +573,7 @@ fn identity(x: &Exchange) -> Option<SessionIdentity> {
         consumer: x.authenticated.consumer.as_ref()?.id,
         credential: x.authenticated.credential.as_ref()?.id.clone(),
         groups: x.authenticated.external_groups.clone(),
-        is_ldap_user: x.authenticated.is_ldap_user,
+        group_source: x.authenticated.group_source,
     })
 }
 

@@ -4,6 +4,7 @@ use schema::EntityType;
 use serde_json::{Value, json};
 
 use crate::admin::access::AdminUser;
+use crate::catalog::vault::{Vaults, process_variable};
 use crate::model::{Certificate, Sni, pem};
 use crate::plugin::Exchange;
 use crate::snapshot::Snapshot;
@@ -20,7 +21,8 @@ pub fn handshake(snapshot: &Snapshot, x: &Exchange, user: Option<&AdminUser>) ->
         let id = sni.certificate.id;
         let row = snapshot.catalog.get(Certificate::entity().name, &id);
         let row = row.and_then(|row| row.typed::<Certificate>());
-        let details = row.and_then(|row| pem::summary(&row.cert));
+        let vaults = Vaults::of(&snapshot.catalog, &process_variable);
+        let details = row.and_then(|row| pem::summary(&vaults.value_of(&row.cert)));
         json!({"id": id, "sni": sni.name.to_string(), "details": details})
     });
     let asks = snapshot.certificate_requests().find(name).is_some();
