@@ -21,7 +21,7 @@ use super::authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt};
 use super::catalog::Configuration;
 use crate::catalog::secret::{RemoteSecret, RemoteSecrets};
 use crate::catalog::vault::{VaultError, Vaults, process_variable};
-use crate::catalog::{Catalog, Change, WriteError, Written};
+use crate::catalog::{Catalog, Change, WriteError, Written, row};
 use crate::metrics::Metrics;
 use crate::model::VaultKind;
 use crate::plugin::Services;
@@ -97,6 +97,8 @@ pub struct FailingSecret {
     pub reason: Arc<str>,
     /// Whether an earlier value is in effect.
     pub has_value: bool,
+    /// When the vault last returned it, in milliseconds since the Unix epoch.
+    pub fetched: Option<u64>,
 }
 
 /// Those of this node.
@@ -322,11 +324,15 @@ impl SecretCache {
             if is_due && !entry.is_fetching {
                 due.push(secret);
             }
-            failing.extend(entry.failure.clone().map(|reason| FailingSecret {
-                vault: Arc::clone(&secret.vault),
-                resource: Arc::clone(&secret.resource),
-                reason,
-                has_value: matches!(self.known.load().get(secret), Some(Ok(_))),
+            failing.extend(entry.failure.clone().map(|reason| {
+                FailingSecret {
+                    vault: Arc::clone(&secret.vault),
+                    resource: Arc::clone(&secret.resource),
+                    reason,
+                    has_value: matches!(self.known.load().get(secret), Some(Ok(_))),
+                    fetched: (entry.fetched)
+                        .map(|at| row::now().saturating_sub(at.elapsed().as_millis() as u64)),
+                }
             }));
         }
         FailingSecrets::of(&self.services).set(failing, &self.services.metrics);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::http::Headers;
 use crate::plugin::Exchange;
 use crate::plugin::unusable::PluginProblems;
+use crate::snapshot::certificates::CertificateProblem;
 
 /// Connections and requests of the proxy since the node's start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,6 +100,11 @@ pub trait RunningNode: Send + Sync {
     /// The plugins that this node can't use.
     fn plugin_problems(&self) -> Arc<PluginProblems> {
         Arc::default()
+    }
+
+    /// The certificates that this node can't use.
+    fn certificate_problems(&self) -> Vec<CertificateProblem> {
+        Vec::new()
     }
 
     /// Removes the headers that the proxy removes before plugins run.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::args::ExplainOptions;
 use super::{CommandResult, Program, fail, print_line};
+use crate::catalog::row;
 use crate::cli::connection::NodeConnection;
 
 /// Request methods that can precede the URL.
@@ -194,7 +195,11 @@ fn handshake(tls: &Value) -> Vec<Vec<String>> {
         (Some(false), Some(sni)) => format!("The certificate for {sni}"),
         (Some(false), None) => "A certificate for this host".to_owned(),
     };
-    vec![vec![text]]
+    let end = tls["certificate"]["details"]["not_after"].as_u64();
+    match end.is_some_and(|end| end * 1000 < row::now()) {
+        true => vec![vec![format!("{text}, which has expired")]],
+        false => vec![vec![text]],
+    }
 }
 
 fn section(out: &mut String, title: &str, rows: Vec<Vec<String>>) {

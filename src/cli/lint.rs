@@ -7,7 +7,7 @@ use serde_json::json;
 use super::args::{LintFailure, LintOptions};
 use super::config::all_schemas;
 use super::sync::{ConfiguredNode, StateDocument};
-use super::{CommandResult, Program, print_line, running_settings};
+use super::{CommandResult, Program, print_error, print_line, running_settings};
 use crate::catalog::{Catalog, row};
 use crate::lint::{FindingLevel, LintCoverage, lint};
 use crate::model::EXPRESSIONS;
@@ -81,6 +81,10 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             0 => "No mistakes found.".to_owned(),
             all => format!("Errors: {errors}, warnings: {}", all - errors),
         });
+    }
+    let mut certificates = snapshot.catalog.rows("certificates");
+    if certificates.any(|row| row.text().contains(r#""cert":"{vault://"#)) {
+        print_error("certificates in vaults are not checked; a node reports them in GET /alerts");
     }
     let fails = findings.iter().any(|finding| match options.fail_on {
         LintFailure::Error => finding.level == FindingLevel::Error,

@@ -1,7 +1,6 @@
 //! Certificates that have expired or soon will.
 
 use super::{FindingLevel, Linter};
-use crate::catalog::vault::{Vaults, process_variable};
 use crate::model::pem;
 
 const DAY: i64 = 86_400;
@@ -11,12 +10,12 @@ const SOON: i64 = 30;
 impl Linter<'_> {
     pub(super) fn expiring_certificates(&mut self, now: i64) {
         let catalog = &self.snapshot.catalog;
-        let vaults = Vaults::of(catalog, &process_variable);
         for row in ["certificates", "ca_certificates"]
             .iter()
             .flat_map(|e| catalog.rows(e))
         {
-            let Some(end) = pem::first_expiry(&row.object(), |text| vaults.value_of(text)) else {
+            // only nodes know what is in vaults
+            let Some(end) = pem::first_expiry(&row.object(), str::to_owned) else {
                 continue;
             };
             let days = (end - now).div_euclid(DAY);

@@ -20,6 +20,7 @@ use crate::plugin::unusable::{PluginProblem, PluginProblems};
 use crate::proxy::engine::request_headers;
 use crate::proxy::server::ConnectionCounters;
 use crate::snapshot::Snapshot;
+use crate::snapshot::certificates::CertificateProblem;
 use crate::store::StoreHealth;
 use crate::store::postgres::PostgresHealth;
 
@@ -156,6 +157,10 @@ impl RunningNode for LocalNode {
 
     fn plugin_problems(&self) -> Arc<PluginProblems> {
         Arc::clone(self.snapshot.load().plugin_problems())
+    }
+
+    fn certificate_problems(&self) -> Vec<CertificateProblem> {
+        self.snapshot.load().certificates().problems().to_vec()
     }
 
     fn metrics(&self) -> Option<String> {

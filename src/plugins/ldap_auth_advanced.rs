@@ -190,6 +190,7 @@ impl Plugin for LdapAuthAdvanced {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let source = json!([
             &*config.ldap_host,
+            config.ldap_port,
             config.base_dn,
             config.attribute,
             config.group_base_dn,
@@ -247,8 +248,7 @@ impl Plugin for LdapAuthAdvanced {
         let known = x.authenticated.group_source;
         let known = known.filter(|_| !self.groups_required.is_empty());
         if known.is_some_and(|source| source != self.group_source) {
-            x.authenticated.group_source = None;
-            x.authenticated.external_groups = None;
+            auth::forget_client(x);
         } else if auth::already_authenticated(x, anonymous, locations) {
             let groups = x.authenticated.external_groups.as_deref();
             return known.map_or(Ok(()), |_| self.check_groups(groups.unwrap_or_default()));

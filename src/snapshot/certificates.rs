@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ahash::AHashMap;
 use rustls::SignatureScheme;
 use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
@@ -16,6 +17,17 @@ use crate::model::{Certificate, Sni, pem};
 #[derive(Default)]
 pub struct Certificates {
     by_name: AHashMap<Box<str>, Arc<KeyPairs>>,
+    problems: Vec<CertificateProblem>,
+}
+
+/// Why a node can't use the certificate for a server name.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CertificateProblem {
+    pub id: Uuid,
+    pub sni: String,
+    pub reason: String,
+    /// Whether clients get its last valid version. Otherwise, they get another certificate.
+    pub uses_earlier: bool,
 }
 
 /// A certificate and its key, with an optional alternative that has another key type.
@@ -50,6 +62,10 @@ impl Certificates {
     /// The certificate for a server name in lower case, or `None` for the default certificate.
     pub fn find(&self, name: &str) -> Option<&Arc<KeyPairs>> {
         find_by_server_name(&self.by_name, name)
+    }
+
+    pub fn problems(&self) -> &[CertificateProblem] {
+        &self.problems
     }
 
     /// The SNI that [`Self::find`] uses. Reads all of them.
@@ -88,7 +104,7 @@ pub fn find_by_server_name<'a, T>(names: &'a AHashMap<Box<str>, T>, name: &str) 
 /// Builds [`Certificates`] and reuses what has not changed since the last time.
 #[derive(Default)]
 pub(super) struct CertificatesBuilder {
-    made: AHashMap<Uuid, (Arc<Row>, Option<Arc<KeyPairs>>)>,
+    made: AHashMap<Uuid, LoadedCertificate>,
     /// The last catalog and its result.
     last: Option<(Arc<Catalog>, Arc<Certificates>)>,
 }
@@ -109,21 +125,31 @@ impl CertificatesBuilder {
             .is_some_and(|(last, _)| catalog.same_vaults(last));
         let mut before = std::mem::take(&mut self.made);
         for row in catalog.rows("certificates") {
-            let made = before
-                .remove(&row.id)
-                .filter(|(old, _)| {
-                    Arc::ptr_eq(old, row) && (same_vaults || !row.text().contains("{vault://"))
-                })
-                .unwrap_or_else(|| (Arc::clone(row), key_pairs(row, catalog)));
+            let made = match before.remove(&row.id) {
+                Some(old)
+                    if Arc::ptr_eq(&old.row, row)
+                        && (same_vaults || !row.text().contains("{vault://")) =>
+                {
+                    old
+                }
+                old => LoadedCertificate::new(row, catalog, old),
+            };
             self.made.insert(row.id, made);
         }
         let mut certificates = Certificates::default();
         for sni in catalog.rows("snis").filter_map(|row| row.typed::<Sni>()) {
-            if let Some((_, Some(pairs))) = self.made.get(&sni.certificate.id) {
-                certificates
-                    .by_name
-                    .insert(server_name(&sni), Arc::clone(pairs));
-            }
+            let Some(made) = self.made.get(&sni.certificate.id) else {
+                continue;
+            };
+            let pairs = made.pairs.clone().map(|pairs| (server_name(&sni), pairs));
+            certificates.by_name.extend(pairs);
+            let problem = made.error.clone().map(|reason| CertificateProblem {
+                id: made.row.id,
+                sni: sni.name.to_string(),
+                reason,
+                uses_earlier: made.pairs.is_some(),
+            });
+            certificates.problems.extend(problem);
         }
         let certificates = Arc::new(certificates);
         self.last = Some((Arc::clone(catalog), Arc::clone(&certificates)));
@@ -131,19 +157,43 @@ impl CertificatesBuilder {
     }
 }
 
-fn key_pairs(row: &Row, catalog: &Catalog) -> Option<Arc<KeyPairs>> {
-    let certificate = row.typed::<Certificate>()?;
-    match read(&certificate, catalog) {
-        Ok(pairs) => Some(Arc::new(pairs)),
-        Err(error) => {
-            tracing::error!(certificate = %row.id, error, "certificate ignored: it is invalid");
-            None
+/// A row and its keys.
+struct LoadedCertificate {
+    row: Arc<Row>,
+    pairs: Option<Arc<KeyPairs>>,
+    /// Why the current ones can't be used.
+    error: Option<String>,
+}
+
+impl LoadedCertificate {
+    fn new(row: &Arc<Row>, catalog: &Catalog, old: Option<Self>) -> Self {
+        let texts = row.typed::<Certificate>().map(|row| texts(&row, catalog));
+        let (pairs, error) = match texts {
+            None => (None, None),
+            Some(Err(error)) => (None, Some(error)),
+            Some(Ok(texts)) => {
+                let pairs = texts.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1]));
+                match KeyPairs::of_pem(pairs) {
+                    Ok(pairs) => (Some(Arc::new(pairs)), None),
+                    // in a vault, a certificate and its key can be replaced one after the other
+                    Err(error) => (old.and_then(|old| old.pairs), Some(error)),
+                }
+            }
+        };
+        if let Some(error) = &error {
+            let uses_earlier = pairs.is_some();
+            tracing::error!(certificate = %row.id, error, uses_earlier, "cannot use certificate");
+        }
+        Self {
+            row: Arc::clone(row),
+            pairs,
+            error,
         }
     }
 }
 
-/// Reads the certificates and keys, which may be references to a vault.
-fn read(certificate: &Certificate, catalog: &Catalog) -> Result<KeyPairs, String> {
+/// The certificates and their keys, with references to vaults resolved.
+fn texts(certificate: &Certificate, catalog: &Catalog) -> Result<Vec<String>, String> {
     let vaults = Vaults::of(catalog, &process_variable);
     let mut texts = vec![&certificate.cert, &certificate.key];
     if let (Some(cert), Some(key)) = (&certificate.cert_alt, &certificate.key_alt) {
@@ -156,11 +206,7 @@ fn read(certificate: &Certificate, catalog: &Catalog) -> Result<KeyPairs, String
             false => text.clone(),
         });
     }
-    KeyPairs::of_pem(
-        resolved
-            .chunks_exact(2)
-            .map(|pair| (pair[0].as_str(), pair[1].as_str())),
-    )
+    Ok(resolved)
 }
 
 #[cfg(test)]

@@ -125,16 +125,17 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
 }
 
 #[test]
-fn a_certificate_in_a_vault_is_an_alert_when_it_expires() {
+fn a_certificate_in_a_vault_is_an_alert_if_it_expires_or_is_invalid() {
     let key = KeyPair::generate().expect("a key");
     let mut fields = rcgen::CertificateParams::new(["v.test".to_owned()]).expect("a name");
     fields.not_after = time::OffsetDateTime::now_utc() + Duration::from_secs(300_000);
     let certificate = fields.self_signed(&key).expect("a certificate");
     let secret = json!({"cert": certificate.pem(), "key": key.serialize_pem()});
-    let vault = hashicorp(&VaultContent::new(Mutex::new(secret)));
+    let content = VaultContent::new(Mutex::new(secret));
+    let vault = hashicorp(&content);
     let node = Node::start(&[]);
     let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
-        "mount": "kv", "token": "t1"});
+        "mount": "kv", "token": "t1", "ttl": 1});
     let entity = json!({"name": "hcv", "prefix": "tls", "config": config});
     node.admin.add("/vaults", entity);
     let entity = json!({"cert": "{vault://tls/team/gateway/cert}",
@@ -146,6 +147,20 @@ fn a_certificate_in_a_vault_is_an_alert_when_it_expires() {
         let alerts = node.admin.get("/alerts").expect(200);
         alerts["data"][0]["message"] == "the certificate of v.test expires in 3 days"
     });
+
+    let other = KeyPair::generate().expect("a key").serialize_pem();
+    set(&content, json!({"cert": certificate.pem(), "key": other}));
+    let wait_for_alert = |node: &Node, severity: &str| {
+        wait_for("the wrong key is an alert", || {
+            let alert = &node.admin.get("/alerts").expect(200)["data"][0];
+            alert["message"] == "the certificate of v.test can't be used"
+                && alert["severity"] == severity
+        });
+    };
+    wait_for_alert(&node, "warning");
+    let status = node.admin.get("/status").expect(200);
+    assert_eq!(status["unusable_certificates"][0]["uses_earlier"], true);
+    wait_for_alert(&node.restart(), "failing");
 }
 
 /// The APIs of AWS, Google Cloud and Azure.

@@ -162,7 +162,7 @@ fn a_session_does_not_replace_the_required_groups() {
     for name in ["guest", "anna", "bob"] {
         node.admin.add("/consumers", json!({"username": name}));
     }
-    node.add_plugin("session", json!({}));
+    node.add_plugin("session", json!({"remember": true}));
     let all = json!({"anonymous": "guest"});
     node.add_plugin("ldap-auth-advanced", config(&server, all));
     let route = json!({"name": "admin", "paths": ["/admin"]});
@@ -182,14 +182,21 @@ fn a_session_does_not_replace_the_required_groups() {
         ("ldap Ym9iOnNlY3JldA==", 403),
     ] {
         let response = node.proxy.send("GET", "/", &[("Authorization", login)], "");
-        let cookie = response.header("Set-Cookie").expect("a session");
-        let cookie = [("Cookie", cookie.split(';').next().expect("a value"))];
+        // with only this cookie, each request renews the session
+        let cookie = response.header_values("Set-Cookie")[1].split(';').next();
+        let cookie = [("Cookie", cookie.expect("a value"))];
         let response = node.proxy.send("GET", "/admin", &cookie, "");
         assert_eq!(response.status, expected, "{login}");
         node.proxy.send("GET", "/other", &cookie, "");
         let request = upstream.requests().pop().expect("a request");
         assert_eq!(request.header("X-Consumer-Username"), Some("guest"));
         assert_eq!(request.header("X-Authenticated-Groups"), None);
+        let both = [cookie[0], ("Authorization", login)];
+        let response = node.proxy.send("GET", "/other", &both, "");
+        assert_eq!(
+            (response.status, response.header("Set-Cookie")),
+            (403, None)
+        );
     }
 }
 

@@ -79,11 +79,17 @@ pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<Earli
     }
 }
 
-/// The last change of an entity before a problem with it that begins now.
-pub async fn last_change_of(context: &AdminContext, catalog: &Catalog, id: &str) -> Option<Value> {
+/// The last change of an entity before a problem with it that begins now, unless it has `worked`
+/// since.
+pub async fn last_change_of(
+    context: &AdminContext,
+    catalog: &Catalog,
+    id: &str,
+    worked: Option<u64>,
+) -> Option<Value> {
     let id: Uuid = id.parse().ok()?;
     let from = row::now().saturating_sub(MAX_DISTANCE);
-    let changes = changes(context, from, u64::MAX).await;
+    let changes = changes(context, from.max(worked.unwrap_or(0)), u64::MAX).await;
     changes.iter().find_map(|change| {
         let mut rows = change.rows.iter();
         let row = rows.find(|row| row.id == id && row.before.is_some() && affects_requests(row))?;

@@ -344,16 +344,19 @@ async fn evaluate(
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
-    for mut alert in nodes::vaults(&catalog, &all.responses, known) {
+    for (mut alert, worked) in nodes::vaults(&catalog, &all.responses, known) {
         if known.find(&alert.id).is_none() {
-            alert.change = cause::last_change_of(context, &catalog, &alert.entity.id).await;
+            alert.change = cause::last_change_of(context, &catalog, &alert.entity.id, worked).await;
         }
         alerts.push(alert);
     }
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     alerts.extend(memory.unreachable.alerts(context, known).await);
     alerts.extend(nodes::conflicts(context, known).await);
-    alerts.extend(memory.expiry.alerts(context, known).await);
+    let unusable = nodes::certificates(&all.responses, known);
+    let mut expiring = memory.expiry.alerts(context, known).await;
+    expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));
+    alerts.extend(unusable.into_iter().chain(expiring));
     alerts.sort_by(|a, b| (a.severity, a.since, &a.id).cmp(&(b.severity, b.since, &b.id)));
     alerts.truncate(MAX_ALERTS);
     AlertList {

@@ -15,7 +15,8 @@ use crate::admin::all_nodes::{self, NodeLabel};
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, row};
 use crate::entities;
-use crate::model::Upstream;
+use crate::model::{Certificate, Upstream};
+use crate::snapshot::certificates::CertificateProblem;
 
 /// A node may be behind or not reachable for this long, in milliseconds.
 const MAX_LAG: u64 = 10_000;
@@ -105,12 +106,12 @@ pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<A
     alerts.collect()
 }
 
-/// Vaults that don't return secrets.
+/// Vaults that don't return secrets, and when they last did.
 pub fn vaults(
     catalog: &Catalog,
     reports: &[(NodeLabel, NodeReport)],
     known: &AlertList,
-) -> Vec<Alert> {
+) -> Vec<(Alert, Option<u64>)> {
     let mut vaults = BTreeMap::<&str, Vec<(&str, &FailingSecret)>>::new();
     for (node, report) in reports {
         for secret in &report.failing_secrets {
@@ -138,12 +139,46 @@ pub fn vaults(
             }
             nodes => {
                 alert.severity = AlertSeverity::Failing;
-                format!("plugins that need it can't be used on {nodes}")
+                format!("plugins and certificates that need it can't be used on {nodes}")
             }
         };
         alert.detail = Some(format!("{}; {effect}", first.reason));
         let named: Vec<&str> = secrets.into_iter().take(MAX_NAMED).collect();
         alert.extent = json!({"secrets": named, "nodes_without_value": without});
+        let worked = seen.iter().filter_map(|(_, secret)| secret.fetched).min();
+        Some((alert, worked))
+    });
+    alerts.collect()
+}
+
+/// Certificates that nodes can't use.
+pub fn certificates(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+    let mut certificates = BTreeMap::<Uuid, Vec<(&str, &CertificateProblem)>>::new();
+    for (node, report) in reports {
+        for problem in &report.unusable_certificates {
+            let seen = certificates.entry(problem.id).or_default();
+            seen.push((&node.name, problem));
+        }
+    }
+    let alerts = certificates.into_iter().filter_map(|(id, seen)| {
+        let (_, first) = seen.iter().min_by_key(|(_, problem)| &problem.sni)?;
+        let entity = AlertEntity {
+            kind: Certificate::entity().path().to_owned(),
+            id: id.to_string(),
+            name: Some(first.sni.clone()),
+        };
+        let mut alert = Alert::new(AlertRule::Certificate, entity, known);
+        alert.message = format!("the certificate of {} can't be used", first.sni);
+        let without = seen.iter().filter(|(_, problem)| !problem.uses_earlier);
+        let without: BTreeSet<&str> = without.map(|(node, _)| *node).collect();
+        let effect = match Vec::from_iter(without).join(", ") {
+            nodes if nodes.is_empty() => "nodes use the last valid one until they restart".into(),
+            nodes => {
+                alert.severity = AlertSeverity::Failing;
+                format!("clients of {nodes} get a wrong certificate")
+            }
+        };
+        alert.detail = Some(format!("{}; {effect}", first.reason));
         Some(alert)
     });
     alerts.collect()

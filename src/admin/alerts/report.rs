@@ -17,6 +17,7 @@ use crate::catalog::{Catalog, Row};
 use crate::model::{Service, Upstream};
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 use crate::services::traffic::{self, TrafficKey};
+use crate::snapshot::certificates::CertificateProblem;
 
 /// How much recent traffic failures and rejections are judged by, in seconds.
 pub const WINDOW: u64 = 120;
@@ -48,6 +49,8 @@ pub struct NodeReport {
     pub lost_log_records: BTreeMap<String, u64>,
     #[serde(default)]
     pub failing_secrets: Vec<FailingSecret>,
+    #[serde(default)]
+    pub unusable_certificates: Vec<CertificateProblem>,
 }
 
 /// The traffic of a route.
@@ -93,6 +96,7 @@ impl NodeQuery for ReportQuery {
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),
             failing_secrets: FailingSecrets::of(&context.services).all(),
+            unusable_certificates: context.running.certificate_problems(),
         }
     }
 }

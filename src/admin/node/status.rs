@@ -81,6 +81,10 @@ async fn status(call: AdminRequest) -> AdminResult {
         });
         body["unusable_plugins"] = listed.collect();
     }
+    let certificates = running.certificate_problems();
+    if !certificates.is_empty() && call.may_read("certificates") {
+        body["unusable_certificates"] = json!(certificates);
+    }
     Ok(AdminResponse::ok(&body))
 }
 

@@ -238,6 +238,17 @@ pub fn authenticate(x: &mut Exchange, verified: AuthenticatedClient) {
     x.authenticated.credential = Some(verified.credential);
 }
 
+/// Undoes the authentication of an earlier plugin.
+pub fn forget_client(x: &mut Exchange) {
+    set_consumer(x, None);
+    let client = &mut x.authenticated;
+    (
+        client.credential,
+        client.external_groups,
+        client.group_source,
+    ) = (None, None, None);
+}
+
 fn set_consumer(x: &mut Exchange, consumer: Option<Arc<Consumer>>) {
     clear_identity(x);
     x.authenticated.groups.clear();

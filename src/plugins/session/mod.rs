@@ -561,9 +561,11 @@ impl Session {
 }
 
 impl SessionIdentity {
-    /// Whether the same credential was used.
+    /// Whether the same credential was used, with groups from the same place.
     fn is_same(&self, other: &Self) -> bool {
-        self.consumer == other.consumer && self.credential == other.credential
+        self.consumer == other.consumer
+            && self.credential == other.credential
+            && self.group_source == other.group_source
     }
 }
 

@@ -345,12 +345,12 @@ impl Zipkin {
     }
 }
 
-/// A tag of a client: `name = value`. Others are ignored.
+/// A tag of a client: `name = value`. Others are ignored, and so are names like the gateway's.
 fn tag(text: &str) -> Option<(String, String)> {
     let (name, value) = text.split_once('=')?;
     let (name, value) = (name.trim(), value.trim());
     let valid = !name.is_empty() && !name.contains(char::is_whitespace) && !value.is_empty();
-    valid.then(|| (name.to_owned(), value.to_owned()))
+    (valid && !name.starts_with("kong.")).then(|| (name.to_owned(), value.to_owned()))
 }
 
 #[cfg(test)]

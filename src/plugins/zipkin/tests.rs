@@ -117,7 +117,7 @@ fn clients_can_add_tags() {
     let plugin = zipkin(json!({"sample_ratio": 1, "static_tags": [{"name": "a", "value": "1"}]}));
     let headers = [
         ("Zipkin-Tags", "b = two words; c d=3;e"),
-        ("Zipkin-Tags", "f=4; http.path=/forged"),
+        ("Zipkin-Tags", "f=4; http.path=/forged; kong.route=r"),
     ];
     let spans = traced(&plugin, &mut exchange("GET", "/", &headers));
     let tags = spans[1]["tags"].as_object().expect("tags");
