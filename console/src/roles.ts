@@ -59,6 +59,15 @@ export function needs(action: Action, path: string): Attachment<HTMLElement> {
   return (element) => blocked(restriction(action, path))(element);
 }
 
+/** The same for what tells about all entities, such as an explanation. */
+export const needsAllRows: Attachment<HTMLElement> = (element) =>
+  blocked(connection.includesAllRows ? "" : "This needs a role that includes all routes")(element);
+
+/** Whether the user can use the history to revert a change. */
+export function mayRevert(): boolean {
+  return connection.includesAllRows && !restriction("create", "/changes/*/revert");
+}
+
 /** Dims a button, link or input and makes it say this reason, if there is one. */
 export function blocked(text: string): Attachment<HTMLElement> {
   return (element) => {

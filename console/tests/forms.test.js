@@ -280,9 +280,12 @@ test("a team sees what it may not set or read", async () => {
   await page.getByRole("textbox", { name: "Service URL" }).fill("http://second.test");
   await page.getByRole("textbox", { name: "Path" }).fill("/second");
   await page.getByRole("button", { name: "Create service" }).click();
-  await page.getByRole("link", { name: "Open route" }).waitFor();
-  await page.goto(`${node.console}/services/second`);
-  await page.getByRole("heading", { name: "second" }).waitFor();
+  await page.getByText("second is created").waitFor();
+  await page.getByRole("link", { name: "Open route" }).click();
+  await page.getByRole("row", { name: /key-auth.*Service second/ }).waitFor();
+  await page.getByText("Your role doesn't include single requests").waitFor();
+  await page.getByRole("button", { name: "Delete" }).click();
+  await page.getByText("Only an admin can revert this").waitFor();
   await page.goto(`${node.console}/create/consumers`);
   await page.getByRole("textbox", { name: "Username" }).fill("of-the-team");
   await page.getByRole("button", { name: "Create consumer" }).click();

@@ -25,7 +25,7 @@
   import Top from "../parts/Top.svelte";
   import Waiting from "../parts/Waiting.svelte";
   import { pending } from "../pending.svelte";
-  import { needs, restriction } from "../roles";
+  import { needs, needsAllRows, restriction } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
 
@@ -148,7 +148,11 @@
     </div>
     <div class="row">
       {#if kind.path === "routes" && !isEdited}
-        <a class="btn wide" href="{to('explain')}?route={encodeURIComponent(row.id)}">
+        <a
+          class="btn wide"
+          href="{to('explain')}?route={encodeURIComponent(row.id)}"
+          {@attach needsAllRows}
+        >
           <Icon name="explain" />Explain a request
         </a>
       {/if}

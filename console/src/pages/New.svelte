@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { onMount } from "svelte";
+  import { onMount, untrack } from "svelte";
   import { ApiError, connection, post, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { curl, yaml } from "../document";
@@ -175,7 +175,7 @@
   }
   $effect(() => {
     const wanted = parsed ? fullUrl : "";
-    if (created) return;
+    if (untrack(() => created)) return;
     [reached, urlProblem] = [null, ""];
     if (!wanted) return;
     return afterPause(async (isCurrent) => {
@@ -391,10 +391,13 @@
           {:else if needsKey}
             <p class="mid">Your role can't add consumers. Existing ones can call the service.</p>
           {/if}
-          <label class="row mid">
-            Restrict to group
-            <input class="input short" placeholder="Everyone" bind:value={group} />
-          </label>
+          <!-- ACL groups apply to all services -->
+          {#if connection.includesAllRows}
+            <label class="row mid">
+              Restrict to group
+              <input class="input short" placeholder="Everyone" bind:value={group} />
+            </label>
+          {/if}
         </div>
       {/if}
       {@render trouble(3)}
@@ -454,7 +457,7 @@
       {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
       <div class={["note", obstruction ? "warn" : "ok"]} role="status">
         <p class="m">
-          {name} is {writes.divert ? "not applied yet" : obstruction ? "created" : "ready"}
+          {name} is {writes.divert ? "not applied yet" : reached?.reachable ? "ready" : "created"}
         </p>
         <p class="mid">
           {#if writes.divert}The test request works after you have applied the changes.
@@ -466,7 +469,8 @@
             Clients need a token. Add a jwt credential to their consumer, and sign tokens with it.
           {:else}
             {#if isPattern}Put a path that matches in the test request.
-            {:else}The test request works now.{/if}
+            {:else if reached}The test request works now.
+            {:else}Send the test request to see whether the service is reachable.{/if}
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}
         </p>

@@ -14,7 +14,7 @@
   import Stale from "../parts/Stale.svelte";
   import Top from "../parts/Top.svelte";
   import TopRoutes from "../parts/TopRoutes.svelte";
-  import { needs } from "../roles";
+  import { needs, seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
   import { loadMarks, loadTraffic, type Mark, type Traffic } from "../traffic";
@@ -66,6 +66,8 @@
     {:else if loading.error}<Empty {loading} />
     {:else}<div class="lanes"></div>{/if}
   </section>
+{:else if seesPart()}
+  <p class="region dim">Your role doesn't include all traffic. Each route has its own charts.</p>
 {/if}
 <div class="cols wide-left rule fill">
   {#if node.counts.routes === 0}

@@ -3,7 +3,7 @@
   import { effectsOf, reachOf } from "../confirm.svelte";
   import { count, nameOf } from "../format";
   import { noun } from "../kinds";
-  import { needs, seesPart } from "../roles";
+  import { mayRevert, needs, seesPart } from "../roles";
   import { release } from "../router.svelte";
   import { saySaved } from "../state.svelte";
 
@@ -96,7 +96,11 @@
       {users.slice(0, 3).map(nameOf).join(", ")}{users.length > 3 ? ", …" : ""}
     </p>
   {/if}
-  {#if !writes.divert}<p class="mid">You can revert this in Changes.</p>{/if}
+  {#if !writes.divert}
+    <p class="mid">
+      {mayRevert() ? "You can revert this in Changes." : "Only an admin can revert this."}
+    </p>
+  {/if}
   <div class="row">
     <button type="button" class="btn risk" disabled={!isReady} onclick={run}>
       Delete {affected.length > 1 ? `${affected.length} entities` : one}

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { allowed, get, type Row } from "../api.svelte";
   import { capitalized, number, timeOfDay, utc } from "../format";
+  import { seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
@@ -9,13 +10,15 @@
   let { scope, id, isNarrow = false }: { scope: string; id: string; isNarrow?: boolean } = $props();
   const SIZE = 10;
   let requests: Row[] = $state.raw([]);
+  let isHidden = $state(false);
 
   const loading = keepFresh(async () => {
     const address = `/requests?${scope}=${id}&size=${SIZE}&outcome=`;
     const [failed, rejected] = await Promise.all(
-      ["failed", "rejected"].map((outcome) => allowed(get(address + outcome), { data: [] })),
+      ["failed", "rejected"].map((outcome) => allowed(get(address + outcome), null)),
     );
-    const found: Row[] = [...failed.data, ...rejected.data];
+    isHidden = !failed;
+    const found: Row[] = [...(failed?.data ?? []), ...(rejected?.data ?? [])];
     requests = found.sort((a, b) => b.at.localeCompare(a.at)).slice(0, isNarrow ? SIZE / 2 : SIZE);
   }, 5);
 </script>
@@ -53,5 +56,10 @@
         {/each}
       </tbody>
     </table>
+  </section>
+{:else if isHidden && seesPart()}
+  <section class="region">
+    <div class="head"><h2>Recent errors</h2></div>
+    <p class="dim">Your role doesn't include single requests and why they have failed</p>
   </section>
 {:else}<Empty {loading} title="Recent errors" />{/if}

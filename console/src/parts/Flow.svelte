@@ -66,6 +66,12 @@
 
   const total = $derived(traffic.data[0]?.total);
 
+  /** The user may not see single requests, or none are kept any longer. */
+  function unexplained(size: number, isFailure: boolean): Loss {
+    const reason = isFailure ? "failed" : "rejected";
+    return { share: size / total.requests, status: 0, reason, isFailure };
+  }
+
   /** The requests that left at a plugin, or at the upstream. What is known of the latest stands for
    * all. */
   function lossesAt(plugin: string | null): Loss[] {
@@ -74,6 +80,7 @@
       const alike = sample.filter((request) => (request.outcome === "failed") === isFailure);
       const own = alike.filter((request) => request.plugin === plugin);
       const all = isFailure ? total.failed : total.rejected;
+      if (all && !alike.length && isFailure && !plugin) return [unexplained(all, true)];
       if (!own.length || !all) return [];
       const share = (own.length / alike.length) * (all / total.requests);
       return [{ share, status: own[0].status, reason: own[0].reason, isFailure }];
@@ -105,7 +112,10 @@
       {
         name: "Requests",
         text: `${rate(average(traffic, traffic.data[0]))}/s`,
-        losses: [],
+        losses:
+          total.rejected && sample.every(({ outcome }) => outcome === "failed")
+            ? [unexplained(total.rejected, false)]
+            : [],
       },
       ...shown,
       ...(service

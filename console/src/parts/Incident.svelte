@@ -3,6 +3,7 @@
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, seconds, timeOfDay, utc } from "../format";
   import { clock, type Problem } from "../live.svelte";
+  import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf } from "../schema";
   import { keepFresh } from "../state.svelte";
@@ -39,7 +40,8 @@
   let quiet = $state(0);
   keepFresh(async () => {
     if (!measure) return;
-    const found = await get(`/requests?route=${problem.entity}&outcome=${measure}&size=20`);
+    const address = `/requests?route=${problem.entity}&outcome=${measure}&size=20`;
+    const found = await allowed(get(address), { data: [] });
     const alike = [...Map.groupBy(found.data as Row[], (request) => request.reason).values()];
     reason = alike.sort((a, b) => b.length - a.length)[0]?.[0].reason ?? "";
     const [last] = found.data;
@@ -109,7 +111,7 @@
   </span>
   <span class="row acts">
     {#if problem.kind === "routes"}
-      <a class="btn" href="{to('explain')}?route={problem.entity}">
+      <a class="btn" href="{to('explain')}?route={problem.entity}" {@attach needsAllRows}>
         <Icon name="explain" />Explain
       </a>
     {:else}<a class="btn" href={problem.address}>View</a>{/if}
@@ -162,7 +164,7 @@
           </div>
         {/each}
       {:else if problem.isChangeHidden}
-        <p>Something that your role doesn't include was changed just before. Ask an admin.</p>
+        <p>A change came just before. Your role can't see it in the history, but an admin can.</p>
       {/if}
     </div>
     {#if drawing}

@@ -24,9 +24,21 @@
   const loading = keepFresh(async () => {
     const found = scope === "route" ? await allowed(get(`${path}/effective`), null) : null;
     const attached = found && !pending.size ? [] : await all(`${path}/plugins?details=1`);
-    lines = found ? withPending(effective(found), attached.map(own)) : attached.map(own);
+    const others = scope === "route" && !found ? await ofService() : [];
+    lines = found
+      ? withPending(effective(found), attached.map(own))
+      : [...attached, ...others].map(own);
     isEffective = !!found;
   });
+
+  /** For users who may not see all plugins of a route. */
+  async function ofService(): Promise<Row[]> {
+    const service = await allowed(get(`${path}/service`), null);
+    if (!service) return [];
+    const plugins = await allowed(all(`/services/${service.id}/plugins?details=1`), []);
+    const general = plugins.filter((plugin) => !plugin.route);
+    return general.map((plugin) => ({ ...plugin, scope: { service } }));
+  }
 
   /** The node only knows the order of the plugins that are in effect. */
   function withPending(running: Line[], attached: Line[]): Line[] {
