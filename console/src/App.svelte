@@ -29,6 +29,7 @@
   import Shortcuts from "./parts/Shortcuts.svelte";
   import Status from "./parts/Status.svelte";
   import Verbatim from "./parts/Verbatim.svelte";
+  import { needsAllRows } from "./roles";
   import { place, startRouter, to } from "./router.svelte";
   import { keepFresh, loadCounts, loadNode, node, sayError } from "./state.svelte";
 
@@ -187,7 +188,12 @@
       <button type="button" class="tool" onclick={() => search?.open()}>
         <Icon name="search" /><span>Search</span><kbd>Ctrl K</kbd>
       </button>
-      <a class="tool" href={to("explain")} aria-current={first === "explain" ? "page" : undefined}>
+      <a
+        class="tool"
+        href={to("explain")}
+        aria-current={first === "explain" ? "page" : undefined}
+        {@attach needsAllRows}
+      >
         <Icon name="explain" /><span>Explain a request</span><kbd>E</kbd>
       </a>
       <nav aria-label="Main">

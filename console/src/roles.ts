@@ -63,6 +63,11 @@ export function needs(action: Action, path: string): Attachment<HTMLElement> {
 export const needsAllRows: Attachment<HTMLElement> = (element) =>
   blocked(connection.includesAllRows ? "" : "This needs a role that includes all routes")(element);
 
+/** Whether the user can find the owner of a key. */
+export function mayFindKeys(): boolean {
+  return !seesPart("credentials");
+}
+
 /** Whether the user can use the history to revert a change. */
 export function mayRevert(): boolean {
   return connection.includesAllRows && !restriction("create", "/changes/*/revert");

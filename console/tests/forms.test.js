@@ -49,6 +49,14 @@ test("a new service is checked while people type", async () => {
   await page.getByText("bills is ready").waitFor();
   const { hosts, paths } = await node.get("/routes/bills");
   assert.deepEqual([hosts, paths], [["a.test", "b.test"], ["~/bills/\\d+$"]]);
+
+  await page.goto(`${node.console}/new`);
+  await url.fill(`http://127.0.0.1:${service.address().port}`);
+  await page.getByRole("textbox", { name: "Name", exact: true }).fill("twin");
+  await page.getByRole("textbox", { name: "Path" }).fill("/orders");
+  await page.getByText("has the same path").waitFor();
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("still gets these requests").waitFor();
   await close(page);
 });
 

@@ -283,6 +283,9 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         Some(reason) => {
             format!("handles requests at {prefix}, but its configuration may be outdated: {reason}")
         }
+        None if status["unusable_certificates"].is_array() => {
+            format!("handles requests at {prefix}, but can't use all certificates; see GET /alerts")
+        }
         None if is_draining => format!(
             "is healthy at {prefix}, but draining; `{} drain --undo` makes it ready again",
             name.command

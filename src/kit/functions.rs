@@ -11,6 +11,7 @@ use crate::http::path::{Ambiguity, escape};
 use crate::http::percent::push_encoded;
 use crate::http::{Headers, HopByHop, Method};
 use crate::plugin::forwarded::{forwarded_headers, is_forwarded};
+use crate::plugin::reply::ServiceResponse;
 use crate::plugin::{Exchange, PhaseResult, Reply};
 use crate::services::http::{HttpClient, HttpClientError, HttpRequest, HttpResponse};
 
@@ -51,6 +52,7 @@ pub async fn call(
 
 /// Responds with what a function has returned.
 pub fn respond(x: &mut Exchange, status: u16, mut headers: Headers, body: Bytes) -> Reply {
+    x.shared::<ServiceResponse>();
     let named = named_by_connection(&headers, |_| true);
     headers.retain(|name, _| {
         HopByHop::of(name).is_none() && !named.contains(&name.to_ascii_lowercase())

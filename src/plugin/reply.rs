@@ -13,6 +13,11 @@ pub struct Reply {
     pub body: ReplyBody,
 }
 
+/// Marks a request whose [`Reply`] is the response of a service that a plugin has called in place
+/// of the upstream. The `response` phase then runs too.
+#[derive(Default)]
+pub struct ServiceResponse;
+
 /// The body of a [`Reply`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplyBody {

@@ -246,7 +246,6 @@ impl Plugin for LdapAuthAdvanced {
         let locations = &self.login.credential_locations;
         // a session can come from a route that allows other groups, or finds them elsewhere
         let known = x.authenticated.group_source;
-        let known = known.filter(|_| !self.groups_required.is_empty());
         if known.is_some_and(|source| source != self.group_source) {
             auth::forget_client(x);
         } else if auth::already_authenticated(x, anonymous, locations) {

@@ -134,10 +134,10 @@ impl SnapshotBuilder {
         self.building = true;
         let mut touched = OutdatedRoutes::default();
         self.instances(&catalog, &mut touched);
-        self.services(&catalog, upstreams, &mut touched);
+        let certificates = self.certificates.build(&catalog);
+        self.services(&catalog, &certificates, upstreams, &mut touched);
         self.routes(&catalog, &touched);
         let shared_routes = SharedRoutes::new(&self.by_name, &self.indexes, &self.routes);
-        let certificates = self.certificates.build(&catalog);
         let certificate_requests = CertificateRequests::new(&self.by_name, &catalog);
         let global = self.plan(None, None);
         let (certifiers, rewriters) = (
@@ -235,6 +235,7 @@ impl SnapshotBuilder {
     fn services(
         &mut self,
         catalog: &Catalog,
+        certificates: &certificates::Certificates,
         upstreams: BalancersByName,
         touched: &mut OutdatedRoutes,
     ) {
@@ -277,8 +278,14 @@ impl SnapshotBuilder {
                 continue;
             };
             let destination = self.destinations.of(&service.host);
-            let entry =
-                ServiceEntry::new(service, destination, catalog, &self.defaults, &mut self.tls);
+            let entry = ServiceEntry::new(
+                service,
+                destination,
+                catalog,
+                certificates,
+                &self.defaults,
+                &mut self.tls,
+            );
             self.services.insert(id, Arc::new(entry));
         }
     }

@@ -17,16 +17,19 @@ use crate::model::{Certificate, Sni, pem};
 #[derive(Default)]
 pub struct Certificates {
     by_name: AHashMap<Box<str>, Arc<KeyPairs>>,
+    /// By ID, for connections to upstreams.
+    texts: AHashMap<Uuid, Arc<[String]>>,
     problems: Vec<CertificateProblem>,
 }
 
-/// Why a node can't use the certificate for a server name.
+/// Why a node can't use a certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CertificateProblem {
     pub id: Uuid,
-    pub sni: String,
+    /// Its first SNI.
+    pub sni: Option<String>,
     pub reason: String,
-    /// Whether clients get its last valid version. Otherwise, they get another certificate.
+    /// Whether its last valid version is used.
     pub uses_earlier: bool,
 }
 
@@ -62,6 +65,12 @@ impl Certificates {
     /// The certificate for a server name in lower case, or `None` for the default certificate.
     pub fn find(&self, name: &str) -> Option<&Arc<KeyPairs>> {
         find_by_server_name(&self.by_name, name)
+    }
+
+    /// The chain and key of a certificate, in PEM format.
+    pub fn pem(&self, id: Uuid) -> Option<(&str, &str)> {
+        let texts = self.texts.get(&id)?;
+        Some((texts.first()?, texts.get(1)?))
     }
 
     pub fn problems(&self) -> &[CertificateProblem] {
@@ -138,16 +147,20 @@ impl CertificatesBuilder {
         }
         let mut certificates = Certificates::default();
         for sni in catalog.rows("snis").filter_map(|row| row.typed::<Sni>()) {
-            let Some(made) = self.made.get(&sni.certificate.id) else {
-                continue;
-            };
-            let pairs = made.pairs.clone().map(|pairs| (server_name(&sni), pairs));
-            certificates.by_name.extend(pairs);
+            let made = self.made.get(&sni.certificate.id);
+            if let Some((pairs, _)) = made.and_then(|made| made.valid.clone()) {
+                certificates.by_name.insert(server_name(&sni), pairs);
+            }
+        }
+        for (id, made) in &self.made {
+            let texts = made.valid.clone().map(|(_, texts)| (*id, texts));
+            certificates.texts.extend(texts);
+            let snis = catalog.children("snis", "certificate", *id);
             let problem = made.error.clone().map(|reason| CertificateProblem {
-                id: made.row.id,
-                sni: sni.name.to_string(),
+                id: *id,
+                sni: snis.filter_map(|sni| sni.name()).min(),
                 reason,
-                uses_earlier: made.pairs.is_some(),
+                uses_earlier: made.valid.is_some(),
             });
             certificates.problems.extend(problem);
         }
@@ -160,7 +173,8 @@ impl CertificatesBuilder {
 /// A row and its keys.
 struct LoadedCertificate {
     row: Arc<Row>,
-    pairs: Option<Arc<KeyPairs>>,
+    /// The last valid ones, and their texts.
+    valid: Option<(Arc<KeyPairs>, Arc<[String]>)>,
     /// Why the current ones can't be used.
     error: Option<String>,
 }
@@ -168,25 +182,25 @@ struct LoadedCertificate {
 impl LoadedCertificate {
     fn new(row: &Arc<Row>, catalog: &Catalog, old: Option<Self>) -> Self {
         let texts = row.typed::<Certificate>().map(|row| texts(&row, catalog));
-        let (pairs, error) = match texts {
+        let (valid, error) = match texts {
             None => (None, None),
             Some(Err(error)) => (None, Some(error)),
             Some(Ok(texts)) => {
                 let pairs = texts.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1]));
                 match KeyPairs::of_pem(pairs) {
-                    Ok(pairs) => (Some(Arc::new(pairs)), None),
+                    Ok(pairs) => (Some((Arc::new(pairs), texts.into())), None),
                     // in a vault, a certificate and its key can be replaced one after the other
-                    Err(error) => (old.and_then(|old| old.pairs), Some(error)),
+                    Err(error) => (old.and_then(|old| old.valid), Some(error)),
                 }
             }
         };
         if let Some(error) = &error {
-            let uses_earlier = pairs.is_some();
+            let uses_earlier = valid.is_some();
             tracing::error!(certificate = %row.id, error, uses_earlier, "cannot use certificate");
         }
         Self {
             row: Arc::clone(row),
-            pairs,
+            valid,
             error,
         }
     }

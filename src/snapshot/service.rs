@@ -13,9 +13,9 @@ use crate::http::{LineText, percent};
 use crate::model::Service;
 use crate::plugin::Exchange;
 use crate::router::upstream_path;
-use crate::snapshot::RequestRewrite;
 use crate::snapshot::target::{AddressPreview, Destination, SelectedAddress};
 use crate::snapshot::upstream_tls::{TlsConfigCache, UpstreamTls, UpstreamTlsOptions};
+use crate::snapshot::{Certificates, RequestRewrite};
 
 /// A service, ready for requests.
 pub struct ServiceEntry {
@@ -62,6 +62,7 @@ impl ServiceEntry {
         service: Arc<Service>,
         destination: Destination,
         catalog: &Catalog,
+        certificates: &Certificates,
         defaults: &ServiceDefaults,
         in_use: &mut TlsConfigCache,
     ) -> Self {
@@ -70,8 +71,16 @@ impl ServiceEntry {
             write: timeout(service.write_timeout),
             read: timeout(service.read_timeout),
         };
-        let tls = matches!(service.protocol.as_str(), "https" | "grpcs" | "tls")
-            .then(|| upstream_tls(&service, &destination, catalog, defaults, in_use));
+        let tls = matches!(service.protocol.as_str(), "https" | "grpcs" | "tls").then(|| {
+            upstream_tls(
+                &service,
+                &destination,
+                catalog,
+                certificates,
+                defaults,
+                in_use,
+            )
+        });
         Self {
             timeouts,
             retries: service
@@ -183,6 +192,7 @@ fn upstream_tls(
     service: &Service,
     destination: &Destination,
     catalog: &Catalog,
+    certificates: &Certificates,
     defaults: &ServiceDefaults,
     in_use: &mut TlsConfigCache,
 ) -> Arc<UpstreamTls> {
@@ -209,7 +219,9 @@ fn upstream_tls(
         .map(|parent| parent.id)
         .or(of_upstream)
     {
-        Some(id) => client_pair(catalog, id),
+        Some(id) => certificates
+            .pem(id)
+            .and_then(|(cert, key)| key_pair(cert, key)),
         None => defaults
             .client_certificate
             .as_ref()
@@ -231,7 +243,7 @@ fn upstream_tls(
     })
 }
 
-/// The chain and key of a client certificate for upstreams.
+/// The chain and key of a client certificate for health checks.
 pub fn client_pair(
     catalog: &Catalog,
     certificate: uuid::Uuid,

@@ -160,7 +160,10 @@ fn a_certificate_in_a_vault_is_an_alert_if_it_expires_or_is_invalid() {
     wait_for_alert(&node, "warning");
     let status = node.admin.get("/status").expect(200);
     assert_eq!(status["unusable_certificates"][0]["uses_earlier"], true);
-    wait_for_alert(&node.restart(), "failing");
+    let node = node.restart();
+    wait_for_alert(&node, "failing");
+    let health = node.run(&["health"]).stdout;
+    assert!(health.contains("can't use all certificates"), "{health}");
 }
 
 /// The APIs of AWS, Google Cloud and Azure.

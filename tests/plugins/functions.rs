@@ -191,6 +191,24 @@ fn azure_node(azure: &Upstream) -> Node {
 }
 
 #[test]
+fn jq_also_changes_the_responses_of_functions() {
+    let azure = Upstream::respond(|request| {
+        let is_valid = request.path.ends_with("valid");
+        let body = if is_valid {
+            r#"{"a":1,"secret":2}"#
+        } else {
+            "secret"
+        };
+        Response::ok(body).with("Content-Type", "application/json")
+    });
+    let node = azure_node(&azure);
+    node.add_plugin("jq", json!({"response_jq_program": "del(.secret)"}));
+    assert_eq!(node.proxy.get("/fn/valid").expect(200), json!({"a": 1}));
+    let other = node.proxy.get("/fn/other");
+    assert!(other.status == 502 && !other.text().contains("secret"));
+}
+
+#[test]
 fn responses_that_end_with_the_connection_are_not_taken_for_empty() {
     let azure = Upstream::serve(|_, connection| {
         connection.write_all(b"HTTP/1.1 200 OK\r\n\r\nhello")?;

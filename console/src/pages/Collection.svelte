@@ -18,7 +18,7 @@
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
-  import { hides, needs, none, seesPart } from "../roles";
+  import { hides, mayFindKeys, needs, none, seesPart } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, loadOverview, type Series, type Traffic } from "../traffic";
@@ -393,7 +393,7 @@
     <div class="bar">
       <Filter
         label={isConsumers
-          ? "Search by name, custom ID or tag, or paste a key"
+          ? `Search by name, custom ID or tag${mayFindKeys() ? ", or paste a key" : ""}`
           : isCertificates
             ? "Search by SNI, issuer, fingerprint or tag"
             : "Search by name or tag"}
@@ -408,7 +408,7 @@
     {/if}
     {#if unknown}
       <p class="note gap-x" role="status">
-        No consumer has this key, or you may not read credentials.
+        {mayFindKeys() ? "No consumer has this key." : "Your role can't search by key."}
         <button
           type="button"
           class="link"

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { onMount, untrack } from "svelte";
-  import { ApiError, connection, post, request, writes, type Row } from "../api.svelte";
+  import { ApiError, connection, get, post, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { curl, yaml } from "../document";
   import { duration, grouped } from "../format";
@@ -56,6 +56,8 @@
   /** The route that gets the requests now; `isFree` if the gateway says that there is none. */
   let taken = $state.raw<Row | null>(null);
   let isFree = $state(false);
+  /** The route that still gets them after the new one was created. */
+  let rival = $state.raw<Row | null>(null);
   let problem: Failure | null = $state(null);
   let isSaving = $state(false);
   let created = $state.raw<Row | null>(null);
@@ -76,6 +78,7 @@
   const ownPath = $derived(/^[/~]/.test(path) ? path : `/${path}`);
   const isPattern = $derived(path.startsWith("~"));
   const hosts = $derived(host.split(/[\s,]+/).filter(Boolean));
+  const testHost = $derived(hosts[0]?.replace("*", "example") ?? "");
   const plugin = $derived(ACCESS[access]);
   const needsKey = $derived(access === "API key" || access === "Basic auth");
   /** Whether the first consumer and its key or password are created too. */
@@ -151,7 +154,7 @@
 
   const test = $derived.by(() => {
     const lines = [`curl '${proxyUrl()}${isPattern ? "/PATH" : ownPath}'`];
-    if (hosts.length) lines.push(`-H 'Host: ${hosts[0].replace("*", "example")}'`);
+    if (testHost) lines.push(`-H 'Host: ${testHost}'`);
     if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
     if (plugin === "basic-auth") lines.push(`-u '${hasKey ? `${client}:${secret}` : "USER:PASS"}'`);
     if (plugin === "jwt") lines.push('-H "Authorization: Bearer $JWT"');
@@ -205,14 +208,27 @@
     });
   });
 
+  /** The route that gets the test request. Who can't ask for that finds own ones with its path. */
+  async function currentRoute(own = ""): Promise<Row | null> {
+    if (connection.includesAllRows) {
+      return (await post("/explain", { url: `http://${testHost || "localhost"}${ownPath}` })).route;
+    }
+    const { data } = await get(`/routes?q=${encodeURIComponent(ownPath)}`);
+    return (data as Row[]).find((route) => route.id !== own && isTwin(route)) ?? null;
+  }
+
+  function isTwin(route: Row): boolean {
+    return route.paths?.includes(ownPath) && String(route.hosts ?? []) === String(hosts);
+  }
+
   $effect(() => {
-    const target = `http://${hosts[0] ?? "localhost"}${ownPath}`;
+    void [ownPath, hosts];
     [taken, isFree] = [null, false];
     const isPlain = !isPattern && hosts.length < 2 && !host.includes("/");
     if (!(path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
-      const { route } = await post("/explain", { url: target });
-      if (isCurrent()) [taken, isFree] = [route, !route];
+      const route = await currentRoute();
+      if (isCurrent()) [taken, isFree] = [route, !route && connection.includesAllRows];
     });
   });
 
@@ -222,7 +238,10 @@
     [isSaving, problem] = [true, null];
     try {
       const [result, response] = await request("POST", "/batch", body);
-      created = result.results[1].body;
+      const route = result.results[1].body;
+      const isKnown = !isPattern && !writes.divert;
+      const found = isKnown ? await currentRoute(route.id).catch(() => null) : null;
+      [created, rival] = [route, found?.id === route.id ? null : found];
       await saySaved(`Created ${name}`, result.results[0].body.id, response);
     } catch (error) {
       problem = explained(error);
@@ -346,7 +365,9 @@
       <p class="hint">
         {#if taken}
           <span class="warn">
-            <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}
+            <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}{isTwin(taken)
+              ? ", which has the same path and may keep its requests"
+              : ""}
           </span> ·
         {:else if !isPattern && /[*{},]/.test(path)}
           <span class="warn">
@@ -455,12 +476,17 @@
     <pre class="diff" tabindex="0" aria-label="Test request">{test}</pre>
     {#if created}
       {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
-      <div class={["note", obstruction ? "warn" : "ok"]} role="status">
+      <div class={["note", obstruction || rival ? "warn" : "ok"]} role="status">
         <p class="m">
-          {name} is {writes.divert ? "not applied yet" : reached?.reachable ? "ready" : "created"}
+          {name} is
+          {writes.divert ? "not applied yet" : reached?.reachable && !rival ? "ready" : "created"}
         </p>
         <p class="mid">
           {#if writes.divert}The test request works after you have applied the changes.
+          {:else if rival}
+            <a class="link" href={pageOf("routes", rival)}>{rival.name ?? rival.id}</a>
+            {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the
+            path or host of one of the routes.
           {:else if obstruction}
             Requests fail until the service is reachable: {obstruction}
           {:else if needsKey && !hasKey}

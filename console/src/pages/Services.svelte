@@ -2,7 +2,7 @@
   import { untrack } from "svelte";
   import { SvelteSet } from "svelte/reactivity";
   import { innerWidth } from "svelte/reactivity/window";
-  import { all, allowed, get, post, type Row } from "../api.svelte";
+  import { all, allowed, connection, get, post, type Row } from "../api.svelte";
   import { csv, download } from "../document";
   import { count, date, hoursAgo, nameOf, number, percent, rate } from "../format";
   import { pageOf } from "../kinds";
@@ -125,6 +125,7 @@
   }
 
   const q = $derived((place.query.q ?? "").trim());
+  const isLimited = $derived(!connection.includesAllRows);
   const isUrl = $derived(/^https?:\/\//.test(q));
   const isFlat = $derived(place.query.flat === "1");
 
@@ -270,7 +271,7 @@
     <SavedViews />
   </Tabs>
   <div class="bar">
-    <Filter label="Search by name, host, path, tag, plugin, or request URL" />
+    <Filter label="Search by name, host, path, tag{isLimited ? '' : ', plugin, or request URL'}" />
     <span class="grow"></span>
     <span class="seg" role="group" aria-label="Order">
       <a href={withQuery({ flat: "" })} aria-current={!isFlat}>By service</a>
@@ -410,8 +411,11 @@
   {:else if isLoaded && !lines.length}
     <div class="void">
       <h2>
-        {isUrl ? "No route gets this request" : `No routes match ${q ? `“${q}”` : "this view"}`}
+        {#if !isUrl}No routes match {q ? `“${q}”` : "this view"}
+        {:else if isLimited}Your role can't search by URL
+        {:else}No route gets this request{/if}
       </h2>
+      {#if isLimited && q && !isUrl}<p class="mid">Your role can't search by plugin.</p>{/if}
       {#if !found.length && !isUrl}<Similar path="/routes" />
       {:else if found.length}
         <p class="mid">

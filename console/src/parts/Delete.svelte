@@ -89,6 +89,7 @@
   {:else if isReady}
     <p class="mid">Nothing else {seesPart() ? "that your role includes " : ""}is deleted.</p>
   {/if}
+  {#if !isReady && !error}<p class="dim" role="status">Checking what this affects…</p>{/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#if users.length}
     <p class="note warn">

@@ -15,7 +15,7 @@
 
 {#snippet failure()}
   {#if loading.isDenied}
-    <p class="note">Your role doesn't include {title ? `“${title}”` : "this"}: {loading.error}</p>
+    <p class="note">Your role doesn't include {title ? `“${title}”` : "this"}</p>
   {:else}
     <p class="note bad" role="alert">
       {title ? `${title} can't be loaded` : "This can't be loaded"}: {loading.error}

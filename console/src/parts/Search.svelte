@@ -1,10 +1,10 @@
 <script lang="ts">
-  import { get, oneAtATime, type Row } from "../api.svelte";
+  import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
   import { handedOver, maybeSecret, ownerOf, shareable } from "../keys";
   import { kindOf, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
-  import { seesPart } from "../roles";
+  import { mayFindKeys, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
   import Icon, { type IconName } from "./Icon.svelte";
   import Status from "./Status.svelte";
@@ -169,12 +169,12 @@
     if (owner) {
       const own = hit({ entity: "consumers", ...owner });
       [q, found, chosen] = ["", [{ ...own, group: "Owner of this key" }], 0];
-    } else if (/^[\da-f]{32}$/.test(text)) {
+    } else if (/^[\da-f]{32}$/.test(text) && connection.includesAllRows) {
       const name = "Request with this ID";
       const address = to("requests", text);
       [q, found] = ["", [{ group: "Requests", name, text, address, icon: "explain" }]];
     } else if (maybeSecret(text)) {
-      note = "No consumer has this key, or you may not read credentials.";
+      note = mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.";
       return;
     } else {
       input.setRangeText(text, input.selectionStart ?? 0, input.selectionEnd ?? 0, "end");

@@ -161,21 +161,31 @@ pub fn certificates(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> V
         }
     }
     let alerts = certificates.into_iter().filter_map(|(id, seen)| {
-        let (_, first) = seen.iter().min_by_key(|(_, problem)| &problem.sni)?;
+        let (_, first) = seen.first()?;
         let entity = AlertEntity {
             kind: Certificate::entity().path().to_owned(),
             id: id.to_string(),
-            name: Some(first.sni.clone()),
+            name: first.sni.clone(),
         };
         let mut alert = Alert::new(AlertRule::Certificate, entity, known);
-        alert.message = format!("the certificate of {} can't be used", first.sni);
+        // the alert can have been about its expiry so far
+        if known
+            .find(&alert.id)
+            .is_some_and(|old| old.extent["expires"].is_string())
+        {
+            alert.since = row::now();
+        }
+        alert.message = match &first.sni {
+            Some(sni) => format!("the certificate of {sni} can't be used"),
+            None => format!("the certificate {id} can't be used"),
+        };
         let without = seen.iter().filter(|(_, problem)| !problem.uses_earlier);
         let without: BTreeSet<&str> = without.map(|(node, _)| *node).collect();
         let effect = match Vec::from_iter(without).join(", ") {
             nodes if nodes.is_empty() => "nodes use the last valid one until they restart".into(),
             nodes => {
                 alert.severity = AlertSeverity::Failing;
-                format!("clients of {nodes} get a wrong certificate")
+                format!("connections that need it fail on {nodes}")
             }
         };
         alert.detail = Some(format!("{}; {effect}", first.reason));

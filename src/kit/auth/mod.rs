@@ -238,9 +238,14 @@ pub fn authenticate(x: &mut Exchange, verified: AuthenticatedClient) {
     x.authenticated.credential = Some(verified.credential);
 }
 
-/// Undoes the authentication of an earlier plugin.
+/// Undoes the authentication by a session.
 pub fn forget_client(x: &mut Exchange) {
     set_consumer(x, None);
+    let is_of_session = |name: &[u8]| {
+        name.get(..8)
+            .is_some_and(|start| same_variable(start, b"session-"))
+    };
+    x.request.headers.retain(|name, _| !is_of_session(name));
     let client = &mut x.authenticated;
     (
         client.credential,

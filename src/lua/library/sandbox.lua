@@ -9,8 +9,8 @@ local error, getmetatable, ipairs, pairs = error, getmetatable, ipairs, pairs
 local rawget, rawset = rawget, rawset
 local setmetatable, tostring, type = setmetatable, tostring, type
 
--- Runs the functions of a phase. Code that returns a function is only run until it has; from then
--- on, that function is used. Most phases have one function, which then becomes `only`.
+-- Runs the functions of a phase. If code returns a function the first time that it runs to its end,
+-- that function is used from then on. Most phases have one function, which then becomes `only`.
 local function run(code)
   local functions, started = code.functions, code.started
   for i = 1, #functions do

@@ -56,6 +56,12 @@
 //! Be careful with error codes in `response_code`. If one client can trigger the error, for example
 //! with a malformed header, all clients get it until it expires.
 //!
+//! # With plugins that change responses
+//! As in Kong, responses are cached as the client gets them, and `response-transformer` and
+//! `response-transformer-advanced` also change cached ones. So use only changes that can be made
+//! twice, unlike `append` and most functions. `jq` runs once, before a response is cached: clear
+//! the cache after changing its program.
+//!
 //! # Cache-Control
 //! By default, responses are cached for `cache_ttl` seconds. With `cache_control`, upstreams decide
 //! with `s-maxage`, `max-age` or `Expires`, and responses without any of these aren't cached.

@@ -31,9 +31,9 @@
 //!
 //! As in Kong, a session replaces the authentication on all routes that accept its cookie, also on
 //! those whose authentication plugin is stricter. Only `groups_required` of `ldap-auth-advanced` is
-//! checked again, for users that this plugin has identified; if it has looked for their groups
-//! elsewhere, they need their credentials. Protect other routes with `acl`, or give them a
-//! `session` plugin with another `audience`.
+//! checked again, for users that this plugin has identified. If it has looked for their groups
+//! elsewhere, the session doesn't count. Protect other routes with `acl`, or give them a `session`
+//! plugin with another `audience`.
 //!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.

@@ -48,7 +48,7 @@ use crate::http::path::{Ambiguity, normalize, without_parameters};
 use crate::http::{Headers, LineText, Response, date};
 use crate::plugin::exchange::{EntityRef, GatewayError, RequestId, ResponseSource};
 use crate::plugin::forwarded::without_port;
-use crate::plugin::reply::ReplyBody;
+use crate::plugin::reply::{ReplyBody, ServiceResponse};
 use crate::plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use crate::proxy::client::UpstreamClient;
 use crate::proxy::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
@@ -405,7 +405,10 @@ impl RequestHandler for ProxyEngine {
         match self.run_phases(x, snapshot, &mut origin).await {
             Ok(()) => {}
             Err(failed) if failed.reply.body == ReplyBody::InPlace => {
-                origin = ResponseOrigin::Cache
+                origin = ResponseOrigin::Cache;
+                if x.find_shared::<ServiceResponse>().is_some() {
+                    Box::pin(self.after_service(x, &mut origin)).await;
+                }
             }
             Err(failed) => {
                 x.error = failed.error();

@@ -44,6 +44,15 @@ impl ProxyEngine {
         }
         Ok(())
     }
+
+    /// Runs the phase for the response of a service that a plugin has called.
+    pub(super) async fn after_service(&self, x: &mut Exchange, origin: &mut ResponseOrigin) {
+        if let Err(failed) = self.response_phase(x, origin).await {
+            *origin = ResponseOrigin::Gateway;
+            x.error = failed.error();
+            self.render(x, failed);
+        }
+    }
 }
 
 fn needs_response(instance: &Instance, x: &Exchange) -> bool {
