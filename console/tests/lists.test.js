@@ -140,8 +140,8 @@ test("a pasted key opens its owner, and gets into no address", async () => {
   page.on("framenavigated", (frame) => addresses.push(frame.url()));
   await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
   for (const [key, field] of [
-    ["k7QdPq81xyzKJ22kd9f2c", "Search by name, custom ID or tag, or paste a key"],
-    ["k7QdPq81-unknown-9f2c", "Search by name, custom ID or tag, or paste a key"],
+    ["k7QdPq81xyzKJ22kd9f2c", "Search by name, ID, tag or group:NAME, or paste a key"],
+    ["k7QdPq81-unknown-9f2c", "Search by name, ID, tag or group:NAME, or paste a key"],
     ["k7QdPq81xyzKJ22kd9f2c", "Search everything"],
   ]) {
     await page.goto(`${node.console}/consumers`);

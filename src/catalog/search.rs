@@ -2,10 +2,12 @@
 //! 100,000 rows takes less than 100 ms.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use regex::Regex;
 use schema::{EntitySchema, Object, Value};
+use uuid::Uuid;
 
 use super::text::some_fields;
 use super::{Catalog, Row, TagFilter, WriteError};
@@ -185,6 +187,10 @@ impl RowSearch {
             // their names are rows of their own
             fields.extend(catalog.shown(row).remove_entry("snis"));
         }
+        let mut named = self.field_words.iter();
+        if row.schema.name == "consumers" && named.any(|(field, _)| field == "group") {
+            fields.insert("group".to_owned(), group_names(catalog, row.id).into());
+        }
         self.words.iter().all(|word| {
             fields.values().any(|value| contains(value, word))
                 || row.id.to_string().starts_with(word.as_str())
@@ -254,6 +260,17 @@ fn contains(value: &Value, word: &str) -> bool {
             text.to_lowercase().contains(word)
         }
     })
+}
+
+/// The consumer groups and ACL groups of a consumer, sorted.
+pub fn group_names(catalog: &Catalog, consumer: Uuid) -> Vec<String> {
+    let memberships = catalog.children("consumer_group_consumers", "consumer", consumer);
+    let parents = memberships.flat_map(|membership| membership.parents());
+    let groups = parents.filter(|(entity, _)| *entity == "consumer_groups");
+    let groups = groups.filter_map(|(entity, id)| catalog.get(entity, &id));
+    let rows = groups.chain(catalog.children("acls", "consumer", consumer));
+    let names: BTreeSet<String> = rows.filter_map(|row| row.name()).collect();
+    names.into_iter().collect()
 }
 
 fn has_plugin(catalog: &Catalog, row: &Row, name: &str) -> bool {

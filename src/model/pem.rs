@@ -143,10 +143,15 @@ impl Leaf {
 /// Unix epoch. `value_of` resolves references to vaults.
 pub fn first_expiry(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<i64> {
     let texts = ["cert", "cert_alt"].map(|field| entity.get(field)?.as_str());
-    let leaves = texts
+    let ends = texts
         .into_iter()
-        .filter_map(|text| Leaf::of(&value_of(text?)).ok());
-    leaves.map(|leaf| leaf.not_after).min()
+        .filter_map(|text| expiry(&value_of(text?)));
+    ends.min()
+}
+
+/// When a certificate expires, in seconds since the Unix epoch.
+pub fn expiry(text: &str) -> Option<i64> {
+    Some(Leaf::of(text).ok()?.not_after)
 }
 
 /// What people want to know about a certificate.

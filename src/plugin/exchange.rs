@@ -291,6 +291,8 @@ pub struct Authenticated {
     pub external_groups: Option<Vec<String>>,
     /// For a user in an LDAP directory, where these groups were looked for.
     pub group_source: Option<u64>,
+    /// Whether a session has identified the client.
+    pub has_session: bool,
     /// Whether the client's certificate is valid. `None` if no plugin has verified it.
     pub certificate: Option<bool>,
     /// Whether this is an `OPTIONS` request that needed no credentials (`run_on_preflight`).

@@ -46,6 +46,9 @@
 //! `groups_required` lists groups of which one is enough. An element with several names, such as
 //! `staff admins`, requires all of these.
 //!
+//! With `anonymous`, `groups_required` doesn't apply to clients that another plugin has
+//! authenticated, or that have a [session](session.md) which another plugin has started.
+//!
 //! # Scope
 //! Global, service or route.
 //!

@@ -31,6 +31,8 @@ pub struct CertificateProblem {
     pub reason: String,
     /// Whether its last valid version is used.
     pub uses_earlier: bool,
+    /// When that expires, in seconds since the Unix epoch.
+    pub expires: Option<i64>,
 }
 
 /// A certificate and its key, with an optional alternative that has another key type.
@@ -161,6 +163,7 @@ impl CertificatesBuilder {
                 sni: snis.filter_map(|sni| sni.name()).min(),
                 reason,
                 uses_earlier: made.valid.is_some(),
+                expires: (made.valid.as_ref()).and_then(|(_, texts)| pem::expiry(texts.first()?)),
             });
             certificates.problems.extend(problem);
         }

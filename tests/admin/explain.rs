@@ -387,8 +387,13 @@ fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
         assert_eq!(route["result"], result, "{route}");
         assert_eq!(route["rate_limit"], "5/min per consumer");
     }
-    let consumers = node.admin.get("/consumers?details=1").expect(200);
-    let details = json!({"groups": ["gold"], "credentials": {"key-auth": 1}});
+    let acl = json!({"group": "testers"});
+    node.admin.add("/consumers/anna/acls", acl);
+    node.admin.add("/consumers", json!({"username": "testers"}));
+    let path = "/consumers?details=1&q=group:testers";
+    let consumers = node.admin.get(path).expect(200);
+    assert_eq!(consumers["total"], 1);
+    let details = json!({"groups": ["gold", "testers"], "credentials": {"key-auth": 1}});
     assert_eq!(consumers["data"][0]["details"], details);
 }
 

@@ -176,6 +176,9 @@ fn a_session_does_not_replace_the_required_groups() {
         "group_base_dn": "ou=others,dc=test"});
     let plugin = json!({"name": "ldap-auth-advanced", "config": config(&server, others)});
     node.admin.add("/routes/other/plugins", plugin);
+    node.add_plugin("key-auth", json!({"anonymous": "guest"}));
+    node.admin
+        .add("/consumers/bob/key-auth", json!({"key": "k"}));
     // anna:secret and bob:secret
     for (login, expected) in [
         ("ldap YW5uYTpzZWNyZXQ=", 200),
@@ -191,6 +194,9 @@ fn a_session_does_not_replace_the_required_groups() {
         let request = upstream.requests().pop().expect("a request");
         assert_eq!(request.header("X-Consumer-Username"), Some("guest"));
         assert_eq!(request.header("X-Authenticated-Groups"), None);
+        node.proxy.send("GET", "/other?apikey=k", &cookie, "");
+        let request = upstream.requests().pop().expect("a request");
+        assert_eq!(request.header("X-Consumer-Username"), Some("bob"));
         let both = [cookie[0], ("Authorization", login)];
         let response = node.proxy.send("GET", "/other", &both, "");
         assert_eq!(

@@ -286,7 +286,8 @@
 {/snippet}
 {#snippet groups(row: Row)}
   {#each groupsOf(row) as group}
-    <span class={hides("consumer_groups") ? "dim" : "chip"}>{group}</span>
+    {#if hides("consumer_groups")}<span class="dim">{group}</span>
+    {:else}<a class="chip" href={withQuery({ q: `group:${group}` })}>{group}</a>{/if}
   {:else}<span class="dim">–</span>{/each}
 {/snippet}
 {#snippet credentials(row: Row)}
@@ -393,7 +394,7 @@
     <div class="bar">
       <Filter
         label={isConsumers
-          ? `Search by name, custom ID or tag${mayFindKeys() ? ", or paste a key" : ""}`
+          ? `Search by name, ID, tag or group:NAME${mayFindKeys() ? ", or paste a key" : ""}`
           : isCertificates
             ? "Search by SNI, issuer, fingerprint or tag"
             : "Search by name or tag"}

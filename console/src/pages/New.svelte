@@ -153,7 +153,7 @@
   });
 
   const test = $derived.by(() => {
-    const lines = [`curl '${proxyUrl()}${isPattern ? "/PATH" : ownPath}'`];
+    const lines = [`curl '${proxyUrl()}${isPattern ? "/PATH" : ownPath.replaceAll(" ", "%20")}'`];
     if (testHost) lines.push(`-H 'Host: ${testHost}'`);
     if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
     if (plugin === "basic-auth") lines.push(`-u '${hasKey ? `${client}:${secret}` : "USER:PASS"}'`);
@@ -211,7 +211,9 @@
   /** The route that gets the test request. Who can't ask for that finds own ones with its path. */
   async function currentRoute(own = ""): Promise<Row | null> {
     if (connection.includesAllRows) {
-      return (await post("/explain", { url: `http://${testHost || "localhost"}${ownPath}` })).route;
+      const url = `http://${testHost || "localhost"}${ownPath}`;
+      const { route } = await post("/explain", { url });
+      return route && get(`/routes/${route.id}`);
     }
     const { data } = await get(`/routes?q=${encodeURIComponent(ownPath)}`);
     return (data as Row[]).find((route) => route.id !== own && isTwin(route)) ?? null;

@@ -353,7 +353,7 @@ async fn evaluate(
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     alerts.extend(memory.unreachable.alerts(context, known).await);
     alerts.extend(nodes::conflicts(context, known).await);
-    let unusable = nodes::certificates(&all.responses, known);
+    let unusable = nodes::certificates(&catalog, &all.responses, known);
     let mut expiring = memory.expiry.alerts(context, known).await;
     expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));
     alerts.extend(unusable.into_iter().chain(expiring));

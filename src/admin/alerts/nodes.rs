@@ -12,6 +12,7 @@ use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
 use crate::actors::replication::is_command;
 use crate::actors::vaults::FailingSecret;
 use crate::admin::all_nodes::{self, NodeLabel};
+use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, row};
 use crate::entities;
@@ -151,8 +152,12 @@ pub fn vaults(
     alerts.collect()
 }
 
-/// Certificates that nodes can't use.
-pub fn certificates(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+/// Certificates in use that nodes can't load.
+pub fn certificates(
+    catalog: &Catalog,
+    reports: &[(NodeLabel, NodeReport)],
+    known: &AlertList,
+) -> Vec<Alert> {
     let mut certificates = BTreeMap::<Uuid, Vec<(&str, &CertificateProblem)>>::new();
     for (node, report) in reports {
         for problem in &report.unusable_certificates {
@@ -162,10 +167,11 @@ pub fn certificates(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> V
     }
     let alerts = certificates.into_iter().filter_map(|(id, seen)| {
         let (_, first) = seen.first()?;
+        let user = catalog.referring_to(Certificate::entity(), id).next()?;
         let entity = AlertEntity {
             kind: Certificate::entity().path().to_owned(),
             id: id.to_string(),
-            name: first.sni.clone(),
+            name: user.name(),
         };
         let mut alert = Alert::new(AlertRule::Certificate, entity, known);
         // the alert can have been about its expiry so far
@@ -175,17 +181,20 @@ pub fn certificates(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> V
         {
             alert.since = row::now();
         }
-        alert.message = match &first.sni {
-            Some(sni) => format!("the certificate of {sni} can't be used"),
-            None => format!("the certificate {id} can't be used"),
-        };
-        let without = seen.iter().filter(|(_, problem)| !problem.uses_earlier);
+        alert.message = format!("the certificate of {} can't be used", alert.entity.label());
+        let end = |problem: &CertificateProblem| u64::try_from(problem.expires?).ok();
+        let has_none = |problem| end(problem).is_none_or(|end| end * 1000 <= row::now());
+        let without = seen.iter().filter(|(_, problem)| has_none(problem));
         let without: BTreeSet<&str> = without.map(|(node, _)| *node).collect();
-        let effect = match Vec::from_iter(without).join(", ") {
-            nodes if nodes.is_empty() => "nodes use the last valid one until they restart".into(),
-            nodes => {
+        let effect = match seen.iter().filter_map(|(_, problem)| end(problem)).min() {
+            Some(end) if without.is_empty() => format!(
+                "nodes use the last valid one until they restart; it expires at {}",
+                times::format(end * 1000)
+            ),
+            _ => {
                 alert.severity = AlertSeverity::Failing;
-                format!("connections that need it fail on {nodes}")
+                let nodes = Vec::from_iter(without).join(", ");
+                format!("there is no valid earlier one on {nodes}, so connections fail")
             }
         };
         alert.detail = Some(format!("{}; {effect}", first.reason));

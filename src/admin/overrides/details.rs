@@ -20,8 +20,9 @@ use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
 use crate::admin::usage;
 use crate::catalog::Catalog;
+use crate::catalog::search::group_names;
 use crate::catalog::vault::{Vaults, process_variable};
-use crate::model::{ConsumerGroupConsumer, Route, Sni, pem};
+use crate::model::{Route, Sni, pem};
 use crate::plugin::summary;
 use crate::plugins;
 use crate::snapshot::certificates::find_by_server_name;
@@ -120,12 +121,7 @@ fn add_credentials(catalog: &Catalog, body: &mut Value) {
     let kinds: Vec<_> = usage::credentials().collect();
     for consumer in entities(body) {
         let Some(id) = id(consumer) else { continue };
-        let memberships = catalog.children(ConsumerGroupConsumer::entity().name, "consumer", id);
-        let groups = memberships.filter_map(|row| {
-            let group = row.typed::<ConsumerGroupConsumer>()?.consumer_group;
-            catalog.get("consumer_groups", &group.id)?.name()
-        });
-        let mut details = json!({"groups": groups.collect::<Vec<_>>(), "credentials": {}});
+        let mut details = json!({"groups": group_names(catalog, id), "credentials": {}});
         for kind in &kinds {
             let count = catalog.children(kind.name, "consumer", id).count();
             if count > 0 {

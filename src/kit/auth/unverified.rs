@@ -10,6 +10,19 @@ use crate::plugin::Exchange;
 use crate::plugin::exchange::CredentialLocation;
 
 impl CredentialLocation {
+    /// Whether the request has a credential there.
+    pub fn is_used(&self, x: &Exchange) -> bool {
+        let headers = &x.request.headers;
+        match self {
+            Self::Header(name) => headers.contains(name),
+            Self::Scheme(name, scheme) => {
+                (headers.get_all(name)).any(|value| credential(value, scheme).is_some())
+            }
+            Self::Argument(name) => query::arguments(x.query()).any(|found| found.name == *name),
+            Self::Cookie(name) => cookie::texts(headers, name).next().is_some(),
+        }
+    }
+
     /// Removes the credential from the request, also under names that a service may confuse with
     /// this one, such as `X_Key` for `X-Key`. With `keep_verified`, only removes the others, as the
     /// plugin has verified the one with exactly this name.

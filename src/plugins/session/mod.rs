@@ -257,6 +257,7 @@ impl Plugin for Session {
             auth::set_external_groups(x, groups.clone());
         }
         x.authenticated.group_source = identity.group_source;
+        x.authenticated.has_session = true;
         if let (Some(names), Some(ticket)) = (&self.config.request_headers, first(&tickets)) {
             let values = self.describe(x, names, ticket);
             set_headers(&mut x.request.headers, values);
