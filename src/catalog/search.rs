@@ -187,14 +187,15 @@ impl RowSearch {
             // their names are rows of their own
             fields.extend(catalog.shown(row).remove_entry("snis"));
         }
-        let mut named = self.field_words.iter();
-        if row.schema.name == "consumers" && named.any(|(field, _)| field == "group") {
-            fields.insert("group".to_owned(), group_names(catalog, row.id).into());
-        }
         self.words.iter().all(|word| {
             fields.values().any(|value| contains(value, word))
                 || row.id.to_string().starts_with(word.as_str())
         }) && self.field_words.iter().all(|(field, word)| {
+            if row.schema.name == "consumers" && field == "group" {
+                // words can't contain spaces
+                let mut groups = group_names(catalog, row.id).into_iter();
+                return groups.any(|name| name.to_lowercase().replace(' ', "+") == *word);
+            }
             let mut named = fields.iter().filter(|(name, _)| names(name, field));
             named.any(|(_, value)| contains(value, word))
         })

@@ -149,6 +149,12 @@ pub fn first_expiry(entity: &schema::Object, value_of: impl Fn(&str) -> String) 
     ends.min()
 }
 
+/// A certificate chain and its key.
+pub struct PemCertificate {
+    pub cert: String,
+    pub key: String,
+}
+
 /// When a certificate expires, in seconds since the Unix epoch.
 pub fn expiry(text: &str) -> Option<i64> {
     Some(Leaf::of(text).ok()?.not_after)

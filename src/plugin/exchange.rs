@@ -291,8 +291,9 @@ pub struct Authenticated {
     pub external_groups: Option<Vec<String>>,
     /// For a user in an LDAP directory, where these groups were looked for.
     pub group_source: Option<u64>,
-    /// Whether a session has identified the client.
-    pub has_session: bool,
+    /// Whether the session of such a user has identified the client, and no LDAP plugin has
+    /// accepted it yet.
+    pub is_provisional: bool,
     /// Whether the client's certificate is valid. `None` if no plugin has verified it.
     pub certificate: Option<bool>,
     /// Whether this is an `OPTIONS` request that needed no credentials (`run_on_preflight`).

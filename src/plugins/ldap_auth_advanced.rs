@@ -249,6 +249,7 @@ impl Plugin for LdapAuthAdvanced {
         let locations = &self.login.credential_locations;
         // a session can come from a route that allows other groups, or finds them elsewhere
         let known = x.authenticated.group_source;
+        x.authenticated.is_provisional = false;
         if known.is_some_and(|source| source != self.group_source) {
             auth::forget_client(x);
         } else if auth::already_authenticated(x, anonymous, locations) {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use crate::model::pem::PemCertificate;
 use crate::model::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
 
 /// The configuration at some point in time. It never changes: a request uses the same one until it
@@ -56,6 +57,11 @@ pub trait ConfigView: Send + Sync {
     /// The value of a reference to a vault, or why there is none. Never waits for a vault.
     fn secret(&self, reference: &str) -> Result<String, String> {
         Err(format!("there is no vault for {reference}"))
+    }
+
+    /// The last valid chain and key of a certificate, with references to vaults resolved.
+    fn certificate(&self, _id: Uuid) -> Option<Arc<PemCertificate>> {
+        None
     }
 
     /// Whether the upstream with this name has a healthy target. `None` if there is no upstream.

@@ -11,14 +11,15 @@ use uuid::Uuid;
 
 use crate::catalog::vault::{Vaults, process_variable};
 use crate::catalog::{Catalog, Row};
+use crate::model::pem::PemCertificate;
 use crate::model::{Certificate, Sni, pem};
 
 /// Certificates by server name. The first or last label can be `*`; `*` alone matches all names.
 #[derive(Default)]
 pub struct Certificates {
     by_name: AHashMap<Box<str>, Arc<KeyPairs>>,
-    /// By ID, for connections to upstreams.
-    texts: AHashMap<Uuid, Arc<[String]>>,
+    /// By ID, for connections to other servers.
+    texts: AHashMap<Uuid, Arc<PemCertificate>>,
     problems: Vec<CertificateProblem>,
 }
 
@@ -69,10 +70,8 @@ impl Certificates {
         find_by_server_name(&self.by_name, name)
     }
 
-    /// The chain and key of a certificate, in PEM format.
-    pub fn pem(&self, id: Uuid) -> Option<(&str, &str)> {
-        let texts = self.texts.get(&id)?;
-        Some((texts.first()?, texts.get(1)?))
+    pub fn pem(&self, id: Uuid) -> Option<&Arc<PemCertificate>> {
+        self.texts.get(&id)
     }
 
     pub fn problems(&self) -> &[CertificateProblem] {
@@ -163,7 +162,7 @@ impl CertificatesBuilder {
                 sni: snis.filter_map(|sni| sni.name()).min(),
                 reason,
                 uses_earlier: made.valid.is_some(),
-                expires: (made.valid.as_ref()).and_then(|(_, texts)| pem::expiry(texts.first()?)),
+                expires: (made.valid.as_ref()).and_then(|(_, texts)| pem::expiry(&texts.cert)),
             });
             certificates.problems.extend(problem);
         }
@@ -177,7 +176,7 @@ impl CertificatesBuilder {
 struct LoadedCertificate {
     row: Arc<Row>,
     /// The last valid ones, and their texts.
-    valid: Option<(Arc<KeyPairs>, Arc<[String]>)>,
+    valid: Option<(Arc<KeyPairs>, Arc<PemCertificate>)>,
     /// Why the current ones can't be used.
     error: Option<String>,
 }
@@ -191,7 +190,13 @@ impl LoadedCertificate {
             Some(Ok(texts)) => {
                 let pairs = texts.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1]));
                 match KeyPairs::of_pem(pairs) {
-                    Ok(pairs) => (Some((Arc::new(pairs), texts.into())), None),
+                    Ok(pairs) => {
+                        let (cert, key) = (texts[0].clone(), texts[1].clone());
+                        (
+                            Some((Arc::new(pairs), Arc::new(PemCertificate { cert, key }))),
+                            None,
+                        )
+                    }
                     // in a vault, a certificate and its key can be replaced one after the other
                     Err(error) => (old.and_then(|old| old.valid), Some(error)),
                 }

@@ -45,6 +45,7 @@ use uuid::Uuid;
 use crate::catalog::Catalog;
 use crate::catalog::vault::{Vaults, process_variable};
 use crate::model::Route;
+use crate::model::pem::PemCertificate;
 use crate::plugin::exchange::Captures;
 use crate::plugin::unusable::PluginProblems;
 use crate::plugin::{ConfigView, Exchange, Instance};
@@ -256,6 +257,10 @@ impl ConfigView for Snapshot {
 
     fn secret(&self, reference: &str) -> Result<String, String> {
         ConfigView::secret(&*self.catalog, reference)
+    }
+
+    fn certificate(&self, id: Uuid) -> Option<Arc<PemCertificate>> {
+        self.certificates.pem(id).cloned()
     }
 
     fn is_upstream_healthy(&self, name: &str) -> Option<bool> {

@@ -221,7 +221,7 @@ fn upstream_tls(
     {
         Some(id) => certificates
             .pem(id)
-            .and_then(|(cert, key)| key_pair(cert, key)),
+            .and_then(|pair| key_pair(&pair.cert, &pair.key)),
         None => defaults
             .client_certificate
             .as_ref()

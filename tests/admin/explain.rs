@@ -390,6 +390,8 @@ fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
     let acl = json!({"group": "testers"});
     node.admin.add("/consumers/anna/acls", acl);
     node.admin.add("/consumers", json!({"username": "testers"}));
+    let acl = json!({"group": "non-testers"});
+    node.admin.add("/consumers/testers/acls", acl);
     let path = "/consumers?details=1&q=group:testers";
     let consumers = node.admin.get(path).expect(200);
     assert_eq!(consumers["total"], 1);

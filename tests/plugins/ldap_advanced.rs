@@ -197,6 +197,11 @@ fn a_session_does_not_replace_the_required_groups() {
         node.proxy.send("GET", "/other?apikey=k", &cookie, "");
         let request = upstream.requests().pop().expect("a request");
         assert_eq!(request.header("X-Consumer-Username"), Some("bob"));
+        // the server isn't asked, as the session is enough
+        let wrong = [cookie[0], ("Authorization", "ldap Ym9iOndyb25n")];
+        node.proxy.send("GET", "/", &wrong, "");
+        let request = upstream.requests().pop().expect("a request");
+        assert_ne!(request.header("X-Consumer-Username"), Some("guest"));
         let both = [cookie[0], ("Authorization", login)];
         let response = node.proxy.send("GET", "/other", &both, "");
         assert_eq!(

@@ -287,7 +287,9 @@
 {#snippet groups(row: Row)}
   {#each groupsOf(row) as group}
     {#if hides("consumer_groups")}<span class="dim">{group}</span>
-    {:else}<a class="chip" href={withQuery({ q: `group:${group}` })}>{group}</a>{/if}
+    {:else}
+      <a class="chip" href={withQuery({ q: `group:${group.replaceAll(" ", "+")}` })}>{group}</a>
+    {/if}
   {:else}<span class="dim">–</span>{/each}
 {/snippet}
 {#snippet credentials(row: Row)}

@@ -16,7 +16,7 @@ use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, row};
 use crate::entities;
-use crate::model::{Certificate, Upstream};
+use crate::model::{Certificate, PluginRow, Upstream};
 use crate::snapshot::certificates::CertificateProblem;
 
 /// A node may be behind or not reachable for this long, in milliseconds.
@@ -152,7 +152,7 @@ pub fn vaults(
     alerts.collect()
 }
 
-/// Certificates in use that nodes can't load.
+/// Certificates that nodes can't load.
 pub fn certificates(
     catalog: &Catalog,
     reports: &[(NodeLabel, NodeReport)],
@@ -167,11 +167,15 @@ pub fn certificates(
     }
     let alerts = certificates.into_iter().filter_map(|(id, seen)| {
         let (_, first) = seen.first()?;
-        let user = catalog.referring_to(Certificate::entity(), id).next()?;
+        // plugins have its ID in their configuration
+        let text = id.to_string();
+        let mut plugins = catalog.rows(PluginRow::entity().name);
+        let user = catalog.referring_to(Certificate::entity(), id).next();
+        let user = user.or_else(|| plugins.find(|plugin| plugin.text().contains(&text)));
         let entity = AlertEntity {
             kind: Certificate::entity().path().to_owned(),
             id: id.to_string(),
-            name: user.name(),
+            name: user.and_then(|user| user.name()),
         };
         let mut alert = Alert::new(AlertRule::Certificate, entity, known);
         // the alert can have been about its expiry so far
@@ -187,6 +191,7 @@ pub fn certificates(
         let without = seen.iter().filter(|(_, problem)| has_none(problem));
         let without: BTreeSet<&str> = without.map(|(node, _)| *node).collect();
         let effect = match seen.iter().filter_map(|(_, problem)| end(problem)).min() {
+            _ if user.is_none() => "nothing uses it".to_owned(),
             Some(end) if without.is_empty() => format!(
                 "nodes use the last valid one until they restart; it expires at {}",
                 times::format(end * 1000)

@@ -99,12 +99,8 @@ pub fn already_authenticated(
     credential_locations: &[CredentialLocation],
 ) -> bool {
     // a later plugin may reject the session of an LDAP user, so credentials come first
-    let is_ldap_session = x.authenticated.has_session && x.authenticated.group_source.is_some();
-    if is_ldap_session
-        && credential_locations
-            .iter()
-            .any(|location| location.is_used(x))
-    {
+    let mut locations = credential_locations.iter();
+    if x.authenticated.is_provisional && locations.any(|location| location.is_used(x)) {
         forget_client(x);
     }
     let done = anonymous.is_some() && x.authenticated.credential.is_some();
@@ -266,7 +262,7 @@ pub fn forget_client(x: &mut Exchange) {
 fn set_consumer(x: &mut Exchange, consumer: Option<Arc<Consumer>>) {
     clear_identity(x);
     x.authenticated.groups.clear();
-    x.authenticated.has_session = false;
+    x.authenticated.is_provisional = false;
     if let Some(consumer) = &consumer {
         let headers = &mut x.request.headers;
         let mut id = Uuid::encode_buffer();

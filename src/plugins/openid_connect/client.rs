@@ -17,7 +17,7 @@ use schema::json;
 
 use super::config::{ClientAuthentication, ClientJwk, ClientOptions};
 use crate::http::query;
-use crate::model::{Certificate, pem};
+use crate::model::pem::{self, PemCertificate};
 use crate::services::http::HttpClient;
 use crate::services::network::{Network, NetworkOptions};
 
@@ -246,10 +246,10 @@ pub fn element<T>(list: &Option<Vec<T>>, at: usize) -> Option<&T> {
 }
 
 /// An HTTP client that identifies itself with a certificate.
-pub fn with_certificate(network: &Network, row: &Certificate) -> Result<HttpClient, String> {
+pub fn with_certificate(network: &Network, own: &PemCertificate) -> Result<HttpClient, String> {
     let options = network.options().map_err(|error| error.to_string())?;
-    let chain = pem::certificates(&row.cert)?;
-    let pair = Arc::new(pem::certified_key(chain, &pem::private_key(&row.key)?)?);
+    let chain = pem::certificates(&own.cert)?;
+    let pair = Arc::new(pem::certified_key(chain, &pem::private_key(&own.key)?)?);
     let [verified, unverified] = [&options.verified, &options.unverified].map(|tls| {
         let mut tls = ClientConfig::clone(tls);
         tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&pair)));

@@ -125,7 +125,7 @@ use schema::{Check, Violations};
 
 use crate::kit::auth;
 use crate::kit::session::SessionKey;
-use crate::model::Certificate;
+use crate::model::pem::PemCertificate;
 use crate::plugin::exchange::CredentialLocation;
 use crate::plugin::listing::Listing;
 use crate::plugin::{
@@ -158,7 +158,7 @@ pub struct OpenIdConnect {
     upstream_headers: IdentityHeaders,
     downstream_headers: IdentityHeaders,
     /// For `tls_client_auth`, with its certificate.
-    http_with_certificate: Mutex<Option<(Arc<Certificate>, ProviderClient)>>,
+    http_with_certificate: Mutex<Option<(Arc<PemCertificate>, ProviderClient)>>,
     http: ProviderClient,
     credential_locations: Arc<[CredentialLocation]>,
     response: RequestState<ResponseChanges>,

@@ -19,7 +19,6 @@ use super::proxies::ProviderClient;
 use super::{OpenIdConnect, unix_time};
 use crate::kit::auth;
 use crate::kit::shared_results::{ResultKey, SharedResults, result_key};
-use crate::model::Certificate;
 use crate::plugin::Exchange;
 use crate::services::http::{HttpRequest, HttpResponse};
 
@@ -204,22 +203,22 @@ impl OpenIdConnect {
     /// The HTTP client with the certificate for `tls_client_auth`.
     fn http_with_certificate(&self, x: &Exchange) -> Result<ProviderClient, ProviderError> {
         let id = self.config.clients.tls_client_auth_cert_id;
-        let row = id.and_then(|id| x.configuration.get::<Certificate>(id));
-        let row = row.ok_or_else(|| {
+        let own = id.and_then(|id| x.configuration.certificate(id));
+        let own = own.ok_or_else(|| {
             ProviderError::Failed(
-                "the certificate in tls_client_auth_cert_id is missing".to_owned(),
+                "the certificate in tls_client_auth_cert_id is missing or invalid".to_owned(),
             )
         })?;
         let mut known = self.http_with_certificate.lock();
         if let Some((of, http)) = &*known
-            && Arc::ptr_eq(of, &row)
+            && Arc::ptr_eq(of, &own)
         {
             return Ok(http.clone());
         }
-        let http = with_certificate(&self.services.network, &row);
+        let http = with_certificate(&self.services.network, &own);
         let http = http.map_err(ProviderError::Failed)?;
         let http = ProviderClient::new(http, &self.provider.source.proxies);
-        *known = Some((row, http.clone()));
+        *known = Some((own, http.clone()));
         Ok(http)
     }
 

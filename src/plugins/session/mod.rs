@@ -33,7 +33,8 @@
 //! those whose authentication plugin is stricter. Only `groups_required` of `ldap-auth-advanced` is
 //! checked again, for users that this plugin has identified. If it has looked for their groups
 //! elsewhere, the session doesn't count. Protect other routes with `acl`, or give them a `session`
-//! plugin with another `audience`.
+//! plugin with another `audience`. If such a user also sends a credential for a plugin that runs
+//! before `ldap-auth-advanced`, such as an API key, that is checked instead of the session.
 //!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.
@@ -257,7 +258,7 @@ impl Plugin for Session {
             auth::set_external_groups(x, groups.clone());
         }
         x.authenticated.group_source = identity.group_source;
-        x.authenticated.has_session = true;
+        x.authenticated.is_provisional = identity.group_source.is_some();
         if let (Some(names), Some(ticket)) = (&self.config.request_headers, first(&tickets)) {
             let values = self.describe(x, names, ticket);
             set_headers(&mut x.request.headers, values);

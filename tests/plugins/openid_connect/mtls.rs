@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::gateway;
 use super::provider::IdentityProvider;
-use crate::support::Upstream;
+use crate::support::{Response, Upstream};
 
 /// Responds to each request over TLS with a token. Only accepts connections with this certificate.
 fn token_endpoint(client: &rcgen::Certificate) -> SocketAddr {
@@ -71,7 +71,12 @@ fn the_gateway_authenticates_with_its_certificate() {
     let headers = [("Authorization", "Basic YW5uYTpwIHc=")];
     assert_eq!(node.proxy.send("GET", "/", &headers, "").status, 500);
     let (cert, key) = (own.cert.pem(), own.signing_key.serialize_pem());
-    let certificate = json!({"id": id, "cert": cert, "key": key});
+    let secret = json!({"data": {"key": key}}).to_string();
+    let vault = Upstream::respond(move |_| Response::ok(secret.clone()));
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "token": "t"});
+    let entity = json!({"name": "hcv", "prefix": "tls", "config": config});
+    node.admin.add("/vaults", entity);
+    let certificate = json!({"id": id, "cert": cert, "key": "{vault://tls/own/key}"});
     node.admin.add("/certificates", certificate);
     assert_eq!(node.proxy.send("GET", "/", &headers, "").text(), "ok");
     let sent = upstream.requests()[0]
