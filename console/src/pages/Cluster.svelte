@@ -238,7 +238,9 @@
             {report && report.cpu_percent !== null ? `${number(report.cpu_percent)}%` : "–"}
           </td>
           <td class="num c2">{report ? `${number(report.memory / 2 ** 20)} MiB` : "–"}</td>
-          <td class="num c2 dim">{each.clock_offset_ms ?? "–"} ms</td>
+          <td class="num c2 dim">
+            {each.alive && each.clock_offset_ms !== null ? `${each.clock_offset_ms} ms` : "–"}
+          </td>
           <td>
             {#if report}{@render levels(path, report.log_level, `Log level of ${each.name}`)}{/if}
           </td>

@@ -478,11 +478,9 @@
     <pre class="diff" tabindex="0" aria-label="Test request">{test}</pre>
     {#if created}
       {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
+      {const works = $derived(reached?.reachable && !rival)}
       <div class={["note", obstruction || rival ? "warn" : "ok"]} role="status">
-        <p class="m">
-          {name} is
-          {writes.divert ? "not applied yet" : reached?.reachable && !rival ? "ready" : "created"}
-        </p>
+        <p class="m">{name} is {writes.divert ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
           {#if writes.divert}The test request works after you have applied the changes.
           {:else if rival}

@@ -168,6 +168,10 @@
   const found = $derived(q ? routes.filter((route) => matches(route, words)) : routes);
   const chosen = $derived(views.find(([name]) => name === (place.query.view ?? "")) ?? views[0]);
   const shownRoutes = $derived(found.filter(chosen[2]));
+  /** A node doesn't respond, or more routes have requests than are loaded. */
+  function isUnknown(view: string): boolean {
+    return view === "idle" && !!traffic && !isWholeList(traffic);
+  }
   const showsUse = $derived(["idle", "unused"].includes(chosen[0]));
 
   /** Services without routes are only shown if nothing is filtered. */
@@ -265,7 +269,7 @@
       name,
       href: withQuery({ view }),
       isCurrent: chosen[0] === view,
-      count: isLoaded ? found.filter(admits).length : undefined,
+      count: isLoaded && !isUnknown(view) ? found.filter(admits).length : undefined,
     }))}
   >
     <SavedViews />
@@ -286,6 +290,8 @@
   </div>
   {#if chosen[0] === "unused" && usage.missing.length}
     <p class="note warn gap-x">Requests to {usage.missing.join(", ")} may be missing.</p>
+  {:else if traffic?.missing.length}
+    <p class="note warn gap-x">Requests to {traffic.missing.join(", ")} are missing.</p>
   {/if}
   <table class="fixed">
     <caption class="hidden">Services and their routes</caption>
@@ -411,13 +417,14 @@
   {:else if isLoaded && !lines.length}
     <div class="void">
       <h2>
-        {#if !isUrl}No routes match {q ? `“${q}”` : "this view"}
+        {#if isUnknown(chosen[0])}This is unknown, as some requests are missing
+        {:else if !isUrl}No routes match {q ? `“${q}”` : "this view"}
         {:else if isLimited}Your role can't search by URL
         {:else}No route gets this request{/if}
       </h2>
       {#if isLimited && q && !isUrl}<p class="mid">Your role can't search by plugin.</p>{/if}
       {#if !found.length && !isUrl}<Similar path="/routes" />
-      {:else if found.length}
+      {:else if found.length && !isUnknown(chosen[0])}
         <p class="mid">
           The view <b class="m">{chosen[1]}</b> hides {count(found.length, "route")}.
         </p>

@@ -38,6 +38,7 @@
         <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
         <p>
           <Sentence {problem} />
+          {#if isReverted(problem)}<span class="chip ok">Reverted</span>{/if}
           {#if problem.detail}<span class="dim aside">{problem.detail}</span>{/if}
         </p>
         <span class="since">

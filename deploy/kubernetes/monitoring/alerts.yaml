@@ -36,6 +36,19 @@ spec:
           annotations:
             summary: The vault {{ $labels.name }} does not return secrets
             description: Earlier values stay in effect for resurrect_ttl, but not after a restart. GET /alerts has the reason.
+        - alert: TroopCertificateUnusable
+          expr: max by (job, name) (troop_alerts{job="troop",rule="certificate",severity="failing"}) == 1
+          labels: {severity: critical}
+          annotations:
+            summary: The certificate {{ $labels.name }} has expired or cannot be used
+            description: TLS connections that need it fail. GET /alerts has the reason.
+        - alert: TroopCertificateNeedsAttention
+          expr: max by (job, name) (troop_alerts{job="troop",rule="certificate",severity="warning"}) == 1
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The certificate {{ $labels.name }} expires within a week, or its vault returns an invalid one
+            description: Replace it before it expires and before nodes restart. GET /alerts has the reason.
         - alert: TroopStoreNotWritable
           expr: troop_store_writable{job="troop"} == 0
           for: 1m

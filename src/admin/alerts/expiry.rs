@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use actix_web::rt::task::spawn_blocking;
 use schema::EntityType;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
 use crate::admin::all_nodes;
@@ -15,7 +16,7 @@ use crate::admin::context::AdminContext;
 use crate::admin::usage::{self, UsageQuery};
 use crate::catalog::vault::{Vaults, process_variable};
 use crate::catalog::{Catalog, Row, row};
-use crate::model::{Certificate, Consumer, Sni, pem};
+use crate::model::{Certificate, Consumer, PluginRow, pem};
 use crate::services::usage::hour;
 
 /// How long before the end an alert begins, in milliseconds.
@@ -50,9 +51,9 @@ impl ExpiryCache {
     pub async fn alerts(&mut self, context: &Arc<AdminContext>, known: &AlertList) -> Vec<Alert> {
         let (catalog, now) = (context.catalog.load_full(), row::now());
         let is_same = self.catalog.as_ref().is_some_and(|before| {
-            [Certificate::entity(), Sni::entity()]
+            ["certificates", "snis", "services", "upstreams", "plugins"]
                 .iter()
-                .all(|entity| before.same_rows(&catalog, entity.name))
+                .all(|entity| before.same_rows(&catalog, entity))
                 && before.same_vaults(&catalog)
         });
         if !is_same {
@@ -95,15 +96,25 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
     alert
 }
 
-/// Certificates with SNIs, and those that services and upstreams use.
+/// The first SNI, service, upstream or plugin that uses a certificate.
+pub fn certificate_user(catalog: &Catalog, id: Uuid) -> Option<&Arc<Row>> {
+    let user = catalog.referring_to(Certificate::entity(), id).next();
+    user.or_else(|| {
+        // plugins have its ID in their configuration
+        let id = id.to_string();
+        let mut plugins = catalog.rows(PluginRow::entity().name);
+        plugins.find(|plugin| plugin.text().contains(&id))
+    })
+}
+
+/// The certificates in use.
 fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
     let entity = Certificate::entity();
     let vaults = Vaults::of(catalog, &process_variable);
     let mut found = Vec::new();
     for row in catalog.rows(entity.name) {
-        let users: Vec<&Arc<Row>> = catalog.referring_to(entity, row.id).collect();
         let end = pem::first_expiry(&row.object(), |text| vaults.value_of(text));
-        let (Some(first), Some(end)) = (users.first(), end) else {
+        let (Some(first), Some(end)) = (certificate_user(catalog, row.id), end) else {
             continue;
         };
         let mut entity = AlertEntity::of(row);
@@ -175,8 +186,6 @@ async fn used(context: &Arc<AdminContext>, credentials: Vec<ExpiringRow>) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
-
     use super::*;
     use crate::entities;
 
@@ -184,6 +193,15 @@ mod tests {
         let entity = entities::entity(entity).expect("an entity");
         let body = body.as_object().expect("an object");
         Row::new(entity, Uuid::from_u128(id), body)
+    }
+
+    #[test]
+    fn plugins_can_use_certificates() {
+        let (used, unused) = (Uuid::from_u128(1), Uuid::from_u128(2));
+        let plugin = json!({"name": "openid-connect", "config": {"tls_client_auth_cert_id": used}});
+        let catalog = Catalog::of([Arc::new(row_of("plugins", 3, &plugin))]);
+        assert!(certificate_user(&catalog, used).is_some());
+        assert!(certificate_user(&catalog, unused).is_none());
     }
 
     #[test]

@@ -7,6 +7,7 @@ use schema::EntityType;
 use serde_json::json;
 use uuid::Uuid;
 
+use super::expiry::certificate_user;
 use super::report::{NodeReport, UnhealthyUpstream};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
 use crate::actors::replication::is_command;
@@ -16,7 +17,7 @@ use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, row};
 use crate::entities;
-use crate::model::{Certificate, PluginRow, Upstream};
+use crate::model::{Certificate, Upstream};
 use crate::snapshot::certificates::CertificateProblem;
 
 /// A node may be behind or not reachable for this long, in milliseconds.
@@ -167,11 +168,7 @@ pub fn certificates(
     }
     let alerts = certificates.into_iter().filter_map(|(id, seen)| {
         let (_, first) = seen.first()?;
-        // plugins have its ID in their configuration
-        let text = id.to_string();
-        let mut plugins = catalog.rows(PluginRow::entity().name);
-        let user = catalog.referring_to(Certificate::entity(), id).next();
-        let user = user.or_else(|| plugins.find(|plugin| plugin.text().contains(&text)));
+        let user = certificate_user(catalog, id);
         let entity = AlertEntity {
             kind: Certificate::entity().path().to_owned(),
             id: id.to_string(),

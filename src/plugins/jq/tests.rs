@@ -186,13 +186,14 @@ fn programs_that_need_too_much_are_ended() {
             "reduce range(1000) as $i (1; [.])",
             "a value is nested too deeply",
         ),
-        (
-            "repeat(\"xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx\" * 1000)",
-            "the output is larger than 8 MiB",
-        ),
     ] {
         assert_eq!(output(code, "null").unwrap_err(), expected, "{code}");
     }
+    // raw, as a busy machine can take more than a second to escape this much text
+    let program = JqProgram::compile("(\"x\" * 100000) as $x | repeat($x)").expect("a program");
+    let output = program.run(b"null", options(json!({"raw_output": true})));
+    let error = output.expect_err("too much output").to_string();
+    assert_eq!(error, "the output is larger than 8 MiB");
 }
 
 #[test]

@@ -34,7 +34,8 @@
 //! checked again, for users that this plugin has identified. If it has looked for their groups
 //! elsewhere, the session doesn't count. Protect other routes with `acl`, or give them a `session`
 //! plugin with another `audience`. If such a user also sends a credential for a plugin that runs
-//! before `ldap-auth-advanced`, such as an API key, that is checked instead of the session.
+//! before `ldap-auth-advanced`, such as an API key in a header or the query, that is checked
+//! instead of the session.
 //!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.
