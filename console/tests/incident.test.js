@@ -241,6 +241,11 @@ test("nodes with the same name are told apart, and each has its address", async 
   await page.getByRole("link", { name: "Overview" }).first().click();
   await page.getByText(`${other} doesn't respond`).first().waitFor();
   await page.getByText(`Without the requests to ${other}`).waitFor();
+  await nodes[0].add("/consumers", { username: "anna" });
+  for (const path of ["/consumers", "/consumers/anna"]) {
+    await page.goto(nodes[0].console + path);
+    await page.getByText("knows is missing here").waitFor();
+  }
   await close(page);
 });
 

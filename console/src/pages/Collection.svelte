@@ -10,6 +10,7 @@
   import { EXPORTED, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
+  import Incomplete from "../parts/Incomplete.svelte";
   import List, { search, type Column } from "../parts/List.svelte";
   import NodeHealth from "../parts/NodeHealth.svelte";
   import Range from "../parts/Range.svelte";
@@ -409,6 +410,7 @@
     {#if isConsumers && place.query.view in VIEWS && !view}
       <p class="note gap-x">These are all consumers: your role doesn't include that view.</p>
     {/if}
+    {#if isConsumers || kind.path === "upstreams"}<Incomplete />{/if}
     {#if unknown}
       <p class="note gap-x" role="status">
         {mayFindKeys() ? "No consumer has this key." : "Your role can't search by key."}

@@ -16,6 +16,7 @@
   import Failures from "../parts/Failures.svelte";
   import History from "../parts/History.svelte";
   import Icon from "../parts/Icon.svelte";
+  import Incomplete from "../parts/Incomplete.svelte";
   import Members from "../parts/Members.svelte";
   import PluginTable from "../parts/PluginTable.svelte";
   import Range from "../parts/Range.svelte";
@@ -179,6 +180,7 @@
       <Delete path="/{kind.path}/{row.id}" one={kind.one} {row} done={() => go(back)} />
     </div>
   </div>
+  {#if /^(services|routes|consumers)$/.test(kind.path) && !isEdited}<Incomplete />{/if}
   {#if problem?.rule === "vault"}
     <p class="note gap-x {problem.is}" role="status">{problem.message}: {problem.detail}</p>
   {/if}
