@@ -101,7 +101,7 @@ pub struct FailingSecret {
     pub fetched: Option<u64>,
 }
 
-/// Those of this node.
+/// The failing secrets of this node.
 #[derive(Default)]
 pub struct FailingSecrets(ArcSwap<Vec<FailingSecret>>);
 

@@ -34,7 +34,7 @@ pub struct RemoteSecret {
 }
 
 impl RemoteSecret {
-    /// Whether at most their lifetimes differ.
+    /// Whether both are the same secret, ignoring their lifetimes.
     pub fn is_same(&self, other: &Self) -> bool {
         let lifetimes = self.lifetimes;
         *self

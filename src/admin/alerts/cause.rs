@@ -34,7 +34,7 @@ const LABELS: [&str; 5] = [
 pub struct EarlierChange {
     change: PastChange,
     rows: Vec<ChangedRow>,
-    /// For each row that affects requests, its index and which ones.
+    /// What the rows apply to, each with its index in `rows`. Only rows that affect requests.
     effects: Vec<(usize, RowEffect)>,
 }
 
@@ -79,8 +79,8 @@ pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<Earli
     }
 }
 
-/// The last change of an entity before a problem with it that begins now, unless it has `worked`
-/// since.
+/// The last recent change of an entity that has just begun to fail. Changes before it last `worked`
+/// are ignored.
 pub async fn last_change_of(
     context: &AdminContext,
     catalog: &Catalog,

@@ -153,7 +153,7 @@ fn compare(
     }
 }
 
-/// Whether the start of a text says nothing: that of a secret, a certificate or code.
+/// Whether a value is useless in a summary: a hidden secret, a certificate or code.
 fn is_unreadable(text: &str) -> bool {
     text.starts_with(HIDDEN) || text.trim_end().contains('\n')
 }

@@ -143,7 +143,7 @@ impl SessionCookie {
 struct SessionTicket {
     /// The same for all cookies that come from a login.
     id: String,
-    /// With stored sessions, how often the cookie had been issued.
+    /// With stored sessions, the version of the cookie. Each renewal increases it.
     number: u64,
     #[serde(flatten)]
     times: SessionTimes,
@@ -155,13 +155,13 @@ struct SessionTicket {
 #[derive(Serialize, Deserialize)]
 struct StoredLogin {
     identity: SessionIdentity,
-    /// The last one of each cookie.
+    /// The last renewal of each cookie.
     renewals: Vec<Renewal>,
     /// When the last cookie expires, as a Unix timestamp in seconds. `None` is never.
     end: Option<f64>,
 }
 
-/// When a cookie was issued, and how often it had been then.
+/// A version of a cookie, and when it was issued.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Renewal {
     number: u64,

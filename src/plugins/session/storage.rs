@@ -109,7 +109,7 @@ impl PendingSessions {
         count <= MAX_STARTED
     }
 
-    /// Has a session written. `false` if too many are waiting.
+    /// Queues a session for writing. `false` if the queue is full or the client has logged out.
     pub fn add(&self, id: &str, mut session: PendingSession) -> bool {
         let mut sessions = self.sessions.lock();
         match sessions.get(id) {
