@@ -22,7 +22,13 @@ export const kinds: Kind[] = [
   { path: "routes", one: "route", many: "Routes", section: "services", key: "name" },
   { path: "upstreams", one: "upstream", many: "Upstreams", section: "upstreams", key: "name" },
   { path: "consumers", one: "consumer", many: "Consumers", section: "consumers", key: "username" },
-  { path: "consumer_groups", one: "group", many: "Groups", section: "consumers", key: "name" },
+  {
+    path: "consumer_groups",
+    one: "consumer group",
+    many: "Consumer groups",
+    section: "consumers",
+    key: "name",
+  },
   { path: "plugins", one: "plugin", many: "Plugins", section: "plugins" },
   { path: "certificates", one: "certificate", many: "Certificates", section: "certificates" },
   {

@@ -6,6 +6,7 @@ import { kindOf, pageOf } from "./kinds";
 import { to } from "./router.svelte";
 import { node } from "./state.svelte";
 
+/** An alert of the Admin API, or something else that the overview shows like one. */
 export interface Problem {
   id: string;
   is: "bad" | "warn";
@@ -78,9 +79,13 @@ export async function loadHealth(): Promise<void> {
     ...lost.map(ofNode),
     ...(status.unusable_plugins ?? []).map(ofPlugin),
   ];
-  health.problems = found.sort((a, b) => a.is.localeCompare(b.is));
+  health.problems = found.sort(failuresFirst);
   // without the alerts, nobody knows that all is well
   if (alerts.data) health.at = clock.now = Date.now() / 1000 + offset;
+}
+
+export function failuresFirst(a: Problem, b: Problem): number {
+  return Number(b.is === "bad") - Number(a.is === "bad");
 }
 
 function ofAlert(alert: Row): Problem {

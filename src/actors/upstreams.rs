@@ -23,9 +23,10 @@ use crate::balancer::{
 use crate::catalog::{Catalog, Row, row};
 use crate::metrics::health::{HealthSource, HealthTotals, TargetAddress};
 use crate::model;
+use crate::model::pem::PemCertificate;
 use crate::snapshot::build::BalancersByName;
 use crate::snapshot::upstream_tls::UpstreamTlsOptions;
-use crate::snapshot::{UpstreamTls, client_pair};
+use crate::snapshot::{Certificates, Snapshot, SnapshotBuilder, UpstreamTls, key_pair};
 
 /// The upstreams of a node. Cheap to clone.
 #[derive(Clone)]
@@ -56,7 +57,7 @@ struct CurrentUpstreams {
 struct ManagedUpstream {
     row: Arc<Row>,
     targets: Vec<Arc<Row>>,
-    certificate: Option<Arc<Row>>,
+    certificate: Option<Arc<PemCertificate>>,
     slot: BalancerSlot,
     history: Arc<AddressHistory>,
     health_forwarder: Arc<HealthForwarder>,
@@ -69,7 +70,7 @@ struct UpstreamRows {
     row: Arc<Row>,
     typed: Arc<model::Upstream>,
     targets: Vec<Arc<Row>>,
-    certificate: Option<Arc<Row>>,
+    certificate: Option<Arc<PemCertificate>>,
 }
 
 impl Upstreams {
@@ -96,15 +97,26 @@ impl Upstreams {
         &self.shared.counts
     }
 
+    /// Updates all upstreams from the catalog, and builds its snapshot with their balancers.
+    pub fn snapshot(&self, builder: &mut SnapshotBuilder, catalog: &Arc<Catalog>) -> Snapshot {
+        let balancers = self.reconcile(catalog, &builder.certificates(catalog));
+        builder.build(Arc::clone(catalog), balancers)
+    }
+
     /// Updates everything from the catalog, and returns the balancers for the snapshot. An
     /// unchanged upstream keeps its balancer. Rows that cannot be read are ignored.
-    pub fn reconcile(&self, catalog: &Catalog) -> BalancersByName {
+    pub(super) fn reconcile(
+        &self,
+        catalog: &Catalog,
+        certificates: &Certificates,
+    ) -> BalancersByName {
         let mut current = self.shared.current.lock();
         // left empty by a panic, so that everything is updated again
         if let Some(last) = current.catalog.take()
             && ["upstreams", "targets", "certificates"]
                 .iter()
                 .all(|entity| last.same_rows(catalog, entity))
+            && last.same_vaults(catalog)
         {
             current.catalog = Some(catalog.clone());
             return current.by_name.clone();
@@ -112,7 +124,7 @@ impl Upstreams {
         let mut before = std::mem::take(&mut current.by_id);
         let mut changed = false;
         for row in catalog.rows("upstreams") {
-            let Some(rows) = UpstreamRows::of(row, catalog) else {
+            let Some(rows) = UpstreamRows::of(row, catalog, certificates) else {
                 tracing::error!(upstream = %row.id,
                     "upstream ignored: this version cannot read it");
                 continue;
@@ -121,11 +133,11 @@ impl Upstreams {
                 Some(managed) if managed.is(&rows) => managed,
                 Some(managed) => {
                     changed = true;
-                    self.change(managed, rows, catalog)
+                    self.change(managed, rows)
                 }
                 None => {
                     changed = true;
-                    self.create(rows, catalog)
+                    self.create(rows)
                 }
             };
             current.by_id.insert(row.id, managed);
@@ -175,7 +187,7 @@ impl Upstreams {
         self.shared.current.lock().by_name.clone()
     }
 
-    fn create(&self, rows: UpstreamRows, catalog: &Catalog) -> ManagedUpstream {
+    fn create(&self, rows: UpstreamRows) -> ManagedUpstream {
         let UpstreamsInner {
             arbiter,
             resolver,
@@ -189,7 +201,7 @@ impl Upstreams {
         let actor = UpstreamActor::start(arbiter, slot.clone(), resolver.clone(), counts.clone());
         health_forwarder.connect(actor.clone());
         let checker = self
-            .schedule(&rows, catalog)
+            .schedule(&rows)
             .map(|schedule| self.checker(schedule, &slot));
         let UpstreamRows {
             row,
@@ -209,19 +221,14 @@ impl Upstreams {
         }
     }
 
-    fn change(
-        &self,
-        mut managed: ManagedUpstream,
-        rows: UpstreamRows,
-        catalog: &Catalog,
-    ) -> ManagedUpstream {
+    fn change(&self, mut managed: ManagedUpstream, rows: UpstreamRows) -> ManagedUpstream {
         let balancer = self.build(&rows, &managed.history, &managed.health_forwarder);
         if !balancer.policy.checks.enabled {
             managed.history.clear();
         }
         managed.slot.store(balancer);
         managed.actor.address().do_send(Reconfigure);
-        managed.checker = match (managed.checker.take(), self.schedule(&rows, catalog)) {
+        managed.checker = match (managed.checker.take(), self.schedule(&rows)) {
             (Some((checker, plan)), Some(schedule)) => {
                 plan.store(Arc::new(schedule));
                 checker.address().do_send(Reconfigure);
@@ -272,13 +279,13 @@ impl Upstreams {
         ))
     }
 
-    fn schedule(&self, rows: &UpstreamRows, catalog: &Catalog) -> Option<CheckSchedule> {
+    fn schedule(&self, rows: &UpstreamRows) -> Option<CheckSchedule> {
         let checks = &rows.typed.healthchecks;
         let verify = checks.active.https_verify_certificate;
         let client = rows
             .certificate
             .as_ref()
-            .and_then(|row| client_pair(catalog, row.id));
+            .and_then(|pair| key_pair(&pair.cert, &pair.key));
         let tls = client.and_then(|client| {
             UpstreamTls::new(UpstreamTlsOptions {
                 verify,
@@ -309,7 +316,7 @@ impl Upstreams {
 }
 
 impl UpstreamRows {
-    fn of(row: &Arc<Row>, catalog: &Catalog) -> Option<Self> {
+    fn of(row: &Arc<Row>, catalog: &Catalog, certificates: &Certificates) -> Option<Self> {
         let typed = row.typed::<model::Upstream>()?;
         let targets = catalog
             .children("targets", "upstream", row.id)
@@ -318,7 +325,7 @@ impl UpstreamRows {
         let certificate = typed
             .client_certificate
             .as_ref()
-            .and_then(|parent| catalog.get("certificates", &parent.id))
+            .and_then(|parent| certificates.pem(parent.id))
             .cloned();
         Some(Self {
             row: row.clone(),
@@ -334,7 +341,7 @@ impl ManagedUpstream {
     fn is(&self, rows: &UpstreamRows) -> bool {
         Arc::ptr_eq(&self.row, &rows.row)
             && same_rows(&self.targets, &rows.targets)
-            && same_rows(self.certificate.as_slice(), rows.certificate.as_slice())
+            && self.certificate == rows.certificate
     }
 
     fn stop(self) {

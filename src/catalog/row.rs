@@ -16,7 +16,15 @@ use crate::model::WORKSPACE_ID;
 
 /// Fields that can name an entity, in order of preference. None of them is secret.
 /// The `name` of a vault is its kind, so `prefix` comes first.
-const NAMES: &[&str] = &["prefix", "name", "username", "custom_id", "target", "group"];
+pub const NAMES: &[&str] = &[
+    "prefix",
+    "name",
+    "username",
+    "custom_id",
+    "target",
+    "group",
+    "kid",
+];
 
 /// A row. The body is stored as JSON text, which is small, can be sent without conversion, and is
 /// shared with the cluster's record. The typed struct is created on demand.

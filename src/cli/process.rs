@@ -265,8 +265,8 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
     }
     let (mut status, mut is_draining) = (Value::Null, false);
     if has_socket(settings) {
-        must_be_healthy(settings)?;
-        is_draining = must_not_be(settings, &[Readiness::Draining]).is_err();
+        let message = must_be_healthy(settings)?;
+        is_draining = message.starts_with(Readiness::Draining.message());
         let response = api::call_within(settings, "GET", "/status", "", HEALTHY_WITHIN)?;
         status = serde_json::from_str(&response.body).unwrap_or_default();
     }
@@ -299,8 +299,8 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if the node doesn't respond, or can't do its work.
-pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<()> {
+/// Fails if the node doesn't respond, or can't do its work. Returns its readiness message.
+pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<String> {
     let unhealthy = [
         Readiness::Joining,
         Readiness::Removed,
@@ -313,8 +313,9 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<()> {
     must_not_be(settings, &unhealthy)
 }
 
-/// Fails if the node doesn't respond, or is not ready for one of these reasons.
-pub fn must_not_be(settings: &Settings, unready: &[Readiness]) -> anyhow::Result<()> {
+/// Fails if the node doesn't respond, or is not ready for one of these reasons. Returns its
+/// readiness message.
+pub fn must_not_be(settings: &Settings, unready: &[Readiness]) -> anyhow::Result<String> {
     let response = api::call_within(settings, "GET", "/status/ready", "", HEALTHY_WITHIN)?;
     let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     let message = body["message"].as_str().unwrap_or_default();
@@ -324,7 +325,7 @@ pub fn must_not_be(settings: &Settings, unready: &[Readiness]) -> anyhow::Result
     {
         return fail(format!("the node is not ready: {message}"));
     }
-    Ok(())
+    Ok(message.to_owned())
 }
 
 pub fn drain(settings: &Settings, undo: bool, name: Program) -> CommandResult {

@@ -11,9 +11,9 @@ use uuid::Uuid;
 
 use super::error::DeclarativeError;
 use super::load::{document_of, ids, load_tree, written_ids};
-use super::problem::NAMES;
 use super::tree::{DocumentEntity, Tree};
 use super::{Document, source_lines};
+use crate::catalog::row::NAMES;
 use crate::catalog::{Catalog, Row};
 
 /// Like [`load`](super::load), for a document that changes a present configuration. It may refer to

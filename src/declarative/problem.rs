@@ -6,18 +6,7 @@ use schema::Value;
 
 use super::source_lines::SourceLine;
 use super::tree::{DocumentEntity, EntityPosition, similar_list};
-
-/// Fields that identify an entity for users, in order of preference. None of them is secret.
-pub(super) const NAMES: &[&str] = &[
-    "prefix",
-    "name",
-    "username",
-    "custom_id",
-    "group",
-    "target",
-    "kid",
-    "instance_name",
-];
+use crate::catalog::row::NAMES;
 /// Kong's entities that Troop doesn't have.
 const UNSUPPORTED: &[&str] = &[
     "clustering_data_planes",

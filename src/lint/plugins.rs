@@ -110,17 +110,16 @@ impl Linter<'_> {
             if !plugin.enabled || is_broken || running.contains(&row.id) {
                 continue;
             }
+            let catalog = &snapshot.catalog;
+            let is_disabled = |id| {
+                let service = catalog.get("services", &id);
+                service.is_some_and(|row| row.object().get("enabled") == Some(&false.into()))
+            };
+            let has_routes = |id| catalog.children("routes", "service", id).next().is_some();
             let reason = match (plugin.route, plugin.service) {
                 (Some(_), _) => "its route gets no requests, because the service is disabled",
-                (None, Some(service))
-                    if snapshot
-                        .catalog
-                        .children("routes", "service", service.id)
-                        .next()
-                        .is_none() =>
-                {
-                    "its service has no routes"
-                }
+                (None, Some(service)) if is_disabled(service.id) => "its service is disabled",
+                (None, Some(service)) if !has_routes(service.id) => "its service has no routes",
                 _ => "more specific plugins replace it on all routes",
             };
             self.add(

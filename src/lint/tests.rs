@@ -1,6 +1,6 @@
 use schema::{ValidationContext, Value, json};
 
-use super::{LintCoverage, lint};
+use super::{Finding, LintCoverage, lint};
 use crate::catalog::Catalog;
 use crate::declarative::parse;
 use crate::plugins::plugin;
@@ -9,7 +9,14 @@ use crate::snapshot::offline;
 const YEAR_2026: i64 = 1_790_000_000;
 
 /// The findings of a document, as `rule entity`.
-fn findings(mut document: Value) -> Vec<String> {
+fn findings(document: Value) -> Vec<String> {
+    let found = linted(document).into_iter();
+    found
+        .map(|found| format!("{} {}", found.rule, found.entity))
+        .collect()
+}
+
+fn linted(mut document: Value) -> Vec<Finding> {
     document["_format_version"] = "3.0".into();
     let find = |_: &str, name: &str| Some(plugin(name)?.subschema());
     let context = ValidationContext {
@@ -24,11 +31,7 @@ fn findings(mut document: Value) -> Vec<String> {
         has_all_vaults: true,
         has_all_entities: true,
     };
-    let found = lint(&snapshot, coverage, None, YEAR_2026);
-    let found = found
-        .iter()
-        .map(|found| format!("{} {}", found.rule, found.entity));
-    found.collect()
+    lint(&snapshot, coverage, None, YEAR_2026)
 }
 
 fn limited(mut document: Value) -> Value {
@@ -106,6 +109,17 @@ fn plugins_that_never_run_are_found() {
             "unused-plugin plugin 'rate-limiting' of service 'used'",
         ]
     );
+}
+
+#[test]
+fn a_disabled_service_is_why_its_plugins_never_run() {
+    let found = linted(json!({"services": [
+        {"name": "on", "host": "a.test", "routes": [{"paths": ["/a"]}]},
+        {"name": "off", "host": "a.test", "enabled": false, "routes": [{"paths": ["/b"]}],
+            "plugins": [{"name": "cors"}]},
+    ]}));
+    let unused = found.iter().find(|found| found.rule == "unused-plugin");
+    assert_eq!(unused.unwrap().reason, "its service is disabled");
 }
 
 #[test]

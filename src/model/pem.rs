@@ -150,6 +150,7 @@ pub fn first_expiry(entity: &schema::Object, value_of: impl Fn(&str) -> String) 
 }
 
 /// A certificate chain and its key.
+#[derive(PartialEq)]
 pub struct PemCertificate {
     pub cert: String,
     pub key: String,

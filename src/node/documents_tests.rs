@@ -55,7 +55,7 @@ impl TestNode {
             .plan(change(&schemas.context()), &schemas.context())
             .expect("a good change");
         let catalog = Arc::new(plan.next);
-        builder.build(Arc::clone(&catalog), self.upstreams.reconcile(&catalog));
+        self.upstreams.snapshot(&mut builder, &catalog);
         busy() - begun
     }
 

@@ -262,7 +262,7 @@ impl Node {
         let catalog = secrets.resolve(catalog).await;
         let first = Arc::new(catalog.clone());
         let snapshot = Arc::new(ArcSwap::from_pointee(
-            builder.build(Arc::clone(&first), upstreams.reconcile(&first)),
+            upstreams.snapshot(&mut builder, &first),
         ));
         let current = Arc::clone(&snapshot);
         services.configuration.set(move || current.load_full());
@@ -283,8 +283,7 @@ impl Node {
             Arc::new(
                 move |catalog: &Arc<Catalog>, _: &[crate::catalog::Edit]| -> PublishSnapshot {
                     let _timer = applied.start_timer();
-                    let balancers = upstreams.reconcile(catalog);
-                    let next = Arc::new(builder.lock().build(Arc::clone(catalog), balancers));
+                    let next = Arc::new(upstreams.snapshot(&mut builder.lock(), catalog));
                     let snapshot = Arc::clone(&snapshot);
                     Box::new(move || snapshot.store(next))
                 },

@@ -258,6 +258,18 @@ mod tests {
     }
 
     #[test]
+    fn keys_in_bodies_are_removed_if_the_client_is_already_authenticated() {
+        let config = json!({"anonymous": "nobody", "key_in_body": true});
+        for (body, rest) in [(r#"{"apikey":"other","x":1}"#, r#"{"x":1}"#), ("{", "{")] {
+            let headers = [("Content-Type", "application/json")];
+            let mut x = exchange_with_body("POST", "/?apikey=good", &headers, body);
+            assert_eq!(outcome(json!({}), &mut x).0, 200);
+            assert_eq!(outcome(config.clone(), &mut x), (200, "bob".to_owned()));
+            assert_eq!(run(x.request.body.collect(1000)).unwrap(), rest);
+        }
+    }
+
+    #[test]
     fn keys_that_were_not_verified_do_not_reach_the_upstream() {
         let config = json!({"key_names": ["apikey", "x-key"], "key_in_body": true});
         let fields = [

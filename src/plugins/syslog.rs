@@ -32,11 +32,11 @@ use time::OffsetDateTime;
 use tokio::net::UnixDatagram;
 
 use crate::kit::logs::severity::{Severities, Severity};
-use crate::kit::logs::socket::drop_oversized;
+use crate::kit::logs::socket::send_datagrams;
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
-use crate::services::delivery::{DeliveryOptions, Outbox};
+use crate::services::delivery::{DeliveryOptions, Outbox, SentBatch};
 
 const SOCKET: &str = "/dev/log";
 /// Names of the facilities and their numbers (RFC 5424).
@@ -149,13 +149,10 @@ impl Plugin for Syslog {
     }
 }
 
-async fn write(records: &[Bytes]) -> std::io::Result<()> {
+async fn write(records: &[Bytes]) -> std::io::Result<SentBatch> {
     let socket = UnixDatagram::unbound()?;
     socket.connect(SOCKET)?;
-    for record in records {
-        drop_oversized(socket.send(record).await)?;
-    }
-    Ok(())
+    send_datagrams(records, async |record| socket.send(record).await).await
 }
 
 #[cfg(test)]

@@ -61,6 +61,13 @@ impl Default for DeliveryOptions {
     }
 }
 
+/// A batch that needn't be sent again.
+#[derive(Default)]
+pub struct SentBatch {
+    /// The number of its records that were dropped because they don't fit into a datagram.
+    pub too_large: u64,
+}
+
 /// Sends records in the background. Records that wait when its last clone is dropped are still
 /// delivered.
 #[derive(Clone)]
@@ -141,7 +148,7 @@ impl Deliveries {
         send: impl Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
     ) -> Outbox
     where
-        F: Future<Output = Result<(), String>> + 'static,
+        F: Future<Output = Result<SentBatch, String>> + 'static,
     {
         let queue_options = QueueOptions {
             plugin,
@@ -231,7 +238,7 @@ struct LogDelivery<S> {
 impl<S, F> LogDelivery<S>
 where
     S: Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
-    F: Future<Output = Result<(), String>> + 'static,
+    F: Future<Output = Result<SentBatch, String>> + 'static,
 {
     async fn run(self: Arc<Self>) {
         loop {
@@ -269,12 +276,9 @@ where
         loop {
             let stopped_at = *stopping.borrow_and_update();
             let is_last = stopped_at.is_some_and(|at| at.elapsed() >= LAST_RETRIES);
-            let Err(error) = (self.send)(Arc::clone(&batch)).await else {
-                self.queue.counts().written.inc_by(records);
-                self.progress
-                    .delivered
-                    .fetch_add(records, Ordering::Relaxed);
-                break;
+            let error = match (self.send)(Arc::clone(&batch)).await {
+                Ok(sent) => break self.count(records, &sent),
+                Err(error) => error,
             };
             if stopped_at.is_some() {
                 pause = pause.min(LAST_PAUSE);
@@ -294,6 +298,20 @@ where
             pause = (pause * 2).min(self.options.max_retry_delay);
         }
         self.queue.delivered();
+    }
+
+    fn count(&self, records: u64, sent: &SentBatch) {
+        if sent.too_large > 0 {
+            self.log("too large for a datagram", Some(sent.too_large));
+        }
+        let counts = self.queue.counts();
+        counts.too_large.inc_by(sent.too_large);
+        counts
+            .written
+            .inc_by(records.saturating_sub(sent.too_large));
+        self.progress
+            .delivered
+            .fetch_add(records, Ordering::Relaxed);
     }
 
     fn log(&self, error: &str, dropped: Option<u64>) {
@@ -356,7 +374,7 @@ mod tests {
             std::future::ready(if fails {
                 Err("down".to_owned())
             } else {
-                Ok(())
+                Ok(SentBatch::default())
             })
         });
         (0..records).for_each(|record| outbox.push(vec![record]));

@@ -52,6 +52,8 @@ pub struct QueueMetrics {
     full: IntCounter,
     /// Dropped because delivery failed.
     pub failed: IntCounter,
+    /// Dropped because they don't fit into a datagram.
+    pub too_large: IntCounter,
     depth: Arc<QueueDepth>,
 }
 
@@ -64,6 +66,7 @@ impl<T> Queue<T> {
                 .with_label_values(&[options.plugin]),
             full: dropped.with_label_values(&[options.plugin, "queue full"]),
             failed: dropped.with_label_values(&[options.plugin, "sink failed"]),
+            too_large: dropped.with_label_values(&[options.plugin, "too large"]),
             depth: metrics.queue_depth(&options.name),
         };
         let state = QueueState {

@@ -118,6 +118,11 @@ impl SnapshotBuilder {
         }
     }
 
+    /// The certificates that the snapshot of this catalog will have.
+    pub fn certificates(&mut self, catalog: &Arc<Catalog>) -> Arc<certificates::Certificates> {
+        self.certificates.build(catalog)
+    }
+
     /// Builds the snapshot of a catalog. Rows that cannot be used are logged and ignored; plugins
     /// that cannot be used reject requests instead. `upstreams` are the balancers of all upstreams,
     /// by name.
@@ -134,7 +139,7 @@ impl SnapshotBuilder {
         self.building = true;
         let mut touched = OutdatedRoutes::default();
         self.instances(&catalog, &mut touched);
-        let certificates = self.certificates.build(&catalog);
+        let certificates = self.certificates(&catalog);
         self.services(&catalog, &certificates, upstreams, &mut touched);
         self.routes(&catalog, &touched);
         let shared_routes = SharedRoutes::new(&self.by_name, &self.indexes, &self.routes);

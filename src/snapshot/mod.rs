@@ -56,7 +56,7 @@ pub use certificate_requests::CertificateRequests;
 pub use certificates::Certificates;
 pub use latencies::PluginLatencies;
 pub use plan::PluginPlan;
-pub use service::{ServiceDefaults, ServiceEntry, Timeouts, client_pair};
+pub use service::{ServiceDefaults, ServiceEntry, Timeouts, key_pair};
 pub use target::{AddressPreview, AddressSelection, Destination, SelectedAddress};
 pub use upstream_tls::UpstreamTls;
 

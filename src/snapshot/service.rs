@@ -243,17 +243,6 @@ fn upstream_tls(
     })
 }
 
-/// The chain and key of a client certificate for health checks.
-pub fn client_pair(
-    catalog: &Catalog,
-    certificate: uuid::Uuid,
-) -> Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
-    key_pair(
-        &text(catalog, "certificates", certificate, "cert")?,
-        &text(catalog, "certificates", certificate, "key")?,
-    )
-}
-
 /// A timeout in milliseconds, or the default.
 fn timeout(milliseconds: Option<u64>) -> Duration {
     Duration::from_millis(milliseconds.unwrap_or(60_000))
@@ -273,7 +262,8 @@ fn text(catalog: &Catalog, entity: &str, id: uuid::Uuid, field: &str) -> Option<
         .ok()
 }
 
-fn key_pair(
+/// Parses a client certificate and its key.
+pub fn key_pair(
     cert: &str,
     key: &str,
 ) -> Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {

@@ -9,7 +9,7 @@ use crate::support::{Client, Node, Process, free_ports, output, shell, wait_for}
 
 /// A private key with an X.509 version 1 certificate, the default of `openssl x509 -req` in OpenSSL
 /// 3.0.
-struct KeyPair {
+pub struct KeyPair {
     folder: tempfile::TempDir,
 }
 
@@ -60,7 +60,7 @@ impl KeyPair {
         )
     }
 
-    fn ec(curve: &str) -> Self {
+    pub fn ec(curve: &str) -> Self {
         Self::new(
             &[
                 "-algorithm",
@@ -79,24 +79,24 @@ impl KeyPair {
         assert!(done.success, "openssl {arguments:?}: {}", done.stderr);
     }
 
-    fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
 
-    fn text(&self, name: &str) -> String {
+    pub fn text(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(name)).expect("a file")
     }
 }
 
 /// `openssl s_server`, which responds to all requests with 200. It accepts keys and signatures that
 /// are too weak for other servers.
-struct OpensslServer {
-    address: SocketAddr,
+pub struct OpensslServer {
+    pub address: SocketAddr,
     _process: Process,
 }
 
 impl OpensslServer {
-    fn start(pair: &KeyPair, options: &[&str]) -> Self {
+    pub fn start(pair: &KeyPair, options: &[&str]) -> Self {
         let [address] = free_ports();
         let process = Command::new("openssl")
             .args([

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use serde_json::{Value, json};
 
+use super::certificates::{self, OpensslServer};
 use crate::support::{Node, Request, Response, Upstream, wait_for};
 
 /// The secret in HashiCorp Vault; null if the vault denies access.
@@ -164,6 +165,51 @@ fn a_certificate_in_a_vault_is_an_alert_if_it_expires_or_is_invalid() {
     wait_for_alert(&node, "failing");
     let health = node.run(&["health"]).stdout;
     assert!(health.contains("can't use all certificates"), "{health}");
+}
+
+#[test]
+fn requests_and_health_checks_use_the_last_valid_client_certificate() {
+    let [server, old, new] = ["P-256"; 3].map(certificates::KeyPair::ec);
+    let trusted = new.path("cert.pem");
+    let options = ["-Verify", "1", "-verify_return_error", "-CAfile", &trusted];
+    let server = OpensslServer::start(&server, &options);
+    let secret = |cert: &certificates::KeyPair, key: &certificates::KeyPair| json!({"cert": cert.text("cert.pem"), "key": key.text("key.pem")});
+    let content = VaultContent::new(Mutex::new(secret(&old, &old)));
+    let vault = hashicorp(&content);
+    let node = Node::start(&[]);
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
+        "mount": "kv", "token": "t1", "ttl": 1});
+    let entity = json!({"name": "hcv", "prefix": "tls", "config": config});
+    node.admin.add("/vaults", entity);
+    let entity = json!({"cert": "{vault://tls/team/gateway/cert}",
+        "key": "{vault://tls/team/gateway/key}"});
+    let id = node.admin.add("/certificates", entity)["id"].clone();
+    let checks = json!({"type": "https", "https_verify_certificate": false,
+        "healthy": {"interval": 0.1, "successes": 1},
+        "unhealthy": {"interval": 0.1, "tcp_failures": 1, "http_failures": 1}});
+    let entity = json!({"name": "pool", "client_certificate": {"id": id},
+        "healthchecks": {"active": checks}});
+    node.admin.add("/upstreams", entity);
+    let target = json!({"target": server.address.to_string()});
+    node.admin.add("/upstreams/pool/targets", target);
+    let service = json!({"name": "s", "url": "https://pool"});
+    node.admin.add("/services", service);
+    let route = json!({"paths": ["/"]});
+    node.admin.add("/services/s/routes", route);
+    wait_for("the target is unhealthy", || {
+        node.proxy.get("/").status == 503
+    });
+
+    set(&content, secret(&new, &new));
+    wait_for("the target is healthy", || {
+        node.proxy.get("/").status == 200
+    });
+
+    set(&content, secret(&old, &new));
+    wait_for("the node has the wrong pair", || {
+        node.admin.get("/status").expect(200)["unusable_certificates"].is_array()
+    });
+    assert_eq!(node.proxy.get("/").status, 200);
 }
 
 /// The APIs of AWS, Google Cloud and Azure.

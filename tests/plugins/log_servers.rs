@@ -141,6 +141,10 @@ fn a_record_that_is_too_large_for_udp_does_not_hold_up_others() {
     let length = logs.recv(&mut datagram).expect("a record");
     let record: Value = serde_json::from_slice(&datagram[..length]).expect("JSON");
     assert_eq!(record["request"]["uri"], "/small");
+    let dropped = r#"troop_log_records_dropped_total{plugin="udp-log",reason="too large"} 1"#;
+    wait_for("the large record is counted", || {
+        node.admin.get("/metrics").text().contains(dropped)
+    });
 }
 
 #[test]

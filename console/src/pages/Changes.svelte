@@ -264,14 +264,14 @@
       <thead>
         <tr>
           <th scope="col" class="w3">Time</th><th scope="col">Change</th>
-          <th scope="col" class="w5 c1">By</th>
+          <th scope="col" class="w5 above-900">By</th>
         </tr>
       </thead>
       <tbody>
         {#each entries as entry, at (entry.id + entry.at)}
           {#if entry.day !== entries[at - 1]?.day}
             <tr class="group">
-              <td colspan="2"><span class="m">{entry.day}</span></td><td class="c1"></td>
+              <td colspan="2"><span class="m">{entry.day}</span></td><td class="above-900"></td>
             </tr>
           {/if}
           <tr class={{ picked: entry.id === id }} data-row>
@@ -295,7 +295,7 @@
                 {/if}
               </div>
             </td>
-            <td class="c1 dim"><a data-stay href={entry.same}>{entry.by}</a></td>
+            <td class="above-900 dim"><a data-stay href={entry.same}>{entry.by}</a></td>
           </tr>
         {/each}
       </tbody>

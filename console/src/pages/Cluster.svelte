@@ -202,11 +202,15 @@
     <caption class="hidden">Nodes</caption>
     <thead>
       <tr>
-        <th scope="col">Node</th><th scope="col" class="flex c1">Address</th>
-        <th scope="col" class="c2">Version</th><th scope="col" class="c2">Configuration</th>
-        <th scope="col" class="num c1">Lag</th><th scope="col" class="num c1">Requests/s</th>
-        <th scope="col" class="num">CPU</th><th scope="col" class="num c2">Memory</th>
-        <th scope="col" class="num c2">Clock offset</th><th scope="col">Log level</th>
+        <th scope="col">Node</th><th scope="col" class="flex above-900">Address</th>
+        <th scope="col" class="above-1320">Version</th><th scope="col" class="above-1320">
+          Configuration
+        </th>
+        <th scope="col" class="num above-900">Lag</th><th scope="col" class="num above-900">
+          Requests/s
+        </th>
+        <th scope="col" class="num">CPU</th><th scope="col" class="num above-1320">Memory</th>
+        <th scope="col" class="num above-1320">Clock offset</th><th scope="col">Log level</th>
         <th scope="col"><span class="hidden">Actions</span></th>
       </tr>
     </thead>
@@ -227,18 +231,18 @@
               {#if report?.draining}<span class="chip warn wide">Draining</span>{/if}
             </span>
           </td>
-          <td class={["flex c1", { dim: !each.last_error, bad: each.last_error }]}>
+          <td class={["flex above-900", { dim: !each.last_error, bad: each.last_error }]}>
             {each.last_error ?? each.address ?? ""}
           </td>
-          <td class="c2">{each.version ?? "–"}</td>
-          <td class="c2"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>
-          <td class="num c1">{each.lag === null ? "–" : duration(each.lag)}</td>
-          <td class="num c1">{each.alive ? rate(loads[each.id] ?? 0) : "–"}</td>
+          <td class="above-1320">{each.version ?? "–"}</td>
+          <td class="above-1320"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>
+          <td class="num above-900">{each.lag === null ? "–" : duration(each.lag)}</td>
+          <td class="num above-900">{each.alive ? rate(loads[each.id] ?? 0) : "–"}</td>
           <td class="num" title={report ? `Of ${count(report.cores, "core")}` : undefined}>
             {report && report.cpu_percent !== null ? `${number(report.cpu_percent)}%` : "–"}
           </td>
-          <td class="num c2">{report ? `${number(report.memory / 2 ** 20)} MiB` : "–"}</td>
-          <td class="num c2 dim">
+          <td class="num above-1320">{report ? `${number(report.memory / 2 ** 20)} MiB` : "–"}</td>
+          <td class="num above-1320 dim">
             {each.alive && each.clock_offset_ms !== null ? `${each.clock_offset_ms} ms` : "–"}
           </td>
           <td>
@@ -327,8 +331,8 @@
     <section class="region">
       <div class="head"><h2>Cluster</h2></div>
       <p class="mid">
-        This node works by itself. Nodes with <code>cluster = on</code> and the same secret share
-        their configuration and rate limits.
+        This node works by itself. Nodes with <code>cluster = on</code> and the same secret share their
+        configuration and rate limits.
       </p>
     </section>
   {/if}

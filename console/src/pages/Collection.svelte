@@ -183,8 +183,18 @@
 
   const columns: Column[] = $derived.by(() => {
     const named: Column = { title: "Name", field: kind.key, cell: name, text: nameOf };
-    const tagged: Column = { title: "Tags", class: "w5 c1", cell: tags, text: (row) => row.tags };
-    const changed: Column = { title: "Changed", class: "w3 c1", field: "updated_at", cell: time };
+    const tagged: Column = {
+      title: "Tags",
+      class: "w5 above-900",
+      cell: tags,
+      text: (row) => row.tags,
+    };
+    const changed: Column = {
+      title: "Changed",
+      class: "w3 above-900",
+      field: "updated_at",
+      cell: time,
+    };
     switch (kind.path) {
       case "consumers":
         if (isNear) {
@@ -195,12 +205,12 @@
           {
             title: "Custom ID",
             field: "custom_id",
-            class: "w4 c1",
+            class: "w4 above-900",
             cell: customId,
             text: (row) => row.custom_id,
           },
-          { title: "Groups", class: "w4 c1", cell: groups, text: groupsOf },
-          { title: "Credentials", class: "w3 c1", cell: credentials, text: credentialsOf },
+          { title: "Groups", class: "w4 above-900", cell: groups, text: groupsOf },
+          { title: "Credentials", class: "w3 above-900", cell: credentials, text: credentialsOf },
           view === VIEWS.expiring
             ? {
                 title: "Expires",
@@ -208,22 +218,22 @@
                 cell: firstExpiry,
                 text: (row) => utc(row.details.expires_at),
               }
-            : { ...tagged, class: "w4 c2" },
+            : { ...tagged, class: "w4 above-1320" },
           {
             title: "Last seen",
             class: "w3",
             cell: seen,
             text: (row) => row.last_seen && utc(row.last_seen),
           },
-          { title: "Requests/s", class: "num w2 c1", cell: requests },
-          { title: "Rejected", class: "num w3 c2", cell: rejected },
+          { title: "Requests/s", class: "num w2 above-900", cell: requests },
+          { title: "Rejected", class: "num w3 above-1320", cell: rejected },
         ];
       case "upstreams":
         return [
           { ...named, title: "Upstream" },
           { title: "Targets", field: "health", class: "w5", cell: health },
-          { title: "Nodes", class: "w5 c1", cell: nodes },
-          { title: "Algorithm", class: "w5 c1", field: "algorithm", cell: algorithm },
+          { title: "Nodes", class: "w5 above-900", cell: nodes },
+          { title: "Algorithm", class: "w5 above-900", field: "algorithm", cell: algorithm },
           tagged,
         ];
       case "certificates":
@@ -235,17 +245,22 @@
             cell: certificate,
             text: (row) => row.snis ?? nameOf(row),
           },
-          { title: "Issuer", class: "w5 c1", cell: issuer, text: (row) => row.details?.issuer },
-          { title: "Key", class: "w4 c2", cell: key, text: (row) => row.details?.key },
+          {
+            title: "Issuer",
+            class: "w5 above-900",
+            cell: issuer,
+            text: (row) => row.details?.issuer,
+          },
+          { title: "Key", class: "w4 above-1320", cell: key, text: (row) => row.details?.key },
           { title: "Expires in", field: "expires", class: "w5", cell: remaining },
           {
             title: "Expires on",
-            class: "w4 c1",
+            class: "w4 above-900",
             cell: expires,
             text: (row) => row.details && utc(row.details.not_after),
           },
           ...(kind.path === "certificates"
-            ? [{ title: "Routes", class: "num w2 c2", cell: routes }]
+            ? [{ title: "Routes", class: "num w2 above-1320", cell: routes }]
             : []),
         ];
       default:
@@ -255,11 +270,11 @@
   /** The columns that have room next to an open consumer, and their classes there. */
   const BESIDE: Record<string, string> = {
     Consumer: "",
-    Groups: "w3 c2",
+    Groups: "w3 above-1320",
     Credentials: "w3",
     "Last seen": "w2",
     "Requests/s": "num w2",
-    Rejected: "num w2 c2",
+    Rejected: "num w2 above-1320",
   };
   const shown = $derived(
     opened && !isNear

@@ -21,7 +21,7 @@
   import PluginTable from "../parts/PluginTable.svelte";
   import Range from "../parts/Range.svelte";
   import Replace from "../parts/Replace.svelte";
-  import Routes from "../parts/Routes.svelte";
+  import ServiceRoutes from "../parts/ServiceRoutes.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import Waiting from "../parts/Waiting.svelte";
@@ -211,7 +211,7 @@
     {/if}
     <div class="cols wide-left rule fill">
       <div>
-        {#if kind.path === "services"}<Routes service={row} />{/if}
+        {#if kind.path === "services"}<ServiceRoutes service={row} />{/if}
         {#if kind.path === "consumers"}<Credentials consumer={row} /><Access consumer={row} />{/if}
         {#if kind.path === "upstreams"}<Balancing upstream={row} />{/if}
         {#if kind.path === "consumer_groups"}<Members group={row} />{/if}

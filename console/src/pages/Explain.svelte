@@ -202,7 +202,9 @@
             <caption class="hidden">Routes considered</caption>
             <thead>
               <tr>
-                <th scope="col">Route</th><th scope="col" class="flex c1">Match</th><th scope="col">
+                <th scope="col">Route</th><th scope="col" class="flex above-900">Match</th><th
+                  scope="col"
+                >
                   Result
                 </th>
               </tr>
@@ -213,14 +215,14 @@
                   <td>
                     <a class="m" href={pageOf("routes", found.route)}>{nameOf(found.route)}</a>
                   </td>
-                  <td class="flex c1"><code>{found.route.matches}</code></td>
+                  <td class="flex above-900"><code>{found.route.matches}</code></td>
                   <td class="ok m">Matched</td>
                 </tr>
               {/if}
               {#each found.other_routes.slice(0, 5) as route (route.id)}
                 <tr>
                   <td><a href={pageOf("routes", route)}>{nameOf(route)}</a></td>
-                  <td class="flex c1"><code>{route.matches}</code></td>
+                  <td class="flex above-900"><code>{route.matches}</code></td>
                   <td class="dim">{capitalized(route.reason)}</td>
                 </tr>
               {/each}
@@ -239,7 +241,7 @@
               <caption class="hidden">Plugins, in execution order</caption>
               <thead>
                 <tr>
-                  <th scope="col">Plugin</th><th scope="col" class="c1">Scope</th><th
+                  <th scope="col">Plugin</th><th scope="col" class="above-900">Scope</th><th
                     scope="col"
                     class="flex"
                   >
@@ -251,7 +253,7 @@
                 {#each running as plugin (plugin.id)}
                   <tr>
                     <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
-                    <td class="c1 dim">{scopeOf(plugin, found.route?.id)}</td>
+                    <td class="above-900 dim">{scopeOf(plugin, found.route?.id)}</td>
                     <td
                       class={["flex wrapped", { bad: plugin.problem || plugin.name === responder }]}
                     >

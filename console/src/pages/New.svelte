@@ -42,6 +42,12 @@
       hint: "Choose another one. You can give existing consumers access afterwards.",
     },
   };
+  const WRONG_SCHEME = { question: 1, message: "The URL must start with http:// or https://" };
+  const URL_AS_HOST = {
+    question: 2,
+    message: "The host must be a name such as api.example.com",
+    hint: "Leave out http:// and the path.",
+  };
 
   let url = $state("");
   let ownName = $state("");
@@ -188,7 +194,8 @@
       } catch (error) {
         // users who may not create services learn it when they create one
         const wrong = (error as ApiError).body?.fields;
-        if (isCurrent() && wrong) urlProblem = Object.values(wrong).flat().join(". ");
+        if (!isCurrent() || !wrong) return;
+        urlProblem = wrong.protocol ? WRONG_SCHEME.message : Object.values(wrong).flat().join(". ");
       }
     });
   });
@@ -259,6 +266,8 @@
     if (body?.name === "unique constraint violation" && failed.kind in TAKEN) {
       return TAKEN[failed.kind];
     }
+    if (failed.kind === "Service" && body?.fields?.protocol) return WRONG_SCHEME;
+    if (failed.kind === "Route" && body?.fields?.hosts && host.includes("/")) return URL_AS_HOST;
     const question = QUESTIONS[failed.kind] ?? (failed.body.name === "rate-limiting" ? 4 : 3);
     return { message: `${failed.kind}: ${message}`, hint: body?.hint, question };
   }
@@ -485,8 +494,8 @@
           {#if writes.divert}The test request works after you have applied the changes.
           {:else if rival}
             <a class="link" href={pageOf("routes", rival)}>{rival.name ?? rival.id}</a>
-            {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the
-            path or host of one of the routes.
+            {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the path
+            or host of one of the routes.
           {:else if obstruction}
             Requests fail until the service is reachable: {obstruction}
           {:else if needsKey && !hasKey}

@@ -48,8 +48,8 @@
   const columns: Column[] = [
     { title: "Plugin", field: "name", cell: name },
     { title: "Applies to", cell: applies },
-    { title: "Configuration", class: "c1", cell: settings },
-    { title: "Changed", field: "updated_at", class: "w3 c1", cell: time },
+    { title: "Configuration", class: "above-900", cell: settings },
+    { title: "Changed", field: "updated_at", class: "w3 above-900", cell: time },
   ];
 </script>
 

@@ -15,6 +15,7 @@
   import Pick from "../parts/Pick.svelte";
   import PickAll from "../parts/PickAll.svelte";
   import Range from "../parts/Range.svelte";
+  import RouteName from "../parts/RouteName.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
   import Similar from "../parts/Similar.svelte";
   import Spark from "../parts/Spark.svelte";
@@ -50,8 +51,8 @@
   /** These need details, which roles that only include some entities don't get. */
   const DETAILED = ["public", "unlimited", "idle"];
 
-  /** As many as style.css shows. */
   const width = $derived(innerWidth.current ?? 0);
+  /** The heading of a service spans the columns that the `above-` classes don't hide. */
   const columns = $derived(width > 1320 ? 8 : width > 900 ? 6 : 3);
 
   let services: Row[] = $state.raw([]);
@@ -299,13 +300,13 @@
       <tr>
         <PickAll total={listed().length} rows={listed} />
         <th scope="col" class="w5">Route</th>
-        <th scope="col" class="c1">Match</th>
+        <th scope="col" class="above-900">Match</th>
         <th scope="col" class="access">Access</th>
-        <th scope="col" class="limit c1">Rate limit</th>
-        <th scope="col" class="num load c1">Requests/s</th>
+        <th scope="col" class="limit above-900">Rate limit</th>
+        <th scope="col" class="num load above-900">Requests/s</th>
         <th scope="col" class="num share">Failed</th>
-        <th scope="col" class="num share c2">p95</th>
-        <th scope="col" class="w3 c2">{showsUse ? "Last used" : "Changed"}</th>
+        <th scope="col" class="num share above-1320">p95</th>
+        <th scope="col" class="w3 above-1320">{showsUse ? "Last used" : "Changed"}</th>
       </tr>
     </thead>
     <tbody {@attach view.watch}>
@@ -319,22 +320,9 @@
           <tr class={{ picked: selection.has(route.id) }} data-row>
             <Pick path="routes" row={route} />
             <td class={{ indent: !isFlat }}>
-              <span class="row">
-                {#if problem && !isDisabled(route)}
-                  <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
-                {:else if !isDisabled(route) && load && load.total.failed * 2 > load.total.requests}
-                  <Status is="warn" label="most requests have failed" />
-                {:else}
-                  <Status
-                    is={isDisabled(route) ? "off" : "ok"}
-                    label={isDisabled(route) ? "disabled" : "enabled"}
-                  />
-                {/if}
-                <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
-                <Waiting id={route.id} />
-              </span>
+              <RouteName {route} {load} isDisabled={isDisabled(route)} />
             </td>
-            <td class="c1">
+            <td class="above-900">
               <code>{match(route)}</code>
               <span class="dim small">{(route.hosts ?? []).join(", ")}</span>
             </td>
@@ -342,12 +330,12 @@
               {#if !details}<span class="dim">{unknown}</span>
               {:else}{details.access.summary.replace(/^public/, "Public")}{/if}
             </td>
-            <td class={["c1", { warn: isOpen }]}>
+            <td class={["above-900", { warn: isOpen }]}>
               {#if !details}<span class="dim">{unknown}</span>
               {:else if details.rate_limit}{details.rate_limit}
               {:else}<span class={{ dim: !isOpen }}>None</span>{/if}
             </td>
-            <td class="num c1">
+            <td class="num above-900">
               {#if load && traffic}
                 <span class="row end">
                   <Spark
@@ -363,10 +351,10 @@
             <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>
               {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
             </td>
-            <td class="num c2">
+            <td class="num above-1320">
               {load && load.total.p95 !== null ? `${number(load.total.p95)} ms` : "–"}
             </td>
-            <td class="c2 dim">
+            <td class="above-1320 dim">
               {#if showsUse}{hoursAgo(usage.last.get(route.id) ?? null)}
               {:else}<Time at={route.updated_at} />{/if}
             </td>

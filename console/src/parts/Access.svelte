@@ -72,8 +72,8 @@
       <thead>
         <tr>
           <th scope="col" class={{ flex: isNarrow }}>Route</th>
-          {#if !isNarrow}<th scope="col" class="flex c1">Access</th>{/if}
-          <th scope="col" class="c1">Rate limit</th><th scope="col">Result</th>
+          {#if !isNarrow}<th scope="col" class="flex above-900">Access</th>{/if}
+          <th scope="col" class="above-900">Rate limit</th><th scope="col">Result</th>
         </tr>
       </thead>
       <tbody>
@@ -82,8 +82,10 @@
             <td class={{ flex: isNarrow }}>
               <a class="m" href={pageOf("routes", each.route)}>{nameOf(each.route)}</a>
             </td>
-            {#if !isNarrow}<td class="flex c1">{capitalized(each.access.summary)}</td>{/if}
-            <td class="c1">{each.result === "denied" ? "–" : (each.rate_limit ?? "None")}</td>
+            {#if !isNarrow}<td class="flex above-900">{capitalized(each.access.summary)}</td>{/if}
+            <td class="above-900">
+              {each.result === "denied" ? "–" : (each.rate_limit ?? "None")}
+            </td>
             <td>{each.reason && !isNarrow ? capitalized(each.reason) : RESULTS[each.result]}</td>
           </tr>
         {/each}

@@ -117,7 +117,9 @@
       <thead>
         <tr>
           <th scope="col">Kind</th><th scope="col" class="flex">Credential</th>
-          <th scope="col" class="c1">Last used</th><th scope="col" class="c1">Expires</th>
+          <th scope="col" class="above-900">Last used</th><th scope="col" class="above-900">
+            Expires
+          </th>
           {#if !isNarrow}<th scope="col" class="num"><span class="hidden">Actions</span></th>{/if}
         </tr>
       </thead>
@@ -127,8 +129,8 @@
           <tr>
             <td>{kind} <Waiting id={row.id} /></td>
             <td class="flex"><code>{isSecret ? masked(text) : text}</code></td>
-            <td class="c1 dim">{hoursAgo(row.last_used)}</td>
-            <td class={["c1", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON }]}>
+            <td class="above-900 dim">{hoursAgo(row.last_used)}</td>
+            <td class={["above-900", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON }]}>
               {row.ttl ? `in ${elapsed(row.ttl)}` : "Never"}
             </td>
             {#if !isNarrow}

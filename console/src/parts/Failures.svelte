@@ -31,10 +31,13 @@
       <thead>
         <tr>
           <th scope="col">Time</th><th scope="col">Status</th>
-          <th scope="col" class="flex">Reason</th>{#if !isNarrow}<th scope="col" class="c3">
+          <th scope="col" class="flex">Reason</th>{#if !isNarrow}<th scope="col" class="above-1560">
               Target
             </th>
-            <th scope="col" class="c1">Consumer</th>{/if}<th scope="col" class="num c1">
+            <th scope="col" class="above-900">Consumer</th>{/if}<th
+            scope="col"
+            class="num above-900"
+          >
             Duration
           </th>
         </tr>
@@ -49,9 +52,11 @@
             </td>
             <td><b class={request.outcome === "failed" ? "bad" : "warn"}>{request.status}</b></td>
             <td class="flex" title={request.reason}>{capitalized(request.reason ?? "")}</td>
-            {#if !isNarrow}<td class="c3"><code>{request.attempts.at(-1)?.target ?? "–"}</code></td>
-              <td class="c1">{request.consumer?.name ?? "–"}</td>{/if}
-            <td class="num c1">{number(request.latency.total)} ms</td>
+            {#if !isNarrow}<td class="above-1560">
+                <code>{request.attempts.at(-1)?.target ?? "–"}</code>
+              </td>
+              <td class="above-900">{request.consumer?.name ?? "–"}</td>{/if}
+            <td class="num above-900">{number(request.latency.total)} ms</td>
           </tr>
         {/each}
       </tbody>

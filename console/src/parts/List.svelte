@@ -80,6 +80,8 @@
   /** The pages that were requested, of the current search. */
   let asked = new Set<number>();
   let source = "";
+  /** The search that `rows` are the result of. */
+  let searched = $state("");
 
   const collection = $derived(path.slice(1));
   untrack(() => selection.open(path));
@@ -88,7 +90,7 @@
   const address = $derived(`${path}?${search(sort)}&size=${SIZE}${query}${filter}`);
 
   async function load(page: number) {
-    const from = address;
+    const [from, q] = [address, place.query.q ?? ""];
     asked.add(page);
     try {
       const found = await get(`${from}&offset=${page * SIZE}`);
@@ -98,7 +100,7 @@
       found.data.forEach((row: Row, at: number) => (next[page * SIZE + at] = row));
       next.length = Math.min(next.length, found.total);
       rows = next;
-      total = found.total;
+      [total, searched] = [found.total, q];
       error = "";
     } catch (failure) {
       asked.delete(page);
@@ -153,8 +155,9 @@
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 {#if total === 0}
   <div class="void">
-    {#if place.query.q}
-      <h2>No {many} match “{place.query.q}”</h2>
+    {const q = $derived(own ? place.query.q : searched)}
+    {#if q}
+      <h2>No {many} match “{q}”</h2>
       <Similar {path} />
       <p><a class="btn" href={withQuery({ q: "" })}>Clear search</a></p>
     {:else}{@render empty()}{/if}
@@ -191,7 +194,9 @@
           {#if row}
             <Pick path={collection} {row} />
             {#each columns as { class: kind, cell }, column}
-              <td class={kind}>{#if !column}<Waiting id={row.id} />{/if}{@render cell(row)}</td>
+              <td class={kind}>
+                {#if !column}<Waiting id={row.id} />{/if}{@render cell(row)}
+              </td>
             {/each}
           {:else}
             <!-- a placeholder in each cell would make scrolling slow -->

@@ -31,6 +31,6 @@
     <span class="warn">
       {worse.map(({ name, unhealthy }) => `${name}: ${unhealthy}`).join(", ")}
     </span>
-  {:else if nodes.length}<span class="hidden">All nodes agree</span>
+  {:else if nodes.length}<span class="hidden">All responding nodes agree</span>
   {:else}<span class="dim">–</span>{/if}
 </span>

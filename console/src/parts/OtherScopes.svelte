@@ -32,7 +32,7 @@
     <thead>
       <tr>
         <th scope="col">Scope</th><th scope="col" class="flex">Configuration</th>
-        <th scope="col" class="c1">Applies to</th>
+        <th scope="col" class="above-900">Applies to</th>
       </tr>
     </thead>
     <tbody>
@@ -40,7 +40,7 @@
         <tr class={{ dim: !applies, m: plugin.id === id }}>
           <td><a href={to("plugins", plugin.id)}>{scopeOf(plugin, route)}</a></td>
           <td class="flex">{plugin.summary}</td>
-          <td class="c1">{applies || "Overridden"}</td>
+          <td class="above-900">{applies || "Overridden"}</td>
         </tr>
       {/each}
     </tbody>

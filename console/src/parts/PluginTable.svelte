@@ -112,7 +112,7 @@
           {#if scope === "route"}<td></td>{/if}
           <th scope="col">Plugin</th>
           <th scope="col" class="flex">Configuration</th>
-          {#if scope === "route"}<th scope="col" class="c1">Scope</th>{/if}
+          {#if scope === "route"}<th scope="col" class="above-900">Scope</th>{/if}
           <th scope="col">Enabled</th>
         </tr>
       </thead>
@@ -127,7 +127,7 @@
             <td class={["flex", { bad: plugin.problem }]}>
               {plugin.problem || note}
             </td>
-            {#if scope === "route"}<td class="c1 dim">{scopeOf(plugin, id)}</td>{/if}
+            {#if scope === "route"}<td class="above-900 dim">{scopeOf(plugin, id)}</td>{/if}
             <td>
               <input
                 type="checkbox"

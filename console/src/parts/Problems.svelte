@@ -1,6 +1,6 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
-  import { clock, health, type Problem } from "../live.svelte";
+  import { failuresFirst, clock, health, type Problem } from "../live.svelte";
   import type { Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
@@ -23,7 +23,7 @@
     [
       ...health.problems.filter((problem) => !isReverted(problem)),
       ...health.problems.filter(isReverted).sort((a, b) => b.since - a.since),
-    ].sort((a, b) => a.is.localeCompare(b.is)),
+    ].sort(failuresFirst),
   );
   const shown = $derived(isWhole ? problems : problems.slice(0, MAX));
   const first = $derived(problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "");

@@ -32,7 +32,7 @@
     ["Services & routes", to("services"), "routes"],
     ["Upstreams", to("upstreams"), "upstreams"],
     ["Consumers", to("consumers"), "consumers"],
-    ["Groups", to("consumer_groups"), "consumers"],
+    ["Consumer groups", to("consumer_groups"), "consumers"],
     ["Plugins", to("plugins"), "plugins"],
     ["Certificates & keys", to("certificates"), "keys"],
     ["Changes", to("changes"), "changes"],

@@ -160,13 +160,20 @@
       <thead>
         <tr>
           <th scope="col">Target</th>
-          {#if isClustered}<th scope="col" class="c1">Nodes</th>{/if}
-          <th scope="col" class="flex c1">
+          {#if isClustered}<th scope="col" class="above-900">Nodes</th>{/if}
+          <th scope="col" class="flex above-900">
             {hasChecks && rangeName() ? `Last ${rangeName()}` : "Health"}
           </th>
-          <th scope="col" class="c2">Last check</th>
-          <th scope="col" class="num c1">Requests/s</th><th scope="col" class="num c1">Failed</th>
-          <th scope="col" class="num c1">Weight</th><th scope="col" class="num c2">Share</th>
+          <th scope="col" class="above-1320">Last check</th>
+          <th scope="col" class="num above-900">Requests/s</th><th
+            scope="col"
+            class="num above-900"
+          >
+            Failed
+          </th>
+          <th scope="col" class="num above-900">Weight</th><th scope="col" class="num above-1320">
+            Share
+          </th>
           <th scope="col" class="num"><span class="hidden">Actions</span></th>
         </tr>
       </thead>
@@ -188,7 +195,7 @@
               </button>
             </td>
             {#if isClustered}
-              <td class="c1">
+              <td class="above-900">
                 <span class="cells" role="img" aria-label={label}>
                   {#each target.nodes as each}
                     <i
@@ -199,18 +206,20 @@
                 </span>
               </td>
             {/if}
-            <td class="flex c1">
+            <td class="flex above-900">
               {#if hasChecks && target.nodes.some((each: Row) => each.addresses.length)}
                 <Timeline {target} nodes={target.nodes} />
               {:else}<span class={state === "bad" ? "bad" : "dim"}>{label}</span>{/if}
             </td>
-            <td class={["c2 check", state === "bad" || state === "warn" ? state : "dim"]}>
+            <td class={["above-1320 check", state === "bad" || state === "warn" ? state : "dim"]}>
               {lastCheck(target.nodes) || "–"}
             </td>
-            <td class="num c1">{rate(load.requests / passed)}</td>
-            <td class="num c1 dim">{percent(load.failed, load.requests)}%</td>
-            <td class="num c1">{target.weight}</td>
-            <td class="num c2 dim">{total ? Math.round((100 * weightOf(target)) / total) : 0}%</td>
+            <td class="num above-900">{rate(load.requests / passed)}</td>
+            <td class="num above-900 dim">{percent(load.failed, load.requests)}%</td>
+            <td class="num above-900">{target.weight}</td>
+            <td class="num above-1320 dim">
+              {total ? Math.round((100 * weightOf(target)) / total) : 0}%
+            </td>
             <td class="num">
               <span class="row actions">
                 <button

@@ -52,9 +52,9 @@
       <caption class="hidden">Routes with the highest failure rates</caption>
       <thead>
         <tr>
-          <th scope="col">Route</th><th scope="col" class="flex c1">Match</th>
+          <th scope="col">Route</th><th scope="col" class="flex above-900">Match</th>
           <th scope="col" class="num">Requests/s</th><th scope="col" class="num">Failed</th>
-          <td class="c2"></td><th scope="col" class="num c1">p95</th>
+          <td class="above-1320"></td><th scope="col" class="num above-900">p95</th>
         </tr>
       </thead>
       <tbody>
@@ -73,18 +73,20 @@
                 </a>
               </span>
             </td>
-            <td class="flex c1"><code class="dim">{match(details[route.id] ?? {})}</code></td>
+            <td class="flex above-900">
+              <code class="dim">{match(details[route.id] ?? {})}</code>
+            </td>
             <td class="num">{rate(average(traffic!, route))}</td>
             <td class={["num", isBad && route.total.failed ? "bad b" : "dim"]}>
               {percent(route.total.failed, route.total.requests)}%
             </td>
-            <td class="c2">
+            <td class="above-1320">
               <Spark
                 values={rates(traffic!, route.points[isBad ? "failed" : "requests"])}
                 {isBad}
               />
             </td>
-            <td class="num c1">
+            <td class="num above-900">
               {route.total.p95 === null ? "–" : `${number(route.total.p95)} ms`}
             </td>
           </tr>

@@ -452,7 +452,7 @@ mod tests {
         let (_, server) = serve().await;
         let upstreams = Arc::new(Upstreams::new(arbiter, resolver(options(server)), None));
         let catalog = catalog();
-        upstreams.reconcile(&catalog);
+        upstreams.reconcile(&catalog, &Default::default());
         let commands = Commands::new(Arc::default(), Arc::clone(&upstreams));
         let long_ago = row::now() - 2 * OVERRIDE_CHECKS_FOR;
         let overrides = set_unhealthy(&commands, &catalog, 1, long_ago);

@@ -20,6 +20,8 @@ use crate::actors::upstream::Panic;
 use crate::balancer::{Balancer, HealthReport, NoPeer};
 use crate::catalog::{Catalog, Row};
 use crate::model::{Target, Upstream};
+use crate::snapshot::Certificates;
+use crate::snapshot::build::BalancersByName;
 
 fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)
@@ -98,6 +100,10 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
+fn reconcile(node: &Upstreams, rows: impl IntoIterator<Item = Arc<Row>>) -> BalancersByName {
+    node.reconcile(&Catalog::of(rows), &Certificates::default())
+}
+
 fn states(balancer: &Balancer) -> Vec<TargetState> {
     balancer
         .ring()
@@ -174,13 +180,13 @@ async fn what_has_not_changed_is_kept() {
         target(11, 1, "10.0.0.1:80"),
         target(21, 2, "10.0.0.2:80"),
     ];
-    let first = node.reconcile(&Catalog::of(rows.clone()));
+    let first = reconcile(&node, rows.clone());
     assert_eq!(first.len(), 2);
-    let again = node.reconcile(&Catalog::of(rows.clone()));
+    let again = reconcile(&node, rows.clone());
     assert!(Arc::ptr_eq(&first, &again), "nothing changed");
 
     rows.push(target(12, 1, "10.0.0.3:80"));
-    let second = node.reconcile(&Catalog::of(rows.clone()));
+    let second = reconcile(&node, rows.clone());
     assert!(Arc::ptr_eq(&first["b.test"], &second["b.test"]));
     assert!(!Arc::ptr_eq(&first["a.test"], &second["a.test"]));
     assert_eq!(
@@ -192,7 +198,7 @@ async fn what_has_not_changed_is_kept() {
     );
 
     rows.retain(|row| row.id != id(1) && row.id != id(11) && row.id != id(12));
-    let third = node.reconcile(&Catalog::of(rows));
+    let third = reconcile(&node, rows);
     assert_eq!(
         third.keys().map(|name| &**name).collect::<Vec<_>>(),
         ["b.test"]
@@ -209,7 +215,7 @@ async fn states_are_set_by_hand_and_survive_changes() {
         target(11, 1, "10.0.0.1:80"),
         target(12, 1, "10.0.0.2:80"),
     ];
-    let balancer = node.reconcile(&Catalog::of(rows.clone()))["a.test"].clone();
+    let balancer = reconcile(&node, rows.clone())["a.test"].clone();
     assert_eq!(
         states(&balancer),
         [TargetState::Healthy, TargetState::Healthy]
@@ -241,7 +247,7 @@ async fn states_are_set_by_hand_and_survive_changes() {
     .await;
 
     rows.push(target(13, 1, "10.0.0.3:80"));
-    let balancer = node.reconcile(&Catalog::of(rows.clone()))["a.test"].clone();
+    let balancer = reconcile(&node, rows.clone())["a.test"].clone();
     assert_eq!(
         states(&balancer),
         [
@@ -252,7 +258,7 @@ async fn states_are_set_by_hand_and_survive_changes() {
     );
 
     rows[0] = upstream(1, "a.test", json!({}));
-    let balancer = node.reconcile(&Catalog::of(rows))["a.test"].clone();
+    let balancer = reconcile(&node, rows)["a.test"].clone();
     assert_eq!(states(&balancer), [TargetState::ChecksOff; 3]);
     assert!(node.set_health(&which(1, 11, None), false).is_err());
     assert_eq!(
@@ -283,7 +289,7 @@ async fn probes_take_targets_out_and_bring_them_back() {
         target(12, 1, &targets[1]),
         target(13, 1, &targets[2]),
     ];
-    let balancer = node.reconcile(&Catalog::of(rows.clone()))["a.test"].clone();
+    let balancer = reconcile(&node, rows.clone())["a.test"].clone();
     use TargetState::{Healthy, Unhealthy};
     until("nobody listens at the third", || {
         states(&balancer) == [Healthy, Healthy, Unhealthy]
@@ -341,7 +347,7 @@ async fn probes_take_targets_out_and_bring_them_back() {
     .await;
 
     // Without the upstream there are no probes.
-    node.reconcile(&Catalog::of([]));
+    reconcile(&node, []);
     until("the actors end", || {
         !checker.address().connected() && !actor.address().connected()
     })
@@ -363,7 +369,7 @@ async fn what_passive_checks_took_out_comes_back_only_with_the_recovery_interval
             upstream(1, "a.test", passive),
             target(11, 1, &server.address.to_string()),
         ];
-        let balancer = node.reconcile(&Catalog::of(rows))["a.test"].clone();
+        let balancer = reconcile(&node, rows)["a.test"].clone();
         server.set(503);
         let peer = balancer
             .pick(None, &[], Instant::now())
@@ -401,7 +407,7 @@ async fn names_are_resolved_again_when_their_time_is_over() {
         target(11, 1, "a.test:80"),
         target(12, 1, "none.test:80"),
     ];
-    let balancer = node.reconcile(&Catalog::of(rows))["u.test"].clone();
+    let balancer = reconcile(&node, rows)["u.test"].clone();
     let ring = balancer.ring();
     assert!(ring.pending);
     let peer = balancer
@@ -465,7 +471,7 @@ async fn records_without_a_lifetime_are_looked_up_for_each_request() {
     zone.set("a.test", 0, &[a("10.0.0.1")]);
     let node = Upstreams::new(Arbiter::current(), resolver(options(server)), None);
     let rows = vec![upstream(1, "u.test", json!({})), target(11, 1, "a.test:80")];
-    let balancer = node.reconcile(&Catalog::of(rows))["u.test"].clone();
+    let balancer = reconcile(&node, rows)["u.test"].clone();
     for ip in ["10.0.0.1", "10.0.0.2", "10.0.0.3"] {
         zone.set("a.test", 0, &[a(ip)]);
         let peer = balancer

@@ -4,11 +4,9 @@ use schema::{EntitySchema, Object, ValidationContext, Value, json, validate};
 
 use super::times;
 use crate::catalog::history::{ChangedRow, PastChange};
+use crate::catalog::row::NAMES;
 use crate::catalog::{Row, Schemas};
 use crate::services::secret_fields::{self, HIDDEN};
-
-/// The fields that can name a row, if the entity has no endpoint key.
-const NAMES: &[&str] = &["name", "target", "group", "prefix", "custom_id"];
 
 /// A change without its rows. `may_read` says which entities the client may read.
 pub fn change(may_read: impl Fn(&str) -> bool, change: &PastChange) -> Value {

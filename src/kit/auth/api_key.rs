@@ -125,9 +125,16 @@ impl ApiKeyAuth {
     /// Identifies the client by its key, which belongs to a credential of type `C`.
     pub async fn access<C: ApiKeyCredential>(&self, x: &mut Exchange) -> PhaseResult {
         let anonymous = self.config.anonymous.as_deref();
-        if auth::passes_as_preflight(x, self.config.run_on_preflight)
-            || auth::already_authenticated(x, anonymous, &self.credential_locations)
-        {
+        if auth::passes_as_preflight(x, self.config.run_on_preflight) {
+            return Ok(());
+        }
+        if auth::already_authenticated(x, anonymous, &self.credential_locations) {
+            // like keys elsewhere, one in the body is not verified then
+            if self.config.key_in_body
+                && let Some(body) = Box::pin(FormBody::read_if_possible(x)).await?
+            {
+                self.clear(x, body.parse().unwrap_or_default(), |_, _| false);
+            }
             return Ok(());
         }
         // a body that can't be read is rejected even if `anonymous` is set

@@ -217,6 +217,12 @@ pub fn limit_guesses(x: &Exchange, services: &Services, correct: bool) -> PhaseR
     )
 }
 
+/// Rejects clients that have sent too many wrong credentials. Call it before another server checks
+/// a credential, so that such clients can't make it check more.
+pub fn reject_if_blocked(x: &Exchange, services: &Services) -> PhaseResult {
+    limit_guesses(x, services, true)
+}
+
 /// The counter for a client's failures: per IPv4 address or IPv6 network, as a client can use a
 /// whole network.
 fn failures_of(ip: IpAddr) -> CounterKey {

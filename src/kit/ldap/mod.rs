@@ -91,7 +91,7 @@ impl LdapLogin {
             }
             missing = false;
             // such a client can't make the server check more passwords
-            auth::limit_guesses(x, services, true)?;
+            auth::reject_if_blocked(x, services)?;
             let key = result_key(&[&self.salt, &user, &password]);
             let result = self.results.get(key, || async {
                 match log_in(&self.directory, &user, &password).await {

@@ -136,9 +136,9 @@ impl CounterScope {
             .fold(0, |name, byte| name << 8 | u128::from(*byte))
     }
 
-    /// The prefix of this identifier's keys in Redis. `of` is the prefix of Kong's plugin.
-    pub fn redis_key(&self, of: &str, identifier: &Identifier) -> String {
-        format!("{of}:{}:{}:{identifier}", self.route, self.service)
+    /// The start of this identifier's keys in Redis. `prefix` is that of Kong's plugin.
+    pub fn redis_key(&self, prefix: &str, identifier: &Identifier) -> String {
+        format!("{prefix}:{}:{}:{identifier}", self.route, self.service)
     }
 }
 
@@ -157,9 +157,9 @@ pub fn redis_checks() -> [Check; 3] {
     .map(|field| needs("config.policy", "redis", field))
 }
 
-/// Limits of longer periods must not be lower than those of shorter ones. `the` is the start of the
-/// error message.
-pub fn check_order(limits: &Map<String, Value>, the: &str) -> Result<(), String> {
+/// Limits of longer periods must not be lower than those of shorter ones. The error message starts
+/// with `prefix`.
+pub fn check_order(limits: &Map<String, Value>, prefix: &str) -> Result<(), String> {
     let names = Period::ALL.map(Period::name);
     let values = names.map(|name| limits.get(name).and_then(Value::as_f64));
     for (n, shorter) in names.into_iter().enumerate() {
@@ -168,7 +168,7 @@ pub fn check_order(limits: &Map<String, Value>, the: &str) -> Result<(), String>
                 && high < low
             {
                 return Err(format!(
-                    "{the} limit for {longer}({high:.1}) cannot be lower than the limit for \
+                    "{prefix} limit for {longer}({high:.1}) cannot be lower than the limit for \
                         {shorter}({low:.1})"
                 ));
             }

@@ -141,19 +141,6 @@ impl RequestEncoder {
         self.encode_with(x, 0, encode);
     }
 
-    /// The same for a function that reads no headers, so that they needn't be copied.
-    pub fn encode_without_headers(
-        &self,
-        x: &Exchange,
-        encode: impl FnOnce(&FinishedRequest) + Send + 'static,
-    ) {
-        let plugin = self.plugin;
-        let request = FinishedRequest::with_headers(x, Headers::new(), Headers::new());
-        self.encoder.run(request.memory(), move || {
-            guard_sync(plugin, || encode(&request));
-        });
-    }
-
     /// Like `encode`, for a function that holds this many bytes itself.
     pub fn encode_with(
         &self,
@@ -161,9 +148,26 @@ impl RequestEncoder {
         bytes: usize,
         encode: impl FnOnce(&FinishedRequest) + Send + 'static,
     ) {
-        let (plugin, request) = (self.plugin, FinishedRequest::of(x));
-        self.encoder.run(request.memory() + bytes, move || {
-            guard_sync(plugin, || encode(&request));
+        let request = FinishedRequest::of(x);
+        self.run(request.memory() + bytes, move || encode(&request));
+    }
+
+    /// A cheaper `encode` for a function that only reads these headers of the request, and none of
+    /// the response.
+    pub fn encode_with_headers(
+        &self,
+        x: &Exchange,
+        headers: Headers,
+        encode: impl FnOnce(&FinishedRequest) + Send + 'static,
+    ) {
+        let request = FinishedRequest::with_headers(x, headers, Headers::new());
+        self.run(request.memory(), move || encode(&request));
+    }
+
+    fn run(&self, bytes: usize, job: impl FnOnce() + Send + 'static) {
+        let plugin = self.plugin;
+        self.encoder.run(bytes, move || {
+            guard_sync(plugin, job);
         });
     }
 }

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schema::url::Url;
 
+use crate::services::delivery::SentBatch;
 use crate::services::http::{HttpClient, HttpClientError, HttpRequest};
 
 /// The URL of a server. It can contain credentials in two places.
@@ -41,7 +42,7 @@ impl ServerUrl {
 }
 
 /// Sends a request. Returns why the server didn't accept it.
-pub async fn deliver(http: &HttpClient, request: HttpRequest) -> Result<(), String> {
+pub async fn deliver(http: &HttpClient, request: HttpRequest) -> Result<SentBatch, String> {
     let status = match http.send(request).await {
         Ok(response) => response.status,
         // only the status matters
@@ -49,7 +50,7 @@ pub async fn deliver(http: &HttpClient, request: HttpRequest) -> Result<(), Stri
         Err(error) => return Err(error.to_string()),
     };
     if status < 300 {
-        Ok(())
+        Ok(SentBatch::default())
     } else {
         Err(format!("status {status}"))
     }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::plugin::Services;
-use crate::services::delivery::{DeliveryOptions, Outbox};
+use crate::services::delivery::{DeliveryOptions, Outbox, SentBatch};
 use crate::services::network::{Connection, Network, TlsServer};
 
 /// A log server.
@@ -72,7 +72,7 @@ impl LogSocket {
     }
 
     /// Sends a batch. Returns why it could not be sent.
-    pub async fn send(&self, records: &[Bytes]) -> Result<(), String> {
+    pub async fn send(&self, records: &[Bytes]) -> Result<SentBatch, String> {
         let sent = match &self.protocol {
             LogProtocol::Tcp { tls, keep_alive } => {
                 timeout(
@@ -94,7 +94,7 @@ impl LogSocket {
         records: &[Bytes],
         tls: Option<&TlsServer>,
         keep_alive: Duration,
-    ) -> io::Result<()> {
+    ) -> io::Result<SentBatch> {
         let idle = self.idle.lock().take();
         let mut connection = match idle {
             Some((connection, since))
@@ -106,25 +106,28 @@ impl LogSocket {
         };
         connection.write(&records.concat()).await?;
         *self.idle.lock() = Some((connection, Instant::now()));
-        Ok(())
+        Ok(SentBatch::default())
     }
 
-    async fn datagrams(&self, records: &[Bytes]) -> io::Result<()> {
+    async fn datagrams(&self, records: &[Bytes]) -> io::Result<SentBatch> {
         let socket = self.network.datagrams(&self.host, self.port).await?;
-        for record in records {
-            drop_oversized(socket.send(record).await)?;
-        }
-        Ok(())
+        send_datagrams(records, async |record| socket.send(record).await).await
     }
 }
 
-/// Ignores that a record is too large for a datagram: it would fail again, and hold up the others.
-pub fn drop_oversized(sent: io::Result<usize>) -> io::Result<()> {
-    match sent {
-        Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => {
-            tracing::warn!("log record dropped: too large for a datagram");
-            Ok(())
+/// Sends each record as a datagram. Drops those that are too large: they would fail again, and hold
+/// up the others.
+pub async fn send_datagrams(
+    records: &[Bytes],
+    send: impl AsyncFn(&[u8]) -> io::Result<usize>,
+) -> io::Result<SentBatch> {
+    let mut too_large = 0;
+    for record in records {
+        match send(record).await {
+            Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => too_large += 1,
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
-        sent => sent.map(drop),
     }
+    Ok(SentBatch { too_large })
 }

@@ -15,6 +15,7 @@ use crate::kit::logs::finished::FinishedRequest;
 use crate::kit::logs::record::Latencies;
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::model::Service;
+use crate::services::delivery::SentBatch;
 use crate::services::network::Network;
 
 /// For connecting and for each batch.
@@ -214,9 +215,9 @@ impl StatsdServer {
     }
 
     /// Sends lines. Returns why they could not be sent.
-    pub async fn send(&self, lines: Vec<u8>) -> Result<(), String> {
+    pub async fn send(&self, lines: Vec<u8>) -> Result<SentBatch, String> {
         if lines.is_empty() {
-            return Ok(());
+            return Ok(SentBatch::default());
         }
         let lines = Bytes::from(lines);
         match self.packet_size {

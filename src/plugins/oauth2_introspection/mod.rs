@@ -186,7 +186,7 @@ impl Plugin for OAuth2Introspection {
             ))),
             Some(token) => {
                 // such a client can't make the server check more tokens
-                auth::limit_guesses(x, &self.services, true)?;
+                auth::reject_if_blocked(x, &self.services)?;
                 self.claims(x, token).await.map_err(AuthFailure::Rejected)
             }
         };

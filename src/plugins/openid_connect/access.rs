@@ -7,7 +7,7 @@ use schema::json;
 use uuid::Uuid;
 
 use super::client::element;
-use super::config::{AuthMethod, ConsumerField, CredentialOptions, CredentialPlace};
+use super::config::{AuthMethod, ConsumerField, CredentialOptions, ParamType};
 use super::credentials::{ACCESS_TOKEN, FoundCredential, TOKEN_HEADERS, without_bearer};
 use super::identity::{OidcFailure, OidcIdentity, text, values};
 use super::login::{redirect, requested_url};
@@ -26,7 +26,8 @@ use crate::plugin::{Exchange, PhaseResult, Reply};
 /// still use them.
 const REFRESH_EARLY: f64 = 5.0;
 
-/// Where clients can send credentials.
+/// Everywhere that `find_credential` looks, except in the body. Unverified credentials are removed
+/// from these locations.
 pub fn credential_locations(
     options: &CredentialOptions,
     methods: &[AuthMethod],
@@ -42,7 +43,7 @@ pub fn credential_locations(
     {
         locations.push(CredentialLocation::Scheme(authorization, "basic"));
     }
-    let in_header = CredentialPlace::Header;
+    let in_header = ParamType::Header;
     if methods.contains(&AuthMethod::RefreshToken)
         && options.refresh_token_param_type.contains(&in_header)
         && let Some(name) = &options.refresh_token_param_name
@@ -308,7 +309,7 @@ impl OpenIdConnect {
     fn clear_credentials(&self, x: &mut Exchange, identity: &OidcIdentity) {
         let token = identity.tokens.access_token.as_str();
         let hides = self.config.credentials.hide_credentials;
-        let in_header = identity.place == Some(CredentialPlace::Header);
+        let in_header = identity.place == Some(ParamType::Header);
         for location in self.credential_locations.iter() {
             let is_verified = match location {
                 CredentialLocation::Scheme(name, "bearer") => {
@@ -332,6 +333,7 @@ impl OpenIdConnect {
                     let value = x.request.headers.get_str(name);
                     value.is_some_and(|value| without_bearer(value) == token)
                 }
+                // `refresh_token_param_name`
                 CredentialLocation::Header(_) => {
                     in_header && identity.method == AuthMethod::RefreshToken
                 }

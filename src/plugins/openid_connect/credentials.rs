@@ -1,7 +1,7 @@
 //! Credentials in requests, and the grants that exchange them for tokens (RFC 6749, section 4).
 
 use super::client::RegisteredClient;
-use super::config::{AuthMethod, CredentialPlace};
+use super::config::{AuthMethod, ParamType};
 use super::identity::{OidcFailure, OidcIdentity};
 use super::messages::{PassedOn, TokenRequest, no_client};
 use super::{OpenIdConnect, config};
@@ -41,10 +41,10 @@ enum ParameterSource<'a> {
 }
 
 impl ParameterSource<'_> {
-    fn place(self) -> CredentialPlace {
+    fn place(self) -> ParamType {
         match self {
-            Self::Query(_) => CredentialPlace::Query,
-            Self::Body(_) => CredentialPlace::Body,
+            Self::Query(_) => ParamType::Query,
+            Self::Body(_) => ParamType::Body,
         }
     }
 
@@ -86,10 +86,13 @@ fn several_credentials() -> OidcFailure {
 
 impl OpenIdConnect {
     /// The first credential in the headers, the query or the body, and where it is.
+    ///
+    /// Each location must also be in `access::credential_locations` and `clear_credentials`.
+    /// Otherwise, upstreams could get a credential that wasn't verified.
     pub(super) async fn find_credential(
         &self,
         x: &mut Exchange,
-    ) -> Result<Option<(FoundCredential, CredentialPlace)>, OidcFailure> {
+    ) -> Result<Option<(FoundCredential, ParamType)>, OidcFailure> {
         if let Some(found) = self.in_headers(x)? {
             return Ok(Some(found));
         }
@@ -103,13 +106,13 @@ impl OpenIdConnect {
                     .fold(query.to_owned(), |query, name| query::without(&query, name));
                 x.set_query(&query);
             }
-            return Ok(Some((found, CredentialPlace::Query)));
+            return Ok(Some((found, ParamType::Query)));
         }
         let has_body = matches!(x.request.method, Method::Post | Method::Put | Method::Patch);
         match has_body && self.looks_in_body {
             true => {
                 let found = Box::pin(self.in_body(x)).await?;
-                Ok(found.map(|found| (found, CredentialPlace::Body)))
+                Ok(found.map(|found| (found, ParamType::Body)))
             }
             false => Ok(None),
         }
@@ -118,9 +121,9 @@ impl OpenIdConnect {
     fn in_headers(
         &self,
         x: &Exchange,
-    ) -> Result<Option<(FoundCredential, CredentialPlace)>, OidcFailure> {
+    ) -> Result<Option<(FoundCredential, ParamType)>, OidcFailure> {
         let options = &self.config.credentials;
-        let in_header = CredentialPlace::Header;
+        let in_header = ParamType::Header;
         let accepts_tokens =
             self.accepts_tokens && options.bearer_token_param_type.contains(&in_header);
         let mut authorization = x.request.headers.get_all("authorization");
@@ -162,14 +165,12 @@ impl OpenIdConnect {
             }
         }
         if let Some(name) = &options.bearer_token_cookie_name
-            && options
-                .bearer_token_param_type
-                .contains(&CredentialPlace::Cookie)
+            && options.bearer_token_param_type.contains(&ParamType::Cookie)
             && self.accepts_tokens
             && let Some(token) = crate::http::cookie::texts(&x.request.headers, name).next()
         {
             let found = FoundCredential::AccessToken(token.to_owned());
-            return Ok(Some((found, CredentialPlace::Cookie)));
+            return Ok(Some((found, ParamType::Cookie)));
         }
         if let Some(name) = &options.refresh_token_param_name
             && options.refresh_token_param_type.contains(&in_header)
@@ -306,8 +307,7 @@ impl OpenIdConnect {
         client: &RegisteredClient,
         grant: &[(&str, &str)],
     ) -> Result<OidcIdentity, OidcFailure> {
-        // such a client can't make the provider check more secrets
-        auth::limit_guesses(x, &self.services, true).map_err(OidcFailure::Reply)?;
+        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let more = self.scope_and_audience();
         let mut grant = grant.to_vec();
         if method != AuthMethod::RefreshToken {
@@ -335,7 +335,7 @@ impl OpenIdConnect {
         x: &mut Exchange,
         old: &OidcIdentity,
     ) -> Result<OidcIdentity, OidcFailure> {
-        auth::limit_guesses(x, &self.services, true).map_err(OidcFailure::Reply)?;
+        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let token = old.tokens.refresh_token.as_deref();
         let token = token.ok_or_else(|| OidcFailure::unauthorized("the session has expired"))?;
         let client = self.clients.get(old.client).ok_or_else(no_client)?;

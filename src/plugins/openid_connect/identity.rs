@@ -7,7 +7,7 @@ use schema::types::Id;
 use schema::{Object, Value};
 use serde::{Deserialize, Serialize};
 
-use super::config::{AuthMethod, CredentialPlace};
+use super::config::{AuthMethod, ParamType};
 use crate::kit::auth::key_set::SignedToken;
 use crate::plugin::Reply;
 
@@ -102,7 +102,7 @@ pub struct OidcIdentity {
     pub user_info: Option<Arc<Object>>,
     /// Where the credential was in this request. `None` for sessions and logins in a browser.
     #[serde(skip)]
-    pub place: Option<CredentialPlace>,
+    pub place: Option<ParamType>,
     /// The credential and consumer of a token of the plugin `oauth2`.
     #[serde(skip)]
     pub credential: Option<(Id, Id)>,

@@ -297,7 +297,7 @@ impl OpenIdConnect {
             )));
         };
         // such a client can't make the provider check more codes
-        auth::limit_guesses(x, &self.services, true).map_err(OidcFailure::Reply)?;
+        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let client = self.clients.get(login.client).ok_or_else(no_client)?;
         let mut grant = vec![
             ("grant_type", "authorization_code"),

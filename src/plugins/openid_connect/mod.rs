@@ -133,7 +133,7 @@ use crate::plugin::{
     Services,
 };
 use client::RegisteredClient;
-use config::{AuthMethod, Config, CredentialPlace};
+use config::{AuthMethod, Config, ParamType};
 use headers::IdentityHeaders;
 use provider::Provider;
 use proxies::ProviderClient;
@@ -215,7 +215,7 @@ impl Plugin for OpenIdConnect {
             &options.client_credentials_param_type,
         ]
         .into_iter()
-        .any(|places| places.contains(&CredentialPlace::Body));
+        .any(|places| places.contains(&ParamType::Body));
         let sessions = match methods.contains(&AuthMethod::Session) {
             true => {
                 let issuer = &config.provider.issuer.0;

@@ -420,7 +420,7 @@ impl OpenIdConnect {
         request: impl Future<Output = Result<Object, ProviderError>>,
     ) -> Result<Arc<Object>, OidcFailure> {
         // such a client can't make the provider check more tokens
-        auth::limit_guesses(x, &self.services, true).map_err(OidcFailure::Reply)?;
+        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let options = &self.config.provider;
         let result = self.responses.claims.get(key, || async {
             let claims = request.await;

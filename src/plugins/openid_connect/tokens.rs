@@ -177,7 +177,7 @@ impl OpenIdConnect {
             Err(SignatureError::Invalid) => Err(invalid_signature()),
             Err(SignatureError::UnknownKey) => {
                 // such a client can't make the gateway fetch the keys again
-                auth::limit_guesses(x, &self.services, true).map_err(OidcFailure::Reply)?;
+                auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
                 Box::pin(self.verify_with_new_keys(token)).await
             }
         }

@@ -344,9 +344,11 @@ impl Plugin for OpenTelemetry {
         let resource = self.resource.of_request(x);
         let runs = x.take_shared::<PluginRuns>().unwrap_or_default();
         let exporter = Arc::clone(&self.exporter);
-        self.encoder.encode(x, move |request| {
-            exporter.export(request, &trace, &runs.0, resource.as_ref());
-        });
+        let headers = x.request.headers.clone();
+        self.encoder
+            .encode_with_headers(x, headers, move |request| {
+                exporter.export(request, &trace, &runs.0, resource.as_ref());
+            });
     }
 }
 

@@ -126,7 +126,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use schema::check::at;
-use schema::{Check, Object, Violations};
+use schema::{Check, Object, Value, Violations};
 use uuid::Uuid;
 
 use crate::kit::limits;
@@ -157,12 +157,8 @@ impl Plugin for RateLimitingAdvanced {
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
-        let by = config.get("identifier").and_then(|by| by.as_str());
-        Some(format!(
-            "{} per {}",
-            advanced::summary(config)?,
-            by.unwrap_or("consumer")
-        ))
+        let by = identifiers(config).join(" and ");
+        Some(format!("{} per {by}", advanced::summary(config)?))
     }
 
     fn checks() -> Vec<Check> {
@@ -261,19 +257,24 @@ impl RateLimitingAdvanced {
                 (path == x.path).then(|| path.to_owned())
             }
             "consumer-group" => self.consumer_group.map(|group| group.to_string()),
-            _ => Some(x.authenticated.consumer.as_ref()?.id.to_string()),
+            "consumer" => Some(x.authenticated.consumer.as_ref()?.id.to_string()),
+            _ => unreachable!("the schema allows no other identifier"),
         }
     }
 }
 
+/// What the requests of a configuration are counted by.
+fn identifiers(config: &Object) -> Vec<&str> {
+    match at(config, "compound_identifier").as_array() {
+        Some(kinds) if !kinds.is_empty() => kinds.iter().filter_map(Value::as_str).collect(),
+        _ => vec![at(config, "identifier").as_str().unwrap_or("consumer")],
+    }
+}
+
 fn request_limits(config: &Object) -> RequestLimits {
-    let per = match at(config, "compound_identifier")
-        .as_array()
-        .map(Vec::as_slice)
-    {
-        None | Some([]) => LimitedClient::named(at(config, "identifier").as_str()),
-        Some([only]) => LimitedClient::named(only.as_str()),
-        Some(_) => LimitedClient::Other,
+    let per = match identifiers(config)[..] {
+        [only] => LimitedClient::named(Some(only)),
+        _ => LimitedClient::Other,
     };
     advanced::request_limits(config, per)
 }

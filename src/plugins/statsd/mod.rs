@@ -79,7 +79,7 @@ use crate::kit::logs::statsd::{
 };
 use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
-use crate::services::delivery::Outbox;
+use crate::services::delivery::{Outbox, SentBatch};
 use lines::{MetricName, ServiceIdentifier, StatsdLines, WorkspaceIdentifier};
 use tables::TableUsage;
 use tags::TagStyle;
@@ -248,17 +248,17 @@ struct MetricsSender {
 }
 
 impl MetricsSender {
-    async fn send(&self, requests: &[Bytes]) -> Result<(), String> {
+    async fn send(&self, requests: &[Bytes]) -> Result<SentBatch, String> {
         let mut lines = requests.concat();
         let due = self.tables.as_ref().filter(|tables| tables.are_due());
         if let Some(tables) = due {
             tables.write(&mut lines);
         }
-        self.server.send(lines).await?;
+        let sent = self.server.send(lines).await?;
         if let Some(tables) = due {
             tables.were_sent();
         }
-        Ok(())
+        Ok(sent)
     }
 }
 

@@ -64,7 +64,7 @@ use schema::{Record, Value, Violations};
 use serde::Deserialize;
 use smallvec::SmallVec;
 
-use crate::http::Method;
+use crate::http::{Headers, Method};
 use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::QueueConfig;
 use crate::kit::tracing::collector::Collector;
@@ -282,7 +282,9 @@ impl Plugin for Zipkin {
         {
             let reporter = Arc::clone(reporter);
             self.encoder
-                .encode_without_headers(x, move |request| reporter.report(request, &trace));
+                .encode_with_headers(x, Headers::new(), move |request| {
+                    reporter.report(request, &trace)
+                });
         }
     }
 }

@@ -210,7 +210,7 @@ impl CertificateAuth {
         }
         if !chain.is_empty() {
             // such a client can't make OCSP servers check more certificates
-            auth::limit_guesses(x, &self.services, true)?;
+            auth::reject_if_blocked(x, &self.services)?;
         }
         let (outcome, certificate) = match self.verify(x, chain).await {
             Ok(certificate) => (self.client::<M>(x, &certificate), Some(certificate)),

@@ -8,14 +8,14 @@ use super::AuthMethod;
 /// Where clients can send a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CredentialPlace {
+pub enum ParamType {
     Header,
     Cookie,
     Query,
     Body,
 }
 
-impl FieldType for CredentialPlace {
+impl FieldType for ParamType {
     fn field() -> Field {
         String::field().one_of(&["header", "query", "body"])
     }
@@ -44,20 +44,20 @@ pub struct CredentialOptions {
     /// `Access-Token` or `X-Access-Token`), in `access_token` in the query or body, or in a cookie.
     #[field(optional, default = ["header", "query", "body"],
         elements(|_| String::field().one_of(&["header", "cookie", "query", "body"])))]
-    pub bearer_token_param_type: Vec<CredentialPlace>,
+    pub bearer_token_param_type: Vec<ParamType>,
     /// Cookie that can contain the access token.
     pub bearer_token_cookie_name: Option<String>,
     /// Where client credentials can be: in `Authorization` (`Basic`), or `client_id` and
     /// `client_secret` in the query or body.
     #[field(optional, default = ["header", "query", "body"])]
-    pub client_credentials_param_type: Vec<CredentialPlace>,
+    pub client_credentials_param_type: Vec<ParamType>,
     /// Where passwords can be: in `Authorization` (`Basic`), or `username` and `password` in the
     /// query or body.
     #[field(optional, default = ["header", "query", "body"])]
-    pub password_param_type: Vec<CredentialPlace>,
+    pub password_param_type: Vec<ParamType>,
     /// Where refresh tokens can be.
     #[field(optional, default = ["header", "query", "body"])]
-    pub refresh_token_param_type: Vec<CredentialPlace>,
+    pub refresh_token_param_type: Vec<ParamType>,
     /// Header or parameter with the refresh token. Without it, clients can't send one.
     pub refresh_token_param_name: Option<String>,
     /// Also verifies JSON Web Tokens with the introspection endpoint, which knows revoked ones.

@@ -21,7 +21,7 @@ use crate::http::syntax::is_token;
 
 pub use access::{AccessOptions, ConsumerField};
 pub use clients::{ClientAuthentication, ClientJwk, ClientOptions};
-pub use credentials::{CredentialOptions, CredentialPlace};
+pub use credentials::{CredentialOptions, ParamType};
 pub use headers::HeaderOptions;
 pub use login::{LoginAction, LoginOptions, LoginToken};
 pub use provider::ProviderOptions;

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
   import { nameOf, percent, rate } from "../format";
-  import { keyOf, pageOf } from "../kinds";
+  import { keyOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { needs, none } from "../roles";
   import { to } from "../router.svelte";
@@ -9,8 +9,7 @@
   import { average, loadOverview, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
-  import Status from "./Status.svelte";
-  import Waiting from "./Waiting.svelte";
+  import RouteName from "./RouteName.svelte";
 
   /** The routes of a service. */
   let { service }: { service: Row } = $props();
@@ -40,9 +39,11 @@
       <caption class="hidden">Routes</caption>
       <thead>
         <tr>
-          <th scope="col">Route</th><th scope="col" class="flex c1">Match</th>
-          <th scope="col">Access</th><th scope="col" class="c1">Rate limit</th>
-          <th scope="col" class="num c3">Requests/s</th><th scope="col" class="num">Failed</th>
+          <th scope="col">Route</th><th scope="col" class="flex above-900">Match</th>
+          <th scope="col">Access</th><th scope="col" class="above-900">Rate limit</th>
+          <th scope="col" class="num above-1560">Requests/s</th><th scope="col" class="num">
+            Failed
+          </th>
         </tr>
       </thead>
       <tbody>
@@ -51,22 +52,18 @@
           {const load = $derived(traffic?.data.find((series) => series.id === route.id))}
           {const unknown = $derived("details" in route ? "–" : "Hidden")}
           <tr data-row>
-            <td>
-              <span class="row">
-                <Status is={problem?.is ?? "ok"} label={problem ? "failing" : "healthy"} />
-                <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
-                <Waiting id={route.id} />
-              </span>
-            </td>
-            <td class="flex c1">
+            <td><RouteName {route} {load} isDisabled={!service.enabled} /></td>
+            <td class="flex above-900">
               <code>{route.expression ?? route.paths?.join(", ") ?? ""}</code>
               <span class="dim small">
                 {[route.methods ?? [], route.hosts ?? []].flat().join(", ")}
               </span>
             </td>
             <td>{route.details?.access.summary.replace(/^public/, "Public") ?? unknown}</td>
-            <td class="c1">{route.details ? (route.details.rate_limit ?? "None") : unknown}</td>
-            <td class="num c3">
+            <td class="above-900">
+              {route.details ? (route.details.rate_limit ?? "None") : unknown}
+            </td>
+            <td class="num above-1560">
               {load && traffic ? rate(average(traffic, load)) : "–"}
             </td>
             <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>

@@ -1,0 +1,30 @@
+<script lang="ts">
+  import type { Row } from "../api.svelte";
+  import { nameOf } from "../format";
+  import { pageOf } from "../kinds";
+  import { problemOf } from "../live.svelte";
+  import type { Series } from "../traffic";
+  import Status from "./Status.svelte";
+  import Waiting from "./Waiting.svelte";
+
+  /** A route in a table: its status and a link. */
+  interface Props {
+    route: Row;
+    /** Whether its service is disabled. */
+    isDisabled: boolean;
+    /** Its requests, if it has any. */
+    load?: Series;
+  }
+  let { route, isDisabled, load }: Props = $props();
+  const problem = $derived(problemOf(route.id));
+</script>
+
+<span class="row">
+  {#if isDisabled}<Status is="off" label="disabled" />
+  {:else if problem}<Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
+  {:else if load && load.total.failed * 2 > load.total.requests}
+    <Status is="warn" label="most requests have failed" />
+  {:else}<Status is="ok" label="enabled" />{/if}
+  <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
+  <Waiting id={route.id} />
+</span>
