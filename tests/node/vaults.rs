@@ -173,7 +173,10 @@ fn requests_and_health_checks_use_the_last_valid_client_certificate() {
     let trusted = new.path("cert.pem");
     let options = ["-Verify", "1", "-verify_return_error", "-CAfile", &trusted];
     let server = OpensslServer::start(&server, &options);
-    let secret = |cert: &certificates::KeyPair, key: &certificates::KeyPair| json!({"cert": cert.text("cert.pem"), "key": key.text("key.pem")});
+    let secret = |cert: &certificates::KeyPair, key: &certificates::KeyPair| {
+        let (cert, key) = (cert.text("cert.pem"), key.text("key.pem"));
+        json!({"cert": cert, "key": key})
+    };
     let content = VaultContent::new(Mutex::new(secret(&old, &old)));
     let vault = hashicorp(&content);
     let node = Node::start(&[]);

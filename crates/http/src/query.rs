@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use crate::percent;
 
+/// Some services ignore all further parameters: OpenResty after 100, PHP and Express after 1,000.
+const SURELY_READ: usize = 100;
+
 /// One `name=value`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument<'a> {
@@ -37,20 +40,27 @@ pub fn raw_arguments(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
 
 /// The decoded parameters, in order.
 pub fn arguments(text: &str) -> impl Iterator<Item = Argument<'_>> {
-    text.split('&')
-        .filter(|raw| !raw.is_empty())
-        .map(|raw| match raw.split_once('=') {
-            Some((name, value)) => Argument {
-                raw,
-                name: decode(name),
-                value: Some(decode(value)),
-            },
-            None => Argument {
-                raw,
-                name: decode(raw),
-                value: None,
-            },
-        })
+    text.split('&').filter(|raw| !raw.is_empty()).map(argument)
+}
+
+/// The further parameters for services that also split at `;`.
+pub fn after_semicolons(text: &str) -> impl Iterator<Item = Argument<'_>> {
+    let further = text.split('&').flat_map(|raw| raw.split(';').skip(1));
+    further.map(argument)
+}
+
+fn argument(raw: &str) -> Argument<'_> {
+    let (name, value) = raw.split_once('=').unzip();
+    Argument {
+        raw,
+        name: decode(name.unwrap_or(raw)),
+        value: value.map(decode),
+    }
+}
+
+/// Whether there are so many parameters that a service may ignore the last ones.
+pub fn may_be_truncated(text: &str) -> bool {
+    text.len() >= SURELY_READ && memchr::memchr_iter(b'&', text.as_bytes()).count() >= SURELY_READ
 }
 
 /// The value of the parameter with this name.
@@ -78,17 +88,29 @@ pub fn without(text: &str, name: &str) -> String {
     kept.join("&")
 }
 
-/// Normalizes a decoded name like lenient frameworks: some ignore case, and PHP converts `a.b` to
-/// `a_b`, and `a[0]` and ` a` to `a`.
+/// Normalizes a decoded name like lenient frameworks: some ignore case, PHP converts `a.b` to
+/// `a_b`, and `a[0]` and ` a` to `a`, and Express and Rack convert `[a]` to `a`.
 pub fn folded(name: &[u8]) -> impl Iterator<Item = u8> {
-    name.trim_ascii_start()
-        .iter()
-        .take_while(|b| !matches!(b, b'[' | 0))
+    name.iter()
+        .skip_while(|b| b.is_ascii_whitespace() || matches!(b, b'[' | b']'))
+        .take_while(|b| !matches!(b, b'[' | b']' | 0))
         .map(|b| match b {
             b'a'..=b'z' | b'0'..=b'9' | 0x80.. => *b,
             b'A'..=b'Z' => b.to_ascii_lowercase(),
             _ => b'_',
         })
+}
+
+/// Whether a name has a `[` without a `]`. PHP reads it as `_`.
+pub fn is_unclosed(name: &[u8]) -> bool {
+    name.contains(&b'[') && !name.contains(&b']')
+}
+
+/// Whether a service may read the decoded name `found` as this name, or as an element of it.
+pub fn may_be(found: &[u8], name: &str) -> bool {
+    let is_name = |found: &[u8]| folded(found).eq(folded(name.as_bytes()));
+    let underscored = found.iter().map(|b| if *b == b'[' { b'_' } else { *b });
+    is_name(found) || is_unclosed(found) && is_name(&underscored.collect::<Vec<_>>())
 }
 
 /// Whether a service may find a parameter with this name in the text between two `&`. Some also
@@ -98,7 +120,7 @@ pub fn may_name(raw: &str, name: &str) -> bool {
         let found = argument
             .split_once('=')
             .map_or(argument, |(found, _)| found);
-        folded(&decode_bytes(found)).eq(folded(name.as_bytes()))
+        may_be(&decode_bytes(found), name)
     })
 }
 
@@ -158,6 +180,25 @@ mod tests {
         assert_eq!(find(text, "g"), QueryValue::One(" ".into()));
         assert_eq!(find(text, "A"), QueryValue::Nothing);
         assert_eq!(find("", ""), QueryValue::Nothing);
+    }
+
+    #[test]
+    fn other_spellings_may_name_a_parameter() {
+        for raw in [
+            "A_b",
+            "a.b=1",
+            "+a_b",
+            "a_b[0]",
+            "[a_b]",
+            "%5Ba_b%5D[x]",
+            "a[b",
+            "x;a_b",
+        ] {
+            assert!(may_name(raw, "a_b"), "{raw}");
+        }
+        for raw in ["a[b]", "ab", "x[a_b]", "x=a_b"] {
+            assert!(!may_name(raw, "a_b"), "{raw}");
+        }
     }
 
     #[test]

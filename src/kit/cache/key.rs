@@ -110,14 +110,18 @@ impl KeyOptions {
     /// Parameters are not normalized. They are sorted by name, but those that a service may
     /// consider the same keep their order, as it uses the first or the last one.
     fn put_arguments(&self, text: &str, out: &mut KeyText) {
-        // some services also split at `;`, so reordering could change the parameters
-        if text.contains(';') {
+        // services differ in which parameters they find in such queries
+        if text.contains(';') || query::may_be_truncated(text) {
             return out.extend_from_slice(text.as_bytes());
         }
         let mut arguments: SmallVec<[(Cow<'_, [u8]>, &str); 8]> = SmallVec::new();
         for argument in text.split('&').filter(|argument| !argument.is_empty()) {
             let name = argument.split_once('=').map_or(argument, |(name, _)| name);
-            arguments.push((query::decode_bytes(name), argument));
+            let name = query::decode_bytes(name);
+            if query::is_unclosed(&name) {
+                return out.extend_from_slice(text.as_bytes());
+            }
+            arguments.push((name, argument));
         }
         if self.vary_query_params.is_empty() {
             arguments.sort_by(|(one, _), (other, _)| query::folded(one).cmp(query::folded(other)));
@@ -128,7 +132,7 @@ impl KeyOptions {
         }
         for wanted in &self.vary_query_params {
             for (name, argument) in &arguments {
-                if query::folded(name).eq(query::folded(wanted.as_bytes())) {
+                if query::may_be(name, wanted) {
                     put_argument(argument, out);
                 }
             }
@@ -257,6 +261,8 @@ mod tests {
             "a.b=1&a_b=2",
             "id=1&id[]=2",
             "+id=1&id=2",
+            "[id]=1&id=2",
+            "a[b=1&a_b=2",
         ] {
             let (one, other) = pair.split_once('&').expect("two arguments");
             assert_ne!(
@@ -276,8 +282,13 @@ mod tests {
             "b=3&a=1&a=2&"
         );
         assert_eq!(arguments(&["c"], "a=2"), "");
+        // a service may not read this far
+        let late = format!("{}id=1", "x&".repeat(1000));
+        assert_ne!(arguments(&["id"], &late), arguments(&["id"], "id=1"));
         // a service may take each of these for `id`
-        for other in ["id=2", "%69d=2", "ID=2", "id[]=2", "%20id=2", "x=1;id=2"] {
+        for other in [
+            "id=2", "%69d=2", "ID=2", "id[]=2", "%20id=2", "x=1;id=2", "[id]=2",
+        ] {
             assert_ne!(
                 arguments(&["id"], &format!("id=1&{other}")),
                 arguments(&["id"], "id=1"),

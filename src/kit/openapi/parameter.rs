@@ -321,30 +321,31 @@ impl Parameter {
 }
 
 /// The query arguments that a service may take for the one with this name, although theirs is
-/// spelled differently: `Page`, `page[]` or ` page` instead of `page`. Those of other parameters
-/// don't count.
+/// spelled differently or follows a `;`: `Page`, `page[]` or `a;page` instead of `page`. Those of
+/// other parameters don't count.
 fn misspelled<'x>(
     name: &str,
     all: &[Parameter],
     x: &'x Exchange,
 ) -> impl Iterator<Item = Argument<'x>> {
-    query::arguments(x.query()).filter(move |argument| {
+    let unknown = query::arguments(x.query()).filter(|argument| {
+        let mut parameters = all.iter();
+        !parameters.any(|parameter| parameter.includes_argument(&argument.name))
+    });
+    let candidates = unknown.chain(query::after_semicolons(x.query()));
+    candidates.filter(move |argument| {
         let found = &*argument.name;
         let same_index = match index(name) {
             None => true,
             Some(own) => index(found).is_some_and(|found| found.eq_ignore_ascii_case(own)),
         };
-        same_index
-            && query::folded(found.as_bytes()).eq(query::folded(name.as_bytes()))
-            && !all
-                .iter()
-                .any(|parameter| parameter.includes_argument(found))
+        same_index && query::may_be(found.as_bytes(), name)
     })
 }
 
 /// What follows the first bracket of a name, without digits: `]` for `a[0]`.
 fn index(name: &str) -> Option<&str> {
-    let (_, index) = name.split_once('[')?;
+    let (_, index) = name.trim_start_matches(['[', ']']).split_once('[')?;
     Some(index.trim_start_matches(|c: char| c.is_ascii_digit()))
 }
 

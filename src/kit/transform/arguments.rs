@@ -107,12 +107,8 @@ fn is_other_spelling<N: AsRef<str>>(found: &str, changes: &[FieldChange<N, Field
 
 /// Whether a service may read a parameter as the one with this name, or as a part of it.
 fn may_mean(found: &str, name: &str) -> bool {
-    if !name.contains('[') {
-        // PHP reads a `[` without `]` as `_`
-        let is_unclosed = found.contains('[') && !found.contains(']');
-        if is_same(found, name) || is_unclosed && is_same(&found.replace('[', "_"), name) {
-            return true;
-        }
+    if !name.contains('[') && query::may_be(found.as_bytes(), name) {
+        return true;
     }
     // nested names can be written as `user[role]` or `user.role`
     let mut rest = found.trim_ascii_start();

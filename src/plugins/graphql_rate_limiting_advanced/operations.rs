@@ -75,6 +75,9 @@ fn asks_for_websocket(headers: &Headers) -> bool {
 
 /// The GraphQL fields in a query string.
 fn url_fields(text: &str) -> Result<Map<String, Value>, Reply> {
+    if query::may_be_truncated(text) {
+        return Err(wrong(AMBIGUOUS));
+    }
     let mut fields = Map::new();
     for argument in text.split('&') {
         // some servers also split at semicolons

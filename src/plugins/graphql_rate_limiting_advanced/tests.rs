@@ -318,6 +318,7 @@ fn requests_that_servers_may_read_differently_are_rejected() {
         ("/?query={b}", &[JSON], r#"[{"query":"{a}"}]"#, 400),
         ("/?query={a}&query={b}", &[], "", 400),
         ("/?Query={b}", &[], "", 400),
+        ("/?[query]={b}", &[], "", 400),
         ("/?x=1;query={b}", &[], "", 400),
         ("/?documentId=1", &[], "", 400),
         ("/", &[JSON], r#"{"query":"{a}","query":"{b}"}"#, 400),

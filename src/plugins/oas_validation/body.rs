@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::schemas::{SchemaCompiler, SchemaUse};
 use crate::http::query;
@@ -124,24 +124,63 @@ impl FormSchema {
             }
             Form::Json(_) => return Err(JsonSchemaError::Invalid("expected a form".to_owned())),
         }
-        json_schema::validate(&self.schema, &self.object(&texts), budget)
+        json_schema::validate(&self.schema, &self.object(&texts)?, budget)
     }
 
-    fn object(&self, texts: &[(Cow<str>, Cow<str>)]) -> Value {
+    fn object(&self, texts: &[(Cow<str>, Cow<str>)]) -> Result<Value, JsonSchemaError> {
         let mut object = Map::new();
         for (name, text) in texts {
-            let field = self.fields.iter().find(|field| field.name == *name);
-            let value = field.map_or_else(|| text.as_ref().into(), |field| field.read(text));
-            match (object.get_mut(name.as_ref()), value) {
+            let (name, value) = self.read(name, text)?;
+            match (object.get_mut(name), value) {
                 (Some(Value::Array(list)), Value::Array(more)) => list.extend(more),
+                (Some(Value::Object(own)), Value::Object(more))
+                    if !more.keys().any(|key| own.contains_key(key)) =>
+                {
+                    own.extend(more);
+                }
                 (Some(Value::Array(list)), value) => list.push(value),
                 (Some(first), value) => *first = Value::Array(vec![first.take(), value]),
                 (None, value) => {
-                    object.insert(name.to_string(), value);
+                    object.insert(name.to_owned(), value);
                 }
             }
         }
-        object.into()
+        Ok(object.into())
+    }
+
+    /// The field that a name stands for, and its value. Other spellings of the schema's names are
+    /// invalid, as some services would accept them.
+    fn read<'a>(&'a self, name: &'a str, text: &str) -> Result<(&'a str, Value), JsonSchemaError> {
+        if let Some(field) = self.fields.iter().find(|field| field.name == name) {
+            return Ok((name, field.read(text)));
+        }
+        let mut fields = self.fields.iter().filter(|field| !field.name.contains('['));
+        let Some(field) = fields.find(|field| query::may_be(name.as_bytes(), &field.name)) else {
+            return Ok((name, text.into()));
+        };
+        let index = name.strip_prefix(&*field.name);
+        let index = index.and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
+        let value = match (&field.shape, index) {
+            // the types of deeper values aren't known
+            (ValueShape::List(_) | ValueShape::Object(..), Some(index)) if index.contains("][") => {
+                return Ok((name, text.into()));
+            }
+            (ValueShape::List(_), Some(index)) if index.bytes().all(|b| b.is_ascii_digit()) => {
+                field.read(text)
+            }
+            (ValueShape::Object(fields, others), Some(key)) => {
+                let known = fields.iter().find(|(name, _)| name == key);
+                json!({key: known.map_or(others, |(_, types)| types).read(text)})
+            }
+            _ => {
+                let problem = format!(
+                    "the field '{}' has another spelling in the form",
+                    field.name
+                );
+                return Err(JsonSchemaError::Invalid(problem));
+            }
+        };
+        Ok((&field.name, value))
     }
 }
 

@@ -58,6 +58,10 @@
 //! Bodies must have one of the operation's media types. Of these, JSON and forms are validated. If
 //! an operation has no `requestBody`, it accepts any body.
 //!
+//! In forms, `tags[]` and `tags[0]` are elements of a list, and `user[role]` is a field of an
+//! object. Deeper names such as `items[0][price]` count as additional fields. Other spellings of
+//! the schema's names, such as `Role` or `[role]` for `role`, are invalid.
+//!
 //! With `query_parameter_check` and `header_parameter_check`, requests can only have parameters and
 //! headers that the specification contains, including those of its security schemes. Headers that
 //! other plugins add count too, except for those about the consumer. Add them, and those of

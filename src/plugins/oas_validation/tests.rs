@@ -263,6 +263,11 @@ fn openapi_2() {
             (post("age=1&tags=a,b,c"), failed),
             (post("age=x"), failed),
             (post("tags=a"), failed),
+            (post("age=1&tags[]=a&tags[]=b&other[x]=1"), ""),
+            (post("age=1&tags[]=a&tags[1]=b&tags[2]=c"), failed),
+            (post("age=1&[age]=x"), failed),
+            (post("age=1&age[]=x"), failed),
+            (post("age=1&Age=x"), failed),
         ],
     );
 }

@@ -115,6 +115,8 @@ fn values_with_a_misspelled_name_are_checked_too() {
         ("query", "integer", "p=1&P=2", None),
         ("query", "integer", "p=1&p[]=x", None),
         ("query", "integer", "p[$ne]=1", None),
+        ("query", "integer", "[p]=1", None),
+        ("query", "integer", "a=1;p=x", Some(json!("x"))),
         ("query", "array", "p[]=1&p[1]=x", Some(json!([1, "x"]))),
         ("query", "array", "p=1&p[a]=2", None),
         ("query", "object", "R=1&r=x", None),
