@@ -143,8 +143,8 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("cli", &["actors", "admin", "balancer", "catalog", "declarative", "entities", "http",
             "lint", "model",
             "node", "plugin", "plugins", "router", "services", "settings", "snapshot", "store"]),
-        ("lint", &["catalog", "declarative", "entities", "http", "model", "plugin", "plugins",
-            "services", "snapshot"]),
+        ("lint", &["catalog", "declarative", "entities", "http", "lua", "model", "plugin",
+            "plugins", "services", "snapshot"]),
     ])
 }
 

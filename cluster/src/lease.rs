@@ -7,9 +7,12 @@
 //! Failures: quota granted to a dead node counts as used. The owner sends totals to its successor,
 //! and only uses its own portions when the successor has confirmed them. A new owner asks all live
 //! nodes about their quota before it grants any. So if a single node dies, the limit is not
-//! exceeded. In a network partition, a side with n of N members grants at most n/N of the limit. A
-//! node that stops normally returns unused quota. A restarted node learns from the owner what it
-//! had before.
+//! exceeded. In a network partition, a side with n of N members grants n/N of the limit, but at
+//! least 1. A node that stops normally returns unused quota. A restarted node learns from the owner
+//! what it had before.
+//!
+//! Sliding windows need to know how much was used, not how much was granted. For such a count, the
+//! owner first recalls all unused quota.
 //!
 //! | module | contents |
 //! |---|---|
@@ -36,9 +39,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::id::NodeId;
 pub use grant::Grant;
-use holder::Lease;
-use ledger::Ledger;
+use holder::{Lease, OwnerResponse};
 pub use ledger::QuotaTotals;
+use ledger::{Ledger, QuotaRequest};
 pub use storage::{decode_totals, encode_totals};
 
 /// Maximum number of windows that a node uses, and of those that it owns. Above that, unused ones
@@ -108,16 +111,20 @@ pub enum LeaseMessage {
         number: u64,
         window: QuotaWindow,
         need: u64,
+        /// Recalls unused quota first, so that `outstanding` in the response is what was used.
+        is_count: bool,
         totals: QuotaTotals,
     },
     /// The owner's response. 0 means that the limit is used up. `left` is the owner's remaining
-    /// quota; negative if the limit was exceeded. `totals` is all quota that the node received,
-    /// including this, and returned, as far as the owner knows.
+    /// quota; negative if the limit was exceeded. `outstanding` is the quota that all nodes hold
+    /// or have used. `totals` is all quota that the node received, including this, and returned, as
+    /// far as the owner knows.
     Grant {
         number: u64,
         id: WindowId,
         amount: u64,
         left: i64,
+        outstanding: i64,
         totals: QuotaTotals,
     },
     /// The owner has no quota left, or is new, and asks for unused quota.
@@ -406,17 +413,34 @@ impl Leases {
                 number,
                 window,
                 need,
+                is_count,
                 totals,
-            } => self.handle_request(from, number, window, need, totals, now),
+            } => {
+                let request = QuotaRequest {
+                    from,
+                    number,
+                    need,
+                    is_count,
+                };
+                self.handle_request(request, window, totals, now)
+            }
             LeaseMessage::Grant {
                 number,
                 id,
                 amount,
                 left,
+                outstanding,
                 totals,
             } => {
                 self.silent_owners.remove(&from);
-                self.handle_grant(id, number, amount, left, totals, now)
+                let response = OwnerResponse {
+                    number,
+                    amount,
+                    left,
+                    outstanding,
+                    totals,
+                };
+                self.handle_grant(id, response, now)
             }
             LeaseMessage::Recall { window } => self.handle_recall(from, window, now),
             LeaseMessage::Return { id, totals, rows } => {

@@ -368,6 +368,7 @@ mod tests {
                 number: 1,
                 window,
                 need: 2,
+                is_count: true,
                 totals,
             }),
             Message::Lease(LeaseMessage::Grant {
@@ -375,6 +376,7 @@ mod tests {
                 id: window.id,
                 amount: 2,
                 left: -1,
+                outstanding: 3,
                 totals,
             }),
             Message::Lease(LeaseMessage::Return {

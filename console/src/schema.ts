@@ -29,6 +29,8 @@ export interface Field {
   /** The position among the fields that people need most. */
   order?: number;
   multiline?: boolean;
+  /** Of a list: whether people who type a comma probably mean several elements. */
+  comma_separated?: boolean;
   /** Whether one of several fields like this is needed. */
   isAlternative?: boolean;
   /** Whether a rule for several fields is about it. */

@@ -25,6 +25,9 @@ export interface Traffic {
   data: Series[];
   /** Nodes whose requests are missing. */
   missing: string[];
+  /** When the first and the last node started. Nodes don't know earlier requests. */
+  recordedSince: number;
+  completeSince: number;
 }
 
 /** A time range as parameters of the Admin API. */
@@ -48,6 +51,8 @@ export async function loadTraffic(
     step: found.step,
     data: found.data.map((series: Row) => ({ points: {}, ...series })),
     missing: found.missing_nodes ?? [],
+    recordedSince: seconds(found.recorded_since),
+    completeSince: seconds(found.complete_since),
   };
 }
 
@@ -68,12 +73,13 @@ export function rates({ from, until, step }: Traffic, points: Points = []): Poin
 }
 
 /** Requests per second, since the first of them. */
-export function average({ from, until, step }: Traffic, { total, points }: Series): number {
+export function average(traffic: Traffic, { total, points }: Series): number {
+  const { from, until, step, recordedSince } = traffic;
   const first = Math.max(
     0,
     (points.requests ?? []).findIndex((count) => count),
   );
-  return total.requests / Math.max(1, until - from - first * step);
+  return total.requests / Math.max(1, until - Math.max(from + first * step, recordedSince));
 }
 
 /** The newest value that is known. */

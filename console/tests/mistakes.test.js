@@ -64,6 +64,51 @@ test("a plugin for a route is never saved as a global one", async () => {
   await close(page);
 });
 
+test("a pasted plugin that applies everywhere needs a confirmation, and commas are pointed out", async () => {
+  const page = await open(browser, node, "/create/plugins/acl");
+  await page.getByRole("button", { name: "JSON" }).click();
+  const entry = { name: "acl", config: { deny: ["gold, silver"] } };
+  await page.getByLabel("The plugin as JSON").fill(JSON.stringify(entry));
+  await page.getByRole("button", { name: "Form" }).click();
+  await page.getByRole("button", { name: "Split it" }).click();
+  await page.keyboard.press("Control+Enter");
+  await page.getByText("This plugin applies to all 3 routes.").waitFor();
+  await page.getByRole("button", { name: "Add acl" }).click();
+  await page.getByText("Added acl").waitFor();
+  const [saved] = await pluginsNamed("acl");
+  assert.deepEqual(saved.config.deny, ["gold", "silver"]);
+  await node.send("DELETE", `/plugins/${saved.id}`);
+  await close(page);
+});
+
+test("a new service isn't ready if a global plugin rejects its test request", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  await own.add("/plugins", { name: "basic-auth" });
+  const page = await open(browser, own, "/new");
+  await page.getByRole("textbox", { name: "Service URL" }).fill(` http://${address}`);
+  await page.getByRole("textbox", { name: "Path" }).fill("/shop");
+  await page.getByText("Reachable", { exact: true }).waitFor();
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("A global plugin rejects the test request: 401").waitFor();
+  await close(page);
+});
+
+test("requests before a node's start are unknown, not zero", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  await own.add("/services", { name: "down", url: "http://127.0.0.1:9", retries: 0 });
+  await own.add("/services/down/routes", { name: "down", paths: ["/"] });
+  await fetch(own.proxy);
+  while (!(await own.get("/series?of=route")).data.length) await pause(100);
+  const [change] = (await own.get("/changes")).data;
+  const page = await open(browser, own, `/changes/${change.id}`);
+  await page.getByText("The requests before this change are unknown").waitFor();
+  await page.goto(own.console);
+  await page.getByText(/Requests before .* are unknown/).waitFor();
+  await close(page);
+});
+
 test("a member is added to a group by its name", async () => {
   await node.add("/consumer_groups", { name: "gold" });
   await node.add("/consumers", { custom_id: "crm-7" });

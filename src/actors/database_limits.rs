@@ -103,10 +103,12 @@ fn decide(limit: u64, counts: &SharedWindow, action: QuotaAction) -> QuotaOutcom
                 Err(own) => QuotaOutcome::UsedUp(room - own),
             }
         }
-        QuotaAction::Check => match room - counts.own.load(Ordering::Relaxed) {
-            left if left > 0 => QuotaOutcome::Left(left),
-            left => QuotaOutcome::UsedUp(left),
-        },
+        QuotaAction::Check | QuotaAction::Count => {
+            match room - counts.own.load(Ordering::Relaxed) {
+                left if left > 0 => QuotaOutcome::Left(left),
+                left => QuotaOutcome::UsedUp(left),
+            }
+        }
     };
     // also if nothing was counted: the counts of other nodes are needed
     counts.is_used.store(true, Ordering::Release);

@@ -365,7 +365,27 @@ mod tests {
             "consumers": [{"username": "anna", "custom_id": "1"}]});
         let after = json!({"_format_version": "3.0", "consumers": [
             {"username": "bob", "custom_id": "1"}, {"username": "anna", "custom_id": "2"}]});
-        assert_eq!(changes(before, after, &[]), ["+ anna", "~ bob username"]);
+        assert_eq!(changes(before, after, &[]), ["+ bob", "~ anna custom_id"]);
+    }
+
+    #[test]
+    fn consumers_can_swap_their_custom_ids() {
+        let with = |anna: &str, bob: &str| {
+            json!({"_format_version": "3.0", "consumers": [
+                {"username": "anna", "custom_id": anna}, {"username": "bob", "custom_id": bob}]})
+        };
+        let found = changes(with("1", "2"), with("2", "1"), &[]);
+        assert_eq!(found, ["~ anna custom_id", "~ bob custom_id"]);
+    }
+
+    #[test]
+    fn a_changed_application_keeps_its_generated_secret() {
+        let with = |uri: &str| {
+            json!({"_format_version": "3.0", "consumers": [{"username": "anna",
+                "oauth2_credentials": [{"name": "app", "redirect_uris": [uri]}]}]})
+        };
+        let found = changes(with("https://a.test/"), with("https://b.test/"), &[]);
+        assert_eq!(found, ["~ app redirect_uris"]);
     }
 
     #[test]

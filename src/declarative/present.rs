@@ -54,6 +54,7 @@ fn load_tree_onto(
         context,
         ids: HashMap::new(),
         used: written_ids(&tree.items),
+        named: named_rows(&tree.items, present),
     };
     for at in 0..tree.items.len() {
         known.recognize(&mut tree.items, at);
@@ -136,6 +137,27 @@ struct KnownEntities<'a> {
     ids: HashMap<(&'static str, String), Option<Uuid>>,
     /// IDs of the document's entities. Each row is only one of them.
     used: HashSet<(&'static str, Uuid)>,
+    /// Rows whose name is in the document. They don't become an entity with another name, which
+    /// would give a consumer the credentials of another.
+    named: HashSet<(&'static str, Uuid)>,
+}
+
+fn named_rows(items: &[DocumentEntity], present: &Catalog) -> HashSet<(&'static str, Uuid)> {
+    let without_id = items.iter().filter(|item| !item.input.contains_key("id"));
+    let rows = without_id.filter_map(|item| row_with_name(item.entity, &item.input, present));
+    rows.map(|row| (row.schema.name, row.id)).collect()
+}
+
+fn row_with_name<'a>(
+    entity: &EntitySchema,
+    input: &Object,
+    present: &'a Catalog,
+) -> Option<&'a Arc<Row>> {
+    let key = entity
+        .record
+        .get(entity.endpoint_key?)
+        .filter(|key| key.unique)?;
+    present.find(entity.name, key.name, input.get(key.name)?.as_str()?)
 }
 
 impl KnownEntities<'_> {
@@ -206,12 +228,21 @@ impl KnownEntities<'_> {
         by_id.or_else(|| self.present.find(entity, key?, name))
     }
 
-    /// The row of an entity: with the same ID, the same unique values, or else the same content.
+    /// The row of an entity: with the same ID, name, other unique values, or else content.
     fn find(&self, item: &DocumentEntity, parents: &Object) -> Option<&Arc<Row>> {
         let (entity, stored) = (item.entity, stored_values(item));
         let input = &*stored;
-        if let Some(id) = input.get("id").and_then(Value::as_str) {
+        // the Admin API doesn't show the IDs of memberships, so they can't be compared
+        let is_membership = !entity.admin_api && entity.cache_key.len() > 1;
+        if let Some(id) = input.get("id").and_then(Value::as_str)
+            && !is_membership
+        {
             return self.present.get(entity.name, &id.parse().ok()?);
+        }
+        if let Some(row) = row_with_name(entity, input, self.present)
+            && !self.is_used(row)
+        {
+            return Some(row);
         }
         let texts = input
             .iter()
@@ -220,6 +251,7 @@ impl KnownEntities<'_> {
             if entity.record.get(field).is_some_and(|field| field.unique)
                 && let Some(row) = self.present.find(entity.name, field, value)
                 && !self.is_used(row)
+                && !self.named.contains(&(entity.name, row.id))
             {
                 return Some(row);
             }
@@ -227,7 +259,8 @@ impl KnownEntities<'_> {
         if entity.cache_key.len() > 1 {
             let key = compound(item, parents)?;
             let row = self.present.find_compound(entity.name, &key);
-            return row.filter(|row| !self.is_used(row));
+            let is_own = |row: &Row| input.get("id").is_some_and(|id| *id == row.id.to_string());
+            return row.filter(|row| !self.is_used(row) || is_own(row));
         }
         let is_named = entity
             .endpoint_key
@@ -235,8 +268,11 @@ impl KnownEntities<'_> {
         if is_named {
             return None;
         }
-        let mut rows = self.present.rows(entity.name);
-        rows.find(|row| !self.is_used(row) && contains(&row.object(), input, parents))
+        let with = |values: &Object| {
+            let mut rows = self.present.rows(entity.name);
+            rows.find(|row| !self.is_used(row) && contains(&row.object(), values, parents))
+        };
+        with(input).or_else(|| with(&only_name(entity, input)?))
     }
 
     /// Adds the present entities that the document refers to, but doesn't contain. Returns them.
@@ -285,6 +321,15 @@ impl KnownEntities<'_> {
         }));
         referenced
     }
+}
+
+/// The name of an entity whose unique values are generated, such as an OAuth 2.0 application. If it
+/// weren't recognized after a change, it would get a new ID and secret.
+fn only_name(entity: &EntitySchema, input: &Object) -> Option<Object> {
+    let mut unique = entity.record.fields.iter().filter(|field| field.unique);
+    let are_generated = unique.all(|field| !input.contains_key(field.name));
+    let name = input.get("name").filter(|_| are_generated)?;
+    Some(Object::from_iter([("name".to_owned(), name.clone())]))
 }
 
 /// The values that are unique together, as rows have them. `None` if one belongs to a new entity.

@@ -9,7 +9,7 @@
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
-use crate::model::patterns_error;
+use crate::model::{patterns_error, pcre};
 
 /// Maximum length of a text, in bytes.
 pub const MAX_TEXT: usize = 1024;
@@ -65,7 +65,7 @@ impl Pattern {
             Err(PatternError::TooLarge) => return Err(PatternError::TooLarge),
             Err(PatternError::Malformed) => {}
         }
-        let backtracking = fancy_regex::RegexBuilder::new(pattern)
+        let backtracking = fancy_regex::RegexBuilder::new(&pcre::translate(pattern))
             .backtrack_limit(MAX_STEPS)
             .delegate_size_limit(MAX_SIZE)
             .build();
@@ -125,7 +125,7 @@ pub fn linear(pattern: &str, max_size: usize) -> Result<Regex, PatternError> {
 }
 
 fn compile_linear(pattern: &str, unicode: bool, max_size: usize) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(pattern)
+    RegexBuilder::new(&pcre::translate(pattern))
         .unicode(unicode)
         .size_limit(max_size)
         .build()
@@ -139,6 +139,7 @@ mod tests {
     fn patterns_of_pcre() {
         let pattern = Pattern::new(r"(?i)^bot(?!tle)").unwrap();
         assert!(pattern.matches("BOT/1", false) && !pattern.matches("bottle", false));
+        assert!(Pattern::new(r"\<{a").unwrap().matches("<{a", false));
         assert_eq!(check(&"(".into()), Err("not a valid regex: (".to_owned()));
         assert_eq!(check(&r"a\.b".into()), Ok(()));
     }

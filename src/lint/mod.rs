@@ -100,6 +100,7 @@ pub fn lint(
         linter.missing_entities();
     }
     linter.code_that_never_runs();
+    linter.unavailable_functions();
     if let Some(allowed) = lua_modules {
         linter.forbidden_modules(allowed);
     }

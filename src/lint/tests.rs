@@ -123,6 +123,15 @@ fn a_disabled_service_is_why_its_plugins_never_run() {
 }
 
 #[test]
+fn unavailable_lua_functions_are_found() {
+    let code = "ngx.req.set_uri('/a') ngx.req.get_method() -- ngx.exec()";
+    let found =
+        linted(json!({"plugins": [{"name": "pre-function", "config": {"access": [code]}}]}));
+    let problems: Vec<_> = found.iter().map(|found| &found.problem).collect();
+    assert_eq!(problems, ["uses ngx.req.set_uri, which Troop doesn't have"]);
+}
+
+#[test]
 fn weak_secrets_are_found() {
     let consumers = json!([{"username": "anna",
         "keyauth_credentials": [{"key": "short"}, {"key": "a-key-that-is-long-enough"}],

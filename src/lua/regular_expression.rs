@@ -2,16 +2,22 @@
 //!
 //! Most of them take a time in proportion to the length of the text. Others, such as
 //! `[ab]*a[ab]{1500}c`, can take this time for each of their states: they only work with short
-//! texts.
+//! texts. So do those with look-around or backreferences, which need backtracking.
 
 use std::cell::RefCell;
+use std::ops::Range;
 
-use regex::bytes::{CaptureNames, Captures, Regex, RegexBuilder};
+use fancy_regex::BytesMode;
+use regex::bytes::{Regex, RegexBuilder};
 use regex_automata::Input;
 use regex_automata::hybrid::dfa;
 use regex_automata::hybrid::regex::{Cache, Regex as LinearRegex};
 use regex_automata::nfa::thompson;
 use regex_automata::util::syntax;
+use regex_syntax::ast::ErrorKind;
+use regex_syntax::ast::parse::Parser;
+
+use crate::model::pcre;
 
 /// Maximum size of a compiled expression, in bytes.
 const MAX_SIZE: usize = 1 << 20;
@@ -21,24 +27,110 @@ const MAX_STEPS: usize = 500_000;
 const MEMORY: usize = 512 << 10;
 /// How often this memory may be full in a search.
 const MAX_CLEARS: usize = 3;
+/// Maximum length of a text for backtracking, in bytes, and the number of its steps. Each of them
+/// can read the rest of the text.
+const MAX_BACKTRACKED_TEXT: usize = 8 << 10;
+const MAX_BACKTRACKS: usize = 30_000;
 
 const TOO_COMPLEX: &str = "the regular expression is too complex for a text of this length";
 
+/// Where the whole match and each capture is in the text.
+pub type CaptureRanges = Vec<Option<Range<usize>>>;
+
 /// A compiled expression.
-pub struct LuaRegex {
+pub enum LuaRegex {
+    Automaton(Box<AutomatonRegex>),
+    Backtracking(fancy_regex::Regex),
+}
+
+/// Why an expression can't be compiled.
+#[derive(Debug)]
+pub struct LuaRegexError {
+    pub message: String,
+    /// Whether PCRE certainly rejects it too.
+    pub is_malformed: bool,
+}
+
+impl LuaRegex {
+    /// `options` are letters, as for `ngx.re.match`.
+    pub fn new(source: &str, options: &[u8]) -> Result<Self, LuaRegexError> {
+        let mut source = pcre::translate(source);
+        if options.contains(&b'a') {
+            source = format!(r"\A(?:{source})");
+        }
+        let flags = [b'u', b'i', b'm', b's', b'x'].map(|option| options.contains(&option));
+        let message = match AutomatonRegex::new(&source, flags) {
+            Ok(regex) => return Ok(Self::Automaton(Box::new(regex))),
+            Err(message) => message,
+        };
+        let [unicode, insensitive, multi_line, dot_all, spaced] = flags;
+        let regex = fancy_regex::RegexBuilder::new(&source)
+            .bytes_mode(if unicode {
+                BytesMode::UnicodeBytes
+            } else {
+                BytesMode::Ascii
+            })
+            .case_insensitive(insensitive)
+            .multi_line(multi_line)
+            .dot_matches_new_line(dot_all)
+            .ignore_whitespace(spaced)
+            .backtrack_limit(MAX_BACKTRACKS)
+            .delegate_size_limit(MAX_SIZE)
+            .build();
+        regex.map(Self::Backtracking).map_err(|_| LuaRegexError {
+            message,
+            is_malformed: is_malformed(&source),
+        })
+    }
+
+    /// The first match at or after `start`, or an error.
+    pub fn find(&self, text: &[u8], start: usize) -> Result<Option<CaptureRanges>, &'static str> {
+        match self {
+            _ if start > text.len() => Ok(None),
+            Self::Automaton(regex) => regex.find(text, start),
+            Self::Backtracking(_) if text.len() > MAX_BACKTRACKED_TEXT => Err(TOO_COMPLEX),
+            Self::Backtracking(regex) => {
+                let found = regex
+                    .captures_from_pos(text, start)
+                    .map_err(|_| TOO_COMPLEX)?;
+                Ok(found.map(|found| found.iter().map(|group| Some(group?.range())).collect()))
+            }
+        }
+    }
+
+    /// The names of the captures.
+    pub fn names(&self) -> Vec<Option<&str>> {
+        match self {
+            Self::Automaton(automaton) => automaton.regex.capture_names().collect(),
+            Self::Backtracking(regex) => regex.capture_names().collect(),
+        }
+    }
+}
+
+fn is_malformed(source: &str) -> bool {
+    Parser::new().parse(source).is_err_and(|error| {
+        matches!(
+            error.kind(),
+            ErrorKind::GroupUnclosed
+                | ErrorKind::GroupUnopened
+                | ErrorKind::ClassUnclosed
+                | ErrorKind::ClassRangeInvalid
+                | ErrorKind::EscapeUnexpectedEof
+        )
+    })
+}
+
+/// An expression that needs no backtracking.
+pub struct AutomatonRegex {
     regex: Regex,
     /// Finds matches in linear time, or gives up.
     linear: LinearRegex,
     cache: RefCell<Cache>,
 }
 
-impl LuaRegex {
-    /// `options` are letters, as for `ngx.re.match`.
-    pub fn new(source: &str, options: &[u8]) -> Result<Self, String> {
-        let anchored = options.contains(&b'a').then(|| format!(r"\A(?:{source})"));
-        let source = anchored.as_deref().unwrap_or(source);
-        let [unicode, insensitive, multi_line, dot_all, spaced] =
-            [b'u', b'i', b'm', b's', b'x'].map(|option| options.contains(&option));
+impl AutomatonRegex {
+    fn new(source: &str, flags: [bool; 5]) -> Result<Self, String> {
+        let [unicode, insensitive, multi_line, dot_all, spaced] = flags;
         let regex = RegexBuilder::new(source)
             .unicode(unicode)
             .case_insensitive(insensitive)
@@ -74,15 +166,7 @@ impl LuaRegex {
         })
     }
 
-    /// The first match at or after `start`, or an error.
-    pub fn find<'t>(
-        &self,
-        text: &'t [u8],
-        start: usize,
-    ) -> Result<Option<Captures<'t>>, &'static str> {
-        if start > text.len() {
-            return Ok(None);
-        }
+    fn find(&self, text: &[u8], start: usize) -> Result<Option<CaptureRanges>, &'static str> {
         if !self.is_short(text.len() - start) {
             let mut cache = self.cache.borrow_mut();
             // what earlier searches needed doesn't count
@@ -98,18 +182,14 @@ impl LuaRegex {
                 _ => return Err(TOO_COMPLEX),
             }
         }
-        Ok(self.regex.captures_at(text, start))
+        let found = self.regex.captures_at(text, start);
+        Ok(found.map(|found| found.iter().map(|group| Some(group?.range())).collect()))
     }
 
     /// Whether a text of this length can be searched with all states for each byte.
     fn is_short(&self, length: usize) -> bool {
         let states = self.linear.forward().get_nfa().states().len();
         length.saturating_mul(states) <= MAX_STEPS
-    }
-
-    /// The names of the captures.
-    pub fn names(&self) -> CaptureNames<'_> {
-        self.regex.capture_names()
     }
 }
 
@@ -128,7 +208,8 @@ mod tests {
         text.extend_from_slice(b"1c");
         let regex = LuaRegex::new(source, b"").expect("a valid expression");
         let found = regex.find(&text, 0)?;
-        Ok(found.map(|found| String::from_utf8_lossy(&found[0]).into_owned()))
+        let whole = found.and_then(|mut found| found.remove(0));
+        Ok(whole.map(|whole| String::from_utf8_lossy(&text[whole]).into_owned()))
     }
 
     #[test]
@@ -141,7 +222,7 @@ mod tests {
         for (source, expected) in simple {
             assert_eq!(find(source), Ok(expected.map(str::to_owned)), "{source}");
         }
-        for source in ["[ab]*a[ab]{500}[cd]", "([ab]*)(a)?([ab]{20,40})1"] {
+        for source in ["[ab]*a[ab]{500}[cd]", "([ab]*)(a)?([ab]{20,40})1", "1(?=c)"] {
             assert_eq!(find(source), Err(TOO_COMPLEX), "{source}");
         }
     }
@@ -151,9 +232,8 @@ mod tests {
         let regex = LuaRegex::new("[ab]*a[ab]{99}(?<n>[cd])", b"i").expect("valid");
         let text = format!("{}D", "ab".repeat(200));
         let found = regex.find(text.as_bytes(), 3).expect("short");
-        let found = found.map(|found| (found.get(0).map(|all| all.start()), found["n"].to_vec()));
-        assert_eq!(found, Some((Some(3), b"D".to_vec())));
-        assert!(regex.names().any(|name| name == Some("n")));
+        assert_eq!(found, Some(vec![Some(3..401), Some(400..401)]));
+        assert_eq!(regex.names(), [None, Some("n")]);
         assert!(LuaRegex::new("(", b"").is_err());
     }
 }

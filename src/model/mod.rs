@@ -5,6 +5,7 @@ mod consumer;
 mod enterprise;
 pub mod expression;
 mod key;
+pub mod pcre;
 pub mod pem;
 mod plugin;
 pub mod public_key;

@@ -73,7 +73,12 @@
 //! - Node: `hostname`, `kong_proxy_mode`, `pid`, `server_addr`, `server_name`, `server_port`,
 //!   `server_protocol`, `workspace_id`, `workspace_name`
 //!
-//! Calling another function of Kong or OpenResty fails with an error that says so.
+//! `ngx.re` has PCRE's syntax, except for rare parts such as `(*UTF8)`, and `$` doesn't match
+//! before a final line break. Look-around and backreferences work on texts of up to 8 KiB. If a
+//! search can't be decided, the code fails, so that a check doesn't let the request through.
+//!
+//! Calling another function of Kong or OpenResty, such as `ngx.req.set_uri` or `ngx.socket.tcp`,
+//! fails with an error that says so. `troop config lint` finds these calls.
 //! `kong.client.authenticate` also sets the headers that tell the service who the consumer is.
 //!
 //! `require` only loads the modules that `untrusted_lua_sandbox_requires` lists, such as `cjson`:

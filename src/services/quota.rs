@@ -26,12 +26,15 @@ pub enum QuotaAction {
     Spend,
     /// Check whether anything is left.
     Check,
+    /// Find out what is left of the whole limit, without what nodes have only reserved.
+    /// [`Quota::attempt`] returns the last result, and [`Quota::request`] gets a new one.
+    Count,
 }
 
 /// The result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaOutcome {
-    /// The known remaining quota, after the request. At least 1 when only checking.
+    /// The known remaining quota, after the request. At least 1 for `Check`.
     Left(i64),
     /// Nothing is left. Negative if the limit was exceeded.
     UsedUp(i64),

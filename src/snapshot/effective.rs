@@ -6,6 +6,7 @@ use std::sync::Arc;
 use schema::Value;
 use uuid::Uuid;
 
+use crate::catalog::Catalog;
 use crate::model::PluginRow;
 use crate::plugin::{ConfigView, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
@@ -118,7 +119,8 @@ impl Snapshot {
         let terminates = |anonymous: &str| {
             let configuration: &dyn ConfigView = self;
             let consumer = configuration.consumer(anonymous);
-            consumer.is_some_and(|consumer| self.plan_of(entry).terminates(consumer.id))
+            consumer
+                .is_some_and(|consumer| self.plan_of(entry).terminates(consumer.id, &self.catalog))
         };
         let mut access = RouteAccess::of(plugins.descriptors(), terminates);
         for restriction in plugins.summaries(Purpose::Restriction) {
@@ -169,10 +171,13 @@ pub(super) const TERMINATION: &str = "request-termination";
 
 impl PluginPlan {
     /// Whether all requests of this consumer are rejected.
-    pub(super) fn terminates(&self, consumer: Uuid) -> bool {
+    pub(super) fn terminates(&self, consumer: Uuid, catalog: &Catalog) -> bool {
         let plugins = self.plugins.iter();
         let mut terminations = plugins.filter(|planned| planned.name == TERMINATION);
-        terminations.any(|planned| planned.pick(Some(consumer), &[]).is_some())
+        let running = terminations.find_map(|planned| planned.pick(Some(consumer), &[]));
+        let row =
+            running.and_then(|instance| catalog.get("plugins", &instance.id)?.typed::<PluginRow>());
+        row.is_some_and(|row| row.config["trigger"].is_null())
     }
 }
 

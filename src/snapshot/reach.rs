@@ -133,7 +133,7 @@ impl<'a> AccessPlugins<'a> {
             let id = anonymous.parse::<Uuid>().ok();
             let by_id = id.and_then(|id| self.catalog.get("consumers", &id));
             let consumer = by_id.or_else(|| self.catalog.find("consumers", "username", anonymous));
-            consumer.is_some_and(|consumer| plan.terminates(consumer.id))
+            consumer.is_some_and(|consumer| plan.terminates(consumer.id, self.catalog))
         };
         RouteAccess::of(running, terminates).is_public
     }

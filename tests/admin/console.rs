@@ -147,6 +147,9 @@ fn dry_runs_name_the_routes_that_become_public() {
     assert_eq!(tried(json!({"enabled": false})), json!(["one", "two"]));
     assert_eq!(tried(anonymous.clone()), json!(["one", "two"]));
     assert_eq!(tried(json!({"tags": ["a"]})), Value::Null);
+    let sometimes = json!({"name": "request-termination", "config": {"trigger": "x-debug"}});
+    admin.add("/plugins", sometimes);
+    assert_eq!(tried(anonymous.clone()), json!(["one", "two"]));
     let termination = json!({"name": "request-termination"});
     admin.add("/consumers/guest/plugins", termination);
     assert_eq!(tried(anonymous), Value::Null);

@@ -203,6 +203,8 @@ fn conflicts_are_shown_with_the_entity_until_they_are_resolved() {
     cluster.meet();
     let seen = &cluster.nodes[seen];
     assert_eq!(seen.admin.get("/cluster/conflicts").expect(200), before);
+    let status = seen.admin.get("/cluster/status").expect(200);
+    assert_eq!(status["conflicts"], 3);
     let versions = history(seen, "consumers", id(&consumer));
     assert_eq!(
         (

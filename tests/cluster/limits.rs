@@ -5,6 +5,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::link::LinkedCluster;
@@ -145,6 +146,49 @@ fn rate_limits_are_exact_across_nodes() {
     let waited = metrics(&all, "troop_cluster_limits_waited_total");
     assert!(waited.iter().sum::<f64>() > 0.0);
     assert_eq!(metrics(&all, "troop_cluster_limits_passed_total"), [0.0; 3]);
+}
+
+/// How many of these requests are allowed, if they are sent to one node after the other.
+fn allowed_in_turns(nodes: &[&Node], path: &str, requests: usize) -> usize {
+    let nodes = nodes.iter().cycle().take(requests);
+    nodes
+        .filter(|node| node.proxy.get(path).status == 200)
+        .count()
+}
+
+#[test]
+fn sliding_windows_only_count_requests() {
+    let mut cluster = Cluster::start(3);
+    let upstream = Upstream::start("from upstream");
+    for name in ["all", "two"] {
+        for limit in [1, 3, 100] {
+            let config = json!({"limit": [limit], "window_size": [365 * 24 * 3600],
+                "strategy": "cluster", "sync_rate": 0});
+            let name = format!("{name}-{limit}-");
+            limited(&cluster, &upstream, &name, "rate-limiting-advanced", config);
+        }
+    }
+    let all: Vec<&Node> = cluster.nodes.iter().collect();
+    // nodes that started after the previous window may have used their initial share of it
+    for (limit, least) in [(1, 1), (3, 3), (100, 97)] {
+        let allowed = allowed_in_turns(&all, &format!("/all-{limit}-"), limit + 5);
+        assert!((least..=limit).contains(&allowed), "{allowed} of {limit}");
+    }
+
+    cluster.nodes[2].signal(Signal::SIGKILL);
+    cluster.nodes[2].exit_code();
+    let two: Vec<&Node> = cluster.nodes[..2].iter().collect();
+    for node in &two {
+        wait_for("the node is missed", || {
+            let status = node.admin.get("/cluster/status").expect(200);
+            let mut nodes = status["nodes"].as_array().expect("nodes").iter();
+            nodes.any(|node| node["alive"] == false)
+        });
+    }
+    for (limit, least) in [(1, 1), (3, 2), (100, 64)] {
+        let allowed = allowed_in_turns(&two, &format!("/two-{limit}-"), limit + 5);
+        assert!((least..=limit).contains(&allowed), "{allowed} of {limit}");
+    }
 }
 
 /// The owner is killed while all nodes receive requests. The limit is not exceeded at any time.

@@ -397,6 +397,45 @@ fn without_a_database_a_sync_replaces_the_configuration() {
 }
 
 #[test]
+fn without_a_database_a_sync_keeps_unchanged_entities() {
+    let folder = Folder::create();
+    let document = |more: &str| {
+        format!("_format_version: '3.0'\nservices:\n- {{name: a, host: a.test{more}}}\n")
+    };
+    let declared = folder.write("kong.yml", document(", created_at: 1000, updated_at: 1000"));
+    let node = Node::start(&[("database", "off"), ("declarative_config", &declared)]);
+    let before = node.admin.get("/services/a").expect(200);
+    let file = folder.write("new.yml", document("") + "- {name: b, host: b.test}\n");
+    let (code, text) = run(&[
+        "config",
+        "sync",
+        &file,
+        "--address",
+        &node.admin.to_string(),
+    ]);
+    assert_eq!(code, 0, "{text}");
+    assert_eq!(node.admin.get("/services/a").expect(200), before);
+}
+
+#[test]
+fn a_file_can_have_the_ids_of_memberships_and_swap_custom_ids() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let address = node.admin.to_string();
+    let sync = |anna: u8, bob: u8| {
+        let document = json!({"_format_version": "3.0", "consumer_groups": [{"name": "g"}],
+            "consumers": [{"username": "anna", "custom_id": anna.to_string()},
+                {"username": "bob", "custom_id": bob.to_string()}],
+            "consumer_group_consumers": [{"id": "5e9f0b3c-7d2a-4c1e-8f6b-0a1b2c3d4e5f",
+                "consumer": "anna", "consumer_group": "g"}]});
+        let file = folder.write("kong.json", document.to_string());
+        let (code, text) = run(&["config", "sync", &file, "--address", &address]);
+        assert_eq!(code, 0, "{text}");
+        node.admin.get("/consumers/anna").expect(200)["id"].clone()
+    };
+    assert_eq!(sync(1, 2), sync(2, 1));
+}
+
+#[test]
 fn lint_reports_mistakes_with_their_reasons() {
     let folder = Folder::create();
     let document = "_format_version: '3.0'\nservices:\n- name: a\n  host: a.test\n  routes:\n  - \

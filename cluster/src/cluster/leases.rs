@@ -85,20 +85,29 @@ impl LeaseHandle {
     /// Decides a request. Asks the owner if the local quota is used up. `Unanswered` if it does not
     /// respond within `max_wait`.
     pub async fn spend(&self, window: &QuotaWindow, cost: u64, max_wait: Duration) -> Decision {
-        self.decide(window, cost, false, max_wait).await
+        let ask = |leases: &mut Leases, ticket, now| leases.spend(ticket, window, cost, false, now);
+        self.decide(window, max_wait, ask).await
     }
 
     /// Ensures that the node has this quota, without using it.
     pub async fn ensure(&self, window: &QuotaWindow, amount: u64, max_wait: Duration) -> Decision {
-        self.decide(window, amount, true, max_wait).await
+        let ask =
+            |leases: &mut Leases, ticket, now| leases.spend(ticket, window, amount, true, now);
+        self.decide(window, max_wait, ask).await
+    }
+
+    /// Asks the owner how much all nodes have used. If this is `Allowed`, the result is
+    /// `Grant::last_count`.
+    pub async fn count(&self, window: &QuotaWindow, max_wait: Duration) -> Decision {
+        let ask = |leases: &mut Leases, ticket, now| leases.count(ticket, window, now);
+        self.decide(window, max_wait, ask).await
     }
 
     async fn decide(
         &self,
         window: &QuotaWindow,
-        cost: u64,
-        keep: bool,
         max_wait: Duration,
+        ask: impl FnOnce(&mut Leases, u64, u64) -> (Decision, Vec<LeaseAction>),
     ) -> Decision {
         let (sender, receiver) = oneshot::channel();
         let ticket = self.0.tickets.fetch_add(1, Ordering::Relaxed);
@@ -110,7 +119,7 @@ impl LeaseHandle {
         };
         let mut decision = Decision::Wait;
         self.0.act(|leases, now| {
-            let (decided, actions) = leases.spend(ticket, window, cost, keep, now);
+            let (decided, actions) = ask(leases, ticket, now);
             decision = decided;
             actions
         });
@@ -310,6 +319,7 @@ mod tests {
                 id: window.id,
                 amount: 1,
                 left: 4,
+                outstanding: 1,
                 totals: QuotaTotals::default(),
             },
         );
@@ -339,6 +349,7 @@ mod tests {
                 id: window.id,
                 amount: 1,
                 left: 3,
+                outstanding: 2,
                 totals: QuotaTotals::default(),
             },
         );
@@ -364,6 +375,7 @@ mod tests {
                 id: window.id,
                 amount: 1,
                 left: 4,
+                outstanding: 1,
                 totals: QuotaTotals::default(),
             },
         );

@@ -18,6 +18,8 @@ pub struct Grant {
     /// When the limit was last known to be used up, in milliseconds since 1970.
     used_up: AtomicU64,
     used: AtomicBool,
+    /// What all nodes had used when that was last counted; negative if it never was.
+    count: AtomicI64,
 }
 
 fn signed(amount: u64) -> i64 {
@@ -35,6 +37,7 @@ impl Grant {
             asked: AtomicBool::new(false),
             used_up: AtomicU64::new(0),
             used: AtomicBool::new(true),
+            count: AtomicI64::new(-1),
         }
     }
 
@@ -90,6 +93,15 @@ impl Grant {
         self.remaining
             .load(Ordering::Relaxed)
             .saturating_add(self.left_at_owner.load(Ordering::Relaxed))
+    }
+
+    /// What all nodes had used when this node last asked for a count.
+    pub fn last_count(&self) -> Option<i64> {
+        Some(self.count.load(Ordering::Relaxed)).filter(|count| *count >= 0)
+    }
+
+    pub(super) fn set_count(&self, count: i64) {
+        self.count.store(count.max(0), Ordering::Relaxed);
     }
 
     /// Adds quota received from the owner.

@@ -15,13 +15,31 @@ use crate::id::NodeId;
 pub(super) struct PendingRequest {
     number: u64,
     need: u64,
+    is_count: bool,
     at: u64,
+}
+
+impl PendingRequest {
+    /// Whether it was sent for waiting requests, and not in advance.
+    fn is_awaited(&self) -> bool {
+        self.need > 0 || self.is_count
+    }
+}
+
+/// The fields of [`LeaseMessage::Grant`].
+pub(super) struct OwnerResponse {
+    pub number: u64,
+    pub amount: u64,
+    pub left: i64,
+    pub outstanding: i64,
+    pub totals: QuotaTotals,
 }
 
 /// A waiting request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRequest {
     ticket: u64,
+    /// 0 if it waits for a count.
     cost: u64,
     /// Only ensures that there is enough quota, without using it.
     reserve_only: bool,
@@ -150,6 +168,39 @@ impl Leases {
         if grant.is_used_up(now) || cost > window.limit {
             return (Decision::Rejected, Vec::new());
         }
+        let waiting = WaitingRequest {
+            ticket,
+            cost,
+            reserve_only,
+        };
+        self.wait_for_owner(window, waiting, now)
+    }
+
+    /// Asks the owner how much all nodes have used. When this is allowed, the result is
+    /// [`Grant::last_count`].
+    pub fn count(
+        &mut self,
+        ticket: u64,
+        window: &QuotaWindow,
+        now: u64,
+    ) -> (Decision, Vec<LeaseAction>) {
+        if self.grant(window, now).is_none() {
+            return (Decision::Full, Vec::new());
+        }
+        let waiting = WaitingRequest {
+            ticket,
+            cost: 0,
+            reserve_only: true,
+        };
+        self.wait_for_owner(window, waiting, now)
+    }
+
+    fn wait_for_owner(
+        &mut self,
+        window: &QuotaWindow,
+        waiting: WaitingRequest,
+        now: u64,
+    ) -> (Decision, Vec<LeaseAction>) {
         let owner = owner_and_successor(window.id, &self.live).0;
         if self.waiting >= MAX_WAITING || self.leaving.is_some() || self.is_silent(owner, now) {
             return (Decision::Unanswered, Vec::new());
@@ -158,13 +209,10 @@ impl Leases {
             return (Decision::Full, Vec::new());
         };
         self.waiting += 1;
-        lease.waiting.push(WaitingRequest {
-            ticket,
-            cost,
-            reserve_only,
-        });
+        lease.waiting.push(waiting);
         self.request_quota(window.id, now);
         let mut actions = std::mem::take(&mut self.actions);
+        let ticket = waiting.ticket;
         // if this node is the owner, the request may already be decided
         let here = actions.iter().position(
             |action| matches!(action, LeaseAction::Decide { ticket: of, .. } if *of == ticket),
@@ -292,9 +340,14 @@ impl Leases {
             .iter()
             .map(|waiting| waiting.cost)
             .fold(0, u64::saturating_add);
+        let is_count = lease.waiting.iter().any(|waiting| waiting.cost == 0);
+        if is_count {
+            lease.refund();
+        }
         lease.request = Some(PendingRequest {
             number: self.numbers,
             need,
+            is_count,
             at: now,
         });
         self.requested.insert(id);
@@ -319,7 +372,9 @@ impl Leases {
             .is_some_and(|unreported| unreported != QuotaTotals::default());
         match &mut lease.request {
             // quota that is no longer needed, or a window that has ended
-            Some(request) if over || (request.need > 0 && lease.waiting.is_empty() && !owes) => {
+            Some(request)
+                if over || (request.is_awaited() && lease.waiting.is_empty() && !owes) =>
+            {
                 lease.request = None;
                 lease.grant.allow_request();
                 self.requested.remove(&id);
@@ -360,6 +415,7 @@ impl Leases {
             number: request.number,
             window: lease.window,
             need: request.need,
+            is_count: request.is_count,
             totals: lease.totals,
         };
         let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
@@ -372,15 +428,14 @@ impl Leases {
         self.send(owner, message, now);
     }
 
-    pub(super) fn handle_grant(
-        &mut self,
-        id: WindowId,
-        number: u64,
-        amount: u64,
-        left: i64,
-        totals: QuotaTotals,
-        now: u64,
-    ) {
+    pub(super) fn handle_grant(&mut self, id: WindowId, response: OwnerResponse, now: u64) {
+        let OwnerResponse {
+            number,
+            amount,
+            left,
+            outstanding,
+            totals,
+        } = response;
         let Some(lease) = self.held.get_mut(&id) else {
             return;
         };
@@ -408,10 +463,12 @@ impl Leases {
             return self.return_quota([id], now);
         }
         // the request may have timed out or been sent to another owner, but the quota is valid
-        let need = lease
-            .request
-            .take_if(|request| request.number == number)
-            .map_or(0, |request| request.need);
+        let request = lease.request.take_if(|request| request.number == number);
+        let (need, is_count) =
+            request.map_or((0, false), |request| (request.need, request.is_count));
+        if is_count {
+            lease.grant.set_count(outstanding);
+        }
         if lease.request.is_none() {
             self.requested.remove(&id);
         }
@@ -425,7 +482,9 @@ impl Leases {
                 cost,
                 reserve_only,
             } = waiting;
-            let spent = if reserve_only {
+            let spent = if cost == 0 {
+                is_count
+            } else if reserve_only {
                 lease.grant.has(cost)
             } else {
                 lease.grant.try_spend(cost).is_some()
@@ -437,7 +496,7 @@ impl Leases {
                     spent: if reserve_only { 0 } else { cost },
                     allowed: true,
                 });
-            } else if rejected {
+            } else if rejected && cost > 0 {
                 self.actions.push(LeaseAction::Decide {
                     ticket,
                     id,

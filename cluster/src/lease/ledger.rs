@@ -31,6 +31,7 @@ pub(super) struct QuotaRequest {
     pub from: NodeId,
     pub number: u64,
     pub need: u64,
+    pub is_count: bool,
 }
 
 #[derive(Debug)]

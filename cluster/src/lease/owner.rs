@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::holder::OwnerResponse;
 use super::ledger::{Ledger, QuotaRequest, QuotaTotals};
 use super::{
     ALONE_GRACE, LeaseMessage, Leases, MAX_TOTALS, MAX_WINDOWS, QuotaWindow, RECALL_TIMEOUT,
@@ -9,9 +10,14 @@ use super::{
 };
 use crate::id::NodeId;
 
-/// How much of a limit an owner may grant if it sees this many members.
+/// How much of a limit an owner may grant if it sees this many members. A majority rounds up. It is
+/// at least 1, so that a failed node doesn't block all requests.
 fn cap(limit: u64, live: usize, members: usize) -> i64 {
-    let cap = u128::from(limit) * live as u128 / members.max(1) as u128;
+    let (parts, members) = (u128::from(limit) * live as u128, members.max(1) as u128);
+    let cap = match 2 * live as u128 > members {
+        true => parts.div_ceil(members),
+        false => (parts / members).max(limit.min(1).into()),
+    };
     i64::try_from(cap).unwrap_or(i64::MAX)
 }
 
@@ -80,10 +86,8 @@ impl Leases {
 
     pub(super) fn handle_request(
         &mut self,
-        from: NodeId,
-        number: u64,
+        request: QuotaRequest,
         window: QuotaWindow,
-        need: u64,
         totals: QuotaTotals,
         now: u64,
     ) {
@@ -97,8 +101,8 @@ impl Leases {
         let Some(ledger) = self.ledger(window, now) else {
             return;
         };
-        ledger.update_totals(from, totals);
-        ledger.add_request(QuotaRequest { from, number, need });
+        ledger.update_totals(request.from, totals);
+        ledger.add_request(request);
         self.grant_requests(window.id, now);
     }
 
@@ -157,7 +161,9 @@ impl Leases {
                 Some(amount) => amount,
                 None => {
                     let need = i64::try_from(request.need).unwrap_or(i64::MAX);
-                    if cap.saturating_sub(ledger.outstanding(share, &self.members)) < need {
+                    if request.is_count
+                        || cap.saturating_sub(ledger.outstanding(share, &self.members)) < need
+                    {
                         if request.from != me {
                             let own = self.held.get_mut(&id).map(|lease| {
                                 lease.refund();
@@ -191,7 +197,10 @@ impl Leases {
                     let pool = cap
                         .saturating_sub(ledger.outstanding(share, &self.members))
                         .max(0) as u64;
-                    let amount = portion(pool, request.need, share, members);
+                    let amount = match request.is_count {
+                        true => request.need.min(pool),
+                        false => portion(pool, request.need, share, members),
+                    };
                     ledger.record_grant(request.from, request.number, amount);
                     self.stats.granted += u64::from(amount > 0);
                     amount
@@ -220,7 +229,7 @@ impl Leases {
                 self.stats.unresponsive_nodes += 1;
                 ledger.unconfirmed = None;
             }
-            let left = cap.saturating_sub(ledger.outstanding(share, &self.members));
+            let outstanding = ledger.outstanding(share, &self.members);
             let totals = ledger.row(request.from).unwrap_or_default();
             messages.push((
                 request.from,
@@ -228,7 +237,8 @@ impl Leases {
                     number: request.number,
                     id,
                     amount,
-                    left,
+                    left: cap.saturating_sub(outstanding),
+                    outstanding,
                     totals,
                 },
             ));
@@ -263,6 +273,7 @@ impl Leases {
             from: self.node,
             number,
             need: 0,
+            is_count: false,
         };
         if ledger
             .unconfirmed
@@ -271,10 +282,16 @@ impl Leases {
             && let Some(amount) = ledger.previous_response(&request)
         {
             let share = initial_share(ledger.window.limit, self.members.len());
-            let left = cap(ledger.window.limit, self.live.len(), self.members.len())
-                .saturating_sub(ledger.outstanding(share, &self.members));
-            let totals = ledger.row(self.node).unwrap_or_default();
-            self.handle_grant(id, number, amount, left, totals, now);
+            let cap = cap(ledger.window.limit, self.live.len(), self.members.len());
+            let outstanding = ledger.outstanding(share, &self.members);
+            let response = OwnerResponse {
+                number,
+                amount,
+                left: cap.saturating_sub(outstanding),
+                outstanding,
+                totals: ledger.row(self.node).unwrap_or_default(),
+            };
+            self.handle_grant(id, response, now);
         }
     }
 

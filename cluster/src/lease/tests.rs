@@ -458,3 +458,28 @@ fn bulk_totals_fit_into_a_message() {
         assert!(bytes < crate::wire::MAX_MESSAGE, "{bytes}");
     }
 }
+
+#[test]
+fn a_count_leaves_out_reserved_quota() {
+    for seed in 0..20 {
+        let mut world = LeaseSimulation::new(3, seed);
+        let window = QuotaWindow {
+            start: BEGIN + 2 * WINDOW_GRACE,
+            ..window(1_000 + seed)
+        };
+        world.now = window.start;
+        for request in 0..100 {
+            world.request(request % 3, &window);
+            world.pass();
+        }
+        world.settle();
+        for node in 0..3 {
+            let leases = world.nodes[node].as_mut().expect("a node");
+            let (_, actions) = leases.count(u64::MAX, &window, world.now);
+            let grant = leases.grant(&window, world.now).expect("a grant");
+            world.act(node, actions);
+            (0..50).for_each(|_| world.pass());
+            assert_eq!(grant.last_count(), Some(100), "seed {seed}, node {node}");
+        }
+    }
+}

@@ -64,12 +64,14 @@
   let isFree = $state(false);
   /** The route that still gets them after the new one was created. */
   let rival = $state.raw<Row | null>(null);
+  /** Why the gateway would respond to the test request itself; null if that isn't known. */
+  let refusal: string | null = $state(null);
   let problem: Failure | null = $state(null);
   let isSaving = $state(false);
   let created = $state.raw<Row | null>(null);
   const secret = newSecret();
 
-  const fullUrl = $derived(/^\w+:\/\//.test(url) || !url ? url.trim() : `http://${url.trim()}`);
+  const fullUrl = $derived(/^\s*(\w+:\/\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
   const parsed = $derived(URL.canParse(fullUrl) ? new URL(fullUrl) : null);
   const suggested = $derived(
     path
@@ -138,7 +140,7 @@
           path: "/consumers",
           body: { username: client },
           kind: "Consumer",
-          text: "Can call this service",
+          text: "For the test request",
         },
         {
           path: `${consumer}/${plugin}`,
@@ -159,7 +161,10 @@
   });
 
   const test = $derived.by(() => {
-    const lines = [`curl '${proxyUrl()}${isPattern ? "/PATH" : ownPath.replaceAll(" ", "%20")}'`];
+    const target = isPattern ? "/PATH" : ownPath.replaceAll(" ", "%20");
+    // otherwise, curl expands them
+    const literally = /[[{]/.test(target) ? "-g " : "";
+    const lines = [`curl ${literally}'${proxyUrl()}${target}'`];
     if (testHost) lines.push(`-H 'Host: ${testHost}'`);
     if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
     if (plugin === "basic-auth") lines.push(`-u '${hasKey ? `${client}:${secret}` : "USER:PASS"}'`);
@@ -250,6 +255,7 @@
       const route = result.results[1].body;
       const isKnown = !isPattern && !writes.divert;
       const found = isKnown ? await currentRoute(route.id).catch(() => null) : null;
+      refusal = isKnown ? await tryTest().catch(() => null) : null;
       [created, rival] = [route, found?.id === route.id ? null : found];
       await saySaved(`Created ${name}`, result.results[0].body.id, response);
     } catch (error) {
@@ -257,6 +263,12 @@
     } finally {
       isSaving = false;
     }
+  }
+
+  /** Global plugins may reject the test request. */
+  async function tryTest(): Promise<string> {
+    const { response } = await post("/explain", { curl: test });
+    return response ? `${response.status} ${response.reason ?? ""}`.trim() : "";
   }
 
   function explained(error: unknown): Failure {
@@ -487,8 +499,9 @@
     <pre class="diff" tabindex="0" aria-label="Test request">{test}</pre>
     {#if created}
       {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
-      {const works = $derived(reached?.reachable && !rival)}
-      <div class={["note", obstruction || rival ? "warn" : "ok"]} role="status">
+      {const isRefused = $derived(!!refusal && plugin !== "jwt" && needsKey === hasKey)}
+      {const works = $derived(reached?.reachable && !rival && !isRefused)}
+      <div class={["note", obstruction || rival || isRefused ? "warn" : "ok"]} role="status">
         <p class="m">{name} is {writes.divert ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
           {#if writes.divert}The test request works after you have applied the changes.
@@ -496,6 +509,8 @@
             <a class="link" href={pageOf("routes", rival)}>{rival.name ?? rival.id}</a>
             {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the path
             or host of one of the routes.
+          {:else if isRefused}
+            A global plugin rejects the test request: {refusal}. Open the route to see its plugins.
           {:else if obstruction}
             Requests fail until the service is reachable: {obstruction}
           {:else if needsKey && !hasKey}
@@ -504,8 +519,8 @@
             Clients need a token. Add a jwt credential to their consumer, and sign tokens with it.
           {:else}
             {#if isPattern}Put a path that matches in the test request.
-            {:else if reached}The test request works now.
-            {:else}Send the test request to see whether the service is reachable.{/if}
+            {:else if reached && refusal === ""}The test request works now.
+            {:else}Send the test request to see whether it works.{/if}
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}
         </p>

@@ -118,6 +118,7 @@
     label={isList
       ? "Search by name or tag"
       : "Search by name or purpose, such as “token” or “header”"}
+    isFocused={!!scope || isBulk}
   />
 </div>
 {#if isList}

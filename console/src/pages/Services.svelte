@@ -91,7 +91,12 @@
 
   /** Whether a route has had no requests in the time range, as far as this is certain. */
   function isIdle(route: Row): boolean {
-    return !!traffic && isWholeList(traffic) && !loads.has(route.id);
+    if (!traffic || !isWholeList(traffic) || loads.has(route.id)) return false;
+    // a restarted node has forgotten its requests, but not in which hour the last one was
+    const hour = usage.last.get(route.id) ?? 0;
+    return (
+      traffic.completeSince <= traffic.from || (!!usage.last.size && hour + 3_600 <= traffic.from)
+    );
   }
 
   /** When routes last had a request, since when that is known, and which nodes can't say it. */

@@ -104,5 +104,8 @@
     {@render panel("Latency", latencies, "ms", `Latency: p95 ${number(total.p95 ?? 0)} ms`)}
   </div>
 {:else if traffic}
-  <section class="region"><p class="dim">No requests in this time</p></section>
+  <section class="region">
+    <p class="dim">No requests in this time</p>
+    <Stale {traffic} />
+  </section>
 {:else}<Empty {loading} title="Requests" />{/if}

@@ -45,6 +45,11 @@
     document.getElementById(`${id}-${value.length - 1}`)?.focus();
   }
 
+  function split(at: number) {
+    const parts = (value[at] as string).split(",").map((part) => part.trim());
+    value = value.toSpliced(at, 1, ...parts.filter(Boolean));
+  }
+
   /** Starts a reference with the first vault, and selects the part that is left to type. */
   async function refer() {
     const [vault] = (await allowed(get("/vaults?size=1"), { data: [] })).data;
@@ -143,6 +148,12 @@
             errors={(errors as unknown[])?.[at]}
             bind:value={value[at]}
           />
+          {#if field.comma_separated && typeof value[at] === "string" && /,\s*\S/.test(value[at])}
+            <p class="warn small">
+              This is one value with a comma.
+              <button type="button" class="link" onclick={() => split(at)}>Split it</button>
+            </p>
+          {/if}
         </div>
         <button
           type="button"

@@ -2,7 +2,7 @@
   import { onMount, tick } from "svelte";
   import { ApiError, connection, get, request, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { confirmed } from "../confirm.svelte";
+  import { confirmed, reachOf } from "../confirm.svelte";
   import { curl, deck, parse, yaml } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
@@ -208,6 +208,8 @@
   function readText() {
     try {
       const value = parse(text, format === "json" ? "json" : "yaml");
+      // as in the entries of a file
+      if (plugin && value.name === plugin) delete value.name;
       const names = unknown(fields, value);
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
       doc = complete(fields, value);
@@ -248,13 +250,15 @@
 
   /** Plugins and routes decide who has access. A new plugin can replace a stricter one. */
   async function isConfirmed(): Promise<boolean> {
+    const becomesGlobal = everywhere && (isNew || SCOPE.some((name) => before[name]));
+    const reach = becomesGlobal ? await reachOf({}) : "";
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
-      return !body.config?.anonymous || confirmed(`Add ${plugin}`, change);
+      return !(reach || body.config?.anonymous) || confirmed(`Add ${plugin}`, change, reach);
     }
     const decides = ["plugins", "routes"].includes(kind.path);
     const stops = body.enabled === false || body.weight === 0;
-    return !(decides || stops) || confirmed("Save changes", ["PATCH", path, body]);
+    return !(decides || stops) || confirmed("Save changes", ["PATCH", path, body], reach);
   }
 
   async function save() {

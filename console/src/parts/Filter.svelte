@@ -8,8 +8,10 @@
     label: string;
     /** Takes pasted texts that must not be in the address, and returns whether it has. */
     takePasted?: (text: string) => Promise<boolean>;
+    /** Whether it gets the focus when the page opens. */
+    isFocused?: boolean;
   }
-  let { label, takePasted }: Props = $props();
+  let { label, takePasted, isFocused = false }: Props = $props();
 
   async function paste(event: ClipboardEvent & { currentTarget: HTMLInputElement }) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
@@ -37,6 +39,7 @@
     value={place.query.q ?? ""}
     oninput={search}
     onpaste={paste}
+    {@attach (input) => void (isFocused && setTimeout(() => input.focus()))}
   />
   <kbd>/</kbd>
 </label>

@@ -26,8 +26,8 @@
   /** How the requests per second with an outcome have changed. */
   interface Effect {
     measure: "failed" | "rejected";
-    /** Empty if no whole step after the change is known. */
-    trend: "rose" | "fell" | "peak" | "same" | "";
+    /** Empty if no whole step after the change is known, `unknown` if none before it is. */
+    trend: "rose" | "fell" | "peak" | "same" | "unknown" | "";
     before: number;
     after: number;
     drawing: Drawing;
@@ -56,15 +56,20 @@
   }
 
   function compared(measure: Effect["measure"], traffic: Traffic, time: number): Effect {
-    const points = rates(traffic, traffic.data[0]?.points[measure]);
-    const times = ends(traffic, points.length);
+    const counted = rates(traffic, traffic.data[0]?.points[measure]);
+    const times = ends(traffic, counted.length);
+    const points = counted.map((value, at) =>
+      times[at] - traffic.step < traffic.completeSince ? null : value,
+    );
     // the step with the change has requests of both sides
     const own = times.findIndex((end) => end > time);
-    const before = mean(points.slice(0, own).slice(-EARLIER)) ?? 0;
+    const known = mean(points.slice(0, own).slice(-EARLIER));
+    const before = known ?? 0;
     const after = own < 0 ? null : mean(points.slice(own + 1, own + 1 + LATER));
     const isMore = (one: number, other: number) => one > 2 * other + NOISE;
     let trend: Effect["trend"] = isMore(points[own] ?? 0, before) ? "peak" : "same";
-    if (after === null) trend = "";
+    if (known === null) trend = "unknown";
+    else if (after === null) trend = "";
     else if (isMore(after, before)) trend = "rose";
     else if (isMore(before, after)) trend = "fell";
     const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
@@ -89,12 +94,8 @@
       until: Math.min(now, time + around),
       isLive: false,
     };
-    const effects = await Promise.all(
-      (["failed", "rejected"] as const).map(async (measure) => {
-        const traffic = await loadTraffic(of, { measure, ...(id && { id }) }, range);
-        return compared(measure, traffic, time);
-      }),
-    );
+    const traffic = await loadTraffic(of, { measure: "failed,rejected", ...(id && { id }) }, range);
+    const effects = [compared("failed", traffic, time), compared("rejected", traffic, time)];
     const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
     effect = having("rose") ?? having("fell") ?? effects[0];
   }, 15);
@@ -115,6 +116,8 @@
         {measure === "failed" ? "Failures" : "Rejections"}
         {trend} from {number(before)}/s to {number(after)}/s.
       {:else if trend === "peak"}More requests failed for a short time around this change.
+      {:else if trend === "unknown"}
+        The requests before this change are unknown, as a node started shortly before it, or since.
       {:else if !problem}
         {trend ? "No more requests failed than just before." : "It is too early to tell."}
       {/if}

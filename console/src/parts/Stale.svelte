@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { elapsed } from "../format";
+  import { dayOf, elapsed, minuteOf } from "../format";
   import { clock } from "../live.svelte";
   import { timeRange } from "../range";
   import type { Traffic } from "../traffic";
@@ -8,10 +8,17 @@
   let { traffic }: { traffic: Traffic } = $props();
   /** In seconds. Figures are loaded more often. */
   const MAX_AGE = 30;
+  const DAY = 86_400;
   const age = $derived(timeRange().isLive ? clock.now - traffic.until : 0);
 </script>
 
 {#if traffic.missing.length}
   <p class="small warn">Without the requests to {traffic.missing.join(", ")}</p>
+{:else if traffic.completeSince > traffic.from}
+  {const since = $derived(traffic.completeSince)}
+  <p class="small dim">
+    Requests before {clock.now - since > DAY ? dayOf(since) : minuteOf(since)}
+    {since > traffic.recordedSince ? "may be missing, as a node" : "are unknown, as Troop"} started then
+  </p>
 {/if}
 {#if age > MAX_AGE}<p class="small warn">These figures are {elapsed(age)} old</p>{/if}

@@ -132,6 +132,15 @@ fn quota_window(window: LimitWindow) -> QuotaWindow {
     }
 }
 
+fn last_count(grant: &Grant) -> QuotaOutcome {
+    let limit = i64::try_from(grant.window.limit).unwrap_or(i64::MAX);
+    match grant.last_count() {
+        Some(count) if count < limit => QuotaOutcome::Left(limit - count),
+        Some(count) => QuotaOutcome::UsedUp(limit - count),
+        None => QuotaOutcome::Unknown,
+    }
+}
+
 impl Quota for SharedLimits {
     fn attempt(
         &self,
@@ -147,6 +156,7 @@ impl Quota for SharedLimits {
         let spent = match action {
             QuotaAction::Spend => grant.try_spend(1),
             QuotaAction::Check => grant.has(1).then_some(false),
+            QuotaAction::Count => return last_count(grant),
         };
         let left = grant.left();
         match spent {
@@ -177,8 +187,10 @@ impl Quota for SharedLimits {
             let decision = match action {
                 QuotaAction::Spend => self.leases.spend(&window, 1, timeout).await,
                 QuotaAction::Check => self.leases.ensure(&window, 1, timeout).await,
+                QuotaAction::Count => self.leases.count(&window, timeout).await,
             };
             match decision {
+                Decision::Allowed if action == QuotaAction::Count => last_count(&grant),
                 Decision::Allowed => {
                     QuotaOutcome::Left(grant.left().max(if action == QuotaAction::Check {
                         1

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use fancy_regex::Regex;
 use rustls::pki_types::PrivateKeyDer;
 
+use crate::model::pcre;
 use crate::model::pem;
 use crate::settings::{Settings, files};
 
@@ -33,7 +34,7 @@ impl AuditOptions {
         }
         let mut ignored_paths = Vec::new();
         for pattern in &settings.audit_log_ignore_paths {
-            let regex = Regex::new(pattern);
+            let regex = Regex::new(&pcre::translate(pattern));
             ignored_paths.push(regex.map_err(|error| {
                 format!("audit_log_ignore_paths: '{pattern}' is not a regular expression: {error}")
             })?);

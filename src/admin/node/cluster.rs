@@ -166,7 +166,7 @@ async fn status(call: AdminRequest) -> AdminResult {
         "repairing": status.repairing.map(|node| node.to_string()),
         "records": status.digest.count,
         "queued": status.queued,
-        "conflicts": status.conflicts,
+        "conflicts": history::unresolved(&call).await?.len(),
         "unusable": unusable.collect::<Vec<_>>(),
         "quarantined": quarantined.collect::<Vec<_>>(),
     })))

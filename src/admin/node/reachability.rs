@@ -88,6 +88,10 @@ async fn check(mut call: AdminRequest, services: Endpoint) -> AdminResult {
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             Some(format!("port {} refuses connections", service.port))
         }
+        Ok(Err(error)) if is_not_tls(&error) => Some(format!(
+            "port {} doesn't use TLS; try http://",
+            service.port
+        )),
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some(format!("no connection within {} s", TIMEOUT.as_secs())),
     };
@@ -107,6 +111,11 @@ async fn connect(network: &Network, service: &Service) -> io::Result<()> {
         .connect(&ip, address.port(), tls.as_ref())
         .await
         .map(drop)
+}
+
+fn is_not_tls(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(rustls::Error::InvalidMessage(_)))
 }
 
 fn outcome(problem: Option<String>, took: Option<Duration>) -> AdminResponse {

@@ -131,7 +131,8 @@ impl FoundSeries {
 
 impl NodeQuery for TrafficQuery {
     const NAME: &'static str = "traffic";
-    type Response = Vec<(String, FoundSeries)>;
+    /// Since when the node counts, and its series.
+    type Response = (u64, Vec<(String, FoundSeries)>);
 
     fn respond(self, context: &AdminContext) -> Self::Response {
         let keys = match (self.of, &self.ids) {
@@ -163,19 +164,29 @@ impl NodeQuery for TrafficQuery {
         });
         found.sort_by_key(|(_, series)| std::cmp::Reverse(series.total.requests));
         found.truncate(MAX_SERIES);
-        found
+        (traffic.since, found)
     }
 }
 
-/// Adds up the series of all nodes, by ID. Also returns the nodes that didn't respond.
+/// Which requests the nodes' series contain.
+pub struct SeriesCoverage {
+    /// The nodes that didn't respond.
+    missing: Vec<String>,
+    /// When each of the others started, in seconds since the Unix epoch.
+    starts: Vec<u64>,
+}
+
+/// Adds up the series of all nodes, by ID.
 pub async fn collect(
     context: &Arc<AdminContext>,
     query: TrafficQuery,
-) -> (HashMap<String, FoundSeries>, Vec<String>) {
+) -> (HashMap<String, FoundSeries>, SeriesCoverage) {
     let of = query.of;
     let all = all_nodes::ask(context, query).await;
     let mut sums = HashMap::<String, FoundSeries>::new();
-    for (node, series) in all.responses {
+    let mut starts = Vec::new();
+    for (node, (since, series)) in all.responses {
+        starts.push(since);
         for (id, found) in series {
             let id = match of {
                 TrafficSubject::Node => node.id.clone(),
@@ -184,7 +195,8 @@ pub async fn collect(
             sums.entry(id).or_default().add(&found);
         }
     }
-    (sums, all.missing)
+    let missing = all.missing;
+    (sums, SeriesCoverage { missing, starts })
 }
 
 /// The period and resolution that a client asks for.
@@ -298,7 +310,7 @@ async fn series(call: AdminRequest) -> AdminResult {
     };
     let _turn = all_nodes::turn().await?;
     // first only the totals, to find out which series have to be returned
-    let (found, mut missing) = collect(&call.context, query.clone()).await;
+    let (found, mut coverage) = collect(&call.context, query.clone()).await;
     let found = found
         .into_iter()
         .filter(|(id, _)| is_visible(&call, of, id));
@@ -328,17 +340,17 @@ async fn series(call: AdminRequest) -> AdminResult {
             query.ids = Some(chosen.iter().map(|each| each.id.clone()).collect());
         }
         query.with_steps = true;
-        let (mut found, also_missing) = collect(&call.context, query).await;
+        let (mut found, later) = collect(&call.context, query).await;
         for each in &mut chosen {
             // with the totals of the same moment
             each.series = found.remove(&each.id).unwrap_or_default();
         }
-        missing.extend(also_missing);
-        missing.sort();
-        missing.dedup();
+        coverage.missing.extend(later.missing);
+        coverage.missing.sort();
+        coverage.missing.dedup();
     }
     // many points would keep other clients waiting
-    let shown = spawn_blocking(move || response(of, &period, &measures, &chosen, &missing));
+    let shown = spawn_blocking(move || response(of, &period, &measures, &chosen, &coverage));
     shown.await.map_err(|_| AdminResponse::unexpected())
 }
 
@@ -347,7 +359,7 @@ fn response(
     period: &SeriesPeriod,
     measures: &BTreeSet<&str>,
     chosen: &[ShownSeries],
-    missing: &[String],
+    coverage: &SeriesCoverage,
 ) -> AdminResponse {
     let data = chosen.iter().map(|ShownSeries { id, name, series }| {
         let mut shown = json!({"id": id, "name": name, "total": total(&series.total)});
@@ -362,13 +374,16 @@ fn response(
         }
         shown
     });
+    let time = |seconds: &u64| times::format(seconds * 1000);
     AdminResponse::ok(&json!({
         "of": of,
         "from": times::format(u64::from(period.first) * period.step() * 1000),
         "until": times::format(period.until),
         "step": period.step(),
         "data": data.collect::<Vec<_>>(),
-        "missing_nodes": missing,
+        "missing_nodes": coverage.missing,
+        "recorded_since": coverage.starts.iter().min().map(time),
+        "complete_since": coverage.starts.iter().max().map(time),
     }))
 }
 

@@ -2,6 +2,7 @@
 //! with a request for each entity.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
@@ -153,7 +154,16 @@ pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<()> {
         .filter(|row| {
             !wanted.contains(&(row.schema.name, row.id)) && !owned.includes(row, &state.catalog)
         });
-    let text = declarative::export(others.chain(&file.rows));
+    // otherwise, all entities would get a new `created_at`
+    let own = file
+        .rows
+        .iter()
+        .map(|row| match state.catalog.get(row.schema.name, &row.id) {
+            Some(present) => Arc::clone(row).in_place_of(present),
+            None => Arc::clone(row),
+        });
+    let own: Vec<_> = own.collect();
+    let text = declarative::export(others.chain(&own));
     let body = json!({"config": text}).to_string();
     let response = state.connection.call("POST", "/config", &body)?;
     response.json("POST /config").map(drop)

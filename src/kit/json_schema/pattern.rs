@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use super::MAX_PATTERN_SIZE;
 use super::budget::{step, stop};
 use super::metered::MeteredJson;
+use crate::model::pcre;
 
 struct PatternKeyword {
     source: String,
@@ -43,6 +44,8 @@ pub fn compile<'a>(
 
 impl StringMatcher {
     fn new(source: &str) -> Option<Self> {
+        // Kong uses PCRE, which accepts more than the specification's dialect
+        let source = &pcre::translate(source);
         let translated = to_rust_regex(source).ok()?;
         let translated = match search_form(source, &translated) {
             Some(Search::RepeatedClass(class)) => return Some(Self::Repeated(class)),

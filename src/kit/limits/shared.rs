@@ -47,15 +47,16 @@ pub async fn decide(
     window: impl FnOnce() -> LimitWindow,
 ) -> QuotaOutcome {
     match quota.attempt(key, limit, action, now) {
-        QuotaOutcome::Unknown => {
-            let started = Instant::now();
-            let timeout = end
-                .get_or_insert(started + OWNER_TIMEOUT)
-                .saturating_duration_since(started);
-            quota.request(key, window(), action, timeout).await
-        }
+        QuotaOutcome::Unknown => quota.request(key, window(), action, time_left(end)).await,
         known => known,
     }
+}
+
+/// How long a request may still wait for owners. The first call sets `end`.
+pub fn time_left(end: &mut Option<Instant>) -> Duration {
+    let now = Instant::now();
+    end.get_or_insert(now + OWNER_TIMEOUT)
+        .saturating_duration_since(now)
 }
 
 impl ClusterLimits<'_> {

@@ -14,6 +14,7 @@ use super::format::LlmTask;
 use super::model::LlmModel;
 use super::usage::{LlmUsage, add_log_field};
 use crate::http::query;
+use crate::model::pcre;
 use crate::plugin::{Env, Exchange};
 use crate::services::http::{HttpClient, HttpRequest};
 use crate::services::tunnel::HttpProxy;
@@ -87,7 +88,7 @@ pub fn checks() -> Vec<Check> {
 /// Validates a pattern in a configuration.
 fn check_pattern(pattern: &Value) -> Result<(), String> {
     let pattern = pattern.as_str().unwrap_or_default();
-    match Regex::new(pattern) {
+    match Regex::new(&pcre::translate(pattern)) {
         Ok(_) => Ok(()),
         Err(_) => Err(format!("not a valid regex: {pattern}")),
     }
@@ -126,7 +127,7 @@ impl LlmClient {
             // it is valid
             pattern: config
                 .transformation_extract_pattern
-                .and_then(|pattern| Regex::new(&pattern).ok()),
+                .and_then(|pattern| Regex::new(&pcre::translate(&pattern)).ok()),
             timeout: Duration::from_millis(config.http_timeout),
             verify: config.https_verify,
             http: proxy.map_or_else(|| http.clone(), |proxy| http.through(proxy)),

@@ -41,7 +41,7 @@ impl FinishedRequest {
 /// Latencies in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Latencies {
-    /// Time spent in the gateway and its plugins.
+    /// Time in the gateway and its plugins, until the request is sent to the upstream.
     pub kong: u64,
     /// Time until the upstream's response headers; -1 if no upstream was contacted.
     pub proxy: i64,
@@ -68,7 +68,7 @@ impl Latencies {
             end.saturating_duration_since(answered)
         });
         Self {
-            kong: ms(asked.saturating_duration_since(timing.started)) + ms(receive),
+            kong: ms(asked.saturating_duration_since(timing.started)),
             proxy: i64::try_from(ms(answered.saturating_duration_since(asked))).unwrap_or(i64::MAX),
             request: ms(whole),
             receive: ms(receive),

@@ -10,6 +10,7 @@ use schema::{Check, Field, FieldKind, Object, OnDelete, RecordSchema, Rule, Valu
 
 use super::{leak, typedefs};
 use crate::lua::message;
+use crate::lua::regular_expression::LuaRegex;
 use crate::lua::worker::LuaWorker;
 use crate::plugin::{ALL_PROTOCOLS, HTTP_PROTOCOLS, Scopes};
 
@@ -398,7 +399,7 @@ fn default(kind: &FieldKind, value: &Value) -> Value {
 
 fn is_regex(value: &Value) -> Result<(), String> {
     let text = value.as_str().unwrap_or_default();
-    match regex::Regex::new(text) {
+    match LuaRegex::new(text, b"") {
         Ok(_) => Ok(()),
         Err(_) => Err(format!("not a valid regex: {text}")),
     }

@@ -283,11 +283,14 @@ ngx.arg = setmetatable({}, {
 
 -- Regular expressions.
 
--- The captures, and where the match begins and ends; or `nil` and perhaps an error.
+-- The captures, and where the match begins and ends; or `nil` and perhaps an error. An undecided
+-- search fails, as code would take it for "no match" and let the request through.
 local function search(subject, regex, options, at)
   local captures, from, to = native.regex(subject, regex, options, at or 1)
   if captures == false then
     return nil, from
+  elseif captures == true then
+    error(from, 3)
   end
   return captures, from, to
 end

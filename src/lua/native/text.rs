@@ -21,7 +21,7 @@ use crate::http::{percent, query};
 use crate::lua::json::{self, Nulls};
 use crate::lua::limits::MAX_TEXT;
 use crate::lua::pattern::{Group, LuaPattern};
-use crate::lua::regular_expression::LuaRegex;
+use crate::lua::regular_expression::{LuaRegex, LuaRegexError};
 
 /// Accepts base64 with and without padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -106,41 +106,48 @@ thread_local! {
         RefCell::new(LruCache::new(MAX_REGEXES));
 }
 
-fn compiled(pattern: &[u8], options: &[u8]) -> Result<Rc<LuaRegex>, String> {
+fn compiled(pattern: &[u8], options: &[u8]) -> Result<Rc<LuaRegex>, LuaRegexError> {
     let key = (pattern.to_vec(), options.to_vec());
     if let Some(regex) = REGEXES.with_borrow_mut(|known| known.get(&key).cloned()) {
         return Ok(regex);
     }
-    let source = std::str::from_utf8(pattern).map_err(|error| error.to_string())?;
+    let source = std::str::from_utf8(pattern).map_err(|error| LuaRegexError {
+        message: error.to_string(),
+        is_malformed: false,
+    })?;
     let regex = Rc::new(LuaRegex::new(source, options)?);
     REGEXES.with_borrow_mut(|known| known.put(key, Rc::clone(&regex)));
     Ok(regex)
 }
 
 /// Finds a regular expression at or after `start`: the captures, and the first and last position;
-/// or nothing, or `false` and an error.
+/// or nothing; or `false` and why the expression is malformed; or `true` and why the search is
+/// undecided.
 fn regex(
     lua: &Lua,
     (text, pattern, options, start): (LuaString, LuaString, Option<LuaString>, usize),
 ) -> mlua::Result<(Value, Value, Option<usize>)> {
+    let failure = |is_undecided, message: &str| {
+        Ok((Value::Boolean(is_undecided), message.into_lua(lua)?, None))
+    };
     if text.as_bytes().len() > MAX_TEXT {
-        return Ok((Value::Boolean(false), TOO_LARGE.into_lua(lua)?, None));
+        return failure(true, TOO_LARGE);
     }
     let options = options.map(|options| options.as_bytes().to_vec());
     let regex = match compiled(&pattern.as_bytes(), &options.unwrap_or_default()) {
         Ok(regex) => regex,
-        Err(error) => return Ok((Value::Boolean(false), error.into_lua(lua)?, None)),
+        Err(error) => return failure(!error.is_malformed, &error.message),
     };
     let text = text.as_bytes();
     let found = match regex.find(&text, start.saturating_sub(1)) {
         Ok(Some(found)) => found,
         Ok(None) => return Ok((Value::Nil, Value::Nil, None)),
-        Err(error) => return Ok((Value::Boolean(false), error.into_lua(lua)?, None)),
+        Err(error) => return failure(true, error),
     };
     let captures = lua.create_table()?;
     for (at, (group, name)) in found.iter().zip(regex.names()).enumerate() {
         let value = match group {
-            Some(group) => Value::String(lua.create_string(group.as_bytes())?),
+            Some(group) => Value::String(lua.create_string(&text[group.clone()])?),
             None => Value::Boolean(false),
         };
         if let Some(name) = name {
@@ -148,7 +155,7 @@ fn regex(
         }
         captures.raw_set(at, value)?;
     }
-    let whole = found.get(0).map_or(0..0, |whole| whole.range());
+    let whole = found[0].clone().unwrap_or_default();
     Ok((
         Value::Table(captures),
         Value::Number((whole.start + 1) as f64),

@@ -175,6 +175,15 @@ fn json_cannot_become_much_larger_than_its_tables() {
 }
 
 #[test]
+fn undecided_regular_expressions_are_errors() {
+    let logged = error("if ngx.re.match(('a'):rep(9000), '(?!a)') then end");
+    assert!(
+        logged.contains("too complex") && logged.contains("access[1]:1"),
+        "{logged}"
+    );
+}
+
+#[test]
 fn patterns_cannot_hang() {
     for source in [
         "local found = (('a'):rep(4000)):find('.-.-.-b')",
@@ -336,6 +345,9 @@ fn the_request() {
         ("ngx.re.match('a12', '(?<n>[0-9])([0-9])').n", "1"),
         ("ngx.re.gsub('a1b2', '([0-9])', '<$1>')", "a<1>b<2>"),
         ("ngx.re.find('ab', 'B', 'i')", "2"),
+        ("ngx.re.match('/a/x', '^/a/(?!public)(.)')[1]", "x"),
+        (r"ngx.re.find('\255${jndi:', [[\${jndi(?=:)]])", "2"),
+        ("type(select(2, ngx.re.match('a', '(')))", "string"),
         (
             "(function() kong.service.request.clear_query_arg('x') return ngx.var.args end)()",
             "y",

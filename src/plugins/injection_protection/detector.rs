@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::{decode, patterns};
 use crate::http::query;
 use crate::kit::unique_json;
+use crate::model::pcre;
 
 /// Maximum size of all compiled patterns of a configuration, in bytes.
 const MAX_SIZE: usize = 8 * 1024 * 1024;
@@ -121,7 +122,7 @@ pub fn compile(regex: &str) -> Result<RegexSet, String> {
 }
 
 fn compile_all(regexes: &[&str]) -> Result<RegexSet, String> {
-    let mut builder = RegexSetBuilder::new(regexes);
+    let mut builder = RegexSetBuilder::new(regexes.iter().map(|regex| pcre::translate(regex)));
     builder.unicode(false).size_limit(MAX_SIZE);
     // character classes with non-ASCII letters need Unicode mode
     let compiled = builder.build().or_else(|_| builder.unicode(true).build());

@@ -54,9 +54,9 @@
 //! the first one after a pause, for at most 100 ms. Without Redis, the node continues from the last
 //! counts that it knows. With 0, it knows none and starts again.
 //!
-//! With `cluster` and sliding windows, quota that other nodes have reserved but not used counts as
-//! used in the previous window. So a client that is close to its limit can be rejected a little too
-//! early.
+//! With `cluster` and sliding windows, a client's first request in a window waits until the node
+//! knows how many it sent in the previous one. Close to the limit, further requests wait for a
+//! count of all nodes, too.
 //!
 //! # Redis
 //! `redis` contains the address of one server, or of several that take over for each other. With

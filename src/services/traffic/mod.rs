@@ -65,6 +65,8 @@ pub struct CountedRequests {
 pub struct TrafficHistory {
     /// Maximum memory, in bytes. 0 if nothing is counted.
     limit: usize,
+    /// When counting began, in seconds since the Unix epoch.
+    pub since: u64,
     sender: mpsc::Sender<Vec<CountedRequests>>,
     /// Dropped messages that the metric doesn't contain yet.
     dropped: AtomicU64,
@@ -102,6 +104,7 @@ impl TrafficHistory {
         let (sender, arriving) = mpsc::channel(MAX_PENDING);
         Self {
             limit,
+            since: now(),
             sender,
             dropped: AtomicU64::new(0),
             all: Mutex::new(AllSeries {

@@ -172,6 +172,7 @@ fn a_stopping_node_neither_grants_nor_uses_quota() {
         number: 1,
         window,
         need: 1,
+        is_count: false,
         totals: QuotaTotals::default(),
     };
     assert_eq!(leases.received(id(1 - owner), ask, now), []);
@@ -188,6 +189,7 @@ fn a_stopping_node_neither_grants_nor_uses_quota() {
             id: window.id,
             amount: 10,
             left: 0,
+            outstanding: 11,
             totals,
         },
         now,
@@ -389,7 +391,7 @@ fn a_stopped_node_keeps_no_share_of_the_limit() {
         };
         world.now += 3_000;
         world.exhaust(&later);
-        assert!(world.allowed <= 2 * limit + limit * 2 / 3);
+        assert!(world.allowed <= 2 * limit + (limit * 2).div_ceil(3));
     }
 }
 

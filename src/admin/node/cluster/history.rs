@@ -57,11 +57,14 @@ pub async fn of_record(call: AdminRequest) -> AdminResult {
 
 /// `GET /cluster/conflicts`: changes that lost a conflict which was not resolved since.
 pub async fn conflicts(call: AdminRequest) -> AdminResult {
-    let standings = cluster(&call)?
-        .handle()
-        .conflicts()
-        .await
-        .map_err(stopped)?;
+    Ok(AdminResponse::ok(
+        &json!({"data": unresolved(&call).await?}),
+    ))
+}
+
+/// The unresolved conflicts that the user may read.
+pub async fn unresolved(call: &AdminRequest) -> Result<Vec<Value>, AdminResponse> {
+    let standings = cluster(call)?.handle().conflicts().await.map_err(stopped)?;
     let mut data = Vec::new();
     for status in standings
         .iter()
@@ -73,13 +76,13 @@ pub async fn conflicts(call: AdminRequest) -> AdminResult {
             .filter(|(_, resolved)| !resolved)
         {
             let record = Some(&conflict.record);
-            data.push(entry(&call, &status.key, record, reason(conflict)));
+            data.push(entry(call, &status.key, record, reason(conflict)));
         }
         for reason in lost_values(status) {
-            data.push(entry(&call, &status.key, status.record.as_ref(), &reason));
+            data.push(entry(call, &status.key, status.record.as_ref(), &reason));
         }
     }
-    Ok(AdminResponse::ok(&json!({"data": data})))
+    Ok(data)
 }
 
 /// `GET /cluster/quarantine`

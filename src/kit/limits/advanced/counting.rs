@@ -1,13 +1,13 @@
 //! Counts requests in the windows of all limits.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::redis::Pipeline;
 use schema::Violations;
 
 use super::{AdvancedLimit, LimitConfig, LimitUsage};
-use crate::kit::limits::shared::decide;
+use crate::kit::limits::shared::{decide, time_left};
 use crate::kit::limits::window::RateWindow;
 use crate::kit::limits::{CounterScope, Identifier};
 use crate::plugin::{Env, Services};
@@ -42,6 +42,18 @@ enum WindowStore {
 struct WindowCounts {
     current: i64,
     previous: i64,
+}
+
+/// A request while it is counted with all nodes of the cluster.
+struct ClusterRequest<'a> {
+    quota: &'a dyn Quota,
+    client: &'a str,
+    cost: i64,
+    now: Moment,
+    /// Until when it waits for owners.
+    end: Option<Instant>,
+    /// The windows in which it has spent 1.
+    spent: Vec<CounterKey>,
 }
 
 impl LimitCounters {
@@ -272,48 +284,25 @@ impl LimitCounters {
         cost: i64,
         now: Moment,
     ) -> Option<(Vec<WindowCounts>, bool)> {
-        let mut end = None;
+        let mut request = ClusterRequest {
+            quota,
+            client,
+            cost,
+            now,
+            end: None,
+            spent: Vec::new(),
+        };
         let mut counts = Vec::with_capacity(self.limits.len());
-        let mut spent = Vec::with_capacity(self.limits.len());
         for limit in &self.limits {
-            let window = RateWindow::at(now, limit.length);
-            let mut found = WindowCounts::default();
-            let outcomes = [
-                (window.previous(), QuotaAction::Check, self.is_sliding),
-                (window, QuotaAction::Spend, true),
-            ];
-            for (window, action, is_needed) in outcomes {
-                if !is_needed {
-                    continue;
-                }
-                let key = self.key(client, window);
-                let whole = limit.limit.ceil() as u64;
-                let outcome = decide(quota, key, whole, action, now, &mut end, || {
-                    self.shared_window(client, window, whole)
-                });
-                let count = match (outcome.await, action) {
-                    (QuotaOutcome::Left(left), QuotaAction::Spend) => {
-                        spent.push(key);
-                        whole as i64 - left - 1
-                    }
-                    (QuotaOutcome::Left(left) | QuotaOutcome::UsedUp(left), _) => {
-                        whole as i64 - left
-                    }
-                    (QuotaOutcome::Unknown | QuotaOutcome::TooManyWindows, _) => {
-                        spent.into_iter().for_each(|key| quota.refund(key));
-                        return None;
-                    }
-                };
-                match action {
-                    QuotaAction::Check => found.previous = count,
-                    QuotaAction::Spend => found.current = count,
-                }
-            }
+            let Some(found) = self.count_in_cluster(*limit, &mut request).await else {
+                request.spent.into_iter().for_each(|key| quota.refund(key));
+                return None;
+            };
             counts.push(found);
         }
         let is_counted = self.all_have_room(&counts, cost, now);
         // one was already counted
-        for key in spent {
+        for key in request.spent {
             match is_counted || self.has_penalty {
                 true if cost > 1 => quota.charge(key, cost - 1),
                 true => {}
@@ -321,6 +310,56 @@ impl LimitCounters {
             }
         }
         Some((counts, is_counted))
+    }
+
+    /// Spends 1 in the current window of a limit, if possible. Returns the counts before that.
+    async fn count_in_cluster(
+        &self,
+        limit: AdvancedLimit,
+        request: &mut ClusterRequest<'_>,
+    ) -> Option<WindowCounts> {
+        let ClusterRequest {
+            quota,
+            client,
+            cost,
+            now,
+            ..
+        } = *request;
+        let (end, whole) = (&mut request.end, limit.limit.ceil() as u64);
+        let used = |outcome| match outcome {
+            QuotaOutcome::Left(left) | QuotaOutcome::UsedUp(left) => Some(whole as i64 - left),
+            QuotaOutcome::Unknown | QuotaOutcome::TooManyWindows => None,
+        };
+        let window = RateWindow::at(now, limit.length);
+        let mut counts = WindowCounts::default();
+        if self.is_sliding {
+            let key = self.key(client, window.previous());
+            let shared = || self.shared_window(client, window.previous(), whole);
+            counts.previous =
+                used(decide(quota, key, whole, QuotaAction::Count, now, end, shared).await)?;
+        }
+        let key = self.key(client, window);
+        let shared = || self.shared_window(client, window, whole);
+        let outcome = decide(quota, key, whole, QuotaAction::Spend, now, end, shared).await;
+        counts.current = used(outcome)?;
+        if matches!(outcome, QuotaOutcome::UsedUp(_)) {
+            return Some(counts);
+        }
+        request.spent.push(key);
+        let has_room = |used: i64| {
+            let current = used - 1;
+            self.has_room(limit, WindowCounts { current, ..counts }, cost, now)
+        };
+        // This includes quota that other nodes have only reserved. Get the exact count before
+        // rejecting the request, unless the last one was already too high.
+        if !has_room(counts.current)
+            && used(quota.attempt(key, whole, QuotaAction::Count, now)).is_none_or(has_room)
+        {
+            let exact = quota.request(key, shared(), QuotaAction::Count, time_left(end));
+            counts.current = used(exact.await).unwrap_or(counts.current);
+        }
+        counts.current -= 1;
+        Some(counts)
     }
 
     fn shared_window(&self, client: &str, window: RateWindow, limit: u64) -> LimitWindow {

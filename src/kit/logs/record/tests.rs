@@ -151,7 +151,7 @@ fn everything_that_is_known() {
                 "headers": {"content-length": "2", "date": "then", "set-cookie": ["a=REDACTED; \
                     Path=/", "b=REDACTED"], "connection": "keep-alive"},
             },
-            "latencies": {"kong": 5, "proxy": 10, "request": 16, "receive": 2},
+            "latencies": {"kong": 3, "proxy": 10, "request": 16, "receive": 2},
             "tries": [failed, tried],
             "authenticated_entity": {"id": "c1"},
             "route": "shown",
