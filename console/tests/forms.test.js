@@ -237,6 +237,7 @@ test("a secret comes from a vault, and a nested record is filled in", async () =
   await page.locator("[id='config.metrics.enable_request_metrics']").check();
   assert.deepEqual(await problems(page), []);
   await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByRole("button", { name: "Add opentelemetry" }).click();
   await page.getByText("Added opentelemetry").waitFor();
   const [{ id, config }] = (await node.get("/plugins?q=opentelemetry")).data;
   assert.equal(config.metrics.endpoint, "{vault://secrets/collector}");

@@ -105,7 +105,7 @@ test("requests before a node's start are unknown, not zero", async (t) => {
   const page = await open(browser, own, `/changes/${change.id}`);
   await page.getByText("The requests before this change are unknown").waitFor();
   await page.goto(own.console);
-  await page.getByText(/Requests before .* are unknown/).waitFor();
+  await page.getByText("are unknown, as Troop started then").waitFor();
   await close(page);
 });
 
@@ -317,7 +317,7 @@ test("lists link to any name, count their views, and fold services", async () =>
   const { id } = await node.add("/consumers", { username: ".." });
   await node.add(`/consumers/${id}/key-auth`, { ttl: 3_600 });
   const page = await open(browser, node, "/consumers");
-  await page.getByRole("link", { name: /^Groups\s1$/ }).waitFor();
+  await page.getByRole("link", { name: /^Consumer groups\s1$/ }).waitFor();
   await page.getByRole("link", { name: /^Expiring credentials\s1$/ }).click();
   await page.getByRole("link", { name: "..", exact: true }).click();
   await page.getByRole("link", { name: "Open page" }).click();

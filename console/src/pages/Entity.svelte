@@ -93,6 +93,11 @@
   const hasTraffic = $derived(COUNTED.includes(kind.path) && !action && !pending.creates(row?.id));
   /** A route is also affected by the changes of its service. */
   const ids = $derived([row?.id, row?.service?.id].filter(Boolean));
+  const OWNED: Record<string, string[]> = {
+    upstreams: ["targets"],
+    consumers: ["keyauth_credentials", "basicauth_credentials", "jwt_secrets", "acls"],
+  };
+  const owned = $derived(OWNED[kind.path]);
   const problem = $derived(row ? problemOf(row.id) : undefined);
 
   function saved(changed: Row, response: Response) {
@@ -198,7 +203,7 @@
   {:else if hasTabs && action === "plugins"}
     <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
   {:else if hasTabs && action === "consumers"}<Callers scope={SCOPES[kind.path]} id={row.id} />
-  {:else if hasTabs && action === "changes"}<History {ids} size={100} isAlone />
+  {:else if hasTabs && action === "changes"}<History {ids} {owned} size={100} isAlone />
   {:else if hasTabs && action === "yaml"}<Declared path={kind.path} {row} />
   {:else}
     {#if hasTraffic}
@@ -219,7 +224,7 @@
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
         {/if}
         {#if hasTraffic}<Failures scope={SCOPES[kind.path]} id={row.id} />{/if}
-        <History {ids} upstream={kind.path === "upstreams" ? row.id : undefined} />
+        <History {ids} {owned} />
       </div>
       <section class="region">
         <div class="head"><h2>Configuration</h2></div>

@@ -11,27 +11,27 @@
   /** The latest changes, of some entities or of all. */
   interface Props {
     ids?: string[];
-    /** The ID of an upstream, for the changes of its targets. */
-    upstream?: string;
+    /** Entities that belong to the first one, and whose changes are listed too. */
+    owned?: string[];
     size?: number;
     /** Whether the page has nothing else, so that it says if there are none. */
     isAlone?: boolean;
   }
-  let { ids = [], upstream, size = 5, isAlone = false }: Props = $props();
+  let { ids = [], owned = [], size = 5, isAlone = false }: Props = $props();
   /** Why there are no changes. */
   let none = $state("");
   let changes: Row[] = $state.raw([]);
 
   const loading = keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
-    if (upstream) filters.unshift(`&entity=targets&parent=${upstream}`);
+    filters.unshift(...owned.map((entity) => `&entity=${entity}&parent=${ids[0]}`));
     const pages = await Promise.all(
       filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );
     const own = pages.flatMap((page) => (page?.data ?? []) as Row[]);
     const found = new Map(own.map((each) => [each.id, each]));
     changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
-    none = pages.includes(null) ? "Your role doesn't include the history" : "No recent changes";
+    none = pages.at(-1) === null ? "Your role doesn't include the history" : "No recent changes";
   }, 15);
 </script>
 

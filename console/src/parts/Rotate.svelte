@@ -1,7 +1,7 @@
 <script lang="ts">
   import { request, writes, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { masked } from "../format";
+  import { elapsed, masked } from "../format";
   import { newSecret } from "../keys";
   import { needs } from "../roles";
   import { saySaved } from "../state.svelte";
@@ -75,6 +75,11 @@
           </label>
         {/each}
       </div>
+      {#if row.ttl}
+        <p class="note">
+          The old key expires in {elapsed(row.ttl)} at the latest. The new one doesn't expire.
+        </p>
+      {/if}
       {#if error}<p class="note bad" role="alert">{error}</p>{/if}
     {/if}
     {#if writes.divert}
