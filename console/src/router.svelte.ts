@@ -31,10 +31,19 @@ function mayLeave(): boolean {
   return true;
 }
 
+/** A malformed escape stays as it is, and then names nothing. */
+function decoded(segment: string): string {
+  try {
+    return decodeURIComponent(segment);
+  } catch {
+    return segment;
+  }
+}
+
 function read(): void {
   shown = location.href;
   const path = location.pathname.slice(base.length);
-  place.segments = path.split("/").filter(Boolean).map(decodeURIComponent);
+  place.segments = path.split("/").filter(Boolean).map(decoded);
   // value by value, so that a filter doesn't reload what depends on the time range
   const query = Object.fromEntries(new URLSearchParams(location.search));
   for (const name of Object.keys(place.query)) if (!(name in query)) delete place.query[name];

@@ -103,7 +103,7 @@ fn decide(limit: u64, counts: &SharedWindow, action: QuotaAction) -> QuotaOutcom
                 Err(own) => QuotaOutcome::UsedUp(room - own),
             }
         }
-        QuotaAction::Check | QuotaAction::Count => {
+        QuotaAction::Check | QuotaAction::Count { .. } => {
             match room - counts.own.load(Ordering::Relaxed) {
                 left if left > 0 => QuotaOutcome::Left(left),
                 left => QuotaOutcome::UsedUp(left),

@@ -379,6 +379,18 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_value_keeps_a_key() {
+        let with = |key: Value| {
+            json!({"_format_version": "3.0",
+                "consumers": [{"username": "anna", "keyauth_credentials": [{"key": key}]}]})
+        };
+        assert_eq!(
+            changes(with("real".into()), with(Value::Null), &[]),
+            [""; 0]
+        );
+    }
+
+    #[test]
     fn a_changed_application_keeps_its_generated_secret() {
         let with = |uri: &str| {
             json!({"_format_version": "3.0", "consumers": [{"username": "anna",

@@ -12,6 +12,7 @@ use super::error::{DeclarativeError, MAX_ERRORS};
 use super::flatten::{Faulty, sentences};
 use super::generated::derive_options;
 use super::ids::{id_of, id_of_content};
+use super::present::hashed_secrets;
 use super::problem::DocumentError;
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::catalog::Row;
@@ -103,7 +104,7 @@ fn hashes_as_passwords(tree: &Tree) -> Option<String> {
     });
     let count = hashed_now
         .filter_map(|item| item.input.get("password")?.as_str())
-        .filter(|password| password.len() == 40 && password.bytes().all(|b| b.is_ascii_hexdigit()))
+        .filter(|password| may_be_hash(password))
         .count();
     (count > 0).then(|| {
         format!(
@@ -111,6 +112,22 @@ fn hashes_as_passwords(tree: &Tree) -> Option<String> {
              used as the password. To keep hashes, dump with --with-id and add `_transform: false`"
         )
     })
+}
+
+/// Whether a secret looks like a digest in hexadecimal, or like `$argon2id$...`.
+fn may_be_hash(secret: &str) -> bool {
+    let is_digest =
+        matches!(secret.len(), 40 | 64) && secret.bytes().all(|b| b.is_ascii_hexdigit());
+    is_digest || secret.starts_with('$') && secret.matches('$').count() > 2
+}
+
+/// Whether somebody has typed a secret into a file with hashes. It must be hashed nevertheless.
+fn has_plain_secret(item: &DocumentEntity) -> bool {
+    let secrets = hashed_secrets(item);
+    secrets
+        .values()
+        .filter_map(Value::as_str)
+        .any(|secret| !may_be_hash(secret))
 }
 
 /// The ID that each entity will have.
@@ -265,7 +282,10 @@ fn check(
 ) -> CheckedEntity {
     let item = &tree.items[at];
     let context = &ValidationContext {
-        transform: tree.transform && !item.has_stored_hash,
+        transform: match tree.transform {
+            true => !item.has_stored_hash,
+            false => tree.is_edited && has_plain_secret(item),
+        },
         ..*context
     };
     let mut input = item.input.clone();

@@ -45,6 +45,7 @@ fn load_tree_onto(
     present: &Catalog,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
+    tree.is_edited = true;
     let mut secrets: Vec<Object> = match tree.transform {
         true => tree.items.iter().map(hashed_secrets).collect(),
         false => Vec::new(),
@@ -86,7 +87,7 @@ fn load_tree_onto(
 }
 
 /// The fields of an entity that are stored as hashes.
-fn hashed_secrets(item: &DocumentEntity) -> Object {
+pub(super) fn hashed_secrets(item: &DocumentEntity) -> Object {
     let transforms = item.entity.transforms.iter();
     let fields = transforms.flat_map(|transform| transform.fields);
     let secrets = fields.filter(|field| is_secret(item.entity, field));
@@ -272,7 +273,12 @@ impl KnownEntities<'_> {
             let mut rows = self.present.rows(entity.name);
             rows.find(|row| !self.is_used(row) && contains(&row.object(), values, parents))
         };
-        with(input).or_else(|| with(&only_name(entity, input)?))
+        // null, such as from an empty variable, leaves it to the gateway too
+        let mut given = input.clone();
+        given.retain(|name, value| {
+            !value.is_null() || entity.record.get(name).is_none_or(|field| !field.auto)
+        });
+        with(&given).or_else(|| with(&only_name(entity, &given)?))
     }
 
     /// Adds the present entities that the document refers to, but doesn't contain. Returns them.

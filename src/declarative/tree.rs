@@ -49,6 +49,8 @@ pub struct Tree {
     old_paths: bool,
     /// Whether values must be transformed, such as passwords to hashes.
     pub transform: bool,
+    /// Whether people edit the document, so that it may have plain secrets next to hashes.
+    pub is_edited: bool,
     /// Whether entities may refer to others that aren't in the document.
     pub is_part: bool,
 }
@@ -79,6 +81,7 @@ impl Tree {
             ignored: Vec::new(),
             old_paths: false,
             transform: true,
+            is_edited: false,
             is_part: false,
         };
         tree.read_meta(&mut document);

@@ -6,6 +6,7 @@
 //! which is limited to a number of steps. Like in Kong, `\w`, `\d` and `\b` only match ASCII, which
 //! is much faster.
 
+use fancy_regex::BytesMode;
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
@@ -65,11 +66,19 @@ impl Pattern {
             Err(PatternError::TooLarge) => return Err(PatternError::TooLarge),
             Err(PatternError::Malformed) => {}
         }
-        let backtracking = fancy_regex::RegexBuilder::new(&pcre::translate(pattern))
-            .backtrack_limit(MAX_STEPS)
-            .delegate_size_limit(MAX_SIZE)
-            .build();
-        backtracking
+        let backtracking = |mode| {
+            fancy_regex::RegexBuilder::new(&pcre::translate(&without_any_start(pattern)))
+                .bytes_mode(mode)
+                .backtrack_limit(MAX_STEPS)
+                .delegate_size_limit(MAX_SIZE)
+                .build()
+        };
+        let in_ascii = pattern
+            .is_ascii()
+            .then(|| backtracking(BytesMode::Ascii).ok());
+        in_ascii
+            .flatten()
+            .map_or_else(|| backtracking(BytesMode::UnicodeBytes), Ok)
             .map(|regex| Self(PatternEngine::Backtracking(regex)))
             .map_err(|_| PatternError::Malformed)
     }
@@ -88,8 +97,33 @@ impl Pattern {
         }
         match &self.0 {
             PatternEngine::Linear(regex) => regex.is_match(text.as_bytes()),
-            PatternEngine::Backtracking(regex) => regex.is_match(text).unwrap_or(undecided),
+            PatternEngine::Backtracking(regex) => {
+                regex.is_match(text.as_bytes()).unwrap_or_else(|_| {
+                    let pattern = regex.as_str();
+                    tracing::warn!(
+                        pattern,
+                        counts_as_match = undecided,
+                        "a regular expression took too many steps; simplify it"
+                    );
+                    undecided
+                })
+            }
         }
+    }
+}
+
+/// Removes a `.*` at the start, also after flags. It doesn't change whether a text has a match, but
+/// makes each position try all later ones again.
+fn without_any_start(pattern: &str) -> String {
+    let flags = pattern
+        .strip_prefix("(?")
+        .and_then(|rest| rest.split_once(')'));
+    let flags = flags.filter(|(flags, _)| flags.bytes().all(|b| b.is_ascii_alphabetic()));
+    let rest = flags.map_or(pattern, |(_, rest)| rest);
+    let shorter = rest.strip_prefix(".*?").or(rest.strip_prefix(".*"));
+    match shorter.filter(|shorter| !shorter.starts_with(['+', '*', '?', '{'])) {
+        Some(shorter) => [&pattern[..pattern.len() - rest.len()], shorter].concat(),
+        None => pattern.to_owned(),
     }
 }
 
@@ -145,6 +179,14 @@ mod tests {
     }
 
     #[test]
+    fn any_start_takes_no_steps() {
+        let pattern = Pattern::new("(?i).*(?<!google)bot.*").unwrap();
+        let browser = "Mozilla/5.0 ".repeat(50);
+        assert!(!pattern.matches(&browser, true) && !pattern.matches("Googlebot", true));
+        assert!(pattern.matches(&format!("{browser}Bot"), false));
+    }
+
+    #[test]
     fn whole_texts() {
         let pattern = Pattern::whole("a|b$").unwrap();
         assert!(
@@ -182,6 +224,8 @@ mod tests {
             ("[éè]", "Café", true),
             (r"\p{Greek}", "αβγ", true),
             (r"^\w+$", "Café", false),
+            (r"^(?=C)\w+$", "Café", false),
+            (r"^(?=C)Café", "Café", true),
             ("(?i)é$", "CAFÉ", true),
         ] {
             assert_eq!(

@@ -124,6 +124,12 @@ fn message(error: &mlua::Error) -> String {
     }
 }
 
+/// Whether this is a function of Kong or OpenResty that Troop doesn't have, such as `ngx.exec`.
+pub fn is_unavailable(name: &str) -> bool {
+    let mut missing = include_str!("library/unavailable.lua").split_whitespace();
+    missing.any(|missing| missing == name) || name.starts_with("ngx.shared.")
+}
+
 #[cfg(test)]
 mod tests {
     use super::check_function;
@@ -153,10 +159,4 @@ mod tests {
         }
         assert!(check_function("return (").is_err());
     }
-}
-
-/// Whether this is a function of Kong or OpenResty that Troop doesn't have, such as `ngx.exec`.
-pub fn is_unavailable(name: &str) -> bool {
-    let mut missing = include_str!("library/unavailable.lua").split_whitespace();
-    missing.any(|missing| missing == name) || name.starts_with("ngx.shared.")
 }

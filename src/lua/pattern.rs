@@ -9,8 +9,9 @@ use super::limits;
 #[error("{0}")]
 pub struct LuaPatternError(String);
 
-/// Maximum number of steps per search, in addition to [`STEPS_PER_BYTE`].
-const STEPS: usize = 300_000;
+/// Maximum number of steps per search, in addition to [`STEPS_PER_BYTE`]. Usual patterns such as
+/// `[^.]+$` need the square of the text's length, and texts such as tokens have a few KiB.
+const STEPS: usize = 30_000_000;
 const STEPS_PER_BYTE: usize = 4;
 /// Number of steps between two checks of the time.
 const STEPS_PER_CHECK: usize = 1 << 16;
@@ -61,7 +62,11 @@ impl<'p> LuaPattern<'p> {
     /// The first match at or after `start`.
     pub fn find(&self, text: &[u8], start: usize) -> Result<Option<LuaMatch>, LuaPatternError> {
         let mut steps = STEPS + STEPS_PER_BYTE * text.len();
-        let last = if self.anchored { start } else { text.len() };
+        let last = if self.anchored || self.skips_any_start() {
+            start
+        } else {
+            text.len()
+        };
         for from in start..=last {
             let mut search = Search {
                 text,
@@ -81,6 +86,14 @@ impl<'p> LuaPattern<'p> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether the pattern starts with `.*` or the like. If it doesn't match at the start of a
+    /// text, it doesn't match later either.
+    fn skips_any_start(&self) -> bool {
+        let rest = self.source.strip_prefix(b"(").unwrap_or(self.source);
+        let is_backreference = |pair: &[u8]| pair[0] == b'%' && pair[1].is_ascii_digit();
+        matches!(rest, [b'.', b'*' | b'-' | b'+', ..]) && !rest.windows(2).any(is_backreference)
     }
 }
 
@@ -215,7 +228,7 @@ impl Search<'_> {
                             let most = (at..self.text.len())
                                 .take_while(|at| self.fits(one, *at))
                                 .count();
-                            *self.steps = self.steps.saturating_sub(most);
+                            self.count(most)?;
                             for count in (usize::from(*sign == b'+')..=most).rev() {
                                 if let Some(end) = self.here(rest, at + count)? {
                                     return Ok(Some(end));
@@ -400,6 +413,17 @@ mod tests {
         assert_eq!(find("(a)%1", "abaa"), Some((2, 4)));
         assert_eq!(find("colou?r", "color"), Some((0, 5)));
         assert_eq!(find("", "abc"), Some((0, 0)));
+    }
+
+    #[test]
+    fn usual_patterns_work_with_long_texts() {
+        let cookies = "a".repeat(100_000);
+        for pattern in [".*session=([^;]+)", "(.-)session="] {
+            assert_eq!(find(pattern, &cookies), None);
+        }
+        let token = format!("{}.b", "a".repeat(2000));
+        assert_eq!(find("[^.]+$", &token), Some((2001, 2002)));
+        assert_eq!(find("(.+)%1", "abb"), Some((1, 3)));
     }
 
     #[test]

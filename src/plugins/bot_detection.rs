@@ -24,7 +24,8 @@
 //! | HTTP libraries | okhttp, axios, Go-http-client, python-requests, Apache-HttpClient, Java |
 //! | Cloud tools | aws-cli, aws-sdk-*, Boto3 |
 //!
-//! Requests without `User-Agent` are allowed.
+//! Requests without `User-Agent` are allowed. If a pattern with look-around or backreferences takes
+//! more than 3,000 steps, a warning is logged. It then matches in `deny`, but not in `allow`.
 //!
 //! # Scope
 //! Global, service or route.

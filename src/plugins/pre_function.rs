@@ -73,7 +73,8 @@
 //! - Node: `hostname`, `kong_proxy_mode`, `pid`, `server_addr`, `server_name`, `server_port`,
 //!   `server_protocol`, `workspace_id`, `workspace_name`
 //!
-//! `ngx.re` has PCRE's syntax, except for rare parts such as `(*UTF8)`, and `$` doesn't match
+//! `ngx.re` has PCRE's syntax, except for rare parts such as `(*UTF8)`. Possessive quantifiers such
+//! as `a++` are ordinary ones, `\Z` includes a final line break in the match, and `$` doesn't match
 //! before a final line break. Look-around and backreferences work on texts of up to 8 KiB. If a
 //! search can't be decided, the code fails, so that a check doesn't let the request through.
 //!
@@ -91,6 +92,9 @@
 //! Other requests on the same worker wait meanwhile. Errors are logged with the line, such as
 //! `access[1]:3: attempt to index a nil value`, and only affect one request: it gets status 500.
 //! If `body_filter` fails, the response is aborted, or replaced with 502 if it has no body.
+//!
+//! A search with a Lua pattern fails with `pattern too complex` after 30 million steps. Patterns
+//! such as `%w+@` can need that many for words of 5 KiB. For such texts, use `ngx.re`.
 //!
 //! Responses are sent without `Content-Length` if there is code for `body_filter`.
 //!

@@ -27,8 +27,9 @@ pub enum QuotaAction {
     /// Check whether anything is left.
     Check,
     /// Find out what is left of the whole limit, without what nodes have only reserved.
-    /// [`Quota::attempt`] returns the last result, and [`Quota::request`] gets a new one.
-    Count,
+    /// [`Quota::attempt`] returns the last result unless it is from before `since`, and
+    /// [`Quota::request`] gets a new one.
+    Count { since: Moment },
 }
 
 /// The result.

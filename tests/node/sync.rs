@@ -418,6 +418,23 @@ fn without_a_database_a_sync_keeps_unchanged_entities() {
 }
 
 #[test]
+fn a_password_that_is_typed_into_a_dump_is_hashed() {
+    let upstream = Upstream::start("ok");
+    let (node, folder) = (Node::with_route_to(&upstream, &[]), Folder::create());
+    node.add_plugin("basic-auth", json!({}));
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let credential = json!({"username": "anna", "password": "old"});
+    let stored = node.admin.add("/consumers/anna/basic-auth", credential);
+    let address = node.admin.to_string();
+    let dump = troop(&["config", "dump", "--address", &address], &[]).stdout;
+    let hash = stored["password"].as_str().expect("a hash");
+    let file = folder.write("kong.yml", dump.replace(hash, "sesame"));
+    let (code, text) = run(&["config", "sync", &file, "--address", &address]);
+    assert_eq!(code, 0, "{text}");
+    assert_eq!(logins(&node, hash), [200, 401]);
+}
+
+#[test]
 fn a_file_can_have_the_ids_of_memberships_and_swap_custom_ids() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let address = node.admin.to_string();

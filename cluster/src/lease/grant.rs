@@ -20,6 +20,8 @@ pub struct Grant {
     used: AtomicBool,
     /// What all nodes had used when that was last counted; negative if it never was.
     count: AtomicI64,
+    /// When that was, in milliseconds since 1970.
+    counted_at: AtomicU64,
 }
 
 fn signed(amount: u64) -> i64 {
@@ -38,6 +40,7 @@ impl Grant {
             used_up: AtomicU64::new(0),
             used: AtomicBool::new(true),
             count: AtomicI64::new(-1),
+            counted_at: AtomicU64::new(0),
         }
     }
 
@@ -95,13 +98,16 @@ impl Grant {
             .saturating_add(self.left_at_owner.load(Ordering::Relaxed))
     }
 
-    /// What all nodes had used when this node last asked for a count.
-    pub fn last_count(&self) -> Option<i64> {
-        Some(self.count.load(Ordering::Relaxed)).filter(|count| *count >= 0)
+    /// What all nodes had used when this node last asked for a count, unless that was before
+    /// `since`.
+    pub fn last_count(&self, since: u64) -> Option<i64> {
+        let is_recent = self.counted_at.load(Ordering::Acquire) >= since;
+        Some(self.count.load(Ordering::Relaxed)).filter(|count| is_recent && *count >= 0)
     }
 
-    pub(super) fn set_count(&self, count: i64) {
+    pub(super) fn set_count(&self, count: i64, now: u64) {
         self.count.store(count.max(0), Ordering::Relaxed);
+        self.counted_at.store(now, Ordering::Release);
     }
 
     /// Adds quota received from the owner.

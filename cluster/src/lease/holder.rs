@@ -467,7 +467,7 @@ impl Leases {
         let (need, is_count) =
             request.map_or((0, false), |request| (request.need, request.is_count));
         if is_count {
-            lease.grant.set_count(outstanding);
+            lease.grant.set_count(outstanding, now);
         }
         if lease.request.is_none() {
             self.requested.remove(&id);

@@ -479,7 +479,8 @@ fn a_count_leaves_out_reserved_quota() {
             let grant = leases.grant(&window, world.now).expect("a grant");
             world.act(node, actions);
             (0..50).for_each(|_| world.pass());
-            assert_eq!(grant.last_count(), Some(100), "seed {seed}, node {node}");
+            assert_eq!(grant.last_count(0), Some(100), "seed {seed}, node {node}");
+            assert_eq!(grant.last_count(world.now + 1), None);
         }
     }
 }

@@ -201,7 +201,7 @@
           return [named, { title: "Peak in the last hour", cell: used, text: usedBy }, tagged];
         }
         return [
-          { ...named, title: "Consumer" },
+          { ...named, title: "Consumer", besideClass: "" },
           {
             title: "Custom ID",
             field: "custom_id",
@@ -209,8 +209,20 @@
             cell: customId,
             text: (row) => row.custom_id,
           },
-          { title: "Groups", class: "w4 above-900", cell: groups, text: groupsOf },
-          { title: "Credentials", class: "w3 above-900", cell: credentials, text: credentialsOf },
+          {
+            title: "Groups",
+            class: "w4 above-900",
+            besideClass: "w3 above-1320",
+            cell: groups,
+            text: groupsOf,
+          },
+          {
+            title: "Credentials",
+            class: "w3 above-900",
+            besideClass: "w3",
+            cell: credentials,
+            text: credentialsOf,
+          },
           view === VIEWS.expiring
             ? {
                 title: "Expires",
@@ -222,11 +234,17 @@
           {
             title: "Last seen",
             class: "w3",
+            besideClass: "w2",
             cell: seen,
             text: (row) => row.last_seen && utc(row.last_seen),
           },
-          { title: "Requests/s", class: "num w2 above-900", cell: requests },
-          { title: "Rejected", class: "num w3 above-1320", cell: rejected },
+          { title: "Requests/s", class: "num w2 above-900", besideClass: "num w2", cell: requests },
+          {
+            title: "Rejected",
+            class: "num w3 above-1320",
+            besideClass: "num w2 above-1320",
+            cell: rejected,
+          },
         ];
       case "upstreams":
         return [
@@ -267,20 +285,11 @@
         return [named, tagged, changed];
     }
   });
-  /** The columns that have room next to an open consumer, and their classes there. */
-  const BESIDE: Record<string, string> = {
-    Consumer: "",
-    Groups: "w3 above-1320",
-    Credentials: "w3",
-    "Last seen": "w2",
-    "Requests/s": "num w2",
-    Rejected: "num w2 above-1320",
-  };
   const shown = $derived(
     opened && !isNear
       ? columns
-          .filter(({ title }) => title in BESIDE)
-          .map((column) => ({ ...column, class: BESIDE[column.title] }))
+          .filter(({ besideClass }) => besideClass !== undefined)
+          .map((column) => ({ ...column, class: column.besideClass }))
       : columns,
   );
 </script>

@@ -26,8 +26,8 @@
   /** How the requests per second with an outcome have changed. */
   interface Effect {
     measure: "failed" | "rejected";
-    /** Empty if no whole step after the change is known, `unknown` if none before it is. */
-    trend: "rose" | "fell" | "peak" | "same" | "unknown" | "";
+    /** `early` if no whole step after the change is known, `unknown` if none before it is. */
+    trend: "rose" | "fell" | "peak" | "same" | "unknown" | "early";
     before: number;
     after: number;
     drawing: Drawing;
@@ -69,7 +69,7 @@
     const isMore = (one: number, other: number) => one > 2 * other + NOISE;
     let trend: Effect["trend"] = isMore(points[own] ?? 0, before) ? "peak" : "same";
     if (known === null) trend = "unknown";
-    else if (after === null) trend = "";
+    else if (after === null) trend = "early";
     else if (isMore(after, before)) trend = "rose";
     else if (isMore(before, after)) trend = "fell";
     const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
@@ -97,6 +97,7 @@
     const traffic = await loadTraffic(of, { measure: "failed,rejected", ...(id && { id }) }, range);
     const effects = [compared("failed", traffic, time), compared("rejected", traffic, time)];
     const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
+    // rejections only matter if they have clearly changed
     effect = having("rose") ?? having("fell") ?? effects[0];
   }, 15);
 </script>
@@ -119,7 +120,9 @@
       {:else if trend === "unknown"}
         The requests before this change are unknown, as a node started shortly before it, or since.
       {:else if !problem}
-        {trend ? "No more requests failed than just before." : "It is too early to tell."}
+        {trend === "early"
+          ? "It is too early to tell."
+          : "No more requests failed than just before."}
       {/if}
     </p>
     <div class="marked">

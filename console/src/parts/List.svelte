@@ -8,6 +8,8 @@
     /** By which the list can be sorted. */
     field?: string;
     class?: string;
+    /** Its class next to an open row. Without one, there is no room for it. */
+    besideClass?: string;
     cell: Snippet<[Row]>;
     /** The same as text, for exports. */
     text?: (row: Row) => unknown;

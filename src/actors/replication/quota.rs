@@ -132,9 +132,9 @@ fn quota_window(window: LimitWindow) -> QuotaWindow {
     }
 }
 
-fn last_count(grant: &Grant) -> QuotaOutcome {
+fn last_count(grant: &Grant, since: Moment) -> QuotaOutcome {
     let limit = i64::try_from(grant.window.limit).unwrap_or(i64::MAX);
-    match grant.last_count() {
+    match grant.last_count(since.0) {
         Some(count) if count < limit => QuotaOutcome::Left(limit - count),
         Some(count) => QuotaOutcome::UsedUp(limit - count),
         None => QuotaOutcome::Unknown,
@@ -156,7 +156,7 @@ impl Quota for SharedLimits {
         let spent = match action {
             QuotaAction::Spend => grant.try_spend(1),
             QuotaAction::Check => grant.has(1).then_some(false),
-            QuotaAction::Count => return last_count(grant),
+            QuotaAction::Count { since } => return last_count(grant, since),
         };
         let left = grant.left();
         match spent {
@@ -187,10 +187,12 @@ impl Quota for SharedLimits {
             let decision = match action {
                 QuotaAction::Spend => self.leases.spend(&window, 1, timeout).await,
                 QuotaAction::Check => self.leases.ensure(&window, 1, timeout).await,
-                QuotaAction::Count => self.leases.count(&window, timeout).await,
+                QuotaAction::Count { .. } => self.leases.count(&window, timeout).await,
             };
             match decision {
-                Decision::Allowed if action == QuotaAction::Count => last_count(&grant),
+                Decision::Allowed if matches!(action, QuotaAction::Count { .. }) => {
+                    last_count(&grant, Moment(0))
+                }
                 Decision::Allowed => {
                     QuotaOutcome::Left(grant.left().max(if action == QuotaAction::Check {
                         1

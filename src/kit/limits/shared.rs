@@ -215,7 +215,12 @@ impl ClusterLimits<'_> {
 
 /// This node's share of limits that are counted locally.
 fn divided(limits: &Periods<Option<f64>>, nodes: usize) -> Periods<Option<f64>> {
-    limits.map(|limit| limit.map(|limit| (limit / nodes.max(1) as f64).floor().max(1.0)))
+    limits.map(|limit| limit.map(|limit| proportion(limit, nodes)))
+}
+
+/// What a node allows while it counts by itself.
+pub fn proportion(limit: f64, nodes: usize) -> f64 {
+    (limit / nodes.max(1) as f64).floor().max(1.0)
 }
 
 #[cfg(test)]

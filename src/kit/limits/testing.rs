@@ -19,7 +19,7 @@ impl Quota for ExactQuota {
         let left = limit as i64 - *count;
         match action {
             _ if left <= 0 => QuotaOutcome::UsedUp(left),
-            QuotaAction::Check | QuotaAction::Count => QuotaOutcome::Left(left),
+            QuotaAction::Check | QuotaAction::Count { .. } => QuotaOutcome::Left(left),
             QuotaAction::Spend => {
                 *count += 1;
                 QuotaOutcome::Left(left - 1)

@@ -19,6 +19,8 @@ pub enum ValueShape {
 pub struct ScalarTypes {
     number: bool,
     boolean: bool,
+    /// Whether it can be a list or an object.
+    pub is_nested: bool,
 }
 
 impl ValueShape {
@@ -60,6 +62,7 @@ impl ScalarTypes {
         Self {
             number: has_type(parts, "number") || has_type(parts, "integer"),
             boolean: has_type(parts, "boolean"),
+            is_nested: has_type(parts, "array") || has_type(parts, "object"),
         }
     }
 

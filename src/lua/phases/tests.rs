@@ -191,9 +191,11 @@ fn patterns_cannot_hang() {
         "local found = (('a'):rep(4000)):match('a*a*a*a*b')",
     ] {
         let started = Instant::now();
+        // which of the limits is reached first depends on the machine
+        let error = error(source);
         assert!(
-            error(source).contains("access[1]:1: pattern too complex"),
-            "{source}"
+            error.contains("pattern too complex") || error.contains("timed out"),
+            "{source}: {error}"
         );
         assert!(started.elapsed() < Duration::from_secs(2), "{source}");
     }

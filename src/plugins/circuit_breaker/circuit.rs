@@ -206,6 +206,19 @@ impl Circuit {
         });
     }
 
+    /// How many results a trial still needs.
+    pub fn missing_results(&self, gate: Gate) -> u64 {
+        self.options.trials - gate.successes - gate.failures
+    }
+
+    /// Lets another request into the trial for each missing result. The first results count.
+    pub fn renew_permits(&self) {
+        self.update(|gate| {
+            let permits = self.missing_results(gate);
+            Some(Gate { permits, ..gate })
+        });
+    }
+
     /// How long the circuit stays open.
     pub fn remaining(&self, now: Instant) -> Duration {
         let retry_at = Duration::from_millis(self.retry_at.load(Ordering::Acquire));
@@ -265,8 +278,12 @@ impl Permit {
     /// Changes the numbers of the trial, unless it is over.
     fn count(&self, change: impl Fn(&mut Gate)) {
         self.circuit.update(|mut gate| {
+            if gate.generation != self.generation || self.circuit.missing_results(gate) == 0 {
+                return None;
+            }
             change(&mut gate);
-            (gate.generation == self.generation).then_some(gate)
+            gate.permits = gate.permits.min(self.circuit.missing_results(gate));
+            Some(gate)
         });
     }
 }

@@ -24,7 +24,8 @@
 //!       half_open_requests: 3
 //! ```
 //!
-//! Without a percentage, a single failure in the trial opens the circuit again.
+//! Without a percentage, a single failure in the trial opens the circuit again. If the trial's
+//! requests take long, others join it every 10 seconds, one for each missing result.
 //!
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
 //! It also fails if the upstream aborts its response. An abort doesn't count in a trial, which only
@@ -128,7 +129,7 @@ impl Plugin for CircuitBreaker {
     type Config = Config;
 
     fn start(services: &Arc<Services>) {
-        status::show(services);
+        status::register_metrics(services);
     }
 
     fn endpoints(endpoints: &mut PluginEndpoints) {

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::circuit::{Circuit, CircuitState};
+use super::circuit::{Circuit, CircuitState, Gate};
 use crate::plugin::Services;
 
-/// After this time, a trial starts again with other requests.
+/// After this time, further requests join a trial that still waits for results.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of parts of the sliding window.
 const PARTS: usize = 10;
@@ -46,7 +46,7 @@ async fn watch(circuit: Weak<Circuit>, changed: Arc<Notify>) {
 pub struct Monitor {
     /// Successes and failures. The first part is the current one.
     window: [(u64, u64); PARTS],
-    /// When the current part has started.
+    /// When the current part has started, or in a trial, when permits were last given out.
     part_started: Instant,
 }
 
@@ -72,29 +72,27 @@ impl Monitor {
                 self.change(circuit, CircuitState::HalfOpen, now);
                 Some(TRIAL_TIMEOUT)
             }
-            CircuitState::HalfOpen => {
-                let results = gate.successes + gate.failures;
-                if results < circuit.options.trials {
-                    let remaining =
-                        (self.part_started + TRIAL_TIMEOUT).saturating_duration_since(now);
-                    if remaining.is_zero() {
-                        // slow requests must not keep others out
-                        self.begin(circuit, CircuitState::HalfOpen, now);
-                        return Some(TRIAL_TIMEOUT);
-                    }
-                    return Some(remaining);
-                }
-                let share = circuit.options.failure_share.unwrap_or(0.0);
-                let has_failed =
-                    gate.failures > 0 && gate.failures as f64 >= share * results as f64;
-                let state = match has_failed {
-                    true => CircuitState::Open,
-                    false => CircuitState::Closed,
-                };
-                self.change(circuit, state, now);
-                Some(Duration::ZERO)
-            }
+            CircuitState::HalfOpen => Some(self.step_trial(circuit, gate, now)),
         }
+    }
+
+    fn step_trial(&mut self, circuit: &Circuit, gate: Gate, now: Instant) -> Duration {
+        let trials = circuit.options.trials;
+        let share = circuit.options.failure_share.unwrap_or(0.0);
+        if gate.failures > 0 && gate.failures as f64 >= share * trials as f64 {
+            self.change(circuit, CircuitState::Open, now);
+            return Duration::ZERO;
+        }
+        if circuit.missing_results(gate) == 0 {
+            self.change(circuit, CircuitState::Closed, now);
+            return Duration::ZERO;
+        }
+        if now >= self.part_started + TRIAL_TIMEOUT {
+            // requests that never end must not keep others out
+            circuit.renew_permits();
+            self.part_started = now;
+        }
+        (self.part_started + TRIAL_TIMEOUT).saturating_duration_since(now)
     }
 
     fn step_closed(&mut self, circuit: &Circuit, now: Instant) -> Option<Duration> {
@@ -133,15 +131,11 @@ impl Monitor {
         failures > 0 && (are_many || is_large_share)
     }
 
-    fn begin(&mut self, circuit: &Circuit, state: CircuitState, now: Instant) {
+    fn change(&mut self, circuit: &Circuit, state: CircuitState, now: Instant) {
         circuit.set(state, now);
         // results of requests that began before the change don't count
         circuit.take_results();
         *self = Self::new(now);
-    }
-
-    fn change(&mut self, circuit: &Circuit, state: CircuitState, now: Instant) {
-        self.begin(circuit, state, now);
         tracing::warn!(
             service = %circuit.service,
             host = circuit.upstream.0,

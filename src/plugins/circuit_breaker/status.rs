@@ -1,4 +1,4 @@
-//! Shows circuits in the Admin API and in metrics.
+//! All circuits of a node: for changed plugins, which keep theirs, the Admin API and metrics.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -72,7 +72,7 @@ pub async fn list(request: EndpointRequest) -> EndpointResult {
 }
 
 /// Adds metrics about circuits.
-pub fn show(services: &Services) {
+pub fn register_metrics(services: &Services) {
     services.metrics.register(Box::new(CircuitMetrics {
         circuits: Circuits::of(services),
         configuration: services.configuration.clone(),

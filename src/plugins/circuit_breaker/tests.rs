@@ -139,14 +139,32 @@ fn slow_requests_do_not_hold_up_a_trial() {
     let next: Vec<_> = (0..5)
         .map(|_| service.begin().expect("a trial with other requests"))
         .collect();
+    assert!(service.begin().is_err());
+    // an upstream that always takes this long is healthy, too
     for x in slow {
-        service.end(x, 500);
-    }
-    assert_eq!(service.state(), CircuitState::HalfOpen);
-    for x in next {
         service.end(x, 200);
     }
     assert_eq!(service.state(), CircuitState::Closed);
+    for x in next {
+        service.end(x, 500);
+    }
+    assert_eq!(service.state(), CircuitState::Closed);
+}
+
+#[test]
+fn a_trial_with_rare_requests_ends() {
+    for (status, requests, expected) in
+        [(200, 5, CircuitState::Closed), (500, 3, CircuitState::Open)]
+    {
+        let mut service = FailingService::new(guide());
+        service.respond(&[500; 10]);
+        service.wait(30);
+        for _ in 0..requests {
+            service.wait(11);
+            service.respond(&[status]);
+        }
+        assert_eq!(service.state(), expected);
+    }
 }
 
 #[test]

@@ -160,31 +160,50 @@ impl FormSchema {
         };
         let index = name.strip_prefix(&*field.name);
         let index = index.and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
-        let value = match (&field.shape, index) {
+        let misspelled = || {
+            let problem = format!(
+                "the field '{}' has another spelling in the form",
+                field.name
+            );
+            JsonSchemaError::Invalid(problem)
+        };
+        let index = index.ok_or_else(misspelled)?;
+        let (key, deeper) = index
+            .split_once("][")
+            .map_or((index, false), |(key, _)| (key, true));
+        let value = match &field.shape {
             // the types of deeper values aren't known
-            (ValueShape::List(_) | ValueShape::Object(..), Some(index)) if index.contains("][") => {
+            _ if deeper && field.may_be_nested(key) => {
                 return Ok((name, text.into()));
             }
-            (ValueShape::List(_), Some(index)) if index.bytes().all(|b| b.is_ascii_digit()) => {
-                field.read(text)
+            _ if deeper => return Err(misspelled()),
+            ValueShape::List(_) if key.bytes().all(|b| b.is_ascii_digit()) => field.read(text),
+            ValueShape::Object(fields, others) => {
+                let exact = fields.iter().find(|(name, _)| name == key);
+                let is_similar = |(name, _): &(String, _)| query::may_be(key.as_bytes(), name);
+                if exact.is_none() && fields.iter().any(is_similar) {
+                    return Err(misspelled());
+                }
+                json!({key: exact.map_or(others, |(_, types)| types).read(text)})
             }
-            (ValueShape::Object(fields, others), Some(key)) => {
-                let known = fields.iter().find(|(name, _)| name == key);
-                json!({key: known.map_or(others, |(_, types)| types).read(text)})
-            }
-            _ => {
-                let problem = format!(
-                    "the field '{}' has another spelling in the form",
-                    field.name
-                );
-                return Err(JsonSchemaError::Invalid(problem));
-            }
+            ValueShape::List(_) | ValueShape::Single(_) => return Err(misspelled()),
         };
         Ok((&field.name, value))
     }
 }
 
 impl FormField {
+    /// Whether the element or field with this key may be a list or an object itself.
+    fn may_be_nested(&self, key: &str) -> bool {
+        match &self.shape {
+            ValueShape::Single(_) => false,
+            ValueShape::List(types) => types.is_nested,
+            ValueShape::Object(fields, _) => fields.iter().all(|(name, types)| {
+                types.is_nested && name == key || !query::may_be(key.as_bytes(), name)
+            }),
+        }
+    }
+
     fn read(&self, text: &str) -> Value {
         match &self.shape {
             ValueShape::Single(types) => types.read(text),

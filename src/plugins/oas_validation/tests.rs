@@ -272,6 +272,28 @@ fn openapi_2() {
     );
 }
 
+#[test]
+fn nested_fields_of_forms_are_validated() {
+    let user = json!({"type": "object", "properties": {"role": {"enum": ["user"]},
+        "age": {"type": "integer"}, "address": {"type": "object"}}});
+    let body = json!({"content": {FORM.1: {"schema": {"properties": {"user": user}}}}});
+    let specification =
+        json!({"openapi": "3.0.0", "paths": {"/": {"post": {"requestBody": body}}}});
+    let failed = "request body validation failed";
+    let forms = [
+        (
+            "user[role]=user&user[age]=3&user[address][city]=x&user[other][a]=1",
+            "",
+        ),
+        ("user[role]=admin", failed),
+        ("user[Role]=admin", failed),
+        ("user[role]]=admin", failed),
+        ("user[role][]=admin", failed),
+    ];
+    let forms = forms.map(|(form, error)| (exchange_with_body("POST", "/", &[FORM], form), error));
+    check(&validator(&specification, json!({})), forms.into());
+}
+
 /// What the plugin says about a response to a valid request.
 fn outcome_of_response(plugin: &OasValidation, status: u16, kind: &str, body: &str) -> u16 {
     let mut x = exchange("GET", "/pets/1?status=sold", &[("Range", "bytes=0-1")]);

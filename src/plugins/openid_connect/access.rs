@@ -101,12 +101,16 @@ impl OpenIdConnect {
             && x.request.headers.contains("cookie")
             && let Some(session) = Box::pin(sessions.open(x)).await?
         {
+            // another node may just have sent the browser a cookie with new tokens
+            let keeps_cookie = !sessions.is_stored() && self.needs_refresh(x, &session.identity);
             match Box::pin(self.resume(x, sessions, session)).await {
                 // the client can log in again
                 Err(OidcFailure::Unauthorized(reason)) => {
                     tracing::debug!(reason, "session ended");
-                    let cookies = sessions.cookie(x).clear_parts(x);
-                    self.change_response(x).cookies.extend(cookies);
+                    if !keeps_cookie {
+                        let cookies = sessions.cookie(x).clear_parts(x);
+                        self.change_response(x).cookies.extend(cookies);
+                    }
                 }
                 outcome => return outcome,
             }
@@ -145,6 +149,14 @@ impl OpenIdConnect {
         Box::pin(self.log_in(x, identity, method, &url)).await
     }
 
+    fn needs_refresh(&self, x: &Exchange, identity: &OidcIdentity) -> bool {
+        let tokens = &identity.tokens;
+        let soon = unix_time(x) + REFRESH_EARLY;
+        self.config.session.refresh_tokens
+            && tokens.refresh_token.is_some()
+            && tokens.expires_at.is_some_and(|end| soon >= end)
+    }
+
     /// Uses a session, with new tokens if necessary.
     async fn resume(
         &self,
@@ -156,23 +168,26 @@ impl OpenIdConnect {
             let reply = self.log_out(x, sessions, &session).await?;
             return Err(OidcFailure::Reply(reply));
         }
-        let tokens = &session.identity.tokens;
-        let can_refresh = self.config.session.refresh_tokens && tokens.refresh_token.is_some();
-        let now = unix_time(x) + if can_refresh { REFRESH_EARLY } else { 0.0 };
-        let has_expired = tokens.expires_at.is_some_and(|end| now >= end);
-        if has_expired {
-            if !self.config.session.refresh_tokens {
-                return Err(OidcFailure::unauthorized("the session has expired"));
-            }
-            session.identity = self.refresh_session(x, &session.identity).await?;
+        let is_refreshed = self.needs_refresh(x, &session.identity);
+        let end = session.identity.tokens.expires_at;
+        if is_refreshed {
+            session.identity = match self.refresh_session(x, &session.identity).await {
+                Err(failure @ OidcFailure::Unauthorized(_)) => sessions
+                    .refreshed_elsewhere(x, &session)
+                    .await
+                    .ok_or(failure)?,
+                refreshed => refreshed?,
+            };
+        } else if end.is_some_and(|end| unix_time(x) >= end) {
+            return Err(OidcFailure::unauthorized("the session has expired"));
         }
         if self.config.session.reverify {
             self.signed_claims(x, &session.identity.tokens.access_token)
                 .await?;
         }
         let mut disabled = self.config.session.disable_session.iter().flatten();
-        if has_expired || !disabled.any(|method| *method == AuthMethod::Session) {
-            let cookies = sessions.extend(x, &session, has_expired).await?;
+        if is_refreshed || !disabled.any(|method| *method == AuthMethod::Session) {
+            let cookies = sessions.extend(x, &session, is_refreshed).await?;
             if !cookies.is_empty() {
                 let changes = self.change_response(x);
                 changes.cookies.extend(cookies);

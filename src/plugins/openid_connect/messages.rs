@@ -147,8 +147,8 @@ pub fn tokens(
     now: f64,
     is_guest: bool,
 ) -> Result<OidcTokens, ProviderError> {
-    // a timeout or a rate limit says nothing about the credential
-    if (400..500).contains(&response.status) && !matches!(response.status, 408 | 429) {
+    // other statuses, such as those of a rate limit or a proxy, say nothing about the credential
+    if matches!(response.status, 400 | 401 | 403) {
         let code = error_code(response);
         return Err(match code.as_str() {
             "invalid_client" | "" if !is_guest => {
@@ -208,7 +208,7 @@ mod tests {
         for (status, body, is_rejected) in [
             (400, r#"{"error":"invalid_grant"}"#, true),
             (401, r#"{"error":"invalid_client"}"#, false),
-            (404, "", false),
+            (404, r#"{"error":"not found"}"#, false),
             (429, r#"{"error":"temporarily_unavailable"}"#, false),
             (503, r#"{"error":"invalid_grant"}"#, false),
             (200, r#"{"access_token":"a","access_token":"b"}"#, false),

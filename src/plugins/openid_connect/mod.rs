@@ -42,6 +42,12 @@
 //! the session expires, and a request that another node is still handling can set it again. With
 //! `session_storage: redis`, all copies become invalid.
 //!
+//! Many providers accept a refresh token only once. If requests with an expired access token reach
+//! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, the
+//! others use these. With cookies, the others are treated like requests without a session, and
+//! later ones work again. Some providers end the session if a refresh token is used twice; for
+//! these, send each user to one node.
+//!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.
 //!

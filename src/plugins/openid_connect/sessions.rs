@@ -17,6 +17,10 @@ use crate::model::hex;
 use crate::plugin::{Exchange, Services};
 use crate::services::redis::RedisClient;
 
+/// How long to wait for another node to store the tokens of a refresh: a second.
+const REFRESH_CHECKS: u32 = 20;
+const REFRESH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How long Redis keeps sessions without timeouts.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -177,6 +181,28 @@ impl OidcSessions {
                 identity,
             }
         }))
+    }
+
+    /// Whether the tokens are in Redis, and not in the cookie.
+    pub fn is_stored(&self) -> bool {
+        self.redis.is_some()
+    }
+
+    /// The new tokens of a stored session, if another node has just used its refresh token.
+    pub async fn refreshed_elsewhere(
+        &self,
+        x: &Exchange,
+        old: &OpenSession,
+    ) -> Option<OidcIdentity> {
+        self.redis.as_ref()?;
+        for _ in 0..REFRESH_CHECKS {
+            let stored = self.open(x).await.ok()??.identity;
+            if stored.tokens.access_token != old.identity.tokens.access_token {
+                return Some(stored);
+            }
+            tokio::time::sleep(REFRESH_CHECK_INTERVAL).await;
+        }
+        None
     }
 
     /// Starts a session. Returns its ID and the `Set-Cookie` headers.

@@ -257,6 +257,29 @@ fn begin_refresh(provider: &IdentityProvider, node: &Node, cookie: &str) -> Conn
 }
 
 #[test]
+fn a_session_survives_its_refresh_on_two_nodes() {
+    let server = RedisServer::start();
+    for server in [None, Some(&server)] {
+        let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+        let (node, cookie) = expired_session(&provider, &upstream, server);
+        let other = Node::with_route_to(&upstream, &[]);
+        let plugin = &node.admin.get("/plugins").expect(200)["data"][0];
+        other.add_plugin("openid-connect", plugin["config"].clone());
+        // gets the provider's endpoints
+        wait_for("a login", || {
+            other.proxy.send("GET", "/", &[ANNA], "").status == 200
+        });
+        let paused = provider.state();
+        let clients = [&node, &other].map(|node| begin_refresh(&provider, node, &cookie));
+        drop(paused);
+        let responses = clients.map(|mut client| client.response());
+        let mut rejected = responses.iter().filter(|response| response.status != 200);
+        assert_eq!(rejected.clone().count(), usize::from(server.is_none()));
+        assert!(rejected.all(|response| response.header("Set-Cookie").is_none()));
+    }
+}
+
+#[test]
 fn a_refresh_does_not_undo_a_logout() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();

@@ -295,3 +295,18 @@ fn windows_of_strangers_are_bounded_and_the_limit_holds_for_each() {
     limits.sweep();
     assert_eq!(count_grants(&limits), 1_000, "they are not over");
 }
+
+/// The count of a window that the node got while it was current must not be used after its end.
+#[test]
+fn a_client_that_stays_above_a_sliding_limit_stays_rejected() {
+    let config = json!({"limit": [10], "window_size": [60], "strategy": "cluster", "sync_rate": 0});
+    let plugin = plugin("rate-limiting-advanced", config, &on(&alone()));
+    let now = Moment::from(SystemTime::now()).0 / 1000;
+    let start = SystemTime::UNIX_EPOCH + Duration::from_secs(now - now % 60 + 120);
+    let allowed = (0..240).filter(|second| {
+        let mut x = exchange("GET", "/", &[]);
+        x.timing.started_at = start + Duration::from_secs(*second);
+        run(plugin.access(&mut x)).is_ok()
+    });
+    assert_eq!(allowed.count(), 10);
+}

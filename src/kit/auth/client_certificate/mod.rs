@@ -5,6 +5,7 @@
 //! consumer has this name.
 
 pub mod config;
+mod constraints;
 mod der;
 mod list;
 pub mod names;

@@ -7,7 +7,9 @@ use uuid::Uuid;
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::parse_x509_certificate;
 
+use super::constraints;
 use super::der::{SEQUENCE, element};
+use super::names::CertificateNames;
 use crate::model::{CaCertificate, pem};
 
 /// The trusted authorities.
@@ -15,9 +17,9 @@ pub struct TrustStore {
     /// Distinguishes this value from all others.
     pub id: Uuid,
     certificates: Vec<Arc<CaCertificate>>,
-    /// Where chains can end, and the IDs of these CA certificates.
+    /// Where chains can end, and the same as CA certificates with their IDs.
     anchors: Vec<TrustAnchor<'static>>,
-    anchor_ids: Vec<Uuid>,
+    roots: Vec<(Uuid, CertificateDer<'static>)>,
     /// CA certificates that can only connect others, with their IDs.
     intermediates: Vec<(Uuid, CertificateDer<'static>)>,
 }
@@ -49,7 +51,7 @@ impl TrustStore {
             id: Uuid::new_v4(),
             certificates: Vec::new(),
             anchors: Vec::new(),
-            anchor_ids: Vec::new(),
+            roots: Vec::new(),
             intermediates: Vec::new(),
         };
         for row in &certificates {
@@ -73,7 +75,7 @@ impl TrustStore {
         if allow_partial_chain || parsed.subject().as_raw() == parsed.issuer().as_raw() {
             let anchor = anchor_from_trusted_cert(&certificate).ok()?.to_owned();
             self.anchors.push(anchor);
-            self.anchor_ids.push(row.id);
+            self.roots.push((row.id, certificate));
         } else {
             self.intermediates.push((row.id, certificate));
         }
@@ -118,9 +120,15 @@ impl TrustStore {
                     .map(|(id, _)| *id),
             );
         }
-        let anchors = std::iter::zip(&self.anchors, &self.anchor_ids);
-        let root = anchors.filter(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
-        authorities.extend(root.map(|(_, id)| *id));
+        let mut anchors = std::iter::zip(&self.anchors, &self.roots);
+        let root = anchors.find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
+        let (_, (root_id, root)) = root.ok_or(webpki::Error::UnknownIssuer)?;
+        authorities.push(*root_id);
+        let issuers = path.intermediate_certificates().map(|issuer| issuer.der());
+        check_names(
+            &chain[0],
+            issuers.chain([CertificateDer::from(root.as_ref())]),
+        )?;
         let mut certificates = Vec::new();
         let mut issuer_key = element(SEQUENCE, &[path.anchor().subject_public_key_info.as_ref()]);
         let mut issuer_signs_lists = true;
@@ -144,5 +152,65 @@ impl TrustStore {
             authorities,
             certificates,
         })
+    }
+}
+
+/// Checks the names by which a consumer can be found against the constraints of all issuers.
+fn check_names<'a>(
+    own: &[u8],
+    issuers: impl Iterator<Item = CertificateDer<'a>>,
+) -> Result<(), webpki::Error> {
+    let (_, own) = parse_x509_certificate(own).map_err(|_| webpki::Error::BadDer)?;
+    let names = CertificateNames::of(&own);
+    for issuer in issuers {
+        let (_, issuer) = parse_x509_certificate(&issuer).map_err(|_| webpki::Error::BadDer)?;
+        if !constraints::allow(&issuer, names.of_consumer()) {
+            return Err(webpki::Error::NameConstraintViolation);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa,
+        KeyPair, NameConstraints, SanType,
+    };
+    use schema::json;
+
+    use super::*;
+
+    #[test]
+    fn name_constraints_apply_to_all_names_of_consumers() {
+        let mut fields = CertificateParams::default();
+        fields.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        fields.name_constraints = Some(NameConstraints {
+            permitted_subtrees: vec![GeneralSubtree::DnsName("team.test".to_owned())],
+            excluded_subtrees: vec![GeneralSubtree::DnsName("admin.team.test".to_owned())],
+        });
+        let authority = CertifiedIssuer::self_signed(fields, KeyPair::generate().unwrap()).unwrap();
+        let row = json!({"id": Uuid::nil(), "created_at": 0, "updated_at": 0,
+            "cert": authority.pem(), "cert_digest": ""});
+        let store = TrustStore::new(vec![Arc::new(serde_json::from_value(row).unwrap())], false);
+        for (common_name, uri, is_trusted) in [
+            ("pay.Team.test", None, true),
+            ("anna", None, true),
+            ("pay.corp.test", None, false),
+            ("otherteam.test", None, false),
+            ("admin.team.test", None, false),
+            ("anna", Some("pay.corp.test"), false),
+            ("anna", Some("spiffe://corp.test/pay"), true),
+        ] {
+            let mut fields = CertificateParams::default();
+            fields
+                .distinguished_name
+                .push(DnType::CommonName, common_name);
+            let uri = uri.map(|uri| SanType::URI(uri.try_into().unwrap()));
+            fields.subject_alt_names.extend(uri);
+            let own = fields.signed_by(&KeyPair::generate().unwrap(), &authority);
+            let verified = store.verify(&[own.unwrap().der().to_vec()]);
+            assert_eq!(verified.is_ok(), is_trusted, "{common_name}: {verified:?}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use ::redis::Pipeline;
 use schema::Violations;
 
 use super::{AdvancedLimit, LimitConfig, LimitUsage};
-use crate::kit::limits::shared::{decide, time_left};
+use crate::kit::limits::shared::{decide, proportion, time_left};
 use crate::kit::limits::window::RateWindow;
 use crate::kit::limits::{CounterScope, Identifier};
 use crate::plugin::{Env, Services};
@@ -94,10 +94,10 @@ impl LimitCounters {
             WindowStore::Cluster => match self.services.quota.get() {
                 Some(quota) => {
                     let counted = self.take_from_cluster(&**quota, client, cost, now).await;
-                    if counted.is_none() {
+                    counted.or_else(|| {
                         quota.note_local_count();
-                    }
-                    counted
+                        Some(self.take_locally(client, cost, now, quota.nodes()))
+                    })
                 }
                 None => None,
             },
@@ -107,13 +107,13 @@ impl LimitCounters {
             }
             WindowStore::Synced(synced) => Some(self.take_synced(synced, client, cost, now).await),
         };
-        let (counts, is_counted) = match counted {
+        let (counts, is_allowed) = match counted {
             Some(counted) => counted,
-            None => self.take_locally(client, cost, now),
+            None => self.take_locally(client, cost, now, 1),
         };
         let limits = self.limits.iter().zip(counts);
         limits
-            .map(|(limit, counts)| self.usage(*limit, counts, cost, is_counted, now))
+            .map(|(limit, counts)| self.usage(*limit, counts, cost, is_allowed, now))
             .collect()
     }
 
@@ -122,12 +122,12 @@ impl LimitCounters {
         limit: AdvancedLimit,
         counts: WindowCounts,
         cost: i64,
-        is_counted: bool,
+        is_allowed: bool,
         now: Moment,
     ) -> LimitUsage {
         let window = RateWindow::at(now, limit.length);
         let is_exceeded = !self.has_room(limit, counts, cost, now);
-        let this = if is_counted { cost } else { 0 };
+        let this = if is_allowed { cost } else { 0 };
         let used = self.previous(limit, counts, now) + (counts.current + this) as f64;
         let penalty = if self.has_penalty { cost } else { 0 };
         let reset = if is_exceeded {
@@ -175,8 +175,14 @@ impl LimitCounters {
         key.within(window.period(), window.start)
     }
 
-    /// Counts on this node.
-    fn take_locally(&self, client: &str, cost: i64, now: Moment) -> (Vec<WindowCounts>, bool) {
+    /// Counts on this node, which allows its proportion of the limits if there are several `nodes`.
+    fn take_locally(
+        &self,
+        client: &str,
+        cost: i64,
+        now: Moment,
+        nodes: usize,
+    ) -> (Vec<WindowCounts>, bool) {
         let counters = &self.services.counters;
         let mut counts = Vec::with_capacity(self.limits.len());
         let mut taken = Vec::with_capacity(self.limits.len());
@@ -190,14 +196,19 @@ impl LimitCounters {
             }
             let (key, period) = (self.key(client, window), window.period());
             let mut limits = [None; 6];
-            limits[period as usize] = Some(self.room(*limit, found, now));
+            // the rest of the limit belongs to other nodes
+            if nodes > 1 {
+                found.current = (limit.limit - proportion(limit.limit, nodes)) as i64;
+            }
+            limits[period as usize] =
+                Some((self.room(*limit, found, now) - found.current as f64).max(0.0));
             let result = counters.spend(key, &limits, cost, window.expiry());
-            found.current = result.before[period as usize];
+            found.current += result.before[period as usize];
             counts.push(found);
             taken.push((key, period, window.expiry(), result.counted));
         }
-        let is_counted = taken.iter().all(|(.., counted)| *counted);
-        if !is_counted {
+        let is_allowed = taken.iter().all(|(.., counted)| *counted);
+        if !is_allowed {
             // all windows count a rejected request, or none
             for (key, period, expiry, counted) in taken {
                 match counted {
@@ -207,7 +218,7 @@ impl LimitCounters {
                 }
             }
         }
-        (counts, is_counted)
+        (counts, is_allowed)
     }
 
     /// The counters of all windows in Redis, and of the previous ones.
@@ -234,15 +245,15 @@ impl LimitCounters {
         let [windows, previous] = self.redis_counters(client, now);
         let (current, previous) = count_and_read(redis, &windows, cost, &previous).await?;
         let counts = together(&current, &previous);
-        let is_counted = self.all_have_room(&counts, cost, now);
-        if !is_counted && !self.has_penalty {
+        let is_allowed = self.all_have_room(&counts, cost, now);
+        if !is_allowed && !self.has_penalty {
             let mut commands = Pipeline::new();
             for window in &windows {
                 commands.add_command(window.increment_command(-cost));
             }
             redis.enqueue(commands);
         }
-        Ok((counts, is_counted))
+        Ok((counts, is_allowed))
     }
 
     async fn take_synced(
@@ -300,16 +311,16 @@ impl LimitCounters {
             };
             counts.push(found);
         }
-        let is_counted = self.all_have_room(&counts, cost, now);
+        let is_allowed = self.all_have_room(&counts, cost, now);
         // one was already counted
         for key in request.spent {
-            match is_counted || self.has_penalty {
+            match is_allowed || self.has_penalty {
                 true if cost > 1 => quota.charge(key, cost - 1),
                 true => {}
                 false => quota.refund(key),
             }
         }
-        Some((counts, is_counted))
+        Some((counts, is_allowed))
     }
 
     /// Spends 1 in the current window of a limit, if possible. Returns the counts before that.
@@ -335,8 +346,11 @@ impl LimitCounters {
         if self.is_sliding {
             let key = self.key(client, window.previous());
             let shared = || self.shared_window(client, window.previous(), whole);
-            counts.previous =
-                used(decide(quota, key, whole, QuotaAction::Count, now, end, shared).await)?;
+            // a count from when it was the current window may be too low
+            let count = QuotaAction::Count {
+                since: window.start,
+            };
+            counts.previous = used(decide(quota, key, whole, count, now, end, shared).await)?;
         }
         let key = self.key(client, window);
         let shared = || self.shared_window(client, window, whole);
@@ -350,12 +364,13 @@ impl LimitCounters {
             let current = used - 1;
             self.has_room(limit, WindowCounts { current, ..counts }, cost, now)
         };
-        // This includes quota that other nodes have only reserved. Get the exact count before
-        // rejecting the request, unless the last one was already too high.
-        if !has_room(counts.current)
-            && used(quota.attempt(key, whole, QuotaAction::Count, now)).is_none_or(has_room)
-        {
-            let exact = quota.request(key, shared(), QuotaAction::Count, time_left(end));
+        // `counts.current` includes quota that other nodes have only reserved, so it may be too
+        // high. An earlier exact count can only be too low.
+        let count = QuotaAction::Count { since: Moment(0) };
+        let earlier_count = || used(quota.attempt(key, whole, count, now));
+        let is_undecided = !has_room(counts.current) && earlier_count().is_none_or(has_room);
+        if is_undecided {
+            let exact = quota.request(key, shared(), count, time_left(end));
             counts.current = used(exact.await).unwrap_or(counts.current);
         }
         counts.current -= 1;
