@@ -55,7 +55,6 @@ export function sayError(error: unknown): void {
 
 /** `Saved on 3 of 3 nodes` in a cluster, and a button that reverts the last change of the row. */
 export async function saySaved(what: string, id: string, response?: Response): Promise<void> {
-  asked.clear(); // the name of the row may have changed
   if (writes.divert) return say({ text: `${what}, but not applied yet` });
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
@@ -80,15 +79,18 @@ export async function undoLast(): Promise<void> {
 }
 
 const names = $state<Record<string, { key?: string; name: string }>>({});
-const asked = new Set<string>();
+/** After how many changes each name was last asked for. Any change may rename a row. */
+const asked = new Map<string, number>();
 
 /** The name of a row that another one refers to. Empty until it is known. */
 export function nameBy(path: string, id: string, field = "name"): string {
-  if (!asked.has(id)) {
-    asked.add(id);
+  const { changes } = connection;
+  if (asked.get(id) !== changes) {
+    asked.set(id, changes);
     get(`/${path}/${id}`)
       .catch((): Row => ({}))
       .then((row) => {
+        if (names[id] && asked.get(id) !== changes) return;
         names[id] = { key: row[field], name: row[field] ?? row.custom_id ?? id.slice(0, 8) };
       });
   }

@@ -71,12 +71,20 @@ test("a pasted plugin that applies everywhere needs a confirmation, and commas a
   await page.getByLabel("The plugin as JSON").fill(JSON.stringify(entry));
   await page.getByRole("button", { name: "Form" }).click();
   await page.getByRole("button", { name: "Split it" }).click();
+  await page.locator("[id='config.deny-1']").press("End");
+  await page.keyboard.type(", tin", { delay: 50 });
   await page.keyboard.press("Control+Enter");
   await page.getByText("This plugin applies to all 3 routes.").waitFor();
   await page.getByRole("button", { name: "Add acl" }).click();
   await page.getByText("Added acl").waitFor();
   const [saved] = await pluginsNamed("acl");
-  assert.deepEqual(saved.config.deny, ["gold", "silver"]);
+  assert.deepEqual(saved.config.deny, ["gold", "silver", "tin"]);
+
+  await page.goto(`${node.console}/create/plugins/acl`);
+  await page.getByRole("button", { name: "JSON" }).click();
+  await page.getByLabel("The plugin as JSON").fill(JSON.stringify(entry));
+  await page.keyboard.press("Control+Enter");
+  await page.getByText("exists with this scope").waitFor();
   await node.send("DELETE", `/plugins/${saved.id}`);
   await close(page);
 });
@@ -106,6 +114,24 @@ test("requests before a node's start are unknown, not zero", async (t) => {
   await page.getByText("The requests before this change are unknown").waitFor();
   await page.goto(own.console);
   await page.getByText("are unknown, as Troop started then").waitFor();
+  await close(page);
+});
+
+test("names follow the renames of other people, and search tells plugins apart", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  await own.add("/services", { name: "blue", url: `http://${address}` });
+  await own.add("/services/blue/plugins", { name: "key-auth" });
+  const page = await open(browser, own, "/create/plugins/key-auth?services=blue");
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByText("exists with this scope").waitFor();
+  await page.goto(`${own.console}/plugins?view=used`);
+  await page.getByRole("link", { name: "blue" }).waitFor();
+  await own.send("PATCH", "/services/blue", { name: "green" });
+  await page.getByRole("link", { name: "green" }).waitFor();
+  await page.keyboard.press("Control+k");
+  await page.keyboard.type("key-auth");
+  await page.getByRole("dialog").getByText("service green").waitFor();
   await close(page);
 });
 

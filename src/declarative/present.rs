@@ -166,6 +166,11 @@ impl KnownEntities<'_> {
     fn recognize(&mut self, items: &mut [DocumentEntity], at: usize) {
         let parents = self.parents(items, at);
         let item = &mut items[at];
+        // null, such as from an empty variable, leaves a value to the gateway too
+        let record = item.entity.record;
+        let is_generated = |name: &str| record.get(name).is_some_and(|field| field.auto);
+        item.input
+            .retain(|name, value| !(value.is_null() && is_generated(name)));
         let row = self.find(item, &parents).cloned();
         if let Some(row) = &row {
             self.used.insert((row.schema.name, row.id));
@@ -273,12 +278,7 @@ impl KnownEntities<'_> {
             let mut rows = self.present.rows(entity.name);
             rows.find(|row| !self.is_used(row) && contains(&row.object(), values, parents))
         };
-        // null, such as from an empty variable, leaves it to the gateway too
-        let mut given = input.clone();
-        given.retain(|name, value| {
-            !value.is_null() || entity.record.get(name).is_none_or(|field| !field.auto)
-        });
-        with(&given).or_else(|| with(&only_name(entity, &given)?))
+        with(input).or_else(|| with(&only_name(entity, input)?))
     }
 
     /// Adds the present entities that the document refers to, but doesn't contain. Returns them.

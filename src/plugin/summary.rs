@@ -49,7 +49,12 @@ fn shown(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Array(list) if list.iter().all(|item| !item.is_object()) => {
-            list.iter().map(shown).collect::<Vec<_>>().join(" ")
+            let items = list.iter().map(|item| match item.as_str() {
+                // it must not look like several
+                Some(text) if text.contains(',') => item.to_string(),
+                _ => shown(item),
+            });
+            items.collect::<Vec<_>>().join(" ")
         }
         other => other.to_string(),
     };

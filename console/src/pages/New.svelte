@@ -86,6 +86,12 @@
   const ownPath = $derived(/^[/~]/.test(path) ? path : `/${path}`);
   const isPattern = $derived(path.startsWith("~"));
   const hosts = $derived(host.split(/[\s,]+/).filter(Boolean));
+  const groups = $derived(
+    group
+      .trim()
+      .split(/\s*,\s*/)
+      .filter(Boolean),
+  );
   const testHost = $derived(hosts[0]?.replace("*", "example") ?? "");
   const plugin = $derived(ACCESS[access]);
   const needsKey = $derived(access === "API key" || access === "Basic auth");
@@ -121,8 +127,8 @@
         text: access,
       });
     }
-    if (plugin && group) {
-      const body = { name: "acl", config: { allow: [group] } };
+    if (plugin && groups.length) {
+      const body = { name: "acl", config: { allow: groups } };
       list.push({ path: `${service}/plugins`, body, kind: "Plugin", text: `Allows ${group}` });
     }
     if (limit) {
@@ -149,9 +155,9 @@
           text: client && `For ${client}`,
         },
       );
-      if (group) {
-        const text = `${client} in ${group}`;
-        list.push({ path: `${consumer}/acls`, body: { group }, kind: "Group", text });
+      if (groups.length) {
+        const text = `${client} in ${groups[0]}`;
+        list.push({ path: `${consumer}/acls`, body: { group: groups[0] }, kind: "Group", text });
       }
     }
     return list.map((each) => ({ ...each, body: { ...each.body, ...ownFields() } as Row }));
@@ -300,7 +306,7 @@
           username: client,
           ...ownFields(),
           [list]: [credential],
-          ...(group && { acls: [{ group }] }),
+          ...(groups.length && { acls: [{ group: groups[0] }] }),
         },
       ];
     }

@@ -20,6 +20,9 @@
   }
   let { id, field, label, value = $bindable(), errors }: Props = $props();
 
+  /** Texts such as `Accept: a, b` and `cn=a, ou=b`, but not URLs. */
+  const MAY_BE_ONE = /^[\w-]+(=|:(?!\/\/))/;
+
   const isWrong = $derived(!!errors);
   const choices = $derived(optionsOf(field));
   const isOptional = $derived(!field.required && (field.default ?? null) === null);
@@ -45,9 +48,29 @@
     document.getElementById(`${id}-${value.length - 1}`)?.focus();
   }
 
-  function split(at: number) {
-    const parts = (value[at] as string).split(",").map((part) => part.trim());
-    value = value.toSpliced(at, 1, ...parts.filter(Boolean));
+  async function split(at: number, parts: string[]) {
+    value = value.toSpliced(at, 1, ...parts.map((part) => part.trim()).filter(Boolean));
+    await tick();
+    const last = document.getElementById(`${id}-${at + parts.length - 1}`);
+    (last ?? document.getElementById(id))?.focus();
+  }
+
+  /** Makes `a, b` two elements while people type. */
+  function splitTyped(at: number) {
+    const text = value[at];
+    if (!field.comma_separated || typeof text !== "string" || MAY_BE_ONE.test(text)) return;
+    if (/, +\S/.test(text)) void split(at, text.split(/, +/));
+  }
+
+  function splitPasted(event: ClipboardEvent, at: number) {
+    const lines =
+      event.clipboardData
+        ?.getData("text")
+        .trim()
+        .split(/\s*\n\s*/) ?? [];
+    if (lines.length < 2 || value[at] || !(event.target instanceof HTMLInputElement)) return;
+    event.preventDefault();
+    void split(at, lines);
   }
 
   /** Starts a reference with the first vault, and selects the part that is left to type. */
@@ -140,7 +163,11 @@
   <div class="stack">
     {#each value ?? [] as _, at}
       <div class="pair">
-        <div class="grow">
+        <div
+          class="grow"
+          oninput={() => splitTyped(at)}
+          onpaste={(event) => splitPasted(event, at)}
+        >
           <Control
             field={field.elements ?? { name: "", title: "", type: "string" }}
             id="{id}-{at}"
@@ -151,7 +178,9 @@
           {#if field.comma_separated && typeof value[at] === "string" && /,\s*\S/.test(value[at])}
             <p class="warn small">
               This is one value with a comma.
-              <button type="button" class="link" onclick={() => split(at)}>Split it</button>
+              <button type="button" class="link" onclick={() => split(at, value[at].split(","))}>
+                Split it
+              </button>
             </p>
           {/if}
         </div>

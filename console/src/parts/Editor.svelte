@@ -1,6 +1,6 @@
 <script lang="ts">
   import { onMount, tick } from "svelte";
-  import { ApiError, connection, get, request, type Row } from "../api.svelte";
+  import { all, ApiError, connection, get, request, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
   import { curl, deck, parse, yaml } from "../document";
@@ -317,6 +317,10 @@
     const denied = error.status === 403 ? errorOfField(fields, error.message) : undefined;
     const wrong = error.body?.fields;
     const isUnique = error.body?.code === 5 && wrong;
+    if (isUnique && plugin && !wrong.instance_name && (await findTwin())) {
+      await tick();
+      return void focus(".note.twin");
+    }
     errors = isUnique
       ? Object.fromEntries(Object.keys(wrong).map((name) => [name, error.message]))
       : (denied ?? placed(fields, wrong));
@@ -327,6 +331,18 @@
     if (isUnique) void findHolder(wrong);
     await tick();
     if (!focus("[aria-invalid=true], [data-invalid]")) focus(".note.bad");
+  }
+
+  /** Finds the plugin with the same name and scope, and returns whether there is one. */
+  async function findTwin(): Promise<boolean> {
+    const found = await all(`/plugins?q=${plugin}`).catch((): Row[] => []);
+    const own = {
+      ...doc,
+      ...(parent && { [parent.path.slice(0, -1)]: await get(path.replace(/\/plugins.*/, "")) }),
+    };
+    const isTwin = (row: Row) => SCOPE.every((name) => row[name]?.id === own[name]?.id);
+    holder = found.find((row) => row.name === plugin && isTwin(row)) ?? null;
+    return !!holder;
   }
 
   async function findHolder(values: Row) {
@@ -428,9 +444,9 @@
         <p class="note warn">The pending changes come from a link. Review them before you save.</p>
       {/if}
       {#if holder}
-        <p class="note">
-          The {kind.one} <a class="link" href={pageOf(kind.path, holder)}>{nameOf(holder)}</a> already
-          exists.
+        <p class={["note", { twin: plugin, warn: plugin }]} tabindex="-1">
+          The {kind.one} <a class="link" href={pageOf(kind.path, holder)}>{nameOf(holder)}</a>
+          already exists{plugin ? " with this scope. Change that one instead" : ""}.
         </p>
       {/if}
       <div class="seg" role="group" aria-label="Format">

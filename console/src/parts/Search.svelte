@@ -129,6 +129,12 @@
     if (dialog.open) waiting?.();
   });
 
+  /** `route checkout, consumer anna` */
+  function scopeOf({ parents }: Row): string {
+    const scopes = (parents as Row[]).map((each) => `${noun(each.entity)} ${nameOf(each)}`);
+    return scopes.join(", ") || "All routes";
+  }
+
   /** Targets, credentials and the like are on the page of what they belong to. */
   function hit(row: Row): Hit {
     const kind = kindOf(row.entity);
@@ -139,7 +145,7 @@
         group: kind.path === "services" ? "Services" : kind.many,
         name: nameOf(row),
         id: row.id,
-        text,
+        text: kind.path === "plugins" ? scopeOf(row) : text,
         address: pageOf(row.entity, { id: row.id }),
         icon: ICONS[kind.section] ?? "search",
       };

@@ -26,6 +26,8 @@
     DNS_ERROR: ["bad", "Name can't be resolved"],
     HEALTHCHECKS_OFF: ["off", "Not checked"],
   };
+  /** Short, so that people see when a drained target gets no more requests. */
+  const CURRENT = { ...RECENT, id: "15s" };
   let loads: Map<string, Series> = $state.raw(new Map());
   let passed = $state(1);
   let targets: Row[] = $state.raw([]);
@@ -47,10 +49,10 @@
     [hasChecks, missing] = [health.checks, health.missing_nodes];
   }, 5);
   keepFresh(async () => {
-    const traffic = await loadTraffic("target", { upstream: upstream.id, size: "1000" }, RECENT);
+    const traffic = await loadTraffic("target", { upstream: upstream.id, size: "1000" }, CURRENT);
     loads = new Map(traffic.data.map((series) => [series.id, series]));
-    passed = traffic.until - traffic.from;
-  }, 10);
+    passed = Math.max(1, traffic.until - Math.max(traffic.from, traffic.recordedSince));
+  }, 5);
 
   /** The state on all nodes. If they disagree, it is a warning. */
   function stateOf({ nodes, healthy_on: healthy }: Row): ["ok" | "warn" | "bad" | "off", string] {

@@ -6,10 +6,16 @@ import { kindOf } from "../kinds";
 import { hides } from "../roles";
 import { compact, schemaOf } from "../schema";
 import type { Selected } from "../selection.svelte";
-import { sayError } from "../state.svelte";
+import { say, sayError } from "../state.svelte";
 
 /** What can be exported. Certificates and keys would be incomplete. */
 export const EXPORTED = ["services", "routes", "upstreams", "consumers", "consumer_groups"];
+
+const LEFT_OUT: Record<string, string> = {
+  consumers: "credentials, groups and plugins",
+  consumer_groups: "members and plugins",
+};
+const WHOLE = "To get these too, use troop config dump.";
 
 /** Services with their routes and plugins. */
 export async function exported(services: Row[], routes: Row[]): Promise<string> {
@@ -51,7 +57,11 @@ export async function exported(services: Row[], routes: Row[]): Promise<string> 
     ),
     ...(others.length && { routes: others }),
   });
-  return hides("plugins") ? `# Without plugins, which your role doesn't include\n${file}` : file;
+  if (hides("plugins")) return `# Without plugins, which your role doesn't include\n${file}`;
+  const ids = new Set([...services, ...routes].map(({ id }) => id));
+  const isOwn = (plugin: Row) => ids.has((plugin.route ?? plugin.service)?.id);
+  const isWhole = found.filter(isOwn).length === plugins.filter(isOwn).length;
+  return isWhole ? file : `# Without plugins of consumers and groups\n${file}`;
 }
 
 /** Saves the selected rows as a file. */
@@ -73,7 +83,10 @@ export async function exportSelected(selected: Selected[]): Promise<void> {
         ...(path === "upstreams" && { targets: await targetsOf(row) }),
       })),
     );
-    download(`${path}.yaml`, yaml({ _format_version: "3.0", [path]: list }));
+    const file = yaml({ _format_version: "3.0", [path]: list });
+    const note = LEFT_OUT[path] && `Exported without ${LEFT_OUT[path]}. ${WHOLE}`;
+    download(`${path}.yaml`, note ? `# ${note}\n${file}` : file);
+    if (note) say({ text: note });
   } catch (error) {
     sayError(error);
   }
@@ -81,5 +94,5 @@ export async function exportSelected(selected: Selected[]): Promise<void> {
 
 async function targetsOf(upstream: Row): Promise<Row[]> {
   const targets = await all(`/upstreams/${upstream.id}/targets`);
-  return targets.map(({ target, weight }) => ({ target, weight }));
+  return targets.map(({ target, weight, tags }) => ({ target, weight, ...(tags && { tags }) }));
 }

@@ -194,7 +194,7 @@ fn patterns_cannot_hang() {
         // which of the limits is reached first depends on the machine
         let error = error(source);
         assert!(
-            error.contains("pattern too complex") || error.contains("timed out"),
+            error.contains("pattern too complex") || error.contains("ran for more"),
             "{source}: {error}"
         );
         assert!(started.elapsed() < Duration::from_secs(2), "{source}");

@@ -101,8 +101,7 @@ impl OpenIdConnect {
             && x.request.headers.contains("cookie")
             && let Some(session) = Box::pin(sessions.open(x)).await?
         {
-            // another node may just have sent the browser a cookie with new tokens
-            let keeps_cookie = !sessions.is_stored() && self.needs_refresh(x, &session.identity);
+            let keeps_cookie = self.may_be_replaced(x, sessions, &session);
             match Box::pin(self.resume(x, sessions, session)).await {
                 // the client can log in again
                 Err(OidcFailure::Unauthorized(reason)) => {
@@ -147,6 +146,17 @@ impl OpenIdConnect {
         }
         let url = requested_url(x, self.config.login.preserve_query_args);
         Box::pin(self.log_in(x, identity, method, &url)).await
+    }
+
+    /// Whether another node may just have sent the browser a cookie with new tokens. Deleting the
+    /// cookie would then log the user out.
+    fn may_be_replaced(
+        &self,
+        x: &Exchange,
+        sessions: &OidcSessions,
+        session: &OpenSession,
+    ) -> bool {
+        !sessions.is_stored() && self.needs_refresh(x, &session.identity)
     }
 
     fn needs_refresh(&self, x: &Exchange, identity: &OidcIdentity) -> bool {
@@ -413,7 +423,7 @@ impl OpenIdConnect {
             _ => false,
         };
         if let Some(sessions) = self.sessions.as_ref().filter(|_| destroys_session) {
-            self.destroy_session(x, sessions).await;
+            self.destroy_session(x, sessions, status).await;
         }
         let mut reply = match element(uris, at) {
             Some(uri) => redirect(uri),
@@ -446,15 +456,18 @@ impl OpenIdConnect {
         auth::finish_authentication(x, &self.services, anonymous, locations, Err(failure))
     }
 
-    async fn destroy_session(&self, x: &mut Exchange, sessions: &OidcSessions) {
+    async fn destroy_session(&self, x: &mut Exchange, sessions: &OidcSessions, status: u16) {
         let cookies = sessions.cookie(x).clear_parts(x);
         if cookies.is_empty() {
             return;
         }
-        if let Ok(Some(session)) = sessions.open(x).await
-            && let Err(OidcFailure::Unexpected(error)) = sessions.end(&session.id).await
-        {
-            tracing::warn!(error, "session not ended");
+        if let Ok(Some(session)) = sessions.open(x).await {
+            if status == 401 && self.may_be_replaced(x, sessions, &session) {
+                return;
+            }
+            if let Err(OidcFailure::Unexpected(error)) = sessions.end(&session.id).await {
+                tracing::warn!(error, "session not ended");
+            }
         }
         self.change_response(x).cookies.extend(cookies);
     }
