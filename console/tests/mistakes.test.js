@@ -135,6 +135,29 @@ test("names follow the renames of other people, and search tells plugins apart",
   await close(page);
 });
 
+test("a form follows the changes of others, and a route lists those of its plugins", async () => {
+  const { id } = await node.add("/routes/hooks/plugins", {
+    name: "rate-limiting",
+    config: { minute: 88 },
+  });
+  const page = await open(browser, node, `/plugins/${id}`);
+  const minute = page.locator("[id='config.minute']");
+  await minute.waitFor();
+  await node.send("PATCH", `/plugins/${id}`, { config: { minute: 111 } });
+  await page.waitForFunction(() => document.getElementById("config.minute").value === "111");
+  await minute.fill("5");
+  await node.send("PATCH", `/plugins/${id}`, { config: { hour: 999 } });
+  await page.getByText("has changed since you began").waitFor();
+  assert.equal(await minute.inputValue(), "5");
+  await node.send("DELETE", `/plugins/${id}`);
+  await page.getByText("This plugin was deleted.").waitFor();
+  await close(page);
+
+  const route = await open(browser, node, "/routes/hooks/changes");
+  await route.getByRole("link", { name: /rate-limiting.* deleted/ }).waitFor();
+  await close(route);
+});
+
 test("a member is added to a group by its name", async () => {
   await node.add("/consumer_groups", { name: "gold" });
   await node.add("/consumers", { custom_id: "crm-7" });

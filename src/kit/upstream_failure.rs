@@ -2,11 +2,19 @@
 
 use crate::plugin::Exchange;
 
+/// Marks a request that wasn't sent, because its upstream is known to fail.
+#[derive(Default)]
+pub struct OpenCircuit;
+
 /// Whether the upstream has failed to handle this request: it responded with a server error, too
 /// late or not at all. In the log phase, also if it aborted its response. `None` if the request
-/// wasn't sent to it, or if the client or the gateway may have caused the result.
+/// wasn't sent to it for another reason than an [`OpenCircuit`], or if the client or the gateway
+/// may have caused the result.
 pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
-    if x.timing.upstream_started.is_none() || x.upstream.inconclusive {
+    if x.timing.upstream_started.is_none() {
+        return x.find_shared::<OpenCircuit>().map(|_| true);
+    }
+    if x.upstream.inconclusive {
         return None;
     }
     // a plugin may have replaced the upstream's response

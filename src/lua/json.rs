@@ -22,6 +22,29 @@ pub enum Nulls {
     Dropped,
 }
 
+/// Like cjson, accepts control characters and invalid UTF-8 in strings.
+pub fn parse(text: &[u8]) -> serde_json::Result<Json> {
+    serde_json::from_slice(text).or_else(|_| {
+        let mut escaped = String::with_capacity(text.len());
+        let (mut in_string, mut after_backslash) = (false, false);
+        for letter in String::from_utf8_lossy(text).chars() {
+            in_string ^= letter == '"' && !after_backslash;
+            after_backslash = letter == '\\' && !after_backslash;
+            match in_string && letter < ' ' {
+                true => escaped.push_str(&format!("\\u{:04x}", u32::from(letter))),
+                false => escaped.push(letter),
+            }
+        }
+        serde_json::from_str(&escaped)
+    })
+}
+
+/// Whether the text may be valid JSON, but has too many levels or too large a number.
+pub fn is_beyond_limits(error: &serde_json::Error) -> bool {
+    let message = error.to_string();
+    message.starts_with("recursion limit exceeded") || message.starts_with("number out of range")
+}
+
 pub fn to_lua(lua: &Lua, json: &Json, nulls: Nulls) -> mlua::Result<Value> {
     Ok(match json {
         Json::Null if nulls == Nulls::Kept => Value::NULL,

@@ -107,21 +107,48 @@ fn check_permission(env: &Env) -> Result<(), Violations> {
     Ok(())
 }
 
-/// The text of an error, as in Lua: without a stack trace.
+/// The text of an error, as in Lua: without a stack trace. If it has occurred in one of Troop's
+/// functions, it starts with the line that has called it.
 fn message(error: &mlua::Error) -> String {
     match error {
+        mlua::Error::CallbackError { cause, traceback }
+            if matches!(**cause, mlua::Error::BadArgument { .. }) =>
+        {
+            format!("{}{cause}", calling_line(traceback).unwrap_or_default())
+        }
         mlua::Error::CallbackError { cause, .. } | mlua::Error::WithContext { cause, .. } => {
             message(cause)
         }
         mlua::Error::SyntaxError { message, .. }
         | mlua::Error::RuntimeError(message)
-        | mlua::Error::MemoryError(message) => message
-            .split("\nstack traceback:")
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
+        | mlua::Error::MemoryError(message) => {
+            let (text, traceback) = message
+                .split_once("\nstack traceback:")
+                .unwrap_or((message, ""));
+            match text.split_once(": ").zip(calling_line(traceback)) {
+                Some(((place, rest), line)) if is_in_library(place) => format!("{line}{rest}"),
+                _ => text.to_owned(),
+            }
+        }
         other => other.to_string(),
     }
+}
+
+/// The innermost line of the user's code in a stack trace: `access[1]:3: `.
+fn calling_line(traceback: &str) -> Option<String> {
+    let mut places = traceback
+        .lines()
+        .filter_map(|line| Some(line.trim().split_once(": in ")?.0));
+    let place = places.find(|place| !place.starts_with('['))?;
+    Some(format!("{place}: "))
+}
+
+/// Whether a place such as `[service]:340` is in Troop's own Lua code.
+fn is_in_library(place: &str) -> bool {
+    let parts = place
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once("]:"));
+    parts.is_some_and(|(name, line)| !name.contains(' ') && line.parse::<u32>().is_ok())
 }
 
 /// Whether this is a function of Kong or OpenResty that Troop doesn't have, such as `ngx.exec`.

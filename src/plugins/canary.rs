@@ -78,7 +78,8 @@
 //! a fifth of them failed. A request has failed if the upstream didn't respond in time, aborted
 //! its response, or responded with a status of 500 or higher other than 501 and 505. Requests of
 //! clients that chose the new version themselves don't count, nor do those with a broken or slow
-//! upload, as in `circuit-breaker`.
+//! upload, as in `circuit-breaker`. Requests that an open circuit keeps from the new version count
+//! as failed.
 //!
 //! After a rollback, clients can't choose the new version either. To continue the release, change
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.

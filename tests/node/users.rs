@@ -187,6 +187,24 @@ fn the_last_user_is_only_reverted_by_force() {
 }
 
 #[test]
+fn a_role_that_users_have_is_only_reverted_by_force() {
+    let node = Node::start(&[]);
+    node.admin.add("/rbac/roles", json!({"name": "team"}));
+    let change = node.admin.get("/changes").expect(200)["data"][0]["id"].clone();
+    let created = node.run(&[
+        "admin", "create", "anna", "--role", "team", "--role", "admin",
+    ]);
+    assert!(created.success, "{created:?}");
+    let reverted = node.run(&["revert", change.as_str().expect("an ID")]);
+    assert!(
+        reverted
+            .stderr
+            .contains("the role 'team', which users have"),
+        "{reverted:?}"
+    );
+}
+
+#[test]
 fn clients_of_the_admin_api_need_a_certificate() {
     let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).expect("a certificate");
     let folder = Folder::create();

@@ -158,6 +158,23 @@ fn a_release_without_healthy_targets_gets_no_requests() {
 }
 
 #[test]
+fn an_open_circuit_does_not_prevent_a_rollback() {
+    let old = Upstream::start("old");
+    let new = Upstream::respond(|_| Response {
+        status: 500,
+        ..Response::ok("new")
+    });
+    let node = Node::with_route_to(&old, &[]);
+    let config = json!({"upstream_port": new.address.port(), "percentage": 100,
+        "rollback_error_percentage": 50, "rollback_minimum_requests": 20});
+    protect(&node, "canary", config);
+    let config = json!({"error_threshold": 1, "retry_after": 3600});
+    protect(&node, "circuit-breaker", config);
+    wait_for("the circuit is open", || node.proxy.get("/").status == 503);
+    wait_for("the rollback", || node.proxy.get("/").text() == "old");
+}
+
+#[test]
 fn a_failing_release_is_rolled_back_until_an_operator_continues_it() {
     let old = Upstream::start("old");
     let new = Upstream::respond(|_| Response {

@@ -94,8 +94,10 @@
   /** A route is also affected by the changes of its service. */
   const ids = $derived([row?.id, row?.service?.id].filter(Boolean));
   const OWNED: Record<string, string[]> = {
+    services: ["routes", "plugins"],
+    routes: ["plugins"],
     upstreams: ["targets"],
-    consumers: ["keyauth_credentials", "basicauth_credentials", "jwt_secrets", "acls"],
+    consumers: ["keyauth_credentials", "basicauth_credentials", "jwt_secrets", "acls", "plugins"],
   };
   const owned = $derived(OWNED[kind.path]);
   const problem = $derived(row ? problemOf(row.id) : undefined);

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { onMount, tick } from "svelte";
+  import { onMount, tick, untrack } from "svelte";
   import { all, ApiError, connection, get, request, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
@@ -31,7 +31,7 @@
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
-  import { adminUrl, keyBy, node } from "../state.svelte";
+  import { adminUrl, keepFresh, keyBy, node } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
@@ -97,6 +97,8 @@
   let id = $state<string>();
   /** Whether a link has filled in the form. */
   let isShared = $state(false);
+  /** Says if the entity is no longer as the form shows it. */
+  let outdated = $state("");
   let hasDryRun = $state(false);
   let root: HTMLElement | undefined = $state();
   let version = "";
@@ -183,6 +185,27 @@
     const available = plugin ? await availablePlugins().catch(() => []) : [];
     hasDryRun = available.some((each) => each.name === plugin && each.dry_run);
   }
+
+  /** Shows the changes of others, or says that there are some if they would replace an edit. */
+  async function follow() {
+    if (isNew || !isReady || isSaving) return;
+    const [row, response] = await request("GET", path).catch((error: ApiError) => {
+      if (error.status === 404) outdated = `This ${kind.one} was deleted.`;
+      throw error;
+    });
+    const theirs = complete(fields, row);
+    outdated = "";
+    if (isSaving || !Object.keys(changes(fields, before, theirs)).length) return;
+    if (isEdited) {
+      outdated = `This ${kind.one} has changed since you began. Saving merges both changes.`;
+      return;
+    }
+    version = response.headers.get("ETag") ?? "";
+    [before, doc] = [theirs, structuredClone(theirs)];
+    opened = yaml(compact(fields, theirs));
+    show(format);
+  }
+  keepFresh(() => untrack(follow));
 
   /** Fills in the edits that somebody has shared. */
   function readLink() {
@@ -410,6 +433,7 @@
 <svelte:window onkeydown={keys} />
 
 {#snippet notes()}
+  {#if outdated && !clashes.length}<p class="note warn" role="status">{outdated}</p>{/if}
   {#if problem}
     <div class="note bad" role="alert" tabindex="-1">
       {#if problem.message}<p class="m"><Verbatim text={problem.message} /></p>{/if}

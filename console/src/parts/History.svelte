@@ -11,7 +11,7 @@
   /** The latest changes, of some entities or of all. */
   interface Props {
     ids?: string[];
-    /** Entities that belong to the first one, and whose changes are listed too. */
+    /** Entities that belong to these, and whose changes are listed too. */
     owned?: string[];
     size?: number;
     /** Whether the page has nothing else, so that it says if there are none. */
@@ -24,7 +24,8 @@
 
   const loading = keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
-    filters.unshift(...owned.map((entity) => `&entity=${entity}&parent=${ids[0]}`));
+    for (const id of ids)
+      filters.unshift(...owned.map((entity) => `&entity=${entity}&parent=${id}`));
     const pages = await Promise.all(
       filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );

@@ -127,8 +127,8 @@ fn field_name(head: &[u8]) -> Option<String> {
             return None;
         }
     }
-    // Java servers decode `=?utf-8?B?YQ==?=`
-    parameter(found?, "name").filter(|name| !name.contains("=?"))
+    // Java servers decode `=?utf-8?B?YQ==?=`, and PHP removes single quotes
+    parameter(found?, "name").filter(|name| !name.contains("=?") && !name.starts_with('\''))
 }
 
 /// A parameter of a header's value, such as `name` in `form-data; name="a"`. `None` if it is there
@@ -215,6 +215,7 @@ mod tests {
             format!("--XX\r\n{a}\r\n\r\n1\r\n--XX--\r\n--XX\r\n{b}\r\n\r\n1\r\n--XX--"),
             format!("--XX\r\n{a}\r\n{b}\r\n\r\n1\r\n--XX--"),
             format!("--XX\r\nX: y\n{b}\r\n{a}\r\n\r\n1\r\n--XX--"),
+            "--XX\r\nContent-Disposition: form-data; name='a'\r\n\r\n1\r\n--XX--".to_owned(),
             format!("--XX\r\n{a}=?utf-8?B?YQ==?=\r\n\r\n1\r\n--XX--"),
         ] {
             let found = fields("multipart/form-data; boundary=XX", &body);

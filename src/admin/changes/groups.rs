@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 use uuid::{Uuid, Version};
 
-use crate::actors::authority::{ChangeOrigin, ChangeTool};
+use crate::actors::authority::{ChangeOrigin, ChangeSource, ChangeTool};
 use crate::catalog::WriteError;
 use crate::catalog::history::{ChangeHistory, HistoryFilter, PastChange};
 
@@ -24,7 +24,7 @@ const MAX_GROUPS: usize = 64;
 /// Groups with this many changes are not read any further.
 pub const MAX_CHANGES: usize = 20_000;
 /// The fields of an origin that all changes of a group have in common.
-const AUTHOR: [&str; 3] = ["user", "client", "tool"];
+const AUTHOR: [&str; 4] = ["user", "client", "source", "tool"];
 
 /// The groups to which clients may add further changes.
 #[derive(Debug, Default)]
@@ -34,6 +34,7 @@ pub struct ChangeGroups(Mutex<Vec<OpenGroup>>);
 struct OpenGroup {
     user: Option<String>,
     client: Option<IpAddr>,
+    source: ChangeSource,
     tool: Option<ChangeTool>,
     id: Uuid,
     /// When the last change was made, in milliseconds since the Unix epoch.
@@ -56,7 +57,9 @@ impl ChangeGroups {
         let mut groups = self.0.lock();
         groups.retain(|group| origin.at.abs_diff(group.last) <= MAX_PAUSE);
         let found = groups.iter_mut().find(|group| {
-            group.user == origin.user && group.client == origin.client && group.tool == origin.tool
+            group.user == origin.user
+                && group.client == origin.client
+                && (group.source, group.tool) == (origin.source, origin.tool)
         });
         if let Some(group) = found {
             group.last = group.last.max(origin.at);
@@ -71,6 +74,7 @@ impl ChangeGroups {
         groups.push(OpenGroup {
             user: origin.user.clone(),
             client: origin.client,
+            source: origin.source,
             tool: origin.tool,
             id,
             last: origin.at,
@@ -180,7 +184,6 @@ pub fn join_parts(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::authority::ChangeSource;
 
     fn change(groups: &ChangeGroups, client: u8, at: u64) -> Option<Uuid> {
         change_by(groups, None, client, at)
@@ -217,6 +220,17 @@ mod tests {
         assert_ne!(change(&groups, 1, 10_002), first, "a client without an ID");
         assert_ne!(change_by(&groups, Some(1), 2, 10_003), first, "a copied ID");
         assert_eq!(change_by(&groups, Some(1), 1, 19_000), first);
+    }
+
+    #[test]
+    fn the_console_and_a_script_have_different_groups() {
+        let groups = ChangeGroups::default();
+        let [script, console] = [ChangeSource::AdminApi, ChangeSource::Console].map(|source| {
+            let mut origin = ChangeOrigin::new(source, None);
+            groups.join(&mut origin, None);
+            origin.group
+        });
+        assert_ne!(script, console);
     }
 
     #[test]

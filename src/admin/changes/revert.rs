@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use schema::{ValidationContext, validate};
+use schema::{EntityType, ValidationContext, validate};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -15,6 +15,7 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::history::{ChangedRow, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, Change, Plan, Row, WriteError};
+use crate::model::{RbacRole, RbacUserRole};
 
 /// Maximum number of later changes to name.
 const MAX_NAMED: usize = 20;
@@ -50,7 +51,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     origin.reverts = Some(found.id);
     // the guard of a user never allows this
     if !force {
-        origin.guard.get_or_insert_with(|| Arc::new(LastUserGuard));
+        origin.guard.get_or_insert_with(|| Arc::new(AccessGuard));
     }
     let id = origin.id;
     let is_dry_run = call.query.is_on("dry_run");
@@ -68,11 +69,12 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     }
 }
 
-/// Keeps a revert from removing the last user, which can open the Admin API to everyone.
+/// Keeps a revert from giving more access to the Admin API, by removing the last user or a role
+/// that limits users.
 #[derive(Debug)]
-struct LastUserGuard;
+struct AccessGuard;
 
-impl ChangeGuard for LastUserGuard {
+impl ChangeGuard for AccessGuard {
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
         if is_set_up(before) && !is_set_up(&plan.next) {
             return Err(WriteError::forbidden(
@@ -80,7 +82,26 @@ impl ChangeGuard for LastUserGuard {
                  the Admin API; to do it anyway, add --force (?force=1)",
             ));
         }
-        Ok(())
+        let mut assigned = plan
+            .next
+            .rows(RbacUserRole::entity().name)
+            .filter_map(|row| row.typed::<RbacUserRole>());
+        let role = |catalog: &Catalog, id| {
+            catalog
+                .get(RbacRole::entity().name, &id)
+                .and_then(|row| row.name())
+        };
+        let lost = assigned.find_map(|assigned| {
+            let id = assigned.role;
+            role(before, id).filter(|_| role(&plan.next, id).is_none())
+        });
+        match lost {
+            Some(role) => Err(WriteError::forbidden(format!(
+                "this would delete the role '{role}', which users have. If it limits them to some \
+                 entities, they get access to all others; to do it anyway, add --force (?force=1)"
+            ))),
+            None => Ok(()),
+        }
     }
 }
 

@@ -23,9 +23,7 @@ local ngx = {
   HTTP_CLOSE = 444, HTTP_ILLEGAL = 451, HTTP_INTERNAL_SERVER_ERROR = 500,
   HTTP_METHOD_NOT_IMPLEMENTED = 501, HTTP_BAD_GATEWAY = 502, HTTP_SERVICE_UNAVAILABLE = 503,
   HTTP_GATEWAY_TIMEOUT = 504, HTTP_VERSION_NOT_SUPPORTED = 505, HTTP_INSUFFICIENT_STORAGE = 507,
-  now = native.now, escape_uri = native.escape, unescape_uri = native.unescape,
-  encode_base64 = native.encode_base64, decode_base64 = native.decode_base64,
-  md5_bin = native.md5, sha1_bin = native.sha1,
+  now = native.now, decode_base64 = native.decode_base64,
   hmac_sha1 = function(key, value) return native.hmac("sha1", key, value) end,
   http_time = native.http_time, parse_http_time = native.parse_http_time,
 }
@@ -68,8 +66,17 @@ end
 function ngx.get_phase() return state.phase end
 function ngx.log(level, ...) native.log(level, joined(...)) end
 
+-- As in OpenResty, these take a missing header or argument for an empty text.
+for name, encode in pairs({
+  escape_uri = native.escape, unescape_uri = native.unescape, encode_base64 = native.encode_base64,
+  md5_bin = native.md5, sha1_bin = native.sha1,
+}) do
+  ngx[name] = function(value, ...) return encode(value == nil and "" or tostring(value), ...) end
+end
+local md5_bin = ngx.md5_bin
+
 function ngx.md5(value)
-  return (native.md5(text(value)):gsub(".", function(c) return ("%02x"):format(c:byte()) end))
+  return (md5_bin(value):gsub(".", function(c) return ("%02x"):format(c:byte()) end))
 end
 
 function ngx.decode_args(arguments, limit)
@@ -286,7 +293,7 @@ ngx.arg = setmetatable({}, {
 -- The captures, and where the match begins and ends; or `nil` and perhaps an error. An undecided
 -- search fails, as code would take it for "no match" and let the request through.
 local function search(subject, regex, options, at)
-  local captures, from, to = native.regex(subject, regex, options, at or 1)
+  local captures, from, to = native.regex(tostring(subject), regex, options, at or 1)
   if captures == false then
     return nil, from
   elseif captures == true then
@@ -356,6 +363,7 @@ local function expanded(template, captures)
 end
 
 local function substituted(subject, regex, with, options, limit)
+  subject = tostring(subject)
   local out, count, at = {}, 0, 1
   while count < limit do
     local found, from, to = search(subject, regex, options, at)

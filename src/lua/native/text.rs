@@ -258,8 +258,12 @@ fn decode_json(lua: &Lua, text: LuaString) -> mlua::Result<(bool, Value)> {
     if text.as_bytes().len() > MAX_TEXT {
         return Ok((false, TOO_LARGE.into_lua(lua)?));
     }
-    match serde_json::from_slice(&text.as_bytes()) {
+    match json::parse(&text.as_bytes()) {
         Ok(value) => Ok((true, json::to_lua(lua, &value, Nulls::Kept)?)),
+        // code would take it for something other than JSON, and might not check it
+        Err(error) if json::is_beyond_limits(&error) => {
+            Err(mlua::Error::runtime(format!("cannot decode JSON: {error}")))
+        }
         Err(error) => Ok((false, error.to_string().into_lua(lua)?)),
     }
 }

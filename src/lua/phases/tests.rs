@@ -175,6 +175,39 @@ fn json_cannot_become_much_larger_than_its_tables() {
 }
 
 #[test]
+fn wrong_arguments_are_logged_with_the_line_of_the_call() {
+    for call in [
+        "ngx.decode_base64(nil)",
+        "kong.response.exit(401, 'a', 'b')",
+    ] {
+        let logged = error(&format!("local a = 1\nlocal b = {call}"));
+        assert!(logged.starts_with("access[1]:2: "), "{logged}");
+    }
+}
+
+#[test]
+fn json_that_upstreams_accept_is_never_called_invalid() {
+    let body = |body: &[u8]| {
+        let code = code(
+            LuaPhase::Access,
+            "assert(kong.request.get_body().admin, 'unchecked')",
+        );
+        let mut x = exchange("POST", "/", &[("Content-Type", "application/json")]);
+        x.request.body = bytes::Bytes::copy_from_slice(body).into();
+        run(code.run_early(&mut x, LuaPhase::Access)).err()
+    };
+    assert_eq!(body(b"{\"admin\":1,\n\"x\":\"\\\"\t\xff\"}"), None);
+    let deep = format!(
+        r#"{{"admin":1,"x":{}{}}}"#,
+        "[".repeat(200),
+        "]".repeat(200)
+    );
+    for text in [r#"{"admin":1,"x":1e999}"#, &deep] {
+        assert!(body(text.as_bytes()).is_some_and(|error| error.contains("cannot decode JSON")));
+    }
+}
+
+#[test]
 fn undecided_regular_expressions_are_errors() {
     let logged = error("if ngx.re.match(('a'):rep(9000), '(?!a)') then end");
     assert!(
@@ -347,6 +380,12 @@ fn the_request() {
         ("ngx.re.match('a12', '(?<n>[0-9])([0-9])').n", "1"),
         ("ngx.re.gsub('a1b2', '([0-9])', '<$1>')", "a<1>b<2>"),
         ("ngx.re.find('ab', 'B', 'i')", "2"),
+        ("tostring((ngx.re.find(nil, 'evil', 'jo')))", "nil"),
+        (
+            "ngx.unescape_uri(nil) .. ngx.escape_uri(nil) .. ngx.encode_base64(nil)",
+            "",
+        ),
+        ("ngx.md5(nil) == ngx.md5('')", "true"),
         ("ngx.re.match('/a/x', '^/a/(?!public)(.)')[1]", "x"),
         (r"ngx.re.find('\255${jndi:', [[\${jndi(?=:)]])", "2"),
         ("type(select(2, ngx.re.match('a', '(')))", "string"),

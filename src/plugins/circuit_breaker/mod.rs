@@ -72,7 +72,7 @@ use schema::{Check, Record, Violations};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::kit::upstream_failure::has_upstream_failed;
+use crate::kit::upstream_failure::{OpenCircuit, has_upstream_failed};
 use crate::model::Service;
 use crate::plugin::listing::Listing;
 use crate::plugin::{
@@ -174,6 +174,7 @@ impl Plugin for CircuitBreaker {
                 Ok(())
             }
             Err(retry_after) => {
+                x.shared::<OpenCircuit>();
                 let reply = Reply::error(503, "The service is failing: circuit breaker is open");
                 Err(reply.header("Retry-After", itoa::Buffer::new().format(retry_after)))
             }

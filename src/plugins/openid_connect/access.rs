@@ -181,11 +181,17 @@ impl OpenIdConnect {
         let is_refreshed = self.needs_refresh(x, &session.identity);
         let end = session.identity.tokens.expires_at;
         if is_refreshed {
-            session.identity = match self.refresh_session(x, &session.identity).await {
-                Err(failure @ OidcFailure::Unauthorized(_)) => sessions
-                    .refreshed_elsewhere(x, &session)
-                    .await
-                    .ok_or(failure)?,
+            let timeout = self.config.provider.timeout();
+            sessions.count_refreshes(&session, 1, timeout).await;
+            let refreshed = self.refresh_session(x, &session.identity).await;
+            if refreshed.is_err() {
+                sessions.count_refreshes(&session, -1, timeout).await;
+            }
+            session.identity = match refreshed {
+                Err(failure @ OidcFailure::Unauthorized(_)) => {
+                    let other = sessions.refreshed_elsewhere(x, &session, timeout);
+                    other.await.ok_or(failure)?
+                }
                 refreshed => refreshed?,
             };
         } else if end.is_some_and(|end| unix_time(x) >= end) {

@@ -1,7 +1,7 @@
 //! Sessions, with which users stay logged in. They contain the user's tokens.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use schema::Violations;
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,11 @@ use crate::model::hex;
 use crate::plugin::{Exchange, Services};
 use crate::services::redis::RedisClient;
 
-/// How long to wait for another node to store the tokens of a refresh: a second.
-const REFRESH_CHECKS: u32 = 20;
+/// How often to check whether another node has stored the tokens of a refresh.
 const REFRESH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Adds to a counter, and sets its lifetime in milliseconds.
+const ADD: &str = "local sum = redis.call('INCRBY', KEYS[1], ARGV[1]) \
+    redis.call('PEXPIRE', KEYS[1], ARGV[2]) return sum";
 
 /// How long Redis keeps sessions without timeouts.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -188,21 +190,48 @@ impl OidcSessions {
         self.redis.is_some()
     }
 
-    /// The new tokens of a stored session, if another node has just used its refresh token.
+    /// Adds to the number of attempts to refresh a stored session's tokens that haven't failed, on
+    /// all nodes. Returns the sum.
+    pub async fn count_refreshes(
+        &self,
+        old: &OpenSession,
+        change: i64,
+        timeout: Duration,
+    ) -> Option<i64> {
+        let store = self.redis.as_ref()?;
+        let key = store.key(&format!("{} {}", old.id, old.identity.tokens.access_token));
+        let arguments = [change.to_string(), timeout.as_millis().to_string()];
+        let arguments = arguments.each_ref().map(String::as_bytes);
+        match store
+            .client
+            .script(ADD, &[key.as_bytes()], &arguments)
+            .await
+        {
+            Ok(redis::Value::Int(sum)) => Some(sum),
+            _ => None,
+        }
+    }
+
+    /// The new tokens of a stored session, if another node has used its refresh token. Waits for
+    /// them while that node does.
     pub async fn refreshed_elsewhere(
         &self,
         x: &Exchange,
         old: &OpenSession,
+        timeout: Duration,
     ) -> Option<OidcIdentity> {
-        self.redis.as_ref()?;
-        for _ in 0..REFRESH_CHECKS {
+        let started = Instant::now();
+        loop {
+            let attempts = self.count_refreshes(old, 0, timeout).await?;
             let stored = self.open(x).await.ok()??.identity;
             if stored.tokens.access_token != old.identity.tokens.access_token {
                 return Some(stored);
             }
+            if attempts <= 0 || started.elapsed() >= timeout {
+                return None;
+            }
             tokio::time::sleep(REFRESH_CHECK_INTERVAL).await;
         }
-        None
     }
 
     /// Starts a session. Returns its ID and the `Set-Cookie` headers.
