@@ -141,10 +141,10 @@ test("a form follows the changes of others, and a route lists those of its plugi
     config: { minute: 88 },
   });
   const page = await open(browser, node, `/plugins/${id}`);
-  const minute = page.locator("[id='config.minute']");
+  const minute = page.getByRole("spinbutton", { name: "minute" });
   await minute.waitFor();
   await node.send("PATCH", `/plugins/${id}`, { config: { minute: 111 } });
-  await page.waitForFunction(() => document.getElementById("config.minute").value === "111");
+  await page.waitForFunction((input) => input.value === "111", await minute.elementHandle());
   await minute.fill("5");
   await node.send("PATCH", `/plugins/${id}`, { config: { hour: 999 } });
   await page.getByText("has changed since you began").waitFor();
