@@ -166,7 +166,7 @@ impl KnownEntities<'_> {
     fn recognize(&mut self, items: &mut [DocumentEntity], at: usize) {
         let parents = self.parents(items, at);
         let item = &mut items[at];
-        // null, such as from an empty variable, leaves a value to the gateway too
+        // the gateway also generates a value that is null, for example from an empty variable
         let record = item.entity.record;
         let is_generated = |name: &str| record.get(name).is_some_and(|field| field.auto);
         item.input

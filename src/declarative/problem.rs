@@ -7,6 +7,7 @@ use schema::Value;
 use super::source_lines::SourceLine;
 use super::tree::{DocumentEntity, EntityPosition, similar_list};
 use crate::catalog::row::NAMES;
+
 /// Kong's entities that Troop doesn't have.
 const UNSUPPORTED: &[&str] = &[
     "clustering_data_planes",

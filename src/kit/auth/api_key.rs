@@ -129,7 +129,7 @@ impl ApiKeyAuth {
             return Ok(());
         }
         if auth::already_authenticated(x, anonymous, &self.credential_locations) {
-            // like keys elsewhere, one in the body is not verified then
+            // a key in the body is not verified either
             if self.config.key_in_body
                 && let Some(body) = Box::pin(FormBody::read_if_possible(x)).await?
             {

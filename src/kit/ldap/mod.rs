@@ -90,7 +90,6 @@ impl LdapLogin {
                 x.request.headers.remove(name);
             }
             missing = false;
-            // such a client can't make the server check more passwords
             auth::reject_if_blocked(x, services)?;
             let key = result_key(&[&self.salt, &user, &password]);
             let result = self.results.get(key, || async {

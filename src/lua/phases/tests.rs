@@ -227,7 +227,8 @@ fn patterns_cannot_hang() {
         // which of the limits is reached first depends on the machine
         let error = error(source);
         assert!(
-            error.contains("pattern too complex") || error.contains("ran for more"),
+            error.contains("access[1]:1: pattern too complex")
+                || error.contains("access[1]:1: ran for more than 500 ms"),
             "{source}: {error}"
         );
         assert!(started.elapsed() < Duration::from_secs(2), "{source}");

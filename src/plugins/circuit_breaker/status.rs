@@ -1,4 +1,5 @@
-//! All circuits of a node: for changed plugins, which keep theirs, the Admin API and metrics.
+//! A node's circuits. They survive changes to their plugin, and the Admin API and metrics read
+//! them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;

@@ -185,7 +185,6 @@ impl Plugin for OAuth2Introspection {
                 "The access token is missing",
             ))),
             Some(token) => {
-                // such a client can't make the server check more tokens
                 auth::reject_if_blocked(x, &self.services)?;
                 self.claims(x, token).await.map_err(AuthFailure::Rejected)
             }

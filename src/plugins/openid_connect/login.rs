@@ -296,7 +296,6 @@ impl OpenIdConnect {
                 "the login has failed: {error}"
             )));
         };
-        // such a client can't make the provider check more codes
         auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let client = self.clients.get(login.client).ok_or_else(no_client)?;
         let mut grant = vec![

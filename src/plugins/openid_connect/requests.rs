@@ -419,7 +419,6 @@ impl OpenIdConnect {
         remembers: bool,
         request: impl Future<Output = Result<Object, ProviderError>>,
     ) -> Result<Arc<Object>, OidcFailure> {
-        // such a client can't make the provider check more tokens
         auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let options = &self.config.provider;
         let result = self.responses.claims.get(key, || async {

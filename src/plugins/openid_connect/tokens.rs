@@ -176,7 +176,7 @@ impl OpenIdConnect {
             Ok(()) => Ok(data),
             Err(SignatureError::Invalid) => Err(invalid_signature()),
             Err(SignatureError::UnknownKey) => {
-                // such a client can't make the gateway fetch the keys again
+                // a blocked client must not trigger another fetch of the keys
                 auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
                 Box::pin(self.verify_with_new_keys(token)).await
             }

@@ -48,8 +48,8 @@
 //!
 //! With `redis`, a `sync_rate` of 0 asks Redis for each request. With a higher one, nodes count
 //! locally and sync after that many seconds. With -1, all counters are local, whatever the strategy
-//! is. If Redis doesn't respond, the node counts by itself. So it does if the cluster's owner of a
-//! counter doesn't respond, and then allows its proportion of the limit.
+//! is. If Redis doesn't respond, the node counts by itself. If the node that owns a counter in the
+//! cluster doesn't respond, the node also counts by itself, and allows its proportion of the limit.
 //!
 //! With a `sync_rate` above 0, a client's first request in a window waits for Redis, and so does
 //! the first one after a pause, for at most 100 ms. Without Redis, the node continues from the last

@@ -210,7 +210,6 @@ impl CertificateAuth {
             return Ok(());
         }
         if !chain.is_empty() {
-            // such a client can't make OCSP servers check more certificates
             auth::reject_if_blocked(x, &self.services)?;
         }
         let (outcome, certificate) = match self.verify(x, chain).await {

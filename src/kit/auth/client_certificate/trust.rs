@@ -17,8 +17,9 @@ pub struct TrustStore {
     /// Distinguishes this value from all others.
     pub id: Uuid,
     certificates: Vec<Arc<CaCertificate>>,
-    /// Where chains can end, and the same as CA certificates with their IDs.
+    /// Where chains can end.
     anchors: Vec<TrustAnchor<'static>>,
+    /// The CA certificates of those anchors, with their IDs.
     roots: Vec<(Uuid, CertificateDer<'static>)>,
     /// CA certificates that can only connect others, with their IDs.
     intermediates: Vec<(Uuid, CertificateDer<'static>)>,
