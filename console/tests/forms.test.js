@@ -60,6 +60,62 @@ test("a new service is checked while people type", async () => {
   await close(page);
 });
 
+test("the errors of a new service appear at their fields, in plain words", async () => {
+  await node.add("/services", { name: "used", url: "http://used.test" });
+  await node.add("/consumers", { username: "known" });
+  await node.add("/consumers/known/basic-auth", { username: "login", password: "secret" });
+  const page = await open(browser, node, "/new");
+  const input = (name) => page.getByRole("textbox", { name, exact: true });
+  await input("Service URL").fill("http://fresh.test");
+  await page.getByRole("radio", { name: "Basic auth" }).check();
+  for (const [name, value, message] of [
+    ["Name", "used", "A service has this name"],
+    ["Name", "a b", "The name can only contain"],
+    ["Service URL", "ftp://fresh.test", "must start with http://"],
+    ["Service URL", "http://", "needs a valid host"],
+    ["Service URL", "http://fresh.test:99999", "The port must be"],
+    ["Host", "a*b*", "The host must be a name"],
+    ["Path", "/a//b", "can't contain //"],
+    ["Path", "~/a(", "regular expression: missing closing parenthesis"],
+    ["First consumer", "known", "A consumer has this name"],
+    ["First consumer", "login", "A credential has this name"],
+  ]) {
+    const before = await input(name).inputValue();
+    await input(name).fill(value);
+    await page.getByRole("button", { name: "Create service" }).click();
+    await input(name).and(page.locator("[aria-invalid=true]:focus")).waitFor();
+    const id = await input(name).getAttribute("aria-describedby");
+    await page.locator(`#${id}`, { hasText: message }).waitFor();
+    assert.equal(await page.locator("[aria-invalid=true]").count(), 1, value);
+    assert.doesNotMatch(await page.locator("main").innerText(), /violation/);
+    await input(name).fill(before);
+  }
+  await close(page);
+});
+
+test("the search finds a route by its path or host, and doesn't send query strings", async () => {
+  const route = { name: "buy", paths: ["/checkout"], hosts: ["shop.example.com"] };
+  await node.add("/routes", route);
+  const page = await open(browser, node, "/services");
+  await page.getByRole("link", { name: "buy" }).first().waitFor();
+  const asked = [];
+  page.on("request", (request) => asked.push(request.url()));
+  await page.keyboard.press("Control+k");
+  const input = page.getByRole("combobox", { name: "Search everything" });
+  for (const text of ["shop.example.com", "/checkout"]) {
+    await input.fill("/checkout?apikey=s3cret");
+    await page.getByRole("option", { name: "Explain this request", selected: true }).waitFor();
+    await setTimeout(100);
+    await input.fill(text);
+    await page.getByRole("option", { name: `buy ${text}`, selected: true }).waitFor();
+  }
+  await page.getByRole("option", { name: "Explain this request" }).waitFor();
+  await page.keyboard.press("Enter");
+  await page.getByRole("heading", { name: "buy" }).waitFor();
+  assert.doesNotMatch(asked.join(), /s3cret/);
+  await close(page);
+});
+
 test("both keys work after a rotation, and the old one expires", async () => {
   await node.add("/consumers", { username: "acme" });
   await node.add("/consumers/acme/key-auth", { key: "the-first-key-of-acme", tags: ["mobile"] });

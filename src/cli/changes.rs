@@ -280,7 +280,9 @@ fn described(row: &Value) -> String {
         ["entity", "action"].map(|field| row[field].as_str().unwrap_or_default());
     let id = row["id"].as_str().unwrap_or_default();
     let name = row["name"].as_str().unwrap_or(id);
-    format!("{} {name} {action}", noun(entity, 1))
+    let place = row["place"].as_str().map(|place| format!(" {place}"));
+    let place = place.unwrap_or_default();
+    format!("{} {name}{place} {action}", noun(entity, 1))
 }
 
 /// What this many rows of an entity are called.
@@ -379,13 +381,14 @@ mod tests {
     fn a_difference_contains_only_what_has_changed() {
         let row = json!({
             "entity": "plugins", "id": "1", "name": "rate-limiting", "action": "updated",
+            "place": "on route shop",
             "before": {"id": "1", "updated_at": 1, "config": {"minute": 5, "hour": null}},
             "after": {"id": "1", "updated_at": 2, "config": {"minute": 9, "hour": null}},
         });
         assert_eq!(
             difference(&row),
             [
-                "\n~ plugin rate-limiting updated  1",
+                "\n~ plugin rate-limiting on route shop updated  1",
                 "    config.minute: 5 -> 9"
             ]
         );

@@ -95,6 +95,7 @@ pub fn lint(
     linter.unusable_plugins();
     if coverage.has_all_routes {
         linter.plugins_that_never_run();
+        linter.acls_without_authentication();
     }
     if coverage.has_all_entities {
         linter.missing_entities();

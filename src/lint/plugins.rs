@@ -1,6 +1,6 @@
 //! Plugins that can't run, and those that never do.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use schema::Reach;
@@ -10,7 +10,9 @@ use super::{FindingLevel, Linter};
 use crate::catalog::vault::is_reference;
 use crate::entities;
 use crate::model::PluginRow;
+use crate::plugin::{Descriptor, Purpose};
 use crate::plugins;
+use crate::snapshot::effective::ClientScope;
 
 impl Linter<'_> {
     pub(super) fn unusable_plugins(&mut self) {
@@ -64,6 +66,33 @@ impl Linter<'_> {
         let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);
         Uuid::try_parse(name).is_ok_and(|id| catalog.get(entity, &id).is_some())
             || key.is_some_and(|key| catalog.find(entity, key, name).is_some())
+    }
+
+    /// `acl` on routes where no plugin identifies the client.
+    pub(super) fn acls_without_authentication(&mut self) {
+        let snapshot = self.snapshot;
+        let mut known = HashMap::new();
+        for entry in snapshot.served_routes() {
+            let rejects_all = *known.entry(Arc::as_ptr(&entry.plan)).or_insert_with(|| {
+                let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
+                let mut running = plugins.descriptors().map(|(_, plugin)| plugin);
+                plugins.descriptors().any(|(row, _)| row.name == "acl")
+                    && !running.any(may_authenticate)
+            });
+            if let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
+                && rejects_all
+            {
+                self.add(
+                    (FindingLevel::Warning, "acl-without-authentication"),
+                    row,
+                    [
+                        "has acl, but no authentication plugin",
+                        "acl rejects all requests with 401, because they have no consumer",
+                        "add an authentication plugin such as key-auth",
+                    ],
+                );
+            }
+        }
     }
 
     /// Lua code for the phases before routing, in plugins that depend on the route.
@@ -129,4 +158,10 @@ impl Linter<'_> {
             );
         }
     }
+}
+
+/// Users' own code may do anything.
+fn may_authenticate(plugin: &Descriptor) -> bool {
+    let has_own_code = plugin.version.is_some() || plugin.name == "pre-function";
+    has_own_code || matches!(plugin.purpose, Purpose::Authentication(_))
 }

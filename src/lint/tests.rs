@@ -69,6 +69,17 @@ fn routes_that_only_share_some_values_with_others_are_reached() {
 }
 
 #[test]
+fn acls_need_authentication() {
+    let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
+    let service = json!({"name": "s", "host": "s.test", "plugins": [acl], "routes": [
+        {"name": "closed", "paths": ["/a"]},
+        {"name": "key", "paths": ["/b"], "plugins": [{"name": "key-auth"}]},
+    ]});
+    let found = findings(limited(json!({"services": [service]})));
+    assert_eq!(found, ["acl-without-authentication route 'closed'"]);
+}
+
+#[test]
 fn open_routes_are_found() {
     let service = json!({"name": "s", "host": "s.test", "routes": [
         {"name": "open", "paths": ["/a"]},

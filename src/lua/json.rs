@@ -11,6 +11,8 @@ const MAX_DEPTH: usize = 100;
 const MAX_SIZE: usize = 16 << 20;
 /// Arrays with up to this many elements may have any number of gaps.
 const MAX_SPARSE: usize = 10;
+/// Number of new tables between two checks of the time.
+const TABLES_PER_CHECK: usize = 256;
 
 /// Key in the registry of Lua for the metatable that marks tables as arrays.
 pub const ARRAY: &str = "troop.array";
@@ -46,32 +48,62 @@ pub fn is_beyond_limits(error: &serde_json::Error) -> bool {
 }
 
 pub fn to_lua(lua: &Lua, json: &Json, nulls: Nulls) -> mlua::Result<Value> {
-    Ok(match json {
-        Json::Null if nulls == Nulls::Kept => Value::NULL,
-        Json::Null => Value::Nil,
-        Json::Bool(b) => Value::Boolean(*b),
-        Json::Number(n) => Value::Number(n.as_f64().unwrap_or_default()),
-        Json::String(text) => Value::String(lua.create_string(text)?),
-        Json::Array(list) => {
-            let table = lua.create_table_with_capacity(list.len(), 0)?;
-            limits::check(lua)?;
-            for (at, element) in list.iter().enumerate() {
-                table.raw_set(at + 1, to_lua(lua, element, nulls)?)?;
+    let mut builder = ValueBuilder {
+        lua,
+        nulls,
+        array: None,
+        tables: 0,
+    };
+    builder.value(json)
+}
+
+/// Creates the Lua values for one JSON document.
+struct ValueBuilder<'a> {
+    lua: &'a Lua,
+    nulls: Nulls,
+    /// The metatable for arrays, once it was needed.
+    array: Option<Table>,
+    tables: usize,
+}
+
+impl ValueBuilder<'_> {
+    fn value(&mut self, json: &Json) -> mlua::Result<Value> {
+        Ok(match json {
+            Json::Null if self.nulls == Nulls::Kept => Value::NULL,
+            Json::Null => Value::Nil,
+            Json::Bool(b) => Value::Boolean(*b),
+            Json::Number(n) => Value::Number(n.as_f64().unwrap_or_default()),
+            Json::String(text) => Value::String(self.lua.create_string(text)?),
+            Json::Array(list) => {
+                let table = self.table(list.len(), 0)?;
+                for (at, element) in list.iter().enumerate() {
+                    table.raw_set(at + 1, self.value(element)?)?;
+                }
+                if list.is_empty() {
+                    if self.array.is_none() {
+                        self.array = Some(self.lua.named_registry_value(ARRAY)?);
+                    }
+                    table.set_metatable(self.array.clone())?;
+                }
+                Value::Table(table)
             }
-            if list.is_empty() {
-                table.set_metatable(Some(lua.named_registry_value(ARRAY)?))?;
+            Json::Object(fields) => {
+                let table = self.table(0, fields.len())?;
+                for (name, value) in fields {
+                    table.raw_set(name.as_str(), self.value(value)?)?;
+                }
+                Value::Table(table)
             }
-            Value::Table(table)
+        })
+    }
+
+    fn table(&mut self, elements: usize, fields: usize) -> mlua::Result<Table> {
+        self.tables += 1;
+        if self.tables.is_multiple_of(TABLES_PER_CHECK) {
+            limits::check(self.lua)?;
         }
-        Json::Object(fields) => {
-            let table = lua.create_table_with_capacity(0, fields.len())?;
-            limits::check(lua)?;
-            for (name, value) in fields {
-                table.raw_set(name.as_str(), to_lua(lua, value, nulls)?)?;
-            }
-            Value::Table(table)
-        }
-    })
+        self.lua.create_table_with_capacity(elements, fields)
+    }
 }
 
 /// Converts a value, or says why it has no JSON. Tables are arrays if all their keys are positive

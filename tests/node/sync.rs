@@ -74,6 +74,7 @@ fn a_sync_makes_the_configuration_that_of_the_file() {
         "+ service 'shop'",
         "- service 'old'",
         "retries: 1",
+        "service: \"shop\"",
         "1 to delete",
     ] {
         assert!(text.contains(part), "{part}: {text}");

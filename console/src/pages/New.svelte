@@ -1,9 +1,9 @@
 <script lang="ts">
-  import { onMount, untrack } from "svelte";
+  import { onMount, tick, untrack } from "svelte";
   import { ApiError, connection, get, post, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { curl, yaml } from "../document";
-  import { duration, grouped } from "../format";
+  import { capitalized, duration, grouped } from "../format";
   import { newSecret } from "../keys";
   import { pageOf } from "../kinds";
   import { ownName as nodeName } from "../live.svelte";
@@ -13,6 +13,7 @@
   import Top from "../parts/Top.svelte";
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
+  import { located, messagesOf } from "../schema";
   import { adminUrl, node, proxyUrl, saySaved } from "../state.svelte";
 
   /** What clients need to send, with the plugin that checks it. */
@@ -26,27 +27,28 @@
   /** How long people don't type before something is checked, in milliseconds. */
   const PAUSE = 400;
 
-  /** Why the entities can't be created, and the number of the question that it is about. */
+  type Input = "url" | "name" | "host" | "path" | "consumer" | "group" | "limit";
+  /** Why the entities can't be created: an error for each input, or a general message. */
   interface Failure {
-    message: string;
+    errors?: Partial<Record<Input, string>>;
+    message?: string;
     hint?: string;
-    question?: number;
   }
-  const QUESTIONS: Record<string, number> = { Service: 1, Route: 2 };
-  const TAKEN: Record<string, Failure> = {
-    Service: { question: 1, message: "A service has this name", hint: "Choose another one." },
-    Route: { question: 1, message: "A route has this name", hint: "Choose another one." },
-    Consumer: {
-      question: 3,
-      message: "A consumer has this name",
-      hint: "Choose another one. You can give existing consumers access afterwards.",
-    },
+  /** The input that each field comes from, by kind of entity or name of plugin. */
+  const INPUTS: Record<string, Record<string, Input>> = {
+    Service: { name: "name", url: "url", protocol: "url", host: "url", port: "url", path: "url" },
+    Route: { name: "name", hosts: "host", paths: "path" },
+    Consumer: { username: "consumer" },
+    Credential: { username: "consumer" },
+    Group: { group: "group" },
+    acl: { config: "group" },
+    "rate-limiting": { config: "limit" },
   };
-  const WRONG_SCHEME = { question: 1, message: "The URL must start with http:// or https://" };
-  const URL_AS_HOST = {
-    question: 2,
-    message: "The host must be a name such as api.example.com",
-    hint: "Leave out http:// and the path.",
+  const URL_ERRORS: Record<string, string> = {
+    protocol: "The URL must start with http:// or https://",
+    host: "The URL needs a valid host, such as invoices.internal",
+    port: "The port must be a number up to 65535",
+    path: "The URL's path has characters that must be encoded, such as %20 for a space",
   };
 
   let url = $state("");
@@ -206,7 +208,7 @@
         // users who may not create services learn it when they create one
         const wrong = (error as ApiError).body?.fields;
         if (!isCurrent() || !wrong) return;
-        urlProblem = wrong.protocol ? WRONG_SCHEME.message : Object.values(wrong).flat().join(". ");
+        urlProblem = reason("url", ...Object.entries(wrong)[0]);
       }
     });
   });
@@ -266,6 +268,8 @@
       await saySaved(`Created ${name}`, result.results[0].body.id, response);
     } catch (error) {
       problem = explained(error);
+      await tick();
+      form.querySelector<HTMLElement>("[aria-invalid=true], .note.bad")?.focus();
     } finally {
       isSaving = false;
     }
@@ -279,15 +283,53 @@
 
   function explained(error: unknown): Failure {
     const failed = requests[(error as ApiError).body?.rejected];
-    const { message, body } = rejection(error);
-    if (!failed) return { message, hint: body?.hint };
-    if (body?.name === "unique constraint violation" && failed.kind in TAKEN) {
-      return TAKEN[failed.kind];
+    const { message, status, body } = rejection(error);
+    const inputs =
+      (failed && INPUTS[failed.kind === "Plugin" ? failed.body.name : failed.kind]) ?? {};
+    const errors: Failure["errors"] = {};
+    const others: string[] = [];
+    for (const [field, wrong] of Object.entries(body?.fields ?? {})) {
+      const input = inputs[field];
+      if (!input) others.push(...(status === 409 ? [message] : located({ [field]: wrong })));
+      else if (status === 409) {
+        errors[input] = `A ${failed.kind.toLowerCase()} has this name. Choose another one.`;
+      } else errors[input] ??= reason(input, field, wrong);
     }
-    if (failed.kind === "Service" && body?.fields?.protocol) return WRONG_SCHEME;
-    if (failed.kind === "Route" && body?.fields?.hosts && host.includes("/")) return URL_AS_HOST;
-    const question = QUESTIONS[failed.kind] ?? (failed.body.name === "rate-limiting" ? 4 : 3);
-    return { message: `${failed.kind}: ${message}`, hint: body?.hint, question };
+    // an invalid URL suggests no name
+    if (errors.url && !name) delete errors.name;
+    const general = others.join(". ") || (Object.keys(errors).length ? "" : message);
+    return { errors, message: general, hint: body?.hint };
+  }
+
+  /** What is wrong with an input, given the gateway's error for one of its fields. */
+  function reason(input: Input, field: string, wrong: unknown): string {
+    const text = messagesOf(wrong).join(". ");
+    if (input === "url") return URL_ERRORS[field] ?? "Enter a URL such as http://invoices.internal";
+    if (input === "name" && !name) return "Enter a name";
+    if (input === "name" && text.includes("accepted ascii")) {
+      return "The name can only contain letters, digits and . - _ ~";
+    }
+    if (input === "host") {
+      const advice = host.includes("/") ? ". Leave out http:// and the path." : "";
+      return `The host must be a name such as api.example.com or *.example.com${advice}`;
+    }
+    if (input === "path") {
+      if (text.startsWith("invalid regex")) {
+        const detail = text.match(/failed: (.+?) in "/)?.[1];
+        return `The path isn't a valid regular expression${detail ? `: ${detail}` : ""}`;
+      }
+      if (text.includes("empty segments")) return "The path can't contain //";
+      if (text.startsWith("should start")) return "A regular expression must start with ~/";
+    }
+    return capitalized(text);
+  }
+
+  const failure: Failure | null = $derived.by(() => problem ?? obstacle);
+  const errors = $derived({ ...failure?.errors, ...(urlProblem && { url: urlProblem }) });
+
+  /** Marks an input as invalid and links it to its error. */
+  function validity(input: Input) {
+    return errors[input] ? { "aria-invalid": true, "aria-describedby": `error-${input}` } : {};
   }
 
   function forDeck(): string {
@@ -320,18 +362,12 @@
   }
 </script>
 
-{#snippet trouble(question?: number)}
-  {const failure = $derived(problem ?? obstacle)}
-  {#if failure && failure.question === question && !(question === 1 && urlProblem)}
-    <div
-      class={["note", problem ? "bad" : "warn"]}
-      role="alert"
-      {@attach (note) => void (problem && note.scrollIntoView({ block: "nearest" }))}
-    >
-      <p class="m">{failure.message}</p>
-      {#if failure.hint}<p class="mid">{failure.hint}</p>{/if}
-    </div>
-  {/if}
+{#snippet errorsOf(inputs: Input[])}
+  {#each inputs.filter((input) => errors[input]) as input (input)}
+    <p class="err" id="error-{input}" role="alert">
+      <Status is="bad" label="Error" /><span>{errors[input]}</span>
+    </p>
+  {/each}
 {/snippet}
 
 <svelte:window onkeydown={keys} />
@@ -350,18 +386,20 @@
           autofocus
           required
           spellcheck="false"
+          {...validity("url")}
           bind:value={url}
         />
         <input
           class="input short"
           aria-label="Name"
           placeholder={name || "Name"}
+          {...validity("name")}
           bind:value={ownName}
         />
       </div>
+      {@render errorsOf(["url", "name"])}
       <p class="hint" role="status">
-        {#if urlProblem}<span class="bad">{urlProblem}</span>
-        {:else if reached?.reachable}
+        {#if reached?.reachable}
           <span class="ok"><Icon name="check" /> Reachable</span>
           {#if reached.milliseconds !== null}
             · connected in {duration(reached.milliseconds)} from {nodeName()}
@@ -371,7 +409,6 @@
           {reached.problem}
         {/if}
       </p>
-      {@render trouble(1)}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">2</span>Host and path</legend>
@@ -381,6 +418,7 @@
           aria-label="Host"
           placeholder="Any host"
           spellcheck="false"
+          {...validity("host")}
           bind:value={host}
         />
         <input
@@ -388,9 +426,11 @@
           aria-label="Path"
           placeholder="/invoices"
           spellcheck="false"
+          {...validity("path")}
           bind:value={path}
         />
       </div>
+      {@render errorsOf(["host", "path"])}
       <p class="hint">
         {#if taken}
           <span class="warn">
@@ -402,7 +442,7 @@
           <span class="warn">
             <Status is="warn" label="Note" /> This is one literal prefix; patterns start with ~
           </span> ·
-        {:else if isFree && obstacle?.question !== 2}
+        {:else if isFree && !errors.host && !errors.path}
           <span class="ok"><Icon name="check" /> Available</span> ·
         {/if}
         {#if ownPath === "/"}Without a path, the route matches all paths
@@ -420,7 +460,6 @@
           </button>
         {/if}
       </p>
-      {@render trouble(2)}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">3</span>Access</legend>
@@ -436,7 +475,12 @@
           {#if hasKey}
             <label class="row mid">
               First consumer
-              <input class="input short" placeholder={client || "Name"} bind:value={ownClient} />
+              <input
+                class="input short"
+                placeholder={client || "Name"}
+                {...validity("consumer")}
+                bind:value={ownClient}
+              />
             </label>
           {:else if needsKey}
             <p class="mid">Your role can't add consumers. Existing ones can call the service.</p>
@@ -445,12 +489,17 @@
           {#if connection.includesAllRows}
             <label class="row mid">
               Restrict to group
-              <input class="input short" placeholder="Everyone" bind:value={group} />
+              <input
+                class="input short"
+                placeholder="Everyone"
+                {...validity("group")}
+                bind:value={group}
+              />
             </label>
           {/if}
         </div>
       {/if}
-      {@render trouble(3)}
+      {@render errorsOf(["consumer", "group"])}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">4</span>Rate limit</legend>
@@ -461,6 +510,7 @@
           min="1"
           aria-label="Requests"
           placeholder="None"
+          {...validity("limit")}
           bind:value={limit}
         />
         <span class="mid">requests per</span>
@@ -469,7 +519,7 @@
         </select>
         <span class="mid">per {plugin ? "consumer" : "IP address"}</span>
       </div>
-      {@render trouble(4)}
+      {@render errorsOf(["limit"])}
     </fieldset>
   </div>
   <div class="region roomy sunk">
@@ -533,7 +583,12 @@
         <p class="row"><a class="btn" href={pageOf("routes", created)}>Open route</a></p>
       </div>
     {:else}
-      {@render trouble()}
+      {#if failure?.message || failure?.hint}
+        <div class={["note", problem ? "bad" : "warn"]} role="alert" tabindex="-1">
+          {#if failure.message}<p class="m">{failure.message}</p>{/if}
+          {#if failure.hint}<p class="mid">{failure.hint}</p>{/if}
+        </div>
+      {/if}
       <div class="row spaced">
         <button class="btn solid large" disabled={isSaving} {@attach needs("create", "services")}>
           Create service<kbd>Ctrl ↵</kbd>

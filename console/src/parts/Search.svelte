@@ -63,7 +63,10 @@
     PLACES.filter((place) => place.name.toLowerCase().includes(q.trim().toLowerCase())),
   );
   const isRequest = $derived(/^(https?:\/\/|\/|curl )/.test(q.trim()));
+  /** A plain path may be that of a route. Other requests can contain secrets, so they aren't sent. */
+  const isSearchable = $derived(isRequest ? /^\/[^\s?#]*$/.test(q.trim()) : !!q.trim());
   const hits: Hit[] = $derived([
+    ...found,
     ...(isRequest
       ? [
           {
@@ -75,7 +78,6 @@
           },
         ]
       : []),
-    ...found,
     ...actionsFor(found[0]),
     ...places,
   ]);
@@ -107,14 +109,14 @@
     [chosen, note] = [0, ""];
     const wanted = q.trim();
     if (isRequest) handedOver.request = wanted;
-    [isOutdated, entered] = [!!wanted && !isRequest, null];
+    [isOutdated, entered] = [isSearchable, null];
     if (!isOutdated) return void ([found, similar] = [[], ""]);
     timer = window.setTimeout(load, 40);
   }
 
   const load = oneAtATime(async () => {
     const wanted = q.trim();
-    if (!wanted || isRequest) return;
+    if (!isSearchable) return;
     const result = await get(`/search?q=${encodeURIComponent(wanted)}&size=12`).catch(
       (error: Error) => void (note = `The search has failed: ${error.message}`),
     );

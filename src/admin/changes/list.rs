@@ -5,6 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::places::Places;
 use super::search::ChangeSearch;
 use super::{groups, read, shown, summary, times};
 use crate::actors::authority::ChangeTool;
@@ -70,9 +71,10 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         let total: u32 = counts.flat_map(|(_, counts)| counts).sum();
         item["summary"] =
             summary::of(&rows, total as usize, &call.catalog, &call.context.schemas).into();
+        let places = Places::new(&rows, &call.catalog);
         let rows = rows
             .iter()
-            .map(|row| shown::row(row, &call.context.schemas, false));
+            .map(|row| places.shown(row, &call.context.schemas, false));
         item["first"] = rows.collect();
         if change.may_be_partial(since) {
             item["incomplete"] = super::one::PARTIAL.into();

@@ -9,6 +9,7 @@
 //! | [`list`] | the list of changes |
 //! | [`one`] | a change or group, with its rows |
 //! | [`past`] | the configuration at an earlier time |
+//! | [`places`] | where plugins, credentials and targets belong |
 //! | [`revert`] | reverts a change or group |
 //! | [`search`] | finds changes by words, or by what their entities belong to |
 //! | [`shown`] | changes and their rows as JSON |
@@ -19,6 +20,7 @@ pub mod groups;
 pub mod list;
 mod one;
 pub mod past;
+mod places;
 mod revert;
 mod search;
 pub mod shown;

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::groups::{JoinedGroup, MAX_CHANGES, part_of};
+use super::places::Places;
 use super::{read, shown};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -118,11 +119,12 @@ pub async fn get(call: AdminRequest) -> AdminResult {
         .iter()
         .filter(|row| call.may_read(row.entity.name))
         .collect();
+    let places = Places::new(visible.iter().copied(), &call.catalog);
     let rows = visible
         .iter()
         .skip(skipped)
         .take(size)
-        .map(|row| shown::row(row, &call.context.schemas, true));
+        .map(|row| places.shown(row, &call.context.schemas, true));
     let rows: Vec<Value> = rows.collect();
     let changes = found
         .changes

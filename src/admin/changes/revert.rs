@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::one::{FoundChange, PARTIAL};
-use super::{read, shown, times};
+use super::places::Places;
+use super::{read, times};
 use crate::actors::authority::ChangeGuard;
 use crate::admin::access::is_set_up;
 use crate::admin::request::AdminRequest;
@@ -55,10 +56,10 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     }
     let id = origin.id;
     let is_dry_run = call.query.is_on("dry_run");
-    let shown: Vec<Value> = rows
-        .iter()
-        .filter(|row| call.may_read(row.entity.name))
-        .map(|row| shown::row(row, &call.context.schemas, is_dry_run))
+    let visible = rows.iter().filter(|row| call.may_read(row.entity.name));
+    let places = Places::new(visible.clone(), &call.catalog);
+    let shown: Vec<Value> = visible
+        .map(|row| places.shown(row, &call.context.schemas, is_dry_run))
         .collect();
     let change = Change::Exact { rows, force };
     match call.write_as(change, origin).await {

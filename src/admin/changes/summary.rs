@@ -2,23 +2,15 @@
 
 use schema::{Field, FieldKind, Object, RecordSchema, Value, form, validate};
 
+use super::places::Places;
 use super::shown;
 use crate::catalog::history::ChangedRow;
-use crate::catalog::{Catalog, Row, Schemas};
-use crate::entities;
+use crate::catalog::{Catalog, Schemas};
 use crate::model::grouped;
 use crate::services::secret_fields::HIDDEN;
 
 /// Fields that change by themselves.
 const AUTOMATIC: [&str; 2] = ["created_at", "updated_at"];
-/// What other rows belong to.
-const OWNERS: [&str; 5] = [
-    "routes",
-    "services",
-    "consumers",
-    "consumer_groups",
-    "upstreams",
-];
 /// How many fields are named.
 const MAX_FIELDS: usize = 2;
 /// Maximum length of a value, in bytes.
@@ -40,9 +32,10 @@ pub fn of(
         .as_str()
         .or(sni.as_deref())
         .unwrap_or(&id[..8]);
-    let version = first.after.as_ref().or(first.before.as_ref());
-    let place = version.map(|row| place(row, rows, catalog));
-    let name = format!("{name}{}", place.unwrap_or_default());
+    let name = match Places::new(rows, catalog).of(first) {
+        Some(place) => format!("{name} {place}"),
+        None => name.to_owned(),
+    };
     let mut text = match (shown["before"].as_object(), shown["after"].as_object()) {
         (Some(before), Some(after)) => {
             let mut fields = Vec::new();
@@ -95,32 +88,6 @@ fn server_name(row: &ChangedRow, rows: &[ChangedRow], catalog: &Catalog) -> Opti
     let deleted = deleted.filter(|other| other.schema.name == "snis" && other.belongs_to(row.id));
     let snis = catalog.children("snis", "certificate", row.id);
     snis.chain(deleted).filter_map(|sni| sni.name()).min()
-}
-
-/// Where a plugin, credential or the like belongs: ` on service payments`. What was deleted
-/// together with it is in `rows`.
-fn place(row: &Row, rows: &[ChangedRow], catalog: &Catalog) -> String {
-    if OWNERS.contains(&row.schema.name) {
-        return String::new();
-    }
-    let owners = row.parents().into_iter().filter_map(|(entity, id)| {
-        let noun = entities::entity(entity)
-            .filter(|_| OWNERS.contains(&entity))?
-            .singular();
-        let deleted = rows.iter().find(|other| other.id == id);
-        let deleted = deleted.and_then(|other| other.before.as_ref());
-        let owner = catalog.get(entity, &id).or(deleted);
-        let name = owner.and_then(|owner| owner.name());
-        let name = name.unwrap_or_else(|| id.to_string()[..8].to_owned());
-        Some(format!("{noun} {name}"))
-    });
-    let owners = owners.collect::<Vec<_>>().join(" and ");
-    match (row.schema.name == "plugins", owners.is_empty()) {
-        (true, true) => " on all routes".to_owned(),
-        (true, false) => format!(" on {owners}"),
-        (false, true) => String::new(),
-        (false, false) => format!(" of {owners}"),
-    }
 }
 
 /// Adds a description of each field that differs. `config` is the schema of a plugin's own fields.

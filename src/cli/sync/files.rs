@@ -57,8 +57,15 @@ impl StateDocument {
         for file in &files {
             let text = text(file)?;
             let named = file.display();
-            let text = with_variables(&text, &|name| std::env::var(name).ok())
-                .map_err(|error| anyhow!("{named}: {error}"))?;
+            let variable = |name: &str| {
+                let value = std::env::var(name).ok()?;
+                if value.is_empty() {
+                    print_error(&format!("{named}: the variable {name} is empty"));
+                }
+                Some(value)
+            };
+            let text =
+                with_variables(&text, &variable).map_err(|error| anyhow!("{named}: {error}"))?;
             let (value, warnings) =
                 read_value(&text).map_err(|error| anyhow!("{named}:\n{}", error.listing()))?;
             for warning in warnings {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::sync::Arc;
 
 use schema::{Object, Value, validate};
 
 use super::ConfiguredNode;
-use crate::catalog::Row;
+use crate::catalog::{Catalog, Edit, Row};
 use crate::cli::print_line;
 use crate::declarative::diff::RowDifference;
 use crate::declarative::present::label;
@@ -20,11 +21,17 @@ const YELLOW: &str = "\x1b[33m";
 
 pub fn print(found: &[RowDifference], state: &ConfiguredNode) {
     let is_colored = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    // new entities refer to each other
+    let created = found.iter().filter_map(|difference| match difference {
+        RowDifference::Created(row) => Some(Edit::Put(Arc::clone(row))),
+        _ => None,
+    });
+    let names = state.catalog.edited(&created.collect::<Vec<_>>());
     let mut counts = BTreeMap::new();
     for difference in found {
-        let (color, title, lines) = described(difference, state);
+        let (color, title, lines) = described(difference, state, &names);
         *counts.entry(title).or_insert(0) += 1;
-        let name = label(difference.row(), &state.catalog);
+        let name = label(difference.row(), &names);
         for line in std::iter::once(format!("{} {name}", mark(title))).chain(lines) {
             print_line(&match is_colored {
                 true => format!("{color}{line}\x1b[0m"),
@@ -54,6 +61,7 @@ fn mark(title: &str) -> char {
 fn described(
     difference: &RowDifference,
     state: &ConfiguredNode,
+    names: &Catalog,
 ) -> (&'static str, &'static str, Vec<String>) {
     match difference {
         RowDifference::Created(row) => {
@@ -61,7 +69,10 @@ fn described(
             body.remove("id");
             hide(row, &mut body, state);
             let fields = body.iter();
-            let lines = fields.map(|(name, value)| format!("    {name}: {}", shown(value)));
+            let lines = fields.map(|(name, value)| {
+                let value = referenced(row, name, names).unwrap_or_else(|| shown(value));
+                format!("    {name}: {value}")
+            });
             (GREEN, "create", lines.collect())
         }
         RowDifference::Deleted(_) => (RED, "delete", Vec::new()),
@@ -74,15 +85,31 @@ fn described(
             hide(before, &mut old, state);
             hide(after, &mut new, state);
             let lines = fields.iter().map(|field| {
-                let [old, new] = [&old, &new].map(|row| shown(schema::check::at(row, &field.path)));
+                let path = &field.path;
+                let [old, new] = [(before, &old), (after, &new)].map(|(row, body)| {
+                    referenced(row, path, names)
+                        .unwrap_or_else(|| shown(schema::check::at(body, path)))
+                });
                 match old == new {
-                    true => format!("    {}: {old} (changed)", field.path),
-                    false => format!("    {}: {old} -> {new}", field.path),
+                    true => format!("    {path}: {old} (changed)"),
+                    false => format!("    {path}: {old} -> {new}"),
                 }
             });
             (YELLOW, "update", lines.collect())
         }
     }
+}
+
+/// The name of the entity that a field refers to.
+fn referenced(row: &Row, path: &str, names: &Catalog) -> Option<String> {
+    let name = path.strip_suffix(".id").unwrap_or(path);
+    let mut keys = row.schema.record.foreign_keys();
+    let (_, entity) = keys.find(|(field, _)| field.name == name)?;
+    let id = row.object().get(name)?["id"].as_str()?.parse().ok()?;
+    names
+        .get(entity, &id)?
+        .name()
+        .map(|name| Value::from(name).to_string())
 }
 
 fn hide(row: &Row, body: &mut Object, state: &ConfiguredNode) {

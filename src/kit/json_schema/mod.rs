@@ -68,6 +68,8 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
     if !schema.is_object() && (!schema.is_boolean() || draft == Draft::Draft4) {
         return Err("expected a JSON Schema, which is an object".to_owned());
     }
+    let mut renamed = schema.clone();
+    pattern::rename(&mut renamed);
     let patterns = PatternOptions::fancy_regex()
         .backtrack_limit(MAX_STEPS)
         .size_limit(MAX_PATTERN_SIZE);
@@ -76,7 +78,8 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
         .offline()
         .with_pattern_options(patterns)
         .with_keyword("pattern", pattern::compile)
-        .build(schema)
+        .with_keyword(pattern::ALIAS, pattern::compile)
+        .build(&renamed)
         .map_err(|error| shortened(located(&error, error.to_string())))?;
     Ok(JsonSchema {
         validator,
@@ -156,6 +159,21 @@ mod tests {
         let schema = parse(Draft::Draft4, local).unwrap();
         assert_eq!(validate(&schema, &json!(1)), Ok(()));
         assert!(validate(&schema, &json!("x")).is_err());
+    }
+
+    #[test]
+    fn patterns_of_pcre_work_in_all_drafts() {
+        for draft in [Draft::Draft4, Draft::Draft7, Draft::Draft202012] {
+            for (pattern, matching) in [("^{.*}$", "{a}"), (r"^[\w-.]+$", "a-b"), ("(?i)^a", "A")] {
+                let schema = compile(draft, &json!({"items": {"pattern": pattern}})).unwrap();
+                assert_eq!(validate(&schema, &json!([matching])), Ok(()), "{pattern}");
+                assert!(validate(&schema, &json!(["b c"])).is_err(), "{pattern}");
+            }
+            assert!(compile(draft, &json!({"pattern": "("})).is_err());
+            let data = json!({"pattern": "("});
+            let schema = compile(draft, &json!({"enum": [data]})).unwrap();
+            assert_eq!(validate(&schema, &data), Ok(()));
+        }
     }
 
     #[test]

@@ -12,6 +12,10 @@ use super::budget::{step, stop};
 use super::metered::MeteredJson;
 use crate::model::pcre;
 
+/// Another name for the keyword. Older drafts reject a `pattern` that isn't valid in ECMAScript,
+/// such as `(?i)abc`, but Kong accepts those of PCRE.
+pub const ALIAS: &str = "pattern (PCRE)";
+
 struct PatternKeyword {
     source: String,
     matcher: StringMatcher,
@@ -21,6 +25,26 @@ enum StringMatcher {
     /// Such as `^.{1,10000}$`, which would be too large as a regular expression.
     Repeated(RepeatedClass),
     Regex(Regex),
+}
+
+/// Replaces the keyword with [`ALIAS`].
+pub fn rename(schema: &mut Value) {
+    match schema {
+        Value::Array(items) => items.iter_mut().for_each(rename),
+        Value::Object(fields) => {
+            if fields.get("pattern").is_some_and(Value::is_string) {
+                let pattern = fields.remove("pattern").unwrap_or_default();
+                fields.insert(ALIAS.to_owned(), pattern);
+            }
+            for (name, field) in fields {
+                let is_data = name == "const" || name == "enum" && field.is_array();
+                if !is_data {
+                    rename(field);
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 pub fn compile<'a>(

@@ -20,7 +20,7 @@ pub struct ScalarTypes {
     number: bool,
     boolean: bool,
     /// Whether it can be a list or an object.
-    pub is_nested: bool,
+    pub allows_collections: bool,
 }
 
 impl ValueShape {
@@ -62,7 +62,7 @@ impl ScalarTypes {
         Self {
             number: has_type(parts, "number") || has_type(parts, "integer"),
             boolean: has_type(parts, "boolean"),
-            is_nested: has_type(parts, "array") || has_type(parts, "object"),
+            allows_collections: has_type(parts, "array") || has_type(parts, "object"),
         }
     }
 

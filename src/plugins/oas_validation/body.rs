@@ -197,9 +197,9 @@ impl FormField {
     fn may_be_nested(&self, key: &str) -> bool {
         match &self.shape {
             ValueShape::Single(_) => false,
-            ValueShape::List(types) => types.is_nested,
+            ValueShape::List(types) => types.allows_collections,
             ValueShape::Object(fields, _) => fields.iter().all(|(name, types)| {
-                types.is_nested && name == key || !query::may_be(key.as_bytes(), name)
+                types.allows_collections && name == key || !query::may_be(key.as_bytes(), name)
             }),
         }
     }

@@ -397,7 +397,13 @@ impl OpenIdConnect {
                 let reason = "the user info endpoint rejects the access token";
                 return Err(ProviderError::Rejected(reason.to_owned()));
             }
-            object(&response)
+            let claims = object(&response)?;
+            // some providers answer errors with 200
+            if claims.is_empty() || claims.contains_key("error") && !claims.contains_key("sub") {
+                let reason = "the user info endpoint doesn't know the access token";
+                return Err(ProviderError::Rejected(reason.to_owned()));
+            }
+            Ok(claims)
         })
         .await
     }

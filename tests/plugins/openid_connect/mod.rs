@@ -358,7 +358,9 @@ fn opaque_tokens_are_verified_by_the_provider_once() {
             assert_eq!(status(&node, "good"), 200, "{method}");
         }
         assert_eq!(provider.requests(path).len(), 1);
-        assert_eq!(status(&node, "bad"), 401, "{method}");
+        for token in ["bad", "empty", "error"] {
+            assert_eq!(status(&node, token), 401, "{method}: {token}");
+        }
     }
 }
 

@@ -141,6 +141,8 @@ impl ProviderState {
                 let token = token.strip_prefix("Bearer ").unwrap_or_default();
                 match self.active.contains(token) {
                     true => ok(json!({"sub": "u1", "email": "u1@id.test"})),
+                    false if token == "empty" => ok(json!({})),
+                    false if token == "error" => ok(json!({"error": "invalid_token"})),
                     false => status(401),
                 }
             }

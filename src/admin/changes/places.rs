@@ -1,0 +1,68 @@
+//! Where the plugins, credentials and targets of a change belong: `on service payments`.
+
+use std::collections::HashMap;
+
+use schema::Value;
+use uuid::Uuid;
+
+use super::shown;
+use crate::catalog::history::ChangedRow;
+use crate::catalog::{Catalog, Row, Schemas};
+use crate::entities;
+
+/// What other rows belong to.
+const OWNERS: [&str; 5] = [
+    "routes",
+    "services",
+    "consumers",
+    "consumer_groups",
+    "upstreams",
+];
+
+/// The owners of a change's rows.
+pub struct Places<'a> {
+    catalog: &'a Catalog,
+    /// For owners that no longer exist, or don't yet.
+    changed: HashMap<Uuid, &'a Row>,
+}
+
+impl<'a> Places<'a> {
+    pub fn new(rows: impl IntoIterator<Item = &'a ChangedRow>, catalog: &'a Catalog) -> Self {
+        let changed = rows.into_iter().filter_map(latest);
+        let changed = changed.map(|row| (row.id, row)).collect();
+        Self { catalog, changed }
+    }
+
+    /// Like [`shown::row`], with the row's place.
+    pub fn shown(&self, row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
+        let mut shown = shown::row(row, schemas, versions);
+        if let Some(place) = self.of(row) {
+            shown["place"] = place.into();
+        }
+        shown
+    }
+
+    pub fn of(&self, row: &ChangedRow) -> Option<String> {
+        let row = latest(row).filter(|row| !OWNERS.contains(&row.schema.name))?;
+        let owners = row.parents().into_iter().filter_map(|(entity, id)| {
+            let noun = entities::entity(entity)
+                .filter(|_| OWNERS.contains(&entity))?
+                .singular();
+            let owner = self.catalog.get(entity, &id).map(|owner| &**owner);
+            let name = owner.or(self.changed.get(&id).copied()).and_then(Row::name);
+            let name = name.unwrap_or_else(|| id.to_string()[..8].to_owned());
+            Some(format!("{noun} {name}"))
+        });
+        let owners = owners.collect::<Vec<_>>().join(" and ");
+        match (row.schema.name == "plugins", owners.is_empty()) {
+            (true, true) => Some("on all routes".to_owned()),
+            (true, false) => Some(format!("on {owners}")),
+            (false, true) => None,
+            (false, false) => Some(format!("of {owners}")),
+        }
+    }
+}
+
+fn latest(row: &ChangedRow) -> Option<&Row> {
+    row.after.as_deref().or(row.before.as_deref())
+}
