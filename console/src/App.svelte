@@ -4,7 +4,6 @@
   import { capitalized, elapsed, number, timeOfDay } from "./format";
   import { kindOf, kinds } from "./kinds";
   import {
-    clock,
     followEvents,
     health,
     isCurrent,
@@ -12,6 +11,7 @@
     otherConsole,
     outage,
     ownName,
+    pageAge,
     startClock,
   } from "./live.svelte";
   import Collection from "./pages/Collection.svelte";
@@ -53,6 +53,8 @@
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
   ]);
+  /** Pages that read the query only when they open. */
+  const PREFILLED = ["explain", "create", "edit"];
   const DOCK = ["", "services", "changes", "cluster"];
 
   const first = $derived(place.segments[0] ?? "");
@@ -65,7 +67,9 @@
   const isList = $derived(place.segments.length === 1);
   /** What is built anew when it changes. Tabs and the chosen change are parts of a page. */
   const page = $derived(
-    place.segments.slice(0, first === "changes" ? 1 : kindOf(first) ? 2 : undefined).join("/"),
+    PREFILLED.includes(first)
+      ? place.visits
+      : place.segments.slice(0, first === "changes" ? 1 : kindOf(first) ? 2 : undefined).join("/"),
   );
 
   onMount(start);
@@ -240,7 +244,7 @@
           <b>The gateway {outage()}.</b>
           {#if connection.closedFor}{capitalized(connection.closedFor)}.{/if} This page is from
           {timeOfDay(connection.respondedAt / 1000)}<span aria-hidden="true">
-            {` (${elapsed(clock.now - connection.respondedAt / 1000)} ago)`}
+            {` (${elapsed(pageAge())} ago)`}
           </span>. Your edits are kept.
           {const other = $derived(otherConsole())}
           {#if other}<a class="btn" href={other.address}>Switch to {other.name}</a>{/if}

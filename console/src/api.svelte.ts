@@ -20,9 +20,8 @@ const [TICK, QUIET_TICKS, PATIENT_TICKS] = [250, 5, 11];
 /** How a node says that its Admin API is closed, and what it responds to even then. */
 const OUTDATED = "the node may not have the current configuration: ";
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
-/** The largest page of a list, and how many rows are read at most. */
+/** The largest page of a list. */
 const PAGE_SIZE = 1_000;
-const MAX_ROWS = 20_000;
 /** Options of lists that the address of the next page may lack. */
 const EXTRAS = ["details=1", "health=1", "usage=1"];
 /** POST requests that change nothing. */
@@ -185,7 +184,7 @@ export async function all(path: string): Promise<Row[]> {
   const rows: Row[] = [];
   let next: string | null = `${path}${path.includes("?") ? "&" : "?"}size=${PAGE_SIZE}`;
   const extras = EXTRAS.filter((name) => path.includes(name));
-  while (next && rows.length < MAX_ROWS) {
+  while (next) {
     const page: Row = await get(next);
     rows.push(...page.data);
     const missing = extras.filter((name) => !page.next?.includes(name));

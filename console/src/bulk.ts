@@ -11,16 +11,15 @@ export interface BatchedRequest {
 
 /** The rows as they are now: others may have changed them since they were listed. */
 export async function refreshed(selected: Selected[]): Promise<Selected[]> {
-  const ids = new Set(selected.map(({ row }) => row.id));
   const paths = [...new Set(selected.map(({ path }) => path))];
   const lists = await Promise.all(
-    paths.map(async (path) => {
-      // certificates come without their private keys
-      const rows = await all(path.endsWith("certificates") ? `/${path}?details=1` : `/${path}`);
-      return rows.filter((row) => ids.has(row.id)).map((row) => ({ path, row }));
-    }),
+    // certificates come without their private keys
+    paths.map((path) => all(path.endsWith("certificates") ? `/${path}?details=1` : `/${path}`)),
   );
-  return lists.flat();
+  const now = new Map(lists.flat().map((row) => [row.id, row]));
+  return selected.flatMap(({ path, row: { id } }) =>
+    now.has(id) ? { path, row: now.get(id)! } : [],
+  );
 }
 
 export function retagged(selected: Selected[], tags: string[], removes: boolean): BatchedRequest[] {

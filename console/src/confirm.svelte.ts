@@ -1,7 +1,7 @@
 // Asks before a change has more effects than the page shows.
 
 import { all, allowed, get, request, type Row } from "./api.svelte";
-import { count, nameOf, rate } from "./format";
+import { count, nameOf, number, rate } from "./format";
 import { noun } from "./kinds";
 import { loadTraffic, RECENT } from "./traffic";
 
@@ -26,10 +26,15 @@ export function madePublic({ made_public: names = [] }: Row): string {
   return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
 }
 
+/** Whether the row of a dry run is deleted or disabled. */
+function stops({ before, after }: Row): boolean {
+  const isActive = (version: Row | null) => !!version && version.enabled !== false;
+  return isActive(before) && !isActive(after);
+}
+
 /** Says which requests stop, because their service, route or consumer is deleted or disabled. */
 async function stopped(rows: Row[]): Promise<string[]> {
-  const isActive = (version: Row | null) => !!version && version.enabled !== false;
-  const gone = rows.filter(({ before, after }) => isActive(before) && !isActive(after));
+  const gone = rows.filter(stops);
   const ids = new Set(gone.map(({ id }) => id));
   const texts = ["service", "route", "consumer"].map(async (one) => {
     // the requests of a service include those of its routes
@@ -39,7 +44,7 @@ async function stopped(rows: Row[]): Promise<string[]> {
       const kind = some.length > 1 ? `${count(some.length, one)}:` : one;
       return `${one === "consumer" ? "of" : "to"} ${kind} ${listed(some.map(nameOf))}`;
     };
-    const query = own.map(({ id }) => ["id", id]);
+    const query = [["size", String(own.length)], ...own.map(({ id }) => ["id", id])];
     const traffic = await loadTraffic(one, query, RECENT).catch(() => null);
     if (!traffic) return `This stops all requests ${named(own)}. It is unknown if there are any.`;
     const busy = traffic.data.filter(({ total }) => total.requests);
@@ -79,7 +84,12 @@ async function drained(rows: Row[]): Promise<string[]> {
 /** What the change of a dry run means for requests. */
 export async function effectsOf(tried: Row): Promise<string[]> {
   const texts = await Promise.all([stopped(tried.rows), drained(tried.rows)]);
-  return [madePublic(tried), ...texts.flat()].filter(Boolean);
+  const { rows, total } = tried;
+  const isPartial = total > rows.length && rows.some(stops);
+  const rest = isPartial
+    ? `Only the first ${number(rows.length)} entities were checked for requests.`
+    : "";
+  return [madePublic(tried), ...texts.flat(), rest].filter(Boolean);
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */

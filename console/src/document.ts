@@ -132,7 +132,7 @@ export function differences(before: string, after: string): { before: string; af
 }
 
 /** In single quotes, as shells need it. */
-function quoted(text: string): string {
+export function quoted(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
 
@@ -157,8 +157,13 @@ const CREDENTIALS: Record<string, string> = {
 
 const SCOPES = ["service", "route", "consumer", "consumer_group"];
 
+/** Whether decK can only identify an entity by its ID. */
+export function needsId(path: string, entity: Row): boolean {
+  return ["services", "routes", "certificates"].includes(path) && !entity.name;
+}
+
 /** An entity whose references are `{ name }` or `{ id }`, in the forms that decK expects. */
-function forDeck(path: string, entity: Row): Row {
+export function forDeck(path: string, entity: Row): Row {
   const own = { ...entity };
   const asText = { plugins: SCOPES, services: ["client_certificate"] }[path] ?? [];
   for (const field of asText) if (own[field]) own[field] = own[field].name ?? own[field].id;
@@ -168,20 +173,18 @@ function forDeck(path: string, entity: Row): Row {
   return own;
 }
 
-/** A file for `deck gateway apply`, with the entity where decK expects it. */
-export function deck(
-  path: string,
-  entity: Row,
-  parent?: { path: string; key: string; name: string },
-) {
+/** An entity that others are in. decK resets the fields that its `entry` lacks. */
+export interface Parent {
+  path: string;
+  entry: Row;
+}
+
+/** A file for `deck gateway apply`, with the entities where decK expects them. */
+export function deck(path: string, entities: Row[], parent?: Parent): string {
   const list = CREDENTIALS[path] ?? path.replaceAll("-", "_");
-  const own = forDeck(path, entity);
-  if (!parent) return yaml({ _format_version: "3.0", [list]: [own] });
-  delete own[parent.path.replace(/s$/, "")];
-  return yaml({
-    _format_version: "3.0",
-    [parent.path]: [{ [parent.key]: parent.name, [list]: [own] }],
-  });
+  const own = { [list]: entities.map((entity) => forDeck(path, entity)) };
+  const content = parent ? { [parent.path]: [{ ...parent.entry, ...own }] } : own;
+  return yaml({ _format_version: "3.0", ...content });
 }
 
 export async function copy(text: string): Promise<void> {

@@ -52,6 +52,11 @@ export function startClock(): () => void {
   return () => clearInterval(timer);
 }
 
+/** Seconds since the gateway last responded. That time is one of the browser's clock. */
+export function pageAge(): number {
+  return clock.now - offset - connection.respondedAt / 1000;
+}
+
 /** Whether it is known what is wrong now. */
 export function isCurrent(): boolean {
   return !connection.lostAt && clock.now - health.at < MAX_AGE;
@@ -212,14 +217,16 @@ export function followEvents(): () => void {
     }
   }
 
-  async function connect() {
+  async function connect(isRetry = false) {
     const own = new AbortController();
     connected = own;
     const pause = await follow(own.signal).catch(() => SOON);
     if (own.signal.aborted) return;
     // says at once that the gateway doesn't respond any more
     if (pause === SOON) void loadHealth().catch(() => {});
-    retry = window.setTimeout(connect, pause);
+    // without events, lists would never show the changes of others
+    else if (isRetry) connection.changes++;
+    retry = window.setTimeout(() => connect(true), pause);
   }
 
   function stop() {

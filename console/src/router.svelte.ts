@@ -5,7 +5,12 @@ import { base } from "./api.svelte";
 /** The time range of pages without one in their address. See range.ts. */
 export const DEFAULT_RANGE = "1h";
 
-export const place = $state({ segments: [] as string[], query: {} as Record<string, string> });
+export const place = $state({
+  segments: [] as string[],
+  query: {} as Record<string, string>,
+  /** Counts navigations, but not what a page writes to its own address. */
+  visits: 0,
+});
 
 /** Whether the page has edits that would be lost. */
 let hasEdits: (() => boolean) | null = null;
@@ -76,6 +81,7 @@ export function go(address: string, stays = false): void {
   if (!mayLeave()) return;
   history.replaceState({ top: scrollY }, "");
   history.pushState(null, "", withRange(address));
+  place.visits++;
   read();
   if (!stays) scrollTo(0, 0);
 }
@@ -83,6 +89,7 @@ export function go(address: string, stays = false): void {
 /** The browser has gone back or forward. */
 function revisit(event: PopStateEvent): void {
   if (!mayLeave()) return history.pushState(null, "", shown);
+  place.visits++;
   read();
   scrollBack(event.state?.top ?? 0);
 }

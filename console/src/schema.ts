@@ -54,13 +54,15 @@ function read(name: string, definition: Row, checked: Checked, path: string): Fi
   const own = path + name;
   const below = `${own}.`;
   const { elements = definition.values, multiline, unit } = definition;
+  // maps whose values can come from a vault have headers such as Authorization
+  const encrypted = definition.encrypted || definition.values?.referenceable;
   return {
     title: name,
     ...definition,
     name,
     type: definition.type ?? "any",
     fields: definition.fields && fieldsOf(definition, checked, below),
-    elements: elements && read("", { multiline, unit, ...elements }, checked, below),
+    elements: elements && read("", { multiline, unit, encrypted, ...elements }, checked, below),
     isAlternative: checked.alternatives.includes(own),
     isChecked: checked.all.includes(own),
   };
@@ -92,28 +94,28 @@ export function availablePlugins(): Promise<Row[]> {
 
 const loaded = new Map<string, Promise<Field[]>>();
 
-/** The fields of an entity. For a plugin, `config` has the fields of this plugin. */
-export function schemaOf(entity: string, plugin?: string): Promise<Field[]> {
-  const key = `${entity}/${plugin ?? ""}`;
+/** The fields of an entity. With the name of a plugin or vault, `config` has its fields. */
+export function schemaOf(entity: string, name?: string): Promise<Field[]> {
+  const key = `${entity}/${name ?? ""}`;
   let schema = loaded.get(key);
   if (!schema) {
-    schema = load(entity, plugin);
+    schema = load(entity, name);
     loaded.set(key, schema);
     schema.catch(() => loaded.delete(key));
   }
   return schema;
 }
 
-async function load(entity: string, plugin?: string): Promise<Field[]> {
+async function load(entity: string, name?: string): Promise<Field[]> {
   const fields = fieldsOf(await get(`/schemas/${entity}?details=1`));
-  if (!plugin) return fields;
-  const own = await get(`/schemas/${entity}/${encodeURIComponent(plugin)}?details=1`);
+  if (!name) return fields;
+  const own = await get(`/schemas/${entity}/${encodeURIComponent(name)}?details=1`);
   const hidden = own.fields.flatMap((entry: Row) =>
     Object.entries(entry).filter(([, definition]) => "eq" in (definition as Row)),
   );
   const specific = fieldsOf(own);
   return fields
-    .filter((field) => !hidden.some(([name]: [string]) => name === field.name))
+    .filter((field) => !hidden.some(([other]: [string]) => other === field.name))
     .map((field) => specific.find((other) => other.name === field.name) ?? field);
 }
 
@@ -184,7 +186,9 @@ export function complete(fields: Field[], value: Row): Row {
   return Object.fromEntries(
     fields.map((field) => {
       const own = value[field.name];
-      if (own === undefined) return [field.name, initial(field)];
+      // in YAML, a record without any lines is null
+      const isEmpty = own === null && field.required && field.fields;
+      if (own === undefined || isEmpty) return [field.name, initial(field)];
       const isRecord = field.type === "record" && field.fields && own;
       return [field.name, isRecord ? complete(field.fields!, own) : own];
     }),
@@ -213,11 +217,79 @@ export function changes(fields: Field[], before: Row, after: Row): Row {
   const changed: Row = {};
   for (const field of fields) {
     const [old, own] = [before[field.name] ?? null, cleaned(after[field.name]) ?? null];
-    if (same(field, old, own)) continue;
-    const isRecord = field.type === "record" && field.fields && old && own;
-    changed[field.name] = isRecord ? changes(field.fields!, old, own as Row) : own;
+    if (same(field, cleaned(old), own)) continue;
+    if (field.type !== "record" || !old || !own) changed[field.name] = own;
+    else if (field.fields) changed[field.name] = changes(field.fields, old, own as Row);
+    else changed[field.name] = withRemoved(old, own);
   }
   return changed;
+}
+
+/** A record without a schema, with null for each removed key, which a merge would keep. */
+function withRemoved(before: any, after: any): unknown {
+  if (before?.constructor !== Object || after?.constructor !== Object) return after ?? null;
+  const names = Object.keys({ ...before, ...after });
+  return Object.fromEntries(names.map((name) => [name, withRemoved(before[name], after[name])]));
+}
+
+export const MASK = "••••••••";
+
+export function isVaultReference(value: unknown): boolean {
+  return typeof value === "string" && value.startsWith("{vault://");
+}
+
+type Replace = (secret: unknown, field: Field) => unknown;
+
+/** A value with something else for each secret, also in its records, lists and maps. */
+function withSecrets(field: Field | undefined, value: any, replace: Replace): unknown {
+  if (!field || !value || isVaultReference(value)) return value;
+  const { encrypted, fields, elements } = field;
+  if (typeof value === "object" && elements) {
+    const each = (item: unknown) => withSecrets(elements, item, replace);
+    if (Array.isArray(value)) return value.map(each);
+    return Object.fromEntries(Object.entries(value).map(([name, own]) => [name, each(own)]));
+  }
+  if (encrypted) return replace(value, field);
+  return fields && value.constructor === Object ? withAllSecrets(fields, value, replace) : value;
+}
+
+function withAllSecrets(fields: Field[], value: Row, replace: Replace): Row {
+  const entries = Object.entries(value).map(([name, own]) => {
+    const field = fields.find((each) => each.name === name);
+    return [name, withSecrets(field, own, replace)];
+  });
+  return Object.fromEntries(entries);
+}
+
+/** The secrets of a document. Several in a field are numbered, as people can move or delete some. */
+function masksOf(fields: Field[], stored: Row): { field: Field; secret: unknown; mask: string }[] {
+  const found = new Map<Field, unknown[]>();
+  withAllSecrets(fields, stored, (secret, field) =>
+    found.set(field, [...(found.get(field) ?? []), secret]),
+  );
+  return [...found].flatMap(([field, own]) =>
+    own.map((secret, at) => ({ field, secret, mask: own.length > 1 ? `${MASK} ${at + 1}` : MASK })),
+  );
+}
+
+/** A document with a mask for each secret that is also in `stored`. */
+export function masked(fields: Field[], value: Row, stored: Row): Row {
+  const masks = masksOf(fields, stored);
+  return withAllSecrets(fields, value, (secret, field) => {
+    const known = masks.find((each) => each.field === field && same(field, each.secret, secret));
+    return known?.mask ?? secret;
+  });
+}
+
+/** A document with the stored secrets in place of their masks. Throws an error for other masks. */
+export function unmasked(fields: Field[], value: Row, stored: Row): Row {
+  const masks = masksOf(fields, stored);
+  return withAllSecrets(fields, value, (text, field) => {
+    if (!String(text).includes(MASK)) return text;
+    const known = masks.find((each) => each.field === field && each.mask === text);
+    if (!known) throw new Error(`${text} isn't a stored secret of this field. Type the secret.`);
+    return known.secret;
+  });
 }
 
 /** A short text for a value. */
@@ -234,7 +306,7 @@ const MAX_LENGTH = 200;
 
 /** A value as people read it, without secrets. */
 export function readable(field: Field, value: unknown): string {
-  if (field.encrypted) return "••••••••";
+  value = withSecrets(field, value, () => MASK);
   if (typeof value === "number" && field.unit) {
     return field.unit === "ms"
       ? duration(value)

@@ -1,5 +1,6 @@
 // What several pages need: the node, counts for the navigation, messages.
 
+import { onDestroy } from "svelte";
 import { allowed, connection, get, post, writes, type ApiError, type Row } from "./api.svelte";
 import { accepted, effectsOfRevert } from "./confirm.svelte";
 
@@ -42,11 +43,12 @@ const SHOWN = 10_000;
 
 export const messages = $state({ list: [] as Message[] });
 
+let hiding = 0;
+
 export function say(message: Message): void {
   messages.list = [message];
-  setTimeout(() => {
-    messages.list = messages.list.filter((other) => other.text !== message.text);
-  }, SHOWN);
+  clearTimeout(hiding);
+  hiding = window.setTimeout(() => (messages.list = []), SHOWN);
 }
 
 export function sayError(error: unknown): void {
@@ -102,12 +104,16 @@ export function keyBy(path: string, id: string, field: string): string | undefin
   return nameBy(path, id, field) && names[id].key;
 }
 
+/** `host:port` of a listener. `local` is the host if it listens on all addresses, or on 127.0.0.1. */
+function addressOf(listener: string, local: string): string {
+  return listener.split(" ")[0].replace(/^(0\.0\.0\.0|127\.0\.0\.1|\[::\])?(?=:)/, local);
+}
+
 /** The address of the Admin API, for commands. */
 export function adminUrl(): string {
   const listen: string[] = node.info?.configuration.admin_listen ?? [];
-  const plain = listen.find((entry) => !entry.includes("ssl"));
-  const port = plain?.match(/:(\d+)/)?.[1];
-  return port ? `http://localhost:${port}` : `${document.baseURI}api`;
+  const plain = listen.find((entry) => /:\d/.test(entry) && !entry.includes("ssl"));
+  return plain ? `http://${addressOf(plain, "localhost")}` : `${document.baseURI}api`;
 }
 
 /** The address of the proxy, for commands. */
@@ -115,7 +121,7 @@ export function proxyUrl(): string {
   const listen: string[] = node.info?.configuration.proxy_listen ?? [];
   const plain = listen.find((entry) => !entry.includes("ssl")) ?? listen[0] ?? ":8000";
   const scheme = plain.includes("ssl") ? "https" : "http";
-  return `${scheme}://${location.hostname}:${plain.match(/:(\d+)/)?.[1]}`;
+  return `${scheme}://${addressOf(plain, location.hostname)}`;
 }
 
 /** Whether something has been loaded, and why the last attempt has failed. */
@@ -129,12 +135,19 @@ export interface Loading {
 /** Calls `load` now, after own changes, when the page becomes visible, and regularly. */
 export function keepFresh(load: () => Promise<unknown>, everySeconds = 0): Loading {
   const loading = $state({ isDone: false, error: "", isDenied: false });
-  const run = () =>
-    load().then(
+  let [started, finished, isGone] = [0, 0, false];
+  onDestroy(() => (isGone = true));
+  async function run() {
+    const own = ++started;
+    await load().then(
       () => Object.assign(loading, { isDone: true, error: "" }),
       ({ message, status }: ApiError) =>
         Object.assign(loading, { error: message, isDenied: status === 403 }),
     );
+    if (own > finished) finished = own;
+    // a late response has replaced a newer one
+    else if (!isGone) void run();
+  }
   $effect(() => {
     void connection.changes;
     void run();

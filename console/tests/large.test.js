@@ -136,7 +136,7 @@ test("a security reviewer exports open routes, access and certificates with 2 cl
   for (const [name, heading, expected] of [
     [/^\d+ public routes$/, "Services & routes", /^Route,.*Access.*\r\nroute-0,/],
     ["Who can call each route", "Services & routes", /\r\nroute-7,.*API key/],
-    [/^Certificates & keys/, "Certificates", /^SNI,Issuer,Key,Expires on,ID/],
+    [/^Certificates & keys/, "Certificates", /^SNI,Issuer,Key,Expires in,Expires on,Routes,ID/],
   ]) {
     await page.goto(node.console);
     await page.getByRole("link", { name }).click();

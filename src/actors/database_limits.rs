@@ -96,10 +96,10 @@ fn room(limit: u64, counts: &SharedWindow) -> i64 {
 fn decide(limit: u64, counts: &SharedWindow, action: QuotaAction) -> QuotaOutcome {
     let room = room(limit, counts);
     let outcome = match action {
-        QuotaAction::Spend => {
-            let next = |own| (own < room).then_some(own + 1);
+        QuotaAction::Spend(cost) => {
+            let next = |own: i64| own.checked_add(cost).filter(|next| *next <= room);
             match (counts.own).fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
-                Ok(own) => QuotaOutcome::Left(room - own - 1),
+                Ok(own) => QuotaOutcome::Left(room - own - cost),
                 Err(own) => QuotaOutcome::UsedUp(room - own),
             }
         }
@@ -144,8 +144,8 @@ impl Quota for DatabaseLimits {
         Box::pin(ready(decide(window.limit, &open.counts, action)))
     }
 
-    fn refund(&self, key: CounterKey) {
-        self.add(key, -1);
+    fn refund(&self, key: CounterKey, cost: i64) {
+        self.add(key, -cost);
     }
 
     fn left(&self, key: CounterKey) -> Option<i64> {
@@ -185,9 +185,9 @@ mod tests {
             since: NOW.start(Period::Minute),
             until: NOW.end(Period::Minute),
         };
-        match limits.attempt(key("a"), limit, QuotaAction::Spend, NOW) {
+        match limits.attempt(key("a"), limit, QuotaAction::Spend(1), NOW) {
             QuotaOutcome::Unknown => {
-                run(limits.request(key("a"), window, QuotaAction::Spend, Duration::ZERO))
+                run(limits.request(key("a"), window, QuotaAction::Spend(1), Duration::ZERO))
             }
             known => known,
         }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(spend(&limits, 5), QuotaOutcome::Left(0));
         assert_eq!(spend(&limits, 5), QuotaOutcome::UsedUp(0));
         assert_eq!(limits.take_used(NOW).len(), 1, "others may return some");
-        limits.refund(key("a"));
+        limits.refund(key("a"), 1);
         assert_eq!(spend(&limits, 5), QuotaOutcome::Left(0));
         assert_eq!(spend(&limits, 9), QuotaOutcome::Left(3), "a higher limit");
     }

@@ -28,6 +28,7 @@ use crate::admin::overrides::target_health::TargetHealthQuery;
 use crate::admin::response::AdminResponse;
 use crate::admin::usage::UsageQuery;
 use crate::services::recent_requests::RequestFilter;
+use crate::settings::value::Database;
 
 /// How long to wait for other nodes. One that doesn't respond is missing in the result.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -190,6 +191,15 @@ pub async fn name(context: &AdminContext, id: &str) -> String {
         (Some(cluster), Ok(node)) => label(cluster, node).await.name,
         _ => context.node.hostname.clone(),
     }
+}
+
+/// Stands for the nodes that can't be asked, if there may be any: those that share a PostgreSQL
+/// database without a cluster don't know of each other.
+pub fn unknown_nodes(context: &AdminContext) -> Option<String> {
+    let settings = context.node.configuration.load();
+    let is_shared = settings["troop_store"] == Database::Postgres.as_str();
+    let exist = is_shared && context.cluster.is_none();
+    exist.then(|| "other nodes with the same database".to_owned())
 }
 
 /// The node that does what only one node of the cluster has to do: the first of those that are

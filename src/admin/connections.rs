@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 
 /// A client that needs more time per byte is considered slow.
 const MAX_TIME_PER_BYTE: Duration = Duration::from_millis(1);
@@ -41,6 +42,8 @@ pub struct AdminConnection {
     waiting_since: Cell<Instant>,
     /// A response is being prepared, so the client is waiting.
     busy: Cell<bool>,
+    /// The task of the last request that can change something.
+    task: Cell<Option<AbortHandle>>,
     /// Whether the client has closed the connection.
     pub is_abandoned: Arc<AtomicBool>,
     closed: Notify,
@@ -114,6 +117,7 @@ impl AdminConnections {
             opened: Instant::now(),
             waiting_since: Cell::new(Instant::now()),
             busy: Cell::new(false),
+            task: Cell::default(),
             is_abandoned: Arc::default(),
             closed: Notify::new(),
             changed: Rc::clone(&self.changed),
@@ -152,6 +156,23 @@ impl AdminConnection {
     pub fn busy(self: &Rc<Self>) -> BusyGuard {
         self.busy.set(true);
         BusyGuard(Rc::clone(self))
+    }
+
+    /// Sets the task that handles the current request.
+    pub fn set_task(&self, task: AbortHandle) {
+        self.task.set(Some(task));
+    }
+
+    /// Called after the connection was closed. Waits for the task of a request that was received
+    /// completely, and cancels that of an incomplete one.
+    pub async fn finish(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+        while self.busy.get() {
+            self.changed.notified().await;
+        }
+        if let Some(task) = self.task.take() {
+            task.abort();
+        }
     }
 
     fn is_new(&self) -> bool {

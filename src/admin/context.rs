@@ -174,8 +174,8 @@ impl AdminContext {
         }
     }
 
-    /// Replaces the whole configuration of a node without a database. The caller must hold
-    /// `loading`.
+    /// Replaces the whole configuration of a node without a database, for a reload. The caller must
+    /// hold `loading`.
     pub async fn replace(
         &self,
         rows: Vec<Arc<Row>>,

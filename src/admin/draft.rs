@@ -191,7 +191,14 @@ async fn made_public(
 ) -> Result<Vec<String>, AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
-    let deciding = ["plugins", "routes", "consumers"];
+    let deciding = [
+        "plugins",
+        "routes",
+        "consumers",
+        "acls",
+        "consumer_groups",
+        "consumer_group_consumers",
+    ];
     if deciding.iter().all(|name| before.same_rows(&after, name)) {
         return Ok(Vec::new());
     }

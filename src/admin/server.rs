@@ -342,4 +342,6 @@ async fn connection<S>(
         }
         () = serve => {}
     }
+    // until then, the connection counts towards the limit and delays a shutdown
+    place.connection.finish().await;
 }

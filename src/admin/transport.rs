@@ -56,8 +56,27 @@ pub struct AdminService {
     pub console: Option<Arc<str>>,
 }
 
-/// Handles a request.
+/// Handles a request. The server drops this future when the connection is lost, so requests that
+/// can change something have their own task: a change must also be completed and logged then.
 pub async fn serve(
+    request: HttpRequest,
+    payload: web::Payload,
+    service: web::Data<AdminService>,
+) -> HttpResponse {
+    if request.method().is_safe() {
+        return handle(request, payload, service).await;
+    }
+    let connection = connection(&request).cloned();
+    let task = actix_web::rt::spawn(handle(request, payload, service));
+    if let Some(connection) = connection {
+        connection.set_task(task.abort_handle());
+    }
+    task.await.unwrap_or_else(|_| {
+        AdminResponse::unexpected().into_http(HttpResponse::build(StatusCode::OK))
+    })
+}
+
+async fn handle(
     request: HttpRequest,
     mut payload: web::Payload,
     service: web::Data<AdminService>,

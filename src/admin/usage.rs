@@ -24,7 +24,6 @@ use crate::catalog::Catalog;
 use crate::entities::ENTITIES;
 use crate::model::{Consumer, Route};
 use crate::services::usage::{UnsavedUsage, UsageReport, hour};
-use crate::settings::value::Database;
 
 /// How often uses are saved and exchanged with other nodes.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -197,11 +196,7 @@ async fn last_uses(context: &Arc<AdminContext>, query: UsageQuery) -> KnownUses 
             *last = hour.max(*last);
         }
     }
-    let settings = context.node.configuration.load();
-    if context.cluster.is_none() && settings["troop_store"] == Database::Postgres.as_str() {
-        // these nodes don't know of each other
-        missing.push("other nodes with the same database".to_owned());
-    }
+    missing.extend(all_nodes::unknown_nodes(context));
     KnownUses {
         since,
         hours,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use schema::OnDelete;
 
 use super::delete::{check_lists, children};
-use super::history::{ChangedRow, same};
+use super::history::{ChangedRow, equivalent, same};
 use super::plan::CatalogDraft;
 use super::{Edit, Row, WriteError};
 
@@ -19,7 +19,7 @@ impl CatalogDraft<'_> {
         rows.retain(|row| !same(self.present(row), row.after.as_deref()));
         let changed: Vec<_> = rows
             .iter()
-            .filter(|row| !force && !same(self.present(row), row.before.as_deref()))
+            .filter(|row| !force && self.has_conflict(row))
             .map(|row| (row.entity, row.id))
             .collect();
         if !changed.is_empty() {
@@ -43,6 +43,11 @@ impl CatalogDraft<'_> {
             }
         }
         Ok(())
+    }
+
+    fn has_conflict(&self, row: &ChangedRow) -> bool {
+        let present = self.present(row);
+        !equivalent(present, row.before.as_deref()) && !equivalent(present, row.after.as_deref())
     }
 
     fn present(&self, row: &ChangedRow) -> Option<&Row> {
@@ -156,6 +161,15 @@ mod tests {
         assert_eq!(error.status(), 409);
         assert!(error.changed_rows().is_some());
         let next = plan(&present, rows, true).expect("a plan");
+        assert!(next.find("consumers", "username", "a").is_some());
+    }
+
+    #[test]
+    fn a_row_that_a_revert_has_restored_is_no_conflict() {
+        let [first, second, restored] = [("a", 1), ("b", 2), ("b", 9)]
+            .map(|(name, at)| row("consumers", 1, json!({"username": name, "updated_at": at})));
+        let rows = vec![changed(Some(second), Some(first))];
+        let next = plan(&Catalog::of([restored]), rows, false).expect("a plan");
         assert!(next.find("consumers", "username", "a").is_some());
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use schema::{EntitySchema, Object, Value};
 use uuid::Uuid;
 
+use super::text::some_fields;
 use super::{Edit, Row, WriteError};
 
 /// A change to save, with everything that it affects.
@@ -186,7 +187,7 @@ pub fn combined(rows: impl IntoIterator<Item = ChangedRow>) -> Vec<ChangedRow> {
             Some(place) => {
                 let first: &mut ChangedRow = &mut combined[*place];
                 first.missed |= row.missed;
-                if same(first.after.as_deref(), row.before.as_deref()) {
+                if equivalent(first.after.as_deref(), row.before.as_deref()) {
                     first.after = row.after;
                 }
             }
@@ -207,6 +208,15 @@ pub fn same(one: Option<&Row>, other: Option<&Row>) -> bool {
         (Some(one), Some(other)) => one.same_content(other),
         _ => false,
     }
+}
+
+/// Whether two versions differ at most in `updated_at`, which is new after a revert.
+pub fn equivalent(one: Option<&Row>, other: Option<&Row>) -> bool {
+    let content = |row: &Row| {
+        let fields = some_fields(row.text(), |name| name != "updated_at");
+        (fields, row.expires())
+    };
+    same(one, other) || one.map(content) == other.map(content)
 }
 
 #[cfg(test)]

@@ -54,6 +54,15 @@ pub fn hide_variables(variables: HashSet<String>) {
     let _ = OWN_SECRETS.set(variables);
 }
 
+/// The setting `vault_env_prefix`.
+static ENV_PREFIX: OnceLock<String> = OnceLock::new();
+
+/// Sets the prefix of the built-in `env` vault for this process.
+pub fn set_env_prefix(prefix: &str) {
+    // a process has one node
+    let _ = ENV_PREFIX.set(prefix.to_owned());
+}
+
 /// A variable of this process, except the secrets of the node itself.
 pub fn process_variable(name: &str) -> Option<String> {
     let is_hidden = match OWN_SECRETS.get() {
@@ -69,6 +78,8 @@ pub fn process_variable(name: &str) -> Option<String> {
 /// Resolves references with the environment and the configured vaults.
 pub struct Vaults<'a> {
     environment: &'a Environment<'a>,
+    /// Put before the names of variables by the built-in `env` vault.
+    env_prefix: &'a str,
     /// The vault entities, by prefix.
     configured: HashMap<String, ConfiguredVault>,
     /// The secrets of those on other servers.
@@ -94,10 +105,17 @@ fn is_option(kind: VaultKind, name: &str) -> bool {
 }
 
 impl<'a> Vaults<'a> {
-    /// Only the built-in `env` vault. For settings, which are read before the catalog.
+    /// Only the built-in `env` vault.
     pub fn new(environment: &'a Environment<'a>) -> Self {
+        Self::with_env_prefix(ENV_PREFIX.get().map_or("", String::as_str), environment)
+    }
+
+    /// The same with another prefix. For settings, which are read before that of the process is
+    /// known.
+    pub fn with_env_prefix(env_prefix: &'a str, environment: &'a Environment<'a>) -> Self {
         Self {
             environment,
+            env_prefix,
             configured: HashMap::new(),
             secrets: Arc::default(),
         }
@@ -184,13 +202,12 @@ impl<'a> Vaults<'a> {
     /// The environment variable that a reference is about.
     fn variable(&self, reference: &VaultReference<'_>) -> String {
         let own = reference.options.iter().find(|(name, _)| *name == "prefix");
-        let config = self.configured.get(reference.vault);
-        let config = config.and_then(|vault| vault.config.as_ref().ok());
-        let prefix = match own {
-            Some((_, prefix)) => prefix.as_str(),
-            None => config
+        let prefix = match (own, self.configured.get(reference.vault)) {
+            (Some((_, prefix)), _) => prefix.as_str(),
+            (None, Some(vault)) => (vault.config.as_ref().ok())
                 .and_then(|config| text(config, "prefix"))
                 .unwrap_or_default(),
+            (None, None) => self.env_prefix,
         };
         let name = format!("{prefix}{}", reference.resource);
         name.to_uppercase().replace('-', "_")

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::args::{NodeLocation, VaultCommand};
 use super::{CommandResult, api, fail, print_line, running_settings, sources};
-use crate::catalog::vault::{VaultError, Vaults, hide_variables, process_variable};
+use crate::catalog::vault::{VaultError, Vaults, hide_variables, process_variable, set_env_prefix};
 use crate::settings::Settings;
 
 pub fn run(command: &VaultCommand) -> CommandResult {
@@ -25,6 +25,7 @@ pub fn run(command: &VaultCommand) -> CommandResult {
     // the same variables as on the node
     if let Ok((settings, _)) = Settings::of_running_node(&sources(location)) {
         hide_variables(settings.secret_variables());
+        set_env_prefix(&settings.vault_env_prefix);
     }
     let value = match Vaults::new(&process_variable).resolve(&reference) {
         // it may be configured on the node

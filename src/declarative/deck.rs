@@ -3,14 +3,18 @@
 
 use std::collections::HashSet;
 
+use saphyr_parser::{Event, Parser, ScalarStyle};
 use schema::{EntitySchema, Object, Value};
 use serde_json::json;
 
 use super::tree::children;
 use crate::entities::ENTITIES;
+use crate::yaml::scalar;
 
 /// Variables in files must begin like this, so that a file can't read others.
 const PREFIX: &str = "DECK_";
+/// Stands for a variable while a file is parsed. The variable's number and `_` follow.
+const PLACEHOLDER: &str = "TROOP_VARIABLE_";
 /// The groups of a consumer, or the consumers of a group.
 const MEMBERSHIPS: &str = "consumer_group_consumers";
 
@@ -24,39 +28,100 @@ pub struct DeckDocument {
     plugin_configs: Object,
 }
 
-/// Replaces `${{ env "DECK_X" }}` by the value of the variable, which can be followed by `| toInt`
-/// and the like.
-pub fn with_variables(
-    text: &str,
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<String, String> {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once("${{") {
-        let line = 1 + text[..text.len() - after.len()].matches('\n').count();
-        let Some((expression, after)) = after.split_once("}}") else {
-            return Err(format!("line {line}: `}}}}` is missing after `${{{{`"));
-        };
-        let name = variable_name(expression).ok_or_else(|| {
-            format!(
-                "line {line}: write ${{{{ env \"{PREFIX}NAME\" }}}}; other expressions aren't \
-                 supported"
-            )
-        })?;
-        if !name.starts_with(PREFIX) {
-            return Err(format!(
-                "line {line}: the variable {name} must begin with {PREFIX}"
-            ));
+/// A file with variables: `${{ env "DECK_X" }}`, optionally with `| toInt` and the like. They are
+/// filled in after parsing, so that their values are never read as YAML syntax.
+#[derive(Debug, Default)]
+pub struct FileTemplate {
+    /// The file, with placeholders for the variables.
+    pub text: String,
+    values: Vec<String>,
+    /// The scalars that have a placeholder and no quotes.
+    unquoted: HashSet<String>,
+}
+
+impl FileTemplate {
+    /// Finds the variables and gets their values. Errors are for users.
+    pub fn new(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let mut template = Self::default();
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once("${{") {
+            let line = 1 + text[..text.len() - after.len()].matches('\n').count();
+            let Some((expression, after)) = after.split_once("}}") else {
+                return Err(format!("line {line}: `}}}}` is missing after `${{{{`"));
+            };
+            let name = variable_name(expression).ok_or_else(|| {
+                format!(
+                    "line {line}: write ${{{{ env \"{PREFIX}NAME\" }}}}; other expressions aren't \
+                     supported"
+                )
+            })?;
+            if !name.starts_with(PREFIX) {
+                return Err(format!(
+                    "line {line}: the variable {name} must begin with {PREFIX}"
+                ));
+            }
+            let value = variable(name)
+                .ok_or_else(|| format!("line {line}: the variable {name} isn't set"))?;
+            let number = template.values.len();
+            template.text += &format!("{before}{PLACEHOLDER}{number}_");
+            template.values.push(value);
+            rest = after;
         }
-        let value =
-            variable(name).ok_or_else(|| format!("line {line}: the variable {name} isn't set"))?;
-        out.push_str(before);
-        let line_start = before.rfind('\n').map_or(0, |at| at + 1);
-        out.push_str(&escaped(&value, &before[line_start..], after));
-        rest = after;
+        template.text.push_str(rest);
+        if !template.values.is_empty() {
+            template.unquoted = unquoted_placeholders(&template.text);
+        }
+        Ok(template)
     }
-    out.push_str(rest);
-    Ok(out)
+
+    /// Fills in the variables of the parsed text.
+    pub fn fill(&self, value: Value) -> Value {
+        match value {
+            Value::String(text) if text.contains(PLACEHOLDER) => {
+                let filled = self.fill_text(&text);
+                // numbers and booleans, but not `~` or `1:30`
+                let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte);
+                if self.unquoted.contains(&text) && filled.bytes().all(is_simple) {
+                    scalar::plain(&filled)
+                } else {
+                    Value::String(filled)
+                }
+            }
+            Value::Array(list) => list.into_iter().map(|item| self.fill(item)).collect(),
+            Value::Object(fields) => {
+                let fields = fields.into_iter();
+                let fields = fields.map(|(name, value)| (self.fill_text(&name), self.fill(value)));
+                Value::Object(fields.collect())
+            }
+            value => value,
+        }
+    }
+
+    fn fill_text(&self, text: &str) -> String {
+        let mut parts = text.split(PLACEHOLDER);
+        let mut filled = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let found = part.split_once('_').and_then(|(number, rest)| {
+                let value = self.values.get(number.parse::<usize>().ok()?)?;
+                Some([value.as_str(), rest])
+            });
+            filled.extend(found.unwrap_or([PLACEHOLDER, part]));
+        }
+        filled
+    }
+}
+
+/// The scalars of a YAML text that have a placeholder and no quotes.
+fn unquoted_placeholders(text: &str) -> HashSet<String> {
+    let text = text.trim_start_matches('\u{feff}');
+    let events = Parser::new_from_str(text).map_while(Result::ok);
+    let scalars = events.filter_map(|(event, _)| match event {
+        Event::Scalar(text, ScalarStyle::Plain, _, None) if text.contains(PLACEHOLDER) => {
+            Some(text.into_owned())
+        }
+        _ => None,
+    });
+    scalars.collect()
 }
 
 fn variable_name(expression: &str) -> Option<&str> {
@@ -68,31 +133,6 @@ fn variable_name(expression: &str) -> Option<&str> {
         .and_then(|name| name.strip_suffix('"'))
         .or_else(|| name.strip_prefix('`')?.strip_suffix('`'))?;
     known.contains(&conversion.trim()).then_some(name)
-}
-
-/// A value as it must be written between the rest of its line, so that it stays one value.
-fn escaped(value: &str, before: &str, after: &str) -> String {
-    let json = Value::from(value).to_string();
-    if is_in_quotes(before, '"') {
-        return json[1..json.len() - 1].to_owned();
-    }
-    if is_in_quotes(before, '\'') {
-        return value.replace('\'', "''");
-    }
-    let is_whole = before.ends_with([' ', '\t']) && after.starts_with(['\n', '\r', ' ', ',', '}']);
-    let is_plain = value
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"_./+=@%-".contains(&byte));
-    if is_whole && !is_plain {
-        json
-    } else {
-        value.to_owned()
-    }
-}
-
-/// Whether a quoted text begins in this part of a line, but doesn't end.
-fn is_in_quotes(before: &str, quote: char) -> bool {
-    before.matches(quote).count() % 2 == 1
 }
 
 impl DeckDocument {
@@ -127,10 +167,26 @@ impl DeckDocument {
                     .to_owned(),
             );
         }
+        // the version says how paths are read
+        if let (Some(Value::String(earlier)), Some(Value::String(own))) = (
+            self.document.get("_format_version"),
+            document.get("_format_version"),
+        ) && earlier != own
+        {
+            return Err(format!(
+                "_format_version: this file has '{own}', but an earlier one has '{earlier}'; \
+                 convert the older file with `deck file convert`"
+            ));
+        }
         for (name, value) in document {
             match (self.document.get_mut(&name), value) {
+                (None, value) => drop(self.document.insert(name, value)),
+                (Some(_), value) if is_empty(&value) => {}
                 (Some(Value::Array(all)), Value::Array(more)) => all.extend(more),
-                (_, value) => drop(self.document.insert(name, value)),
+                (Some(earlier), value) if is_empty(earlier) || name.starts_with('_') => {
+                    *earlier = value;
+                }
+                _ => return Err(format!("{name}: must be a list, here and in earlier files")),
             }
         }
         Ok(())
@@ -274,6 +330,11 @@ impl DeckDocument {
     }
 }
 
+/// Whether a value stands for an empty list.
+fn is_empty(value: &Value) -> bool {
+    value.is_null() || value.as_object().is_some_and(Object::is_empty)
+}
+
 /// Whether passwords in a document are already hashed.
 fn has_hashes(document: &Object) -> bool {
     document.get("_transform") == Some(&Value::Bool(false))
@@ -321,28 +382,35 @@ fn add_missing(item: &mut Object, defaults: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::declarative::read_value;
 
     #[test]
     fn variables_are_replaced_and_stay_one_value() {
+        const KEY: &str = "a\"b: '#c,\nd~";
         let variable = |name: &str| match name {
             "DECK_PORT" => Some("8080".to_owned()),
-            "DECK_KEY" => Some("a\"b: '#c".to_owned()),
+            "DECK_KEY" => Some(KEY.to_owned()),
+            "DECK_EMPTY" => Some(String::new()),
             _ => None,
         };
         for (text, expected) in [
-            ("port: ${{ env \"DECK_PORT\" | toInt }}\n", "port: 8080\n"),
-            (
-                "url: http://a:${{env \"DECK_PORT\"}}/\n",
-                "url: http://a:8080/\n",
-            ),
-            ("key: ${{ env \"DECK_KEY\" }}\n", "key: \"a\\\"b: '#c\"\n"),
-            (
-                "key: \"x${{ env \"DECK_KEY\" }}\"\n",
-                "key: \"xa\\\"b: '#c\"\n",
-            ),
-            ("key: '${{ env \"DECK_KEY\" }}'\n", "key: 'a\"b: ''#c'\n"),
+            ("${{ env \"DECK_PORT\" | toInt }}", json!(8080)),
+            ("'${{ env \"DECK_PORT\" }}'", json!("8080")),
+            ("http://a:${{env \"DECK_PORT\"}}/", json!("http://a:8080/")),
+            ("${{ env \"DECK_EMPTY\" }}", json!(null)),
+            ("<key> # <key>", json!(KEY)),
+            ("'<key>'", json!(KEY)),
+            ("|-\n  <key>", json!(KEY)),
+            ("\n- A:Bearer <key>", json!([format!("A:Bearer {KEY}")])),
+            ("\"<key>/<key>\"", json!(format!("{KEY}/{KEY}"))),
+            ("[\"it's\", <key>]", json!(["it's", KEY])),
+            ("{<key>: 1}", json!({KEY: 1})),
         ] {
-            assert_eq!(with_variables(text, &variable).as_deref(), Ok(expected));
+            let text = format!("a: {text}\n").replace("<key>", "${{ env \"DECK_KEY\" }}");
+            let template = FileTemplate::new(&text, &variable).expect("known variables");
+            let read = read_value(&template.text);
+            let (value, _) = read.unwrap_or_else(|error| panic!("{}", error.listing()));
+            assert_eq!(template.fill(value)["a"], expected, "{text}");
         }
         for (text, error) in [
             (
@@ -353,7 +421,7 @@ mod tests {
             ("${{ readFile \"x\" }}", "other expressions"),
             ("${{ env", "is missing"),
         ] {
-            let found = with_variables(text, &variable).expect_err(text);
+            let found = FileTemplate::new(text, &variable).expect_err(text);
             assert!(found.contains(error), "{found}");
         }
     }
@@ -406,6 +474,26 @@ mod tests {
         assert_eq!(consumers, &json!([{"consumer_group": "gold"}]));
         let group = &deck.document["consumer_groups"][0][MEMBERSHIPS];
         assert_eq!(group, &json!([{"consumer": "bob"}]));
+    }
+
+    #[test]
+    fn a_file_cannot_replace_the_list_of_another() {
+        let (mut deck, plugins) = (DeckDocument::default(), json!([{"name": "key-auth"}]));
+        for list in [&json!(null), &plugins, &json!(null), &json!({})] {
+            deck.add(json!({"plugins": list})).expect("a document");
+        }
+        assert_eq!(deck.document["plugins"], plugins);
+        let other = deck.add(json!({"plugins": {"name": "cors"}}));
+        assert!(other.is_err_and(|error| error.contains("must be a list")));
+    }
+
+    #[test]
+    fn files_must_have_the_same_format_version() {
+        let mut deck = DeckDocument::default();
+        deck.add(json!({"_format_version": "1.1"}))
+            .expect("a document");
+        let other = deck.add(json!({"_format_version": "3.0"}));
+        assert!(other.is_err_and(|error| error.contains("an earlier one has '1.1'")));
     }
 
     /// Otherwise passwords would be stored as they are.

@@ -159,6 +159,18 @@ pub fn taken_along<'a>(
     others
 }
 
+/// The rows that would be deleted although desired rows refer to them.
+pub fn still_referenced<'a>(found: &'a [RowDifference], desired: &[Arc<Row>]) -> Vec<&'a Arc<Row>> {
+    let referenced: HashSet<_> = desired.iter().flat_map(|row| row.parents()).collect();
+    let deleted = found.iter().filter_map(|difference| match difference {
+        RowDifference::Deleted(row) => Some(row),
+        _ => None,
+    });
+    deleted
+        .filter(|row| referenced.contains(&(row.schema.name, row.id)))
+        .collect()
+}
+
 /// Whether `after` has another `ttl` than `before` was given. That a part of it has passed is no
 /// difference, or else each sync would renew it.
 fn has_other_ttl(before: &Row, after: &Row) -> bool {
@@ -336,6 +348,27 @@ mod tests {
             "upstreams": [{"name": "u", "targets": [{"target": "10.0.0.1"}]}],
         });
         assert_eq!(changes(before.clone(), before, &[]), [""; 0]);
+    }
+
+    #[test]
+    fn a_route_without_a_name_gets_the_row_that_matches_exactly() {
+        let with = |routes: Value| json!({"_format_version": "3.0", "routes": routes});
+        let all = json!({"paths": ["/a"], "plugins": [{"name": "cors"}]});
+        let post = json!({"paths": ["/a"], "methods": ["POST"]});
+        let both = with(json!([all, post]));
+        assert_eq!(changes(both.clone(), both.clone(), &[]), [""; 0]);
+        assert_eq!(changes(with(json!([post])), both, &[]), ["+ ", "+ cors"]);
+    }
+
+    #[test]
+    fn a_new_consumer_does_not_get_the_generated_key_of_another() {
+        let with = |name: &str, key: Value| {
+            json!({"_format_version": "3.0",
+                "consumers": [{"username": name, "keyauth_credentials": [key]}]})
+        };
+        let before = with("anna", json!({"key": "secret"}));
+        let found = changes(before, with("bob", json!({})), &[]);
+        assert!(found.contains(&"- secret".to_owned()), "{found:?}");
     }
 
     /// Consumers with these credentials.

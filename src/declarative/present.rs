@@ -9,12 +9,14 @@ use schema::{EntitySchema, FieldKind, Object, RecordSchema, ValidationContext, V
 use serde_json::json;
 use uuid::Uuid;
 
+use super::dump::remove_defaults;
 use super::error::DeclarativeError;
 use super::load::{document_of, ids, load_tree, written_ids};
 use super::tree::{DocumentEntity, Tree};
 use super::{Document, source_lines};
 use crate::catalog::row::NAMES;
 use crate::catalog::{Catalog, Row};
+use crate::entities::ENTITIES;
 
 /// Like [`load`](super::load), for a document that changes a present configuration. It may refer to
 /// entities that it doesn't contain. `text` is that of the document, for the lines in errors.
@@ -57,8 +59,14 @@ fn load_tree_onto(
         used: written_ids(&tree.items),
         named: named_rows(&tree.items, present),
     };
-    for at in 0..tree.items.len() {
-        known.recognize(&mut tree.items, at);
+    for entity in ENTITIES.iter() {
+        let mut unknown: Vec<usize> = (0..tree.items.len())
+            .filter(|at| tree.items[*at].entity.name == entity.name)
+            .collect();
+        // an entity must not take the row that another one matches better
+        for by in [ContentMatch::Exact, ContentMatch::Subset] {
+            unknown.retain(|at| !known.recognize(&mut tree.items, *at, by));
+        }
     }
     for (item, secrets) in tree.items.iter().zip(&mut secrets) {
         if item.has_stored_hash {
@@ -131,6 +139,15 @@ fn stored_values(item: &DocumentEntity) -> Cow<'_, Object> {
     input
 }
 
+/// How an entity without a name is compared with rows.
+#[derive(Clone, Copy)]
+enum ContentMatch {
+    /// The row has the entity's values, and otherwise only defaults and generated values.
+    Exact,
+    /// The row may have more values.
+    Subset,
+}
+
 struct KnownEntities<'a> {
     present: &'a Catalog,
     context: &'a ValidationContext<'a>,
@@ -163,7 +180,8 @@ fn row_with_name<'a>(
 
 impl KnownEntities<'_> {
     /// Gives an entity the ID and the generated values that it has in the present configuration.
-    fn recognize(&mut self, items: &mut [DocumentEntity], at: usize) {
+    /// Returns whether it was found there.
+    fn recognize(&mut self, items: &mut [DocumentEntity], at: usize, by: ContentMatch) -> bool {
         let parents = self.parents(items, at);
         let item = &mut items[at];
         // the gateway also generates a value that is null, for example from an empty variable
@@ -171,7 +189,7 @@ impl KnownEntities<'_> {
         let is_generated = |name: &str| record.get(name).is_some_and(|field| field.auto);
         item.input
             .retain(|name, value| !(value.is_null() && is_generated(name)));
-        let row = self.find(item, &parents).cloned();
+        let row = self.find(item, &parents, by).cloned();
         if let Some(row) = &row {
             self.used.insert((row.schema.name, row.id));
             item.input
@@ -188,8 +206,9 @@ impl KnownEntities<'_> {
         let name = item.entity.endpoint_key.and_then(|key| item.input.get(key));
         if let Some(name) = name.and_then(Value::as_str) {
             let key = (item.entity.name, name.to_owned());
-            self.ids.insert(key, row.map(|row| row.id));
+            self.ids.insert(key, row.as_ref().map(|row| row.id));
         }
+        row.is_some()
     }
 
     fn is_used(&self, row: &Row) -> bool {
@@ -235,7 +254,7 @@ impl KnownEntities<'_> {
     }
 
     /// The row of an entity: with the same ID, name, other unique values, or else content.
-    fn find(&self, item: &DocumentEntity, parents: &Object) -> Option<&Arc<Row>> {
+    fn find(&self, item: &DocumentEntity, parents: &Object, by: ContentMatch) -> Option<&Arc<Row>> {
         let (entity, stored) = (item.entity, stored_values(item));
         let input = &*stored;
         // the Admin API doesn't show the IDs of memberships, so they can't be compared
@@ -271,14 +290,25 @@ impl KnownEntities<'_> {
         let is_named = entity
             .endpoint_key
             .is_some_and(|key| input.contains_key(key));
-        if is_named {
+        // a new consumer must not get the generated credentials of another
+        let has_new_parent = item
+            .parent
+            .is_some_and(|(_, field)| !parents.contains_key(field));
+        if is_named || has_new_parent {
             return None;
         }
         let with = |values: &Object| {
-            let mut rows = self.present.rows(entity.name);
-            rows.find(|row| !self.is_used(row) && contains(&row.object(), values, parents))
+            let rows = self.present.rows(entity.name);
+            let mut rows = rows.filter(|row| !self.is_used(row));
+            rows.find(|row| {
+                contains(&row.object(), values, parents)
+                    && (matches!(by, ContentMatch::Subset) || has_only(row, values, parents))
+            })
         };
-        with(input).or_else(|| with(&only_name(entity, input)?))
+        match by {
+            ContentMatch::Exact => with(input),
+            ContentMatch::Subset => with(input).or_else(|| with(&only_name(entity, input)?)),
+        }
     }
 
     /// Adds the present entities that the document refers to, but doesn't contain. Returns them.
@@ -374,6 +404,16 @@ fn contains(row: &Object, input: &Object, parents: &Object) -> bool {
             }
             (present, wanted) => present == wanted,
         }
+    })
+}
+
+/// Whether all other fields of a row have defaults or generated values.
+fn has_only(row: &Row, input: &Object, parents: &Object) -> bool {
+    let (record, mut body) = (row.schema.record, row.object());
+    remove_defaults(record, None, &mut body);
+    body.keys().all(|name| {
+        let is_generated = record.get(name).is_some_and(|field| field.auto);
+        is_generated || input.contains_key(name) || parents.contains_key(name)
     })
 }
 

@@ -1,9 +1,16 @@
 //! Headers and parameters as JSON objects, like Kong's plugin development kit returns them.
 
+use std::borrow::Cow;
+
 use serde_json::map::Entry;
 use serde_json::{Map, Value};
 
-use crate::http::{Headers, query};
+use crate::http::{Headers, host, query};
+
+/// The requested host as the router sees it, without the port.
+pub fn host(headers: &Headers) -> Cow<'_, str> {
+    host::parts(headers.get_str("host").unwrap_or_default()).0
+}
 
 /// The values of each header, by its name in lower case.
 pub fn headers(headers: &Headers) -> Map<String, Value> {

@@ -160,8 +160,6 @@ impl Linter<'_> {
     }
 }
 
-/// Users' own code may do anything.
 fn may_authenticate(plugin: &Descriptor) -> bool {
-    let has_own_code = plugin.version.is_some() || plugin.name == "pre-function";
-    has_own_code || matches!(plugin.purpose, Purpose::Authentication(_))
+    plugin.may_identify || matches!(plugin.purpose, Purpose::Authentication(_))
 }

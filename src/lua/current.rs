@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mlua::Table;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 use uuid::Uuid;
@@ -120,6 +121,14 @@ pub struct LuaRequest {
     pub tables: Option<(u64, Table)>,
     /// Headers for the response that were set before there was one.
     pub headers: Headers,
+    /// Names of those that were only added, so that they don't replace the upstream's.
+    pub added: Vec<Vec<u8>>,
+    /// The request's body, kept for later phases if code has read it or runs in `response`.
+    pub request_body: Option<Bytes>,
+    /// The upstream's buffered body, kept for the phases after it was sent on.
+    pub service_body: Option<Bytes>,
+    /// IDs of the plugin rows whose code has ended the response's body before its last chunk.
+    pub body_ended_by: Vec<Uuid>,
     /// Whether code has failed.
     pub failed: bool,
     /// The response of another server, or why there is none.

@@ -58,6 +58,8 @@ macro_rules! function_plugin {
                 .or(Phases::BODY_FILTER)
                 .or(Phases::LOG);
             const SCOPES: Scopes = Scopes::NO_CONSUMER;
+            // code that runs after all other plugins sets the consumer too late
+            const MAY_IDENTIFY: bool = Self::PRIORITY.is_positive();
             const PROTOCOLS: &'static [&'static str] = HTTP_PROTOCOLS;
             const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
             type Config = Config;

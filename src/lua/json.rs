@@ -16,6 +16,8 @@ const TABLES_PER_CHECK: usize = 256;
 
 /// Key in the registry of Lua for the metatable that marks tables as arrays.
 pub const ARRAY: &str = "troop.array";
+/// The field of that metatable, and of the copies that sandboxes have.
+pub const ARRAY_FIELD: &str = "__array";
 
 /// Whether JSON's null becomes `ngx.null` or is left out.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,12 +50,13 @@ pub fn is_beyond_limits(error: &serde_json::Error) -> bool {
 }
 
 pub fn to_lua(lua: &Lua, json: &Json, nulls: Nulls) -> mlua::Result<Value> {
-    let mut builder = ValueBuilder {
-        lua,
-        nulls,
-        array: None,
-        tables: 0,
-    };
+    ValueBuilder::new(lua, nulls).value(json)
+}
+
+/// Like [`to_lua`], but arrays stay arrays when code removes all their elements.
+pub fn to_lua_with_arrays(lua: &Lua, json: &Json) -> mlua::Result<Value> {
+    let mut builder = ValueBuilder::new(lua, Nulls::Kept);
+    builder.marks_all_arrays = true;
     builder.value(json)
 }
 
@@ -61,12 +64,24 @@ pub fn to_lua(lua: &Lua, json: &Json, nulls: Nulls) -> mlua::Result<Value> {
 struct ValueBuilder<'a> {
     lua: &'a Lua,
     nulls: Nulls,
+    /// Otherwise only empty ones get the metatable.
+    marks_all_arrays: bool,
     /// The metatable for arrays, once it was needed.
     array: Option<Table>,
     tables: usize,
 }
 
-impl ValueBuilder<'_> {
+impl<'a> ValueBuilder<'a> {
+    fn new(lua: &'a Lua, nulls: Nulls) -> Self {
+        Self {
+            lua,
+            nulls,
+            marks_all_arrays: false,
+            array: None,
+            tables: 0,
+        }
+    }
+
     fn value(&mut self, json: &Json) -> mlua::Result<Value> {
         Ok(match json {
             Json::Null if self.nulls == Nulls::Kept => Value::NULL,
@@ -79,7 +94,7 @@ impl ValueBuilder<'_> {
                 for (at, element) in list.iter().enumerate() {
                     table.raw_set(at + 1, self.value(element)?)?;
                 }
-                if list.is_empty() {
+                if self.marks_all_arrays || list.is_empty() {
                     if self.array.is_none() {
                         self.array = Some(self.lua.named_registry_value(ARRAY)?);
                     }
@@ -108,19 +123,13 @@ impl ValueBuilder<'_> {
 
 /// Converts a value, or says why it has no JSON. Tables are arrays if all their keys are positive
 /// integers.
-pub fn of_lua(lua: &Lua, value: &Value) -> Result<Json, String> {
-    let array = lua.named_registry_value(ARRAY).ok();
+pub fn of_lua(value: &Value) -> Result<Json, String> {
     let mut left = MAX_SIZE;
-    convert(value, array.as_ref(), 0, &mut left)
+    convert(value, 0, &mut left)
 }
 
 /// `left` is the size that the whole value may still have.
-fn convert(
-    value: &Value,
-    array: Option<&Table>,
-    depth: usize,
-    left: &mut usize,
-) -> Result<Json, String> {
+fn convert(value: &Value, depth: usize, left: &mut usize) -> Result<Json, String> {
     if limits::is_over() {
         return Err("timed out".to_owned());
     }
@@ -144,18 +153,19 @@ fn convert(
             ));
         }
         Value::Table(table) => {
-            if array.is_some() && table.metatable().as_ref() == array {
+            let is_array = |meta: Table| meta.raw_get(ARRAY_FIELD).unwrap_or(false);
+            if table.metatable().is_some_and(is_array) {
                 let mut list = Vec::new();
                 for at in 1..=table.raw_len() {
                     let element = table.raw_get(at).map_err(|error| error.to_string())?;
-                    list.push(convert(&element, array, depth + 1, left)?);
+                    list.push(convert(&element, depth + 1, left)?);
                 }
                 return Ok(Json::Array(list));
             }
             let mut fields = Vec::new();
             for pair in table.pairs::<Value, Value>() {
                 let (key, value) = pair.map_err(|error| error.to_string())?;
-                fields.push((key, convert(&value, array, depth + 1, left)?));
+                fields.push((key, convert(&value, depth + 1, left)?));
             }
             match length(&fields)? {
                 Some(length) => list(fields, length),

@@ -12,7 +12,7 @@ use super::native::apply_early;
 use super::source::{LuaChunk, LuaHandler, LuaScope, LuaSource};
 use super::worker::{LuaCall, LuaProgress, LuaWorker};
 use super::{check_permission, message};
-use crate::http::Need;
+use crate::http::{Body, Need};
 use crate::kit::durations;
 use crate::kit::form::{self, MAX_BODY};
 use crate::kit::replace_response::{fail, replace_response};
@@ -95,7 +95,12 @@ impl PhaseCode {
     /// The phases that a plugin needs if it has code for these.
     pub fn needed_for(code: Phases) -> Phases {
         // headers that code sets before there is a response are added by the header filter
-        code.or(Phases::HEADER_FILTER)
+        let needed = code.or(Phases::HEADER_FILTER);
+        if code.has(Phases::RESPONSE) {
+            // to keep the request's body
+            return needed.or(Phases::ACCESS);
+        }
+        needed
     }
 
     fn has(&self, phase: LuaPhase) -> bool {
@@ -130,8 +135,20 @@ impl PhaseCode {
         }
     }
 
+    /// Runs the code for `access`, and keeps the request's body if there is code for `response`.
+    pub async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        self.run(x, LuaPhase::Access).await?;
+        if self.has(LuaPhase::Response) {
+            // boxed to keep the future small for other plugins
+            Box::pin(keep_request_body(x)).await?;
+        }
+        Ok(())
+    }
+
     /// Runs the code when the whole response of an upstream was received.
     pub async fn response(&self, x: &mut Exchange) -> PhaseResult {
+        apply_early(x);
+        keep_service_body(x);
         if let Err(reply) = self.run(x, LuaPhase::Response).await {
             // as in Kong, the upstream's headers are kept
             if x.shared::<LuaRequest>().failed {
@@ -174,6 +191,10 @@ impl PhaseCode {
 
     pub fn header_filter(&self, x: &mut Exchange) {
         apply_early(x);
+        let options = x.upstream.options.as_ref();
+        if options.is_some_and(|options| options.buffers_response) {
+            keep_service_body(x);
+        }
         if self.has(LuaPhase::HeaderFilter) && !self.run_now(x, LuaPhase::HeaderFilter) {
             fail(x, Reply::error(500, "An unexpected error occurred"));
         }
@@ -185,6 +206,11 @@ impl PhaseCode {
     /// If the code fails, so does the response: it might contain what the code removes.
     pub fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
         if !self.has(LuaPhase::BodyFilter) {
+            return;
+        }
+        let request = x.find_shared::<LuaRequest>();
+        if request.is_some_and(|request| request.body_ended_by.contains(&self.owner.id)) {
+            chunk.clear();
             return;
         }
         let phase = LuaPhase::BodyFilter;
@@ -218,6 +244,27 @@ impl PhaseCode {
             "Lua code failed"
         );
     }
+}
+
+/// Reads the request's body, as it is gone once the upstream has it.
+async fn keep_request_body(x: &mut Exchange) -> PhaseResult {
+    let content_type = x.request.headers.get("content-type").unwrap_or_default();
+    // a gRPC client may wait for responses before it ends its body
+    if !content_type.starts_with(b"application/grpc") {
+        let body = form::bytes(x, MAX_BODY, Need::Optional).await?;
+        x.shared::<LuaRequest>().request_body = body;
+    }
+    Ok(())
+}
+
+/// Keeps the upstream's buffered body, before code replaces it or it is sent on.
+fn keep_service_body(x: &mut Exchange) {
+    let body = match &x.response.body {
+        Body::Empty => Bytes::new(),
+        Body::Bytes(bytes) => bytes.clone(),
+        Body::Stream(_) => return,
+    };
+    x.shared::<LuaRequest>().service_body.get_or_insert(body);
 }
 
 /// Runs code that can wait.

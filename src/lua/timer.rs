@@ -1,11 +1,10 @@
 //! `ngx.timer`: functions that run later, without a request.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mlua::Function;
+use mlua::{Function, Lua};
 
 use super::current::LuaOwner;
 use super::message;
@@ -44,21 +43,22 @@ impl Drop for CountedTimer {
 /// Runs a function after this time, and then again and again if it `repeats`. Returns false if
 /// there are too many timers.
 pub fn start(
+    lua: &Lua,
     owner: LuaOwner,
     delay: Duration,
     function: Function,
     repeats: bool,
-) -> mlua::Result<bool> {
+) -> bool {
     let Some(counted) = CountedTimer::new() else {
         tracing::warn!(
             plugin = owner.plugin,
             limit = MAX_TIMERS,
             "too many Lua timers"
         );
-        return Ok(false);
+        return false;
     };
     // the functions of a state that used too much memory end with it
-    let worker = Rc::downgrade(&LuaWorker::current()?);
+    let worker = LuaWorker::of(lua).unwrap_or_default();
     tokio::task::spawn_local(async move {
         let _counted = counted;
         loop {
@@ -74,7 +74,7 @@ pub fn start(
             }
         }
     });
-    Ok(true)
+    true
 }
 
 async fn run(worker: &LuaWorker, owner: &LuaOwner, function: &Function) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! The Lua state of a worker, in which the code of all plugins runs.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{self, Rc};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -33,6 +33,8 @@ const MIN_PURGE: usize = 100;
 const MAX_IDLE: usize = 16;
 /// What a coroutine yields when it has run a phase. Lua code cannot create this value.
 const DONE: LightUserData = LightUserData(std::ptr::dangling_mut());
+/// The error for a request whose tables were in an earlier state.
+const TABLES_LOST: &str = "the request's variables were reset, as Lua code used too much memory";
 
 /// The files of Troop's library in Lua, which `init.lua` puts together.
 const LIBRARY: [(&str, &str); 13] = [
@@ -106,8 +108,14 @@ impl LuaWorker {
                 return Ok(Rc::clone(worker));
             }
             let new = Rc::new(Self::new()?);
+            new.lua.set_app_data(Rc::downgrade(&new));
             Ok(Rc::clone(worker.insert(new)))
         })
+    }
+
+    /// The worker of running code. It isn't the current one after a reset while the code waited.
+    pub fn of(lua: &Lua) -> Option<rc::Weak<Self>> {
+        lua.app_data_ref::<rc::Weak<Self>>().as_deref().cloned()
     }
 
     fn new() -> mlua::Result<Self> {
@@ -125,7 +133,12 @@ impl LuaWorker {
         native.set("done", DONE)?;
         let keep_tables = lua.create_function(move |_, tables: Table| {
             with(|current| {
-                current.x.shared::<LuaRequest>().tables = Some((number, tables));
+                let kept = &mut current.x.shared::<LuaRequest>().tables;
+                // with empty tables, code would lose the chunks that it has held back
+                if kept.is_some() {
+                    return Err(mlua::Error::runtime(TABLES_LOST));
+                }
+                *kept = Some((number, tables));
                 Ok(())
             })
         })?;
@@ -299,7 +312,7 @@ impl LuaWorker {
         fields: &[(Vec<PathStep>, Option<String>)],
     ) -> Result<serde_json::Value, String> {
         let value: Value = self.call_now(source, owner, LuaPhase::BodyFilter, x, |code| {
-            let body = json::to_lua(&self.lua, body, json::Nulls::Kept)?;
+            let body = json::to_lua_with_arrays(&self.lua, body)?;
             let list = self.lua.create_table()?;
             for (path, value) in fields {
                 let field = self.lua.create_table()?;
@@ -309,7 +322,7 @@ impl LuaWorker {
             }
             self.function("transform")?.call((code, body, list))
         })?;
-        json::of_lua(&self.lua, &value)
+        json::of_lua(&value)
     }
 
     /// Passes the gateway's own response through the functions that the chunks of the first group
@@ -423,7 +436,7 @@ impl LuaWorker {
     pub fn json(&self, value: &Value) -> Result<Option<serde_json::Value>, String> {
         match value {
             Value::Nil => Ok(None),
-            value => json::of_lua(&self.lua, value).map(Some),
+            value => json::of_lua(value).map(Some),
         }
     }
 
@@ -522,7 +535,8 @@ impl LuaWorker {
         self.state.raw_set("last", last)
     }
 
-    /// Replaces the state for later requests if its code keeps too much in memory.
+    /// Replaces the state if its code keeps too much in memory. Requests with tables in this state
+    /// fail when they need them again.
     fn limit_memory(&self) {
         if self.lua.used_memory() < MAX_MEMORY / 2 {
             return;

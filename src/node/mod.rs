@@ -7,6 +7,7 @@
 //! | [`declared`] | the configuration of a node without a database |
 //! | [`descriptors`] | distributes file descriptors |
 //! | [`encrypt_again`] | encrypts the configuration with new keys |
+//! | [`expiry`] | deletes expired changes and audit log entries |
 //! | [`first_user`] | creates the first user of the Admin API |
 //! | [`options`] | converts settings to the options of each module |
 //! | [`start`] | starts and stops a node |
@@ -34,6 +35,7 @@ mod database;
 mod declared;
 mod descriptors;
 mod encrypt_again;
+mod expiry;
 mod first_user;
 mod listeners;
 mod local_node;

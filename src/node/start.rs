@@ -35,7 +35,7 @@ use crate::admin::context::{AdminContext, AdminOptions, NodeIdentity, TROOP_VERS
 use crate::admin::events;
 use crate::admin::server;
 use crate::admin::usage::{self, SaveUsage};
-use crate::catalog::vault::hide_variables;
+use crate::catalog::vault::{hide_variables, set_env_prefix};
 use crate::catalog::{Catalog, Schemas};
 use crate::declarative::EMPTY_HASH;
 use crate::node::certificates::{self, ReplaceableCertificate};
@@ -52,7 +52,7 @@ use crate::node::metrics::NodeMetrics;
 use crate::node::pid_file::PidFile;
 use crate::node::proxy::Proxy;
 use crate::node::signals::{SignalAction, Signals};
-use crate::node::{StartError, descriptors, listeners, log, options, saved_usage};
+use crate::node::{StartError, descriptors, expiry, listeners, log, options, saved_usage};
 use crate::plugin::{Descriptor, Services};
 use crate::plugins::{self, PLUGINS, UnavailablePlugin};
 use crate::proxy::client::connection_limit::ConnectionLimit;
@@ -129,6 +129,7 @@ impl Node {
             file, "starting");
         log::ignored_settings(&settings);
         hide_variables(settings.secret_variables());
+        set_env_prefix(&settings.vault_env_prefix);
         let signals = Signals::new().map_err(|error| StartError::Io {
             what: "cannot handle signals",
             error,
@@ -407,6 +408,7 @@ impl Node {
         all_nodes::serve(&context);
         alerts::start(&context);
         events::start(&context);
+        expiry::start(&encrypted, postgres.as_deref(), &settings);
         usage::start(&context, Arc::clone(&save_usage));
         if !settings.encryption_keys.is_empty() {
             // while the node handles requests

@@ -25,6 +25,20 @@ pub fn is_forwarded(name: &[u8]) -> bool {
     name[0] | 0x20 == b'x' && names.iter().any(|own| same_variable(name, own))
 }
 
+/// Whether the client uses TLS, according to trusted proxies. `None` if they don't say. If there
+/// are several values, all must agree: the client may have sent the first one.
+pub fn is_forwarded_tls(x: &Exchange) -> Option<bool> {
+    if !x.client.trusted {
+        return None;
+    }
+    let values = x.request.headers.get_all("x-forwarded-proto");
+    let schemes = values.flat_map(|value| value.split(|byte| *byte == b','));
+    schemes
+        .map(<[u8]>::trim_ascii)
+        .map(|scheme| scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss"))
+        .reduce(|all, next| all && next)
+}
+
 /// The headers that [`write_forwarded`] writes.
 pub fn forwarded_headers(x: &Exchange) -> Headers {
     let (mut headers, mut lines) = (Headers::new(), Vec::new());
@@ -230,6 +244,23 @@ mod tests {
             ("", ""),
         ] {
             assert_eq!(without_port(host.as_bytes()), name.as_bytes());
+        }
+    }
+
+    #[test]
+    fn all_forwarded_schemes_must_use_tls() {
+        for (sent, expected) in [
+            ("HTTPS", true),
+            ("https, wss", true),
+            ("https, http", false),
+            ("http, http", false),
+            ("ws", false),
+            ("", false),
+        ] {
+            let mut x = exchange("GET", "/", &[("X-Forwarded-Proto", sent)]);
+            assert_eq!(is_forwarded_tls(&x), None);
+            x.client.trusted = true;
+            assert_eq!(is_forwarded_tls(&x), Some(expected), "{sent}");
         }
     }
 }

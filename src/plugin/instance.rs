@@ -19,8 +19,8 @@ use crate::plugin::panics::{guard, guard_sync};
 use crate::plugin::timed::PluginRuns;
 use crate::plugin::unusable::UnusablePlugin;
 use crate::plugin::{
-    AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, Scopes,
-    Services,
+    AccessPreview, AdmissionCheck, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints,
+    Purpose, Scopes, Services,
 };
 
 /// Describes a plugin without a configuration. A row of the table in `plugins/mod.rs`.
@@ -36,6 +36,10 @@ pub struct Descriptor {
     pub listing: Listing,
     /// See [`Plugin::LIMITS`].
     pub limits: Option<fn(&Object) -> RequestLimits>,
+    /// See [`Plugin::ADMISSION`].
+    pub admission: Option<AdmissionCheck>,
+    /// See [`Plugin::MAY_IDENTIFY`].
+    pub may_identify: bool,
     /// See [`Plugin::preview`].
     pub preview: fn(&Object, &mut Exchange) -> AccessPreview,
     pub changes_body: bool,
@@ -70,6 +74,8 @@ impl Descriptor {
             purpose: P::PURPOSE,
             listing: P::LISTING,
             limits: P::LIMITS,
+            admission: P::ADMISSION,
+            may_identify: P::MAY_IDENTIFY,
             preview: P::preview,
             changes_body: P::CHANGES_BODY,
             shares_route: P::SHARES_ROUTE,

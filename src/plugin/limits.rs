@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The limits of a plugin's configuration.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct RequestLimits {
     pub windows: Vec<WindowLimit>,
     pub per: LimitedClient,
+    /// The store and the namespace of the counters. Configurations of a plugin with the same value
+    /// share the counters of windows with the same length.
+    pub namespace: Option<String>,
     /// Whether all nodes use the same counters.
     pub is_shared: bool,
     /// Whether the previous window counts too, for the part that a sliding window still covers.
@@ -20,7 +23,7 @@ pub struct RequestLimits {
 }
 
 /// The maximum number of requests in a window. Windows follow each other since the Unix epoch.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WindowLimit {
     pub requests: f64,
     pub seconds: u64,
@@ -59,6 +62,22 @@ struct ReplayedWindow {
     previous: f64,
 }
 
+impl WindowLimit {
+    /// The largest share of the limit that a client has asked for in a window that includes the
+    /// minute `first` or a later one. Bursts within a minute aren't known.
+    pub fn peak(&self, requests: &RequestsByMinute, first: u32) -> Option<f64> {
+        let minutes = self.seconds.div_ceil(60).max(1);
+        let mut windows = BTreeMap::<u64, f64>::new();
+        for (minute, count) in requests {
+            *windows.entry(u64::from(*minute) / minutes).or_default() += *count as f64;
+        }
+        let recent = windows.range(u64::from(first) / minutes..);
+        let most = recent.map(|(_, count)| *count).max_by(f64::total_cmp)?;
+        let covered = self.seconds as f64 / (minutes as f64 * 60.0);
+        (self.requests > 0.0).then(|| most * covered / self.requests)
+    }
+}
+
 impl RequestLimits {
     /// How many of a client's requests are rejected. Assumes that those of a minute are spread
     /// evenly, which makes no difference for fixed windows of whole minutes.
@@ -82,22 +101,13 @@ impl RequestLimits {
         rejected
     }
 
-    /// The largest share of a limit that a client has asked for in a window that includes the
-    /// minute `first` or a later one. Bursts within a minute aren't known.
-    pub fn peak(&self, requests: &RequestsByMinute, first: u32) -> Option<(f64, WindowLimit)> {
-        let limits = self.windows.iter().filter(|limit| limit.requests > 0.0);
-        let peaks = limits.filter_map(|limit| {
-            let minutes = limit.seconds.div_ceil(60).max(1);
-            let mut windows = BTreeMap::<u64, f64>::new();
-            for (minute, count) in requests {
-                *windows.entry(u64::from(*minute) / minutes).or_default() += *count as f64;
-            }
-            let recent = windows.range(u64::from(first) / minutes..);
-            let most = recent.map(|(_, count)| *count).max_by(f64::total_cmp)?;
-            let covered = limit.seconds as f64 / (minutes as f64 * 60.0);
-            Some((most * covered / limit.requests, *limit))
-        });
-        peaks.max_by(|a, b| a.0.total_cmp(&b.0))
+    /// Whether another configuration of the same plugin uses any of the same counters.
+    pub fn shares_counters(&self, other: &Self) -> bool {
+        let is_common = |own: &WindowLimit| other.windows.iter().any(|w| w.seconds == own.seconds);
+        self.namespace.is_some()
+            && self.namespace == other.namespace
+            && self.per == other.per
+            && self.windows.iter().any(is_common)
     }
 
     /// Counts the requests of a second, and returns how many of them are allowed.
@@ -139,6 +149,7 @@ mod tests {
                 .map(|&(requests, seconds)| WindowLimit { requests, seconds })
                 .collect(),
             per: LimitedClient::Consumer,
+            namespace: None,
             is_shared: true,
             is_sliding,
             has_penalty: is_sliding,

@@ -80,6 +80,11 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// For a plugin that limits the number of requests: the limits of a valid configuration, for
     /// `POST /plugins/dry-run`.
     const LIMITS: Option<fn(&Object) -> RequestLimits> = None;
+    /// For a plugin whose configuration says which consumers get past it: the result for one of
+    /// them. For `GET /consumers/{consumer}/access`, and to know whether routes are public.
+    const ADMISSION: Option<AdmissionCheck> = None;
+    /// Whether the plugin can set the consumer, although it requires no credential.
+    const MAY_IDENTIFY: bool = false;
     /// Whether [`Plugin::access`] only reads the request and the configuration, and changes nothing
     /// but the request: it counts nothing and contacts no server. It then also runs for requests
     /// that are only explained.
@@ -265,6 +270,21 @@ pub enum Purpose {
     RateLimit,
     Other,
 }
+
+/// Whether a consumer gets past a plugin. The most restrictive comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConsumerAdmission {
+    Denied,
+    /// Another server, the certificate or the request decides.
+    Conditional,
+    /// The plugin always responds itself, but not with an error.
+    Intercepted,
+    Allowed,
+}
+
+/// Takes a plugin's configuration, the gateway's, and the ID of the consumer if there is one.
+pub type AdmissionCheck =
+    fn(&Object, &(dyn ConfigView + 'static), Option<Uuid>) -> ConsumerAdmission;
 
 /// A set of phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

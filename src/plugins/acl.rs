@@ -44,14 +44,18 @@
 
 use std::collections::HashSet;
 
-use schema::{Check, EntitySchema, EntityType, Record, Violations};
+use schema::{Check, EntitySchema, EntityType, Object, Record, Violations};
 use serde::Deserialize;
+use uuid::Uuid;
 
 use crate::kit::auth::acl_group::AclGroup;
 use crate::kit::auth::group_list;
 use crate::model::ConsumerGroup;
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
+use crate::plugin::{
+    AdmissionCheck, ConfigView, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin,
+    Purpose, Reply, Scopes,
+};
 
 pub struct Acl {
     groups: HashSet<String, ahash::RandomState>,
@@ -91,6 +95,7 @@ impl Plugin for Acl {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[AclGroup::entity];
     const PURPOSE: Purpose = Purpose::Restriction;
+    const ADMISSION: Option<AdmissionCheck> = Some(admission);
     type Config = Config;
 
     fn checks() -> Vec<Check> {
@@ -99,22 +104,12 @@ impl Plugin for Acl {
     }
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
-        let allow = config.allow.unwrap_or_default();
-        let deny = config.deny.unwrap_or_default();
-        Ok(Self {
-            allow: deny.is_empty(),
-            groups: if deny.is_empty() { allow } else { deny }
-                .into_iter()
-                .collect(),
-            hide_groups_header: config.hide_groups_header,
-            always_use_authenticated_groups: config.always_use_authenticated_groups,
-            include_consumer_groups: config.include_consumer_groups,
-        })
+        Ok(Self::of(config))
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let (header, groups) = self.groups_of(x)?;
-        if groups.iter().any(|group| self.groups.contains(group)) != self.allow {
+        if !self.admits(&groups) {
             return Err(Reply::error(403, "You cannot consume this service"));
         }
         if !self.hide_groups_header {
@@ -124,7 +119,41 @@ impl Plugin for Acl {
     }
 }
 
+fn admission(
+    config: &Object,
+    configuration: &(dyn ConfigView + 'static),
+    consumer: Option<Uuid>,
+) -> ConsumerAdmission {
+    let config = serde_json::from_value::<Config>(config.clone().into());
+    let (Ok(acl), Some(consumer)) = (config.map(Acl::of), consumer) else {
+        return ConsumerAdmission::Denied;
+    };
+    let memberships = configuration.groups_of(consumer);
+    match acl.admits(&acl.own_groups(configuration, consumer, &memberships)) {
+        true => ConsumerAdmission::Allowed,
+        false => ConsumerAdmission::Denied,
+    }
+}
+
 impl Acl {
+    fn of(config: Config) -> Self {
+        let allow = config.allow.unwrap_or_default();
+        let deny = config.deny.unwrap_or_default();
+        Self {
+            allow: deny.is_empty(),
+            groups: if deny.is_empty() { allow } else { deny }
+                .into_iter()
+                .collect(),
+            hide_groups_header: config.hide_groups_header,
+            always_use_authenticated_groups: config.always_use_authenticated_groups,
+            include_consumer_groups: config.include_consumer_groups,
+        }
+    }
+
+    fn admits(&self, groups: &[String]) -> bool {
+        groups.iter().any(|group| self.groups.contains(group)) == self.allow
+    }
+
     /// The client's groups, and the header for the upstream.
     fn groups_of(&self, x: &mut Exchange) -> Result<(&'static str, Vec<String>), Reply> {
         let anonymous = x.authenticated.credential.is_none();
@@ -140,23 +169,30 @@ impl Acl {
         {
             return Ok(("X-Authenticated-Groups", groups.clone()));
         }
-        let mut groups = AclGroup::names(x, consumer.id);
+        let groups = self.own_groups(&*x.configuration, consumer.id, &x.authenticated.groups);
+        Ok(("X-Consumer-Groups", groups))
+    }
+
+    /// The names of a consumer's groups. `memberships` are the IDs of its consumer groups.
+    fn own_groups(
+        &self,
+        configuration: &(dyn ConfigView + 'static),
+        consumer: Uuid,
+        memberships: &[Uuid],
+    ) -> Vec<String> {
+        let mut groups = AclGroup::names(configuration, consumer);
         if self.include_consumer_groups {
-            let named = x
-                .authenticated
-                .groups
-                .iter()
-                .filter_map(|id| x.configuration.get::<ConsumerGroup>(*id));
+            let ids = memberships.iter();
+            let named = ids.filter_map(|id| configuration.get::<ConsumerGroup>(*id));
             groups.extend(named.map(|group| group.name.to_string()));
         }
-        Ok(("X-Consumer-Groups", groups))
+        groups
     }
 }
 
 #[cfg(test)]
 mod tests {
     use schema::{Value, json};
-    use uuid::Uuid;
 
     use super::*;
     use crate::model::Consumer;

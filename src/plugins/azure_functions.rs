@@ -8,8 +8,8 @@
 //! curl 'http://localhost:8000/hello/world?a=1'
 //! ```
 //!
-//! The last request calls `https://example.azurewebsites.net/api/hello/world?a=1` with the same
-//! method, headers and body. The route needs no service.
+//! The last request calls `https://example.azurewebsites.net/api/hello?a=1` with the same method,
+//! headers and body. The request's path isn't passed on. The route needs no service.
 //!
 //! ```yaml
 //! plugins:
@@ -29,7 +29,6 @@
 //! | Status | Reason |
 //! |---|---|
 //! | That of the function | The function has responded |
-//! | 400 | The path contains dot segments |
 //! | 401 | An `OPTIONS` request without credentials, unless it's a preflight request |
 //! | 413 | The request's body is larger than 16 MiB |
 //! | 500 | The function can't be called. The reason is in the log. |
@@ -133,13 +132,11 @@ impl Plugin for AzureFunctions {
         let scheme = if config.https { "https" } else { "http" };
         let mut url = format!("{scheme}://{}.{}", config.appname, config.hostdomain);
         let prefix = config.routeprefix.as_deref().unwrap_or_default();
-        for part in [prefix, &config.functionname] {
-            let part = part.trim_matches('/');
-            if !part.is_empty() {
-                url.push('/');
-                url.push_str(part);
-            }
+        let prefix = prefix.trim_matches('/');
+        if !prefix.is_empty() {
+            url.extend(["/", prefix]);
         }
+        url.extend(["/", config.functionname.trim_matches('/')]);
         Ok(Self {
             url,
             http: env.services.http.clone(),
@@ -154,7 +151,7 @@ impl Plugin for AzureFunctions {
         };
         let request = HttpRequest {
             body,
-            ..self.request(x)?
+            ..self.request(x)
         };
         Err(match functions::call(x, &self.http, request).await {
             Ok(response) => functions::respond(x, response.status, response.headers, response.body),
@@ -173,7 +170,7 @@ impl Plugin for AzureFunctions {
 
 impl AzureFunctions {
     /// The call of the function, without the body.
-    fn request(&self, x: &Exchange) -> Result<HttpRequest, Reply> {
+    fn request(&self, x: &Exchange) -> HttpRequest {
         let config = &self.config;
         let mut headers = Vec::new();
         for (name, value) in functions::headers(x).iter() {
@@ -191,16 +188,16 @@ impl AzureFunctions {
             }
         }
         let timeout = config.timeout.unwrap_or(600_000.0).clamp(1.0, 86_400_000.0);
-        Ok(HttpRequest {
+        HttpRequest {
             method: x.request.method.as_str().to_owned(),
-            url: format!("{}{}{}", self.url, functions::path(x)?, functions::query(x)),
+            url: format!("{}{}", self.url, functions::query(x)),
             headers,
             body: bytes::Bytes::new(),
             timeout: Duration::from_millis(timeout as u64),
             keep_alive: config.keepalive.is_none_or(|millis| millis > 0.0),
             verify: config.https_verify,
             max_response: functions::MAX_RESPONSE,
-        })
+        }
     }
 }
 
@@ -239,12 +236,6 @@ mod tests {
         plugin(config)
     }
 
-    fn sent_for(config: Value, x: &Exchange) -> HttpRequest {
-        azure(config)
-            .request(x)
-            .unwrap_or_else(|_| panic!("no request"))
-    }
-
     #[test]
     fn requests_are_forwarded_with_the_key() {
         let sent = [
@@ -258,12 +249,9 @@ mod tests {
         ];
         let x = exchange("PUT", "/b%20c?d=1", &sent);
         let config = json!({"apikey": "secret", "https_verify": true});
-        let request = sent_for(config, &x);
+        let request = azure(config).request(&x);
         assert!(request.verify);
-        assert_eq!(
-            request.url,
-            "https://app.azurewebsites.net/api/hello/b%20c?d=1"
-        );
+        assert_eq!(request.url, "https://app.azurewebsites.net/api/hello?d=1");
         assert_eq!(request.method, "PUT");
         let expected = [
             ("X-A", "1"),
@@ -278,13 +266,8 @@ mod tests {
         let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(request.headers, expected);
         let config = json!({"https": false, "routeprefix": null, "hostdomain": "example.com"});
-        let request = sent_for(config, &x);
-        assert_eq!(request.url, "http://app.example.com/hello/b%20c?d=1");
-        let traversal = exchange("GET", "/%2e%2e/other", &[]);
-        assert_eq!(
-            azure(json!({})).request(&traversal).err().map(|r| r.status),
-            Some(400)
-        );
+        let request = azure(config).request(&x);
+        assert_eq!(request.url, "http://app.example.com/hello?d=1");
     }
 
     #[test]

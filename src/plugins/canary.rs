@@ -372,7 +372,7 @@ impl Canary {
 
     fn is_in_group(&self, x: &Exchange) -> bool {
         let groups = match (&x.authenticated.consumer, &x.authenticated.external_groups) {
-            (Some(consumer), _) => AclGroup::names(x, consumer.id),
+            (Some(consumer), _) => AclGroup::names(&*x.configuration, consumer.id),
             (None, Some(groups)) => groups.clone(),
             (None, None) => return false,
         };

@@ -477,6 +477,7 @@ fn request_limits(config: &Object) -> RequestLimits {
     RequestLimits {
         windows: windows.collect(),
         per: LimitedClient::named(at(config, "limit_by").as_str()),
+        namespace: None,
         is_shared: policy == "redis" || policy == "cluster",
         is_sliding: false,
         has_penalty: policy == "redis" && !is_synced,

@@ -36,7 +36,9 @@ use crate::http::host::split_port;
 use crate::http::query::{self, QueryValue};
 use crate::kit::form::{self, Form, FormBody, MAX_BODY};
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply};
+use crate::plugin::{
+    AdmissionCheck, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin, Reply,
+};
 use crate::services::NodeInfo;
 
 pub struct RequestTermination {
@@ -70,6 +72,7 @@ impl Plugin for RequestTermination {
     const PRIORITY: i32 = 2;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
+    const ADMISSION: Option<AdmissionCheck> = Some(|config, _, _| admission(config));
     type Config = Config;
 
     fn checks() -> Vec<Check> {
@@ -162,6 +165,20 @@ impl RequestTermination {
             "matched_route": route,
             "matched_service": service,
         }))
+    }
+}
+
+fn admission(config: &Map<String, Value>) -> ConsumerAdmission {
+    let status = config.get("status_code").and_then(Value::as_u64);
+    let is_error = !matches!(status, Some(200..400));
+    match (
+        is_error,
+        config.get("trigger").is_some_and(Value::is_string),
+    ) {
+        (true, false) => ConsumerAdmission::Denied,
+        (true, true) => ConsumerAdmission::Conditional,
+        (false, false) => ConsumerAdmission::Intercepted,
+        (false, true) => ConsumerAdmission::Allowed,
     }
 }
 

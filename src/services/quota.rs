@@ -22,8 +22,8 @@ pub struct LimitWindow {
 /// What to do with a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaAction {
-    /// Count a request.
-    Spend,
+    /// Count a request with this cost, which is at least 1. Counts nothing if less is left.
+    Spend(i64),
     /// Check whether anything is left.
     Check,
     /// Find out what is left of the whole limit, without what nodes have only reserved.
@@ -32,12 +32,22 @@ pub enum QuotaAction {
     Count { since: Moment },
 }
 
+impl QuotaAction {
+    /// With less quota than this, the result is [`QuotaOutcome::UsedUp`].
+    pub fn needed(self) -> i64 {
+        match self {
+            Self::Spend(cost) => cost,
+            Self::Check | Self::Count { .. } => 1,
+        }
+    }
+}
+
 /// The result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaOutcome {
     /// The known remaining quota, after the request. At least 1 for `Check`.
     Left(i64),
-    /// Nothing is left. Negative if the limit was exceeded.
+    /// What is left, which is not enough. Negative if the limit was exceeded.
     UsedUp(i64),
     /// The owner must be asked, or has not responded.
     Unknown,
@@ -69,8 +79,8 @@ pub trait Quota: Send + Sync {
         timeout: Duration,
     ) -> QuotaFuture<'_>;
 
-    /// Returns one counted request.
-    fn refund(&self, key: CounterKey);
+    /// Returns the cost of a counted request.
+    fn refund(&self, key: CounterKey, cost: i64);
 
     /// The known remaining quota, if this node has used the window.
     fn left(&self, key: CounterKey) -> Option<i64>;

@@ -1,8 +1,8 @@
 //! Recent requests that have failed or were rejected, with the reason, and a sample of all others.
 //!
 //! Workers add requests without waiting, and a background task sorts them in. If there are too
-//! many, the oldest one of the route with most of them is dropped, so that no route hides the
-//! others.
+//! many, the oldest one of the most frequent route and outcome is dropped, so that no route hides
+//! the others, and rejections don't hide failures.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -30,7 +30,7 @@ const MAX_ARRIVING: usize = 4096;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// How a request ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RequestOutcome {
     /// The response has a status of 500 or more, or it is incomplete.
@@ -146,8 +146,8 @@ pub struct RecentRequests {
 
 struct KeptRequests {
     arriving: mpsc::Receiver<RecentRequest>,
-    /// By route, and whether they are samples. The oldest requests come first.
-    groups: HashMap<(Option<Uuid>, bool), VecDeque<Arc<RecentRequest>>>,
+    /// By route and outcome. The oldest requests come first.
+    groups: HashMap<(Option<Uuid>, RequestOutcome), VecDeque<Arc<RecentRequest>>>,
     count: usize,
     bytes: usize,
 }
@@ -225,7 +225,7 @@ impl KeptRequests {
         while let Ok(request) = self.arriving.try_recv() {
             self.count += 1;
             self.bytes += request.size();
-            let group = (request.route, request.outcome == RequestOutcome::Ok);
+            let group = (request.route, request.outcome);
             let group = self.groups.entry(group).or_default();
             group.push_back(Arc::new(request));
             if self.count > MAX_REQUESTS || self.bytes > MAX_BYTES {
@@ -317,6 +317,18 @@ mod tests {
         filter.route = Some(Uuid::from_u128(1));
         assert_eq!(found(&requests, &filter), [1]);
         assert_eq!(requests.dropped.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn rejections_do_not_replace_the_failures_of_their_route() {
+        let requests = RecentRequests::default();
+        requests.add(request(0, 1, RequestOutcome::Failed));
+        for number in 1..=MAX_REQUESTS as u64 {
+            requests.add(request(number, 1, RequestOutcome::Rejected));
+            requests.kept.lock().sort_in();
+        }
+        let failed = requests.of_route(Uuid::from_u128(1), RequestOutcome::Failed);
+        assert_eq!(failed.len(), 1);
     }
 
     #[test]

@@ -64,7 +64,8 @@ impl Sources {
             environment: self.environment.clone(),
             ..Self::default()
         }
-        .texts(&mut errors);
+        .unresolved(&mut errors);
+        self.resolve_references(&mut texts, &mut errors);
         texts.values.remove("prefix");
         if errors.is_empty() {
             Ok(texts.values)
@@ -125,7 +126,7 @@ impl Sources {
         for setting in TABLE.iter().filter(|setting| setting.secret) {
             if let Some(text) = values.get(setting.name).filter(|text| is_reference(text)) {
                 // only the name matters
-                let _ = Vaults::new(&|variable| {
+                let _ = Vaults::with_env_prefix(&self.env_prefix(), &|variable| {
                     found.borrow_mut().insert(variable.to_owned());
                     None
                 })
@@ -292,6 +293,12 @@ impl Sources {
             })
     }
 
+    /// The setting `vault_env_prefix`, on which references in the others depend.
+    fn env_prefix(&self) -> String {
+        let mut values = self.unresolved(&mut Vec::new()).values;
+        values.remove("vault_env_prefix").unwrap_or_default()
+    }
+
     /// Resolves `{vault://env/...}` references.
     fn resolve_references(&self, texts: &mut RawSettings, errors: &mut Vec<String>) {
         for (name, text) in texts
@@ -299,8 +306,8 @@ impl Sources {
             .iter_mut()
             .filter(|(_, text)| is_reference(text))
         {
-            let resolved =
-                Vaults::new(&|variable| self.environment.get(variable).cloned()).resolve(text);
+            let environment = |variable: &str| self.environment.get(variable).cloned();
+            let resolved = Vaults::with_env_prefix(&self.env_prefix(), &environment).resolve(text);
             match resolved {
                 Ok(value) => *text = value,
                 Err(e) => errors.push(format!(

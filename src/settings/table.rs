@@ -128,6 +128,9 @@ settings! {
     plugins: Vec<String> = "bundled";
     /// Available vaults. `env` is always available, even if this is `off`.
     vaults: Vec<String> = "bundled" [unused];
+    /// Put before the names of variables in `{vault://env/...}`: with `APP_`, the reference
+    /// `{vault://env/key}` reads `APP_KEY`. Vault entities have their own prefix.
+    vault_env_prefix: String = "";
 
     // Listeners.
     /// Addresses and ports of the proxy, or `off`. Each can be followed by flags: `ssl`, `http2`,

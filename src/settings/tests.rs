@@ -419,6 +419,14 @@ fn nodes_have_either_a_secret_or_certificates() {
 }
 
 #[test]
+fn references_use_the_prefix_of_the_env_vault() {
+    let environment = [("APP_LEVEL", "warn")];
+    let file = "vault_env_prefix = app_\nlog_level = {vault://env/level}";
+    let settings = from_file(file, &environment, &[]);
+    assert_eq!(settings.log_level.as_str(), "warn");
+}
+
+#[test]
 fn references_to_the_environment() {
     let environment = [("LEVEL", "warn"), ("KONG_LOG_LEVEL", "{vault://env/level}")];
     assert_eq!(from_file("", &environment, &[]).log_level.as_str(), "warn");

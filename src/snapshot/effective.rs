@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::catalog::Catalog;
 use crate::model::PluginRow;
-use crate::plugin::{ConfigView, Descriptor, Purpose, summary};
+use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
 
@@ -116,12 +116,7 @@ impl Snapshot {
 
     /// Who can call a route with these plugins.
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
-        let terminates = |anonymous: &str| {
-            let configuration: &dyn ConfigView = self;
-            let consumer = configuration.consumer(anonymous);
-            consumer
-                .is_some_and(|consumer| self.plan_of(entry).terminates(consumer.id, &self.catalog))
-        };
+        let terminates = |anonymous: &str| self.plan_of(entry).terminates(anonymous, &self.catalog);
         let mut access = RouteAccess::of(plugins.descriptors(), terminates);
         for restriction in plugins.summaries(Purpose::Restriction) {
             access.summary.push_str(&format!("; {restriction}"));
@@ -166,18 +161,39 @@ impl RouteAccess {
     }
 }
 
-/// The plugin that rejects the requests of an anonymous consumer.
-pub(super) const TERMINATION: &str = "request-termination";
-
 impl PluginPlan {
-    /// Whether all requests of this consumer are rejected.
-    pub(super) fn terminates(&self, consumer: Uuid, catalog: &Catalog) -> bool {
-        let plugins = self.plugins.iter();
-        let mut terminations = plugins.filter(|planned| planned.name == TERMINATION);
-        let running = terminations.find_map(|planned| planned.pick(Some(consumer), &[]));
-        let row =
-            running.and_then(|instance| catalog.get("plugins", &instance.id)?.typed::<PluginRow>());
-        row.is_some_and(|row| row.config["trigger"].is_null())
+    /// Whether plugins stop all requests of the consumer with this ID or username.
+    pub(super) fn terminates(&self, anonymous: &str, catalog: &Catalog) -> bool {
+        let configuration: &dyn ConfigView = catalog;
+        let Some(consumer) = configuration.consumer(anonymous) else {
+            return false;
+        };
+        let mut admissions = self.admissions(Some(consumer.id), catalog).into_iter();
+        admissions.any(|(_, admission)| {
+            matches!(
+                admission,
+                ConsumerAdmission::Denied | ConsumerAdmission::Intercepted
+            )
+        })
+    }
+
+    /// Whether a consumer gets past each of its plugins that can say so.
+    pub fn admissions(
+        &self,
+        consumer: Option<Uuid>,
+        catalog: &Catalog,
+    ) -> Vec<(&'static Descriptor, ConsumerAdmission)> {
+        let configuration: &dyn ConfigView = catalog;
+        let groups = consumer.map(|id| configuration.groups_of(id));
+        let groups = groups.unwrap_or_default();
+        let admissions = self.plugins.iter().filter_map(|planned| {
+            let instance = planned.pick(consumer, &groups)?;
+            let check = instance.descriptor.admission?;
+            let row = configuration.get::<PluginRow>(instance.id)?;
+            let admission = check(row.config.as_object()?, configuration, consumer);
+            Some((instance.descriptor, admission))
+        });
+        admissions.collect()
     }
 }
 

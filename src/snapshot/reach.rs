@@ -9,7 +9,7 @@ use crate::catalog::{Catalog, Row};
 use crate::model::{PluginRow, Route};
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins::plugin;
-use crate::snapshot::effective::{RouteAccess, TERMINATION};
+use crate::snapshot::effective::RouteAccess;
 use crate::snapshot::plan::{InstancesByScope, ScopedInstance};
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
 
@@ -18,7 +18,6 @@ pub type PluginScope = [Option<Uuid>; 4];
 
 /// A plugin that isn't saved yet, among the other configurations with its name.
 pub struct PluginReach {
-    id: Uuid,
     descriptor: &'static Descriptor,
     all: InstancesByScope,
 }
@@ -44,21 +43,22 @@ impl PluginReach {
         for (id, scope) in others.chain([(id, scope)]) {
             add_placeholder(&mut all, descriptor, id, scope);
         }
-        Self {
-            id,
-            descriptor,
-            all,
-        }
+        Self { descriptor, all }
     }
 
-    /// Whether it runs for a consumer on a route, rather than a more specific configuration.
-    pub fn includes(&self, entry: &RouteEntry, consumer: Option<Uuid>, groups: &[Uuid]) -> bool {
+    /// The ID of the configuration that runs for a consumer on a route.
+    pub fn pick(
+        &self,
+        entry: &RouteEntry,
+        consumer: Option<Uuid>,
+        groups: &[Uuid],
+    ) -> Option<Uuid> {
         let service = entry.service.as_ref().map(|service| service.service.id);
         let plugins = [(self.descriptor, &self.all)].into_iter();
         let plan = PluginPlan::new(plugins, Some(entry.route.id), service);
         let picked = plan.plugins.first();
         let picked = picked.and_then(|planned| planned.pick(consumer, groups));
-        picked.is_some_and(|instance| instance.id == self.id)
+        picked.map(|instance| instance.id)
     }
 }
 
@@ -106,7 +106,7 @@ impl<'a> AccessPlugins<'a> {
                 continue;
             };
             let authenticates = matches!(descriptor.purpose, Purpose::Authentication(_));
-            if row.enabled && (authenticates || descriptor.name == TERMINATION) {
+            if row.enabled && (authenticates || descriptor.admission.is_some()) {
                 let (_, all) = by_name
                     .entry(descriptor.name)
                     .or_insert_with(|| (descriptor, InstancesByScope::default()));
@@ -129,12 +129,7 @@ impl<'a> AccessPlugins<'a> {
             let (row, descriptor) = self.rows.get(&planned.pick(None, &[])?.id)?;
             Some((&**row, *descriptor))
         });
-        let terminates = |anonymous: &str| {
-            let id = anonymous.parse::<Uuid>().ok();
-            let by_id = id.and_then(|id| self.catalog.get("consumers", &id));
-            let consumer = by_id.or_else(|| self.catalog.find("consumers", "username", anonymous));
-            consumer.is_some_and(|consumer| plan.terminates(consumer.id, self.catalog))
-        };
+        let terminates = |anonymous: &str| plan.terminates(anonymous, self.catalog);
         RouteAccess::of(running, terminates).is_public
     }
 }

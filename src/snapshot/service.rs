@@ -103,16 +103,21 @@ impl ServiceEntry {
         x.upstream.host.clear();
         x.upstream.host.push_str(&self.service.host);
         x.upstream.port = self.service.port;
-        x.upstream.host_header = if rewrite.preserve_host {
-            x.request.headers.get_str("host").map(LineText::checked)
-        } else {
-            None
-        };
+        if rewrite.preserve_host {
+            x.upstream.host_header = x.request.headers.get_str("host").map(LineText::checked);
+        }
         x.upstream.prefix = strip
             .and_then(|n| x.path.get(..n))
             .filter(|p| *p != "/" && !p.is_empty())
             .map(|prefix| percent::encode_controls(prefix).into_owned());
         x.upstream.composed = strip.is_some_and(|n| splits_segment(&x.path, n));
+        // plugins can change the query before there is a route
+        let changed = (!x.upstream.target.is_empty()).then(|| x.query().to_owned());
+        let query = match changed.as_deref() {
+            Some("") => None,
+            Some(query) => Some(query),
+            None => x.request.query(),
+        };
         let target = x.upstream.target.checked_mut();
         upstream_path(
             self.service.path.as_deref(),
@@ -121,7 +126,7 @@ impl ServiceEntry {
             rewrite.handling,
             target,
         );
-        if let Some(query) = x.request.query() {
+        if let Some(query) = query {
             target.push('?');
             target.push_str(query);
         }

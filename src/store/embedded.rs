@@ -113,6 +113,21 @@ impl Embedded {
         self.history.get()
     }
 
+    /// Deletes a batch of expired changes, and of audit log entries from before `oldest_entry`, in
+    /// milliseconds since the Unix epoch. Returns whether there were any, so that more may be left.
+    pub fn delete_expired(&self, oldest_entry: u64) -> Result<bool, StoreError> {
+        // not `write`: a transaction that is dropped doesn't show that the disk works
+        self.with(|database| {
+            let write = database.begin_write()?;
+            let had_changes = history::delete_expired(&write, &self.history)?;
+            let had_entries = audit::prune(&write, oldest_entry, 0)?;
+            if had_changes || had_entries {
+                write.commit()?;
+            }
+            Ok(had_changes || had_entries)
+        })
+    }
+
     /// The state of the store.
     pub fn health(&self) -> Arc<StoreHealth> {
         Arc::clone(&self.health)

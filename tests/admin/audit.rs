@@ -1,8 +1,12 @@
 //! The audit log.
 
-use serde_json::{Value, json};
+use std::net::TcpListener;
+use std::time::Duration;
 
-use crate::support::{Node, wait_for};
+use serde_json::{Value, json};
+use socket2::SockRef;
+
+use crate::support::{JSON, Node, wait_for};
 
 /// The entries of a list, newest first, once there are as many.
 fn entries(node: &Node, path: &str, count: usize) -> Vec<Value> {
@@ -127,4 +131,42 @@ fn clients_without_a_token_cannot_fill_the_log() {
     let rejected: Vec<&Value> = entries.filter(|entry| entry["status"] == 401).collect();
     assert_eq!(rejected.len(), 100);
     assert_eq!(rejected[0]["path"].as_str().map(str::len), Some(2_048));
+}
+
+#[test]
+fn a_change_is_logged_after_its_client_has_reset_the_connection() {
+    let node = Node::start(&[("audit_log", "on"), ("audit_log_ignore_methods", "GET")]);
+    // the change waits for this vault
+    let vault = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    vault.set_nonblocking(true).expect("a socket");
+    let config = json!({"port": vault.local_addr().expect("bound").port(), "token": "t"});
+    let entity = json!({"name": "hcv", "prefix": "slow", "config": config});
+    node.admin.add("/vaults", entity);
+    let body = json!({"cert": "{vault://slow/tls/cert}", "key": "{vault://slow/tls/key}"});
+    let (path, body) = ("/certificates", body.to_string());
+    let mut connection = node.admin.connect();
+    connection.send(node.admin.request("POST", path, JSON, body.as_bytes()));
+    let mut fetch = None;
+    wait_for("the gateway asks the vault", || {
+        fetch = vault.accept().ok();
+        fetch.is_some()
+    });
+    let linger = SockRef::from(connection.stream()).set_linger(Some(Duration::ZERO));
+    linger.expect("a socket");
+    drop(connection);
+    // by the time of this response, the gateway has seen the reset
+    node.admin.get("/status").expect(200);
+    drop((vault, fetch));
+    assert_eq!(entries(&node, "/audit/requests", 2)[0]["path"], path);
+    let objects = entries(&node, "/audit/objects", 2);
+    assert_eq!(objects[0]["dao_name"], "certificates");
+}
+
+#[test]
+fn the_entities_of_a_whole_configuration_are_logged() {
+    let node = Node::start(&[("audit_log", "on"), ("database", "off")]);
+    let document = json!({"_format_version": "3.0", "consumers": [{"username": "anna"}]});
+    node.admin.post("/config", document).expect(201);
+    let objects = entries(&node, "/audit/objects", 1);
+    assert_eq!(objects[0]["dao_name"], "consumers");
 }

@@ -170,6 +170,16 @@ fn a_node_without_a_database_remembers_its_configurations() {
     assert_eq!(consumers["data"][0]["username"], "first");
 }
 
+#[test]
+fn a_whole_configuration_with_a_precondition_is_rejected() {
+    let node = Node::start(&[("database", "off")]);
+    let headers = [JSON[0], ("If-Match", "\"1\"")];
+    let document = json!({"_format_version": "3.0", "consumers": [{"username": "anna"}]});
+    let sent = (node.admin).send("POST", "/config", &headers, document.to_string());
+    sent.expect(412);
+    node.admin.get("/consumers/anna").expect(404);
+}
+
 fn run(node: &Node, arguments: &[&str]) -> Output {
     let done = node.run(arguments);
     assert!(done.success, "{arguments:?}: {}", done.stderr);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::json;
 use troop::catalog::{Catalog, Row};
 
-use crate::support::InMemoryNode;
+use crate::support::{InMemoryNode, Node};
 
 /// Follows the links of a list of consumers. Returns their names in order, and the number of pages.
 fn names_and_pages(node: &InMemoryNode, first: &str) -> (String, usize) {
@@ -56,6 +56,22 @@ fn lists_are_paginated_and_filtered_by_tags() {
         link.starts_with("/consumers?offset=") && link.ends_with("&tags=all&size=2"),
         "{link}"
     );
+}
+
+#[test]
+fn the_next_page_has_the_same_additions() {
+    let node = Node::start(&[]);
+    for name in ["anna", "bob"] {
+        node.admin.add("/consumers", json!({"username": name}));
+    }
+    for sort in ["", "&sort=username"] {
+        let path = format!("/consumers?size=1&details=1&usage=1{sort}");
+        let first = node.admin.get(&path).expect(200);
+        let link = first["next"].as_str().expect("a link");
+        let second = node.admin.get(link).expect(200);
+        assert!(second["data"][0]["details"].is_object(), "{second}");
+        assert!(second["usage_since"].is_u64(), "{second}");
+    }
 }
 
 #[test]

@@ -155,6 +155,30 @@ fn dry_runs_name_the_routes_that_become_public() {
     assert_eq!(tried(anonymous), Value::Null);
 }
 
+#[test]
+fn an_acl_that_rejects_the_anonymous_consumer_protects_a_route() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/routes", json!({"name": "r", "paths": ["/"]}));
+    admin.add("/consumers", json!({"username": "guest"}));
+    admin.add("/consumer_groups", json!({"name": "staff"}));
+    let key = json!({"name": "key-auth", "config": {"anonymous": "guest"}});
+    admin.add("/plugins", key);
+    let config = json!({"allow": ["staff"], "include_consumer_groups": true});
+    let acl = admin.add("/plugins", json!({"name": "acl", "config": config}));
+    let access = &details(admin, "/routes/r?details=1")["access"];
+    assert_eq!(access["public"], false);
+    let id = acl["id"].as_str().expect("an ID");
+    let staff = json!({"group": "staff"});
+    for tried in [
+        admin.delete(&format!("/plugins/{id}?dry_run=1")),
+        admin.post("/consumers/guest/acls?dry_run=1", staff.clone()),
+        admin.post("/consumers/guest/consumer_groups?dry_run=1", staff),
+    ] {
+        assert_eq!(tried.expect(200)["made_public"], json!(["r"]));
+    }
+}
+
 fn details(admin: &Client, path: &str) -> Value {
     admin.get(path).expect(200)["details"].clone()
 }

@@ -75,20 +75,28 @@ fn the_response_says_how_exact_it_is() {
     let upstream = Upstream::start("hello");
     let node = node_with_requests(&upstream);
     let sliding = json!({"limit": [2], "window_size": [60]});
-    for (plugin, accuracy, unknown) in [
-        (limit(json!({"minute": 2, "hour": 3})), "exact", 0),
-        (limit(json!({"second": 2})), "at_least", 0),
-        (limit(json!({"minute": 2, "limit_by": "ip"})), "at_least", 8),
+    for (plugin, accuracy, unknown, count) in [
+        (limit(json!({"minute": 2, "hour": 3})), "at_least", 0, 1),
+        (limit(json!({"second": 2})), "at_least", 0, 2),
+        (
+            limit(json!({"hour": 2, "limit_by": "ip"})),
+            "at_least",
+            8,
+            2,
+        ),
         (
             json!({"name": "rate-limiting-advanced", "config": sliding}),
             "estimate",
             0,
+            2,
         ),
     ] {
         let tried = dry_run(&node, plugin);
         assert_eq!(tried["accuracy"], accuracy, "{tried}");
         assert_eq!(tried["unknown"], unknown, "{tried}");
-        assert_eq!(tried["notes"] == json!([]), accuracy == "exact", "{tried}");
+        let notes = tried["notes"].as_array().expect("a list");
+        assert_eq!(notes.len(), count, "{tried}");
+        assert!(notes[0].to_string().contains("started recently"), "{tried}");
     }
 }
 
@@ -146,4 +154,23 @@ fn consumers_near_their_limit_are_listed() {
     assert_eq!(near[0]["consumer"]["name"], "anna");
     assert_eq!(near[0]["window"], 86_400);
     assert_eq!(near[1], Value::Null, "{near}");
+}
+
+#[test]
+fn plugins_with_the_same_namespace_are_counted_together() {
+    let upstream = Upstream::start("hello");
+    let node = node_with_requests(&upstream);
+    let config = json!({"limit": [5], "window_size": [31_536_000], "window_type": "fixed",
+        "namespace": "shared"});
+    let plugin = json!({"name": "rate-limiting-advanced", "config": config});
+    node.admin.add("/routes/r/plugins", plugin.clone());
+    // for the other route
+    let saved = node.admin.add("/plugins", plugin);
+    let tried = dry_run(&node, json!({"id": saved["id"]}));
+    assert_eq!([&tried["requests"], &tried["rejected"]], [9, 1], "{tried}");
+    assert_eq!(tried["accuracy"], "at_least", "{tried}");
+    let tried = dry_run(&node, json!({"id": saved["id"], "config": {"limit": [2]}}));
+    assert_eq!(tried["accuracy"], "estimate", "{tried}");
+    let near = node.admin.get("/near-limit").expect(200);
+    assert_eq!(near["data"][0]["percent"], 120, "{near}");
 }

@@ -130,6 +130,7 @@ fn the_next_request_goes_to_the_explained_target() {
 fn plugins_of_a_consumer_replace_others() {
     let node = shop("http://127.0.0.1:9");
     node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin.add("/consumers/anna/key-auth", json!({}));
     let limit = json!({"name": "rate-limiting", "route": {"name": "checkout"},
         "config": {"hour": 7}});
     node.admin.add("/consumers/anna/plugins", limit);
@@ -385,7 +386,8 @@ fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
             .find(|each| each["route"]["name"] == name)
             .expect(name);
         assert_eq!(route["result"], result, "{route}");
-        assert_eq!(route["rate_limit"], "5/min per consumer");
+        let limit = (!["public", "password"].contains(&name)).then_some("5/min per consumer");
+        assert_eq!(route["rate_limit"], json!(limit), "{route}");
     }
     let acl = json!({"group": "testers"});
     node.admin.add("/consumers/anna/acls", acl);
@@ -397,6 +399,54 @@ fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
     assert_eq!(consumers["total"], 1);
     let details = json!({"groups": ["gold", "testers"], "credentials": {"key-auth": 1}});
     assert_eq!(consumers["data"][0]["details"], details);
+}
+
+#[test]
+fn plugins_of_a_consumer_only_run_where_it_is_identified() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    for name in ["anna", "guest"] {
+        admin.add("/consumers", json!({"username": name}));
+    }
+    admin.add("/consumers/anna/key-auth", json!({}));
+    admin.add("/consumers/anna/acls", json!({"group": "staff"}));
+    let blocked = json!({"name": "request-termination", "config": {"status_code": 403}});
+    admin.add("/consumers/anna/plugins", blocked);
+    let key = json!({"name": "key-auth"});
+    let guest = json!({"name": "basic-auth", "config": {"anonymous": "guest"}});
+    let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
+    let lua = json!({"name": "pre-function", "config": {"access": ["local a = 1"]}});
+    let debug = json!({"name": "request-termination", "config": {"trigger": "x-debug"}});
+    for (name, plugins, result, seen, assumed) in [
+        ("open", vec![], "allowed", None, "no consumer"),
+        ("debug", vec![debug], "conditional", None, "no consumer"),
+        ("key", vec![key], "denied", Some("anna"), "are valid"),
+        ("lua", vec![lua], "denied", Some("anna"), "identifies"),
+        (
+            "acl",
+            vec![guest, acl],
+            "denied",
+            Some("guest"),
+            "anonymous",
+        ),
+    ] {
+        let path = format!("/{name}");
+        admin.add("/routes", json!({"name": name, "paths": [path]}));
+        for plugin in plugins {
+            admin.add(&format!("/routes/{name}/plugins"), plugin);
+        }
+        let access = admin.get("/consumers/anna/access").expect(200);
+        let mut listed = access["data"].as_array().expect("a list").iter();
+        let route = listed.find(|each| each["route"]["name"] == name);
+        assert_eq!(route.expect(name)["result"], result, "{access}");
+        let request = json!({"url": path, "consumer": "anna"});
+        let explained = admin.post("/explain", request).expect(200);
+        assert_eq!(explained["request"]["consumer"]["username"], json!(seen));
+        let is_rejected = explained["response"]["status"] == 403;
+        assert_eq!(is_rejected, result == "denied", "{explained}");
+        let assumptions = explained["assumptions"].to_string();
+        assert!(assumptions.contains(assumed), "{assumptions}");
+    }
 }
 
 /// The headers that the service would get, as `name: value` in lower case.

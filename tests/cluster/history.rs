@@ -151,6 +151,8 @@ fn conflicts_are_shown_with_the_entity_until_they_are_resolved() {
             .get(&format!("/consumers/{}", id(loser)))
             .expect(200);
         assert_eq!(shown["username"], Value::Null);
+        let response = node.admin.get(&format!("/consumers/{}", id(loser)));
+        assert!(response.header("ETag").is_some());
         let reason = shown["_conflict"]["reasons"][0].as_str().expect("a reason");
         assert!(
             reason.starts_with("in effect without its username"),

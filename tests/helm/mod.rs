@@ -239,6 +239,21 @@ fn secrets_are_not_in_the_environment_of_pods() {
 }
 
 #[test]
+fn pods_restart_only_if_a_given_secret_changes() {
+    let pods = |value: &str| {
+        let objects = with_values(&[value]).expect("good values");
+        find(&objects, "Deployment", "kong-kong")["spec"]["template"].clone()
+    };
+    for name in ["pg_password", "declarative_config_string", "cluster_secret"] {
+        let [old, new] = ["old", "new"].map(|value| pods(&format!("env.{name}={value}")));
+        assert_ne!(old, new, "{name}");
+    }
+    // with a new generated cluster secret each time
+    let [first, second] = ["env.password=same"; 2].map(pods);
+    assert_eq!(first, second);
+}
+
+#[test]
 fn all_values_of_kongs_chart_are_accepted() {
     let objects = render(&["--values", "tests/helm/kongs-values.yaml"]).expect("Kong's values");
     let container = container(find(&objects, "Deployment", "kong-kong"));

@@ -113,3 +113,15 @@ fn changes_through_a_load_balancer_are_reverted_together() {
     let server = PostgresServer::start();
     undo_reverts_changes_on_all(&[server.node(&[]), server.node(&[])]);
 }
+
+#[test]
+fn the_history_expires_without_further_changes() {
+    let server = PostgresServer::start();
+    let node = server.node(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    assert_eq!(count(&node), 1);
+    let node = node.restart_with(&[("change_history_ttl", "0".to_owned())]);
+    wait_for("the node and the database have no history", || {
+        count(&node) == 0 && server.query("SELECT count(*) FROM troop_history") == "0"
+    });
+}

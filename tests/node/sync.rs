@@ -340,6 +340,18 @@ fn an_invalid_entity_changes_nothing() {
     assert_eq!(node.admin.get("/services/s").status, 200);
 }
 
+#[test]
+fn an_entity_that_the_file_refers_to_is_not_deleted() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let prefix = node.prefix_text();
+    let sync = |text: &str| run(&["config", "sync", &folder.write("a.yml", text), "-p", prefix]);
+    assert_eq!(sync(SHOP).0, 0);
+    let (code, text) = sync(&SHOP.replace("consumer_groups:\n- name: gold\n", ""));
+    assert_eq!(code, 1);
+    assert!(text.contains("would delete them: group 'gold'"), "{text}");
+    assert_eq!(sync(SHOP).1.trim(), "No differences.");
+}
+
 /// A file with many consumers.
 fn consumers(count: usize) -> String {
     let consumers = (0..count).map(|number| format!("- username: user-{number}\n"));

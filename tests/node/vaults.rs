@@ -276,6 +276,7 @@ fn secrets_of_cloud_providers() {
     }
     for (reference, expected) in [
         ("{vault://my-aws/db/password#AWSPREVIOUS}", "of aws\n"),
+        ("{vault://my-aws/db/password#2}", "of aws\n"),
         ("{vault://my-gcp/db}", "of google\n"),
         ("{vault://my-azure/db}", "of azure\n"),
     ] {
@@ -289,4 +290,23 @@ fn secrets_of_cloud_providers() {
         "{}",
         missing.stderr
     );
+}
+
+#[test]
+fn the_env_vault_has_the_configured_prefix() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start_in(
+        folder.path().join("prefix"),
+        &[("vault_env_prefix", "APP_")],
+        &[("APP_HEADER", "X-Secret:one"), ("HEADER", "X-Secret:two")],
+    );
+    let upstream = Upstream::start("");
+    let service = json!({"name": "s", "url": upstream.url()});
+    node.admin.add("/services", service);
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
+    let headers = json!({"add": {"headers": ["{vault://env/header}"]}});
+    node.add_plugin("request-transformer-advanced", headers);
+    assert_eq!(node.proxy.get("/").status, 200);
+    assert_eq!(last(&upstream).as_deref(), Some("one"));
 }

@@ -203,8 +203,8 @@ fn jq_also_changes_the_responses_of_functions() {
     });
     let node = azure_node(&azure);
     node.add_plugin("jq", json!({"response_jq_program": "del(.secret)"}));
-    assert_eq!(node.proxy.get("/fn/valid").expect(200), json!({"a": 1}));
-    let other = node.proxy.get("/fn/other");
+    assert_eq!(node.proxy.get("/fn?valid").expect(200), json!({"a": 1}));
+    let other = node.proxy.get("/fn?other");
     assert!(other.status == 502 && !other.text().contains("secret"));
 }
 
@@ -231,7 +231,7 @@ fn azure_functions_respond_to_requests() {
     let response = node.proxy.send("PUT", "/fn/world?a=1", &sent, "body");
     assert_eq!(
         (response.status, response.text()),
-        (202, "/api/hello/world?a=1".into())
+        (202, "/api/hello?a=1".into())
     );
     assert_eq!(response.header("X-Azure"), Some("1"));
     let request = &azure.requests()[0];

@@ -78,6 +78,23 @@ fn code_sees_and_changes_requests_and_responses() {
 }
 
 #[test]
+fn the_query_can_be_changed_before_there_is_a_route() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    // as in Kong, the route decides the path
+    let code = "kong.service.request.set_path('/ignored') \
+        kong.service.request.clear_query_arg('key')";
+    node.add_plugin("pre-function", json!({"rewrite": [code]}));
+    for (at, (target, sent)) in [("/a?key=1&b=2", "/a?b=2"), ("/a?key=1", "/a")]
+        .into_iter()
+        .enumerate()
+    {
+        assert_eq!(node.proxy.get(target).status, 200);
+        assert_eq!(upstream.requests()[at].path, sent);
+    }
+}
+
+#[test]
 fn code_sees_the_clients_credential_and_groups() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);

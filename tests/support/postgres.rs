@@ -171,7 +171,8 @@ impl PostgresServer {
         self.run("kong", sql)
     }
 
-    fn run(&self, database: &str, sql: &str) -> String {
+    /// Like `query`, in another database.
+    pub fn run(&self, database: &str, sql: &str) -> String {
         let done = output(psql(&self.address(database)).arg(sql));
         assert!(done.success, "{sql}: {}", done.stderr);
         done.stdout.trim_end().to_owned()

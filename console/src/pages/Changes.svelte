@@ -18,7 +18,7 @@
   import Top from "../parts/Top.svelte";
   import { readableVersion } from "../references";
   import { go, place, to, withQuery } from "../router.svelte";
-  import { keepFresh, node } from "../state.svelte";
+  import { keepFresh, node, sayError } from "../state.svelte";
 
   /** How many changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
@@ -139,7 +139,10 @@
   });
 
   async function more() {
-    const page = await get(next);
+    const from = next;
+    const page = await get(from).catch(sayError);
+    // after a second click, or with another filter
+    if (!page || from !== next) return;
     changes = [...changes, ...page.data];
     next = page.next ?? "";
   }

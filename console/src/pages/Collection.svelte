@@ -18,11 +18,17 @@
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
+  import { unhealthyByNode } from "../parts/timeline";
   import Top from "../parts/Top.svelte";
   import { hides, mayFindKeys, needs, none, seesPart } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, loadOverview, type Series, type Traffic } from "../traffic";
+
+  interface ExportedColumn extends Column {
+    /** What the cell says, for CSV files. */
+    text: (row: Row) => unknown;
+  }
 
   /** The list of a kind of entity. Related kinds are tabs. */
   let { kind }: { kind: Kind } = $props();
@@ -117,7 +123,10 @@
       const { names, issuer, subject, fingerprint } = row.details ?? {};
       const texts = [nameOf(row), row.custom_id, row.snis, row.tags, row.id];
       const text = [...texts, names, issuer, subject, fingerprint].join(" ").toLowerCase();
-      const isFound = words.every((word) => text.includes(word.replace(/^tag:/, "")));
+      const tags = (row.tags ?? []).join(" ").toLowerCase();
+      const isFound = words.every((word) =>
+        word.startsWith("tag:") ? tags.includes(word.replace("tag:", "")) : text.includes(word),
+      );
       return isFound && (!isNear || near.has(row.id));
     });
     const sorted = found?.sort((a, b) =>
@@ -152,48 +161,72 @@
     return hides("consumer_groups") ? ["Hidden"] : (row.details?.groups ?? []);
   }
 
+  /** Requests per second. */
+  function averageOf(row: Row): number | undefined {
+    const load = loads.get(row.id);
+    return load && average(traffic!, load);
+  }
+
+  function rejectedOf(row: Row): string | undefined {
+    const total = loads.get(row.id)?.total;
+    return total && `${percent(total.rejected, total.requests)}%`;
+  }
+
+  function healthOf({ details }: Row): string {
+    if (!details?.targets) return "No active targets";
+    return `${details.available_targets} of ${details.targets} healthy`;
+  }
+
+  function nodesOf(row: Row): string {
+    const nodes = unhealthyByNode(row.health?.targets ?? []);
+    return nodes.map(({ name, unhealthy }) => `${name}: ${unhealthy} unhealthy`).join(", ");
+  }
+
+  function remainingOf(row: Row): string {
+    const { is, days } = expiry(row);
+    return is === "off" ? "" : is === "bad" ? "Expired" : count(days, "day");
+  }
+
   /** A pasted text that nobody has as a key, but that may be one. */
   let unknown = $state("");
 
   async function findOwner(text: string): Promise<boolean> {
     unknown = "";
-    const owner = await ownerOf(text).catch(sayError);
-    if (owner) go(pageOf("consumers", { id: owner.id }));
-    else if (maybeSecret(text)) unknown = text;
-    return !!owner || !!unknown;
+    try {
+      const owner = await ownerOf(text);
+      if (owner) go(pageOf("consumers", { id: owner.id }));
+      else if (maybeSecret(text)) unknown = text;
+      return !!owner || !!unknown;
+    } catch (failure) {
+      sayError(failure);
+      return maybeSecret(text);
+    }
   }
 
   async function exportCsv() {
     try {
       const rows = own ?? (await all(`/${kind.path}?${search(firstSort)}${query}${filter}`));
-      const written = columns.filter((column) => column.text);
-      const lines = rows.map((row) => written.map((column) => column.text!(row)));
-      const headings = written.map((column) => column.title);
-      download(
-        `${kind.path}.csv`,
-        csv(
-          [...headings, "ID"],
-          lines.map((line, at) => [...line, rows[at].id]),
-        ),
-      );
+      const lines = rows.map((row) => [...columns.map(({ text }) => text(row)), row.id]);
+      download(`${kind.path}.csv`, csv([...columns.map(({ title }) => title), "ID"], lines));
     } catch (failure) {
       sayError(failure);
     }
   }
 
-  const columns: Column[] = $derived.by(() => {
-    const named: Column = { title: "Name", field: kind.key, cell: name, text: nameOf };
-    const tagged: Column = {
+  const columns: ExportedColumn[] = $derived.by(() => {
+    const named: ExportedColumn = { title: "Name", field: kind.key, cell: name, text: nameOf };
+    const tagged: ExportedColumn = {
       title: "Tags",
       class: "w5 above-900",
       cell: tags,
       text: (row) => row.tags,
     };
-    const changed: Column = {
+    const changed: ExportedColumn = {
       title: "Changed",
       class: "w3 above-900",
       field: "updated_at",
       cell: time,
+      text: (row) => row.updated_at && utc(row.updated_at),
     };
     switch (kind.path) {
       case "consumers":
@@ -238,20 +271,33 @@
             cell: seen,
             text: (row) => row.last_seen && utc(row.last_seen),
           },
-          { title: "Requests/s", class: "num w2 above-900", besideClass: "num w2", cell: requests },
+          {
+            title: "Requests/s",
+            class: "num w2 above-900",
+            besideClass: "num w2",
+            cell: requests,
+            text: (row) => averageOf(row)?.toFixed(2),
+          },
           {
             title: "Rejected",
             class: "num w3 above-1320",
             besideClass: "num w2 above-1320",
             cell: rejected,
+            text: rejectedOf,
           },
         ];
       case "upstreams":
         return [
           { ...named, title: "Upstream" },
-          { title: "Targets", field: "health", class: "w5", cell: health },
-          { title: "Nodes", class: "w5 above-900", cell: nodes },
-          { title: "Algorithm", class: "w5 above-900", field: "algorithm", cell: algorithm },
+          { title: "Targets", field: "health", class: "w5", cell: health, text: healthOf },
+          { title: "Nodes", class: "w5 above-900", cell: nodes, text: nodesOf },
+          {
+            title: "Algorithm",
+            class: "w5 above-900",
+            field: "algorithm",
+            cell: algorithm,
+            text: (row) => row.algorithm,
+          },
           tagged,
         ];
       case "certificates":
@@ -270,7 +316,13 @@
             text: (row) => row.details?.issuer,
           },
           { title: "Key", class: "w4 above-1320", cell: key, text: (row) => row.details?.key },
-          { title: "Expires in", field: "expires", class: "w5", cell: remaining },
+          {
+            title: "Expires in",
+            field: "expires",
+            class: "w5",
+            cell: remaining,
+            text: remainingOf,
+          },
           {
             title: "Expires on",
             class: "w4 above-900",
@@ -278,7 +330,14 @@
             text: (row) => row.details && utc(row.details.not_after),
           },
           ...(kind.path === "certificates"
-            ? [{ title: "Routes", class: "num w2 above-1320", cell: routes }]
+            ? [
+                {
+                  title: "Routes",
+                  class: "num w2 above-1320",
+                  cell: routes,
+                  text: (row: Row) => row.details?.routes,
+                },
+              ]
             : []),
         ];
       default:
@@ -327,13 +386,13 @@
   {#if end}<span title={utc(end)}>{date(end)}</span>{/if}
 {/snippet}
 {#snippet requests(row: Row)}
-  {const load = $derived(loads.get(row.id))}
-  {#if load && traffic}{rate(average(traffic, load))}{:else}<span class="dim">–</span>{/if}
+  {const load = $derived(averageOf(row))}
+  {#if load !== undefined}{rate(load)}{:else}<span class="dim">–</span>{/if}
 {/snippet}
 {#snippet rejected(row: Row)}
   {const total = $derived(loads.get(row.id)?.total)}
   <span class={total?.rejected > total?.requests / 20 ? "warn m" : "dim"}>
-    {total ? `${percent(total.rejected, total.requests)}%` : "–"}
+    {rejectedOf(row) ?? "–"}
   </span>
 {/snippet}
 {#snippet routes(row: Row)}{row.details?.routes ?? "–"}{/snippet}
@@ -341,13 +400,13 @@
 {#snippet algorithm(row: Row)}<span class="dim">{row.algorithm}</span>{/snippet}
 {#snippet health(row: Row)}
   {const own = $derived(row.details)}
-  {#if !own?.targets}<span class="dim">No active targets</span>
+  {#if !own?.targets}<span class="dim">{healthOf(row)}</span>
   {:else if own.available_targets < own.targets}
     <span class="row warn">
       <Status is={own.available_targets ? "warn" : "bad"} label="unhealthy" />
-      {own.available_targets} of {own.targets} healthy
+      {healthOf(row)}
     </span>
-  {:else}{own.targets} of {own.targets} healthy{/if}
+  {:else}{healthOf(row)}{/if}
 {/snippet}
 {#snippet nodes(row: Row)}<NodeHealth targets={row.health?.targets ?? []} />{/snippet}
 {#snippet certificate(row: Row)}
@@ -363,13 +422,13 @@
 {#snippet remaining(row: Row)}
   {const validity = $derived(expiry(row))}
   {#if validity.is === "off"}<span class="dim">–</span>
-  {:else if validity.is === "bad"}<span class="bad m">Expired</span>
+  {:else if validity.is === "bad"}<span class="bad m">{remainingOf(row)}</span>
   {:else}
     <span class={["row", { warn: validity.is === "warn" }]}>
       <span class="meter wide">
         <i style:width="{Math.min(100, (100 * validity.days) / YEAR)}%"></i>
       </span>
-      {count(validity.days, "day")}
+      {remainingOf(row)}
     </span>
   {/if}
 {/snippet}

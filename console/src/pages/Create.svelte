@@ -1,13 +1,14 @@
 <script lang="ts">
-  import type { Row } from "../api.svelte";
+  import { get, type Row } from "../api.svelte";
   import { nameOf } from "../format";
-  import { UUID } from "../keys";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import Editor from "../parts/Editor.svelte";
+  import { entryOf } from "../parts/export";
   import Top from "../parts/Top.svelte";
   import { go, place, to } from "../router.svelte";
+  import { schemaOf } from "../schema";
   import { counted, selection } from "../selection.svelte";
-  import { keyBy, nameBy, saySaved } from "../state.svelte";
+  import { keepFresh, nameBy, saySaved } from "../state.svelte";
 
   /**
    * Creates an entity: `/create/routes?service=ID`, `/create/plugins/cors`, or below a parent,
@@ -43,8 +44,8 @@
       : scope
         ? to(scope.path, scopeId)
         : to(kind?.path ?? "");
-  const collection =
-    parent && owner ? `/${parent.path}/${encodeURIComponent(owner)}/${path}` : `/${path}`;
+  const above = parent && owner ? `/${parent.path}/${encodeURIComponent(owner)}` : "";
+  const collection = `${above}/${path}`;
 
   const crumbs: [string, string][] = $derived(
     parent && owner
@@ -62,15 +63,14 @@
         ],
   );
 
-  /** decK doesn't know a parent by its ID alone. A consumer may only have a custom ID. */
-  const declared = $derived.by(() => {
-    if (!parent || !owner) return undefined;
-    const { path, key = "id" } = parent;
-    if (!UUID.test(owner) || key === "id") return { path, key, name: owner };
-    const name = nameBy(path, owner, key);
-    return { path, key: keyBy(path, owner, key) ? key : "custom_id", name };
+  let declared = $state.raw(
+    parent && { path: parent.path, entry: { [parent.key!]: owner } as Row },
+  );
+  keepFresh(async () => {
+    if (!parent) return;
+    const [fields, row] = await Promise.all([schemaOf(parent.schema), get(above)]);
+    declared = { path: parent.path, entry: entryOf(parent.path, fields, row) };
   });
-  $effect(() => void declared);
 
   function done(row: Row, response: Response) {
     // users of the Admin API and the like have no page

@@ -23,13 +23,16 @@
   let found = $state.raw<Row | null>(null);
   let error = $state("");
 
+  let turn = 0;
+
   if (place.query.route) void fill(place.query.route);
   else if (asked) void explain();
 
   /** A request that the route may match. */
   async function fill(id: string) {
+    const { visits } = place;
     const route = await get(`/routes/${id}`).catch(() => null);
-    if (!route) return;
+    if (!route || visits !== place.visits) return;
     const path = (route.paths?.[0] ?? "/").replace(/^~/, "").replace(/\$$/, "");
     url = `http://${route.hosts?.[0]?.replace("*", "www") ?? "localhost"}${path}`;
     method = route.methods?.[0] ?? "GET";
@@ -53,9 +56,12 @@
     if (consumer) body.consumer = consumer;
     // headers may be secret, so they aren't in the address
     replace(withQuery({ url: shareable(url.trim()), method: isCurl ? "" : method, route: "" }));
+    const own = ++turn;
     try {
-      found = await post("/explain", body);
+      const explained = await post("/explain", body);
+      if (own === turn) found = explained;
     } catch (failure) {
+      if (own !== turn) return;
       const { message, body } = failure as ApiError;
       [found, error] = [null, [message, body.hint].filter(Boolean).join(". ")];
     }

@@ -2,7 +2,7 @@
   import { onMount, tick, untrack } from "svelte";
   import { ApiError, connection, get, post, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { curl, yaml } from "../document";
+  import { curl, quoted, yaml } from "../document";
   import { capitalized, duration, grouped } from "../format";
   import { newSecret } from "../keys";
   import { pageOf } from "../kinds";
@@ -172,10 +172,11 @@
     const target = isPattern ? "/PATH" : ownPath.replaceAll(" ", "%20");
     // otherwise, curl expands them
     const literally = /[[{]/.test(target) ? "-g " : "";
-    const lines = [`curl ${literally}'${proxyUrl()}${target}'`];
-    if (testHost) lines.push(`-H 'Host: ${testHost}'`);
+    const lines = [`curl ${literally}${quoted(proxyUrl() + target)}`];
+    if (testHost) lines.push(`-H ${quoted(`Host: ${testHost}`)}`);
     if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
-    if (plugin === "basic-auth") lines.push(`-u '${hasKey ? `${client}:${secret}` : "USER:PASS"}'`);
+    if (plugin === "basic-auth")
+      lines.push(`-u ${quoted(hasKey ? `${client}:${secret}` : "USER:PASS")}`);
     if (plugin === "jwt") lines.push('-H "Authorization: Bearer $JWT"');
     return lines.join(" \\\n  ");
   });

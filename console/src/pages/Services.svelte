@@ -4,7 +4,7 @@
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, connection, get, post, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, date, hoursAgo, nameOf, number, percent, rate } from "../format";
+  import { count, date, hoursAgo, nameOf, number, percent, rate, utc } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
@@ -250,8 +250,17 @@
       route.details ? (route.details.rate_limit ?? "none") : hidden,
       route.details?.plugins ?? hidden,
       route.tags,
+      ...[route.updated_at, usage.last.get(route.id)].map((time) => time && utc(time)),
+      ...figures(loads.get(route.id)),
     ]);
-    download("routes.csv", csv([...headings, "Plugins", "Tags"], rows));
+    const others = ["Plugins", "Tags", "Changed", "Last used", "Requests/s", "Failed", "p95 (ms)"];
+    download("routes.csv", csv([...headings, ...others], rows));
+  }
+
+  function figures(load?: Series): unknown[] {
+    if (!load) return ["", "", ""];
+    const { failed, requests, p95 } = load.total;
+    return [average(traffic!, load).toFixed(2), `${percent(failed, requests)}%`, p95];
   }
 </script>
 

@@ -13,10 +13,14 @@
   /** An entry of `/cluster/conflicts`, with a button for each way to resolve it. */
   let { conflict }: { conflict: Row } = $props();
 
-  const path = $derived(`/${conflict.kind}/${conflict.id}`);
   let current = $state.raw<Row | null>(null);
+  /** The Admin API only has targets below their upstream. */
+  const above = $derived(
+    conflict.kind === "targets" ? `/upstreams/${current?.body?.upstream.id}` : "",
+  );
+  const path = $derived(`${above}/${conflict.kind}/${conflict.id}`);
   $effect(() => {
-    allowed(get(`/cluster/history${path}`), { versions: [] }).then(
+    allowed(get(`/cluster/history/${conflict.kind}/${conflict.id}`), { versions: [] }).then(
       ({ versions }) => (current = versions.find((version: Row) => version.current) ?? null),
       () => {},
     );

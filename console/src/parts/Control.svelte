@@ -1,7 +1,17 @@
 <script lang="ts">
   import { tick } from "svelte";
   import { allowed, get } from "../api.svelte";
-  import { initial, isNeeded, MAX_BUTTONS, METHODS, optionsOf, shown, type Field } from "../schema";
+  import {
+    initial,
+    isNeeded,
+    isVaultReference,
+    MASK,
+    MAX_BUTTONS,
+    METHODS,
+    optionsOf,
+    shown,
+    type Field,
+  } from "../schema";
   import Control from "./Control.svelte";
   import Fields from "./Fields.svelte";
   import Icon from "./Icon.svelte";
@@ -32,10 +42,12 @@
       : field.elements?.one_of,
   );
   const placeholder = $derived(field.auto ? "Generated" : isNeeded(field) ? "Required" : "");
-  const isReference = $derived(String(value).startsWith("{vault://"));
+  const isReference = $derived(isVaultReference(value));
   let isShown = $state(false);
-  let json = $state("");
-  let jsonError = $state("");
+  /** The last input in a text area, with the value that it left as JSON. */
+  let typed = $state.raw<{ text: string; json: string; error: string }>();
+  /** The same, unless the value has changed from outside since. */
+  const draft = $derived(typed?.json === JSON.stringify(value) ? typed : undefined);
 
   function toggle(choice: unknown, isOn: boolean) {
     const others = (value ?? []).filter((each: unknown) => each !== choice);
@@ -83,13 +95,25 @@
     input.setSelectionRange(value.lastIndexOf("/") + 1, value.length - 1);
   }
 
+  function readText(text: string) {
+    value = text || null;
+    typed = { text, json: JSON.stringify(value), error: "" };
+  }
+
   function readJson(text: string) {
-    [json, jsonError] = [text, ""];
+    let error = "";
     try {
       value = text.trim() ? JSON.parse(text) : null;
-    } catch (error) {
-      jsonError = `Expected JSON: ${(error as Error).message}`;
+    } catch (failure) {
+      error = `Expected JSON: ${(failure as Error).message}`;
     }
+    typed = { text, json: JSON.stringify(value), error };
+  }
+
+  async function replace() {
+    readText("");
+    await tick();
+    document.getElementById(id)?.focus();
   }
 </script>
 
@@ -200,15 +224,24 @@
       </button>
     </p>
   </div>
-{:else if field.type === "string" && (field.multiline || String(value ?? "").includes("\n"))}
-  <textarea
-    class="input code"
-    rows="6"
-    spellcheck="false"
-    {id}
-    aria-invalid={isWrong}
-    aria-label={label}
-    bind:value={() => value ?? "", (next) => (value = next || null)}></textarea>
+{:else if field.type === "string" && (field.multiline || draft || String(value ?? "").includes("\n"))}
+  {#if field.encrypted && value && !isReference && !draft}
+    <span class="with-unit">
+      {MASK}
+      <button type="button" class="link small" onclick={replace}>
+        Replace<span class="hidden">: {label}</span>
+      </button>
+    </span>
+  {:else}
+    <textarea
+      class="input code"
+      rows="6"
+      spellcheck="false"
+      {id}
+      aria-invalid={isWrong}
+      aria-label={label}
+      bind:value={() => value ?? "", readText}></textarea>
+  {/if}
 {:else if field.type === "string"}
   <span class="with-unit">
     <input
@@ -241,10 +274,10 @@
     rows="4"
     spellcheck="false"
     {id}
-    aria-invalid={isWrong || !!jsonError}
-    data-unreadable={jsonError || undefined}
+    aria-invalid={isWrong || !!draft?.error}
+    data-unreadable={draft?.error || undefined}
     aria-label="{label} as JSON"
-    value={json || (value == null ? "" : JSON.stringify(value, null, 2))}
+    value={draft?.text ?? (value == null ? "" : JSON.stringify(value, null, 2))}
     oninput={(event) => readJson(event.currentTarget.value)}></textarea>
-  {#if jsonError}<p class="err">{jsonError}</p>{/if}
+  {#if draft?.error}<p class="err">{draft.error}</p>{/if}
 {/if}

@@ -52,7 +52,7 @@
     );
     credentials = lists.flatMap((rows) => rows ?? []);
     isPartial = lists.includes(undefined);
-  });
+  }, 60);
   const joined = keepFresh(async () => {
     if (isNarrow) return;
     groups = await allowed(all(`${path}/consumer_groups`), []);
@@ -136,7 +136,11 @@
             {#if !isNarrow}
               <td class="num">
                 <span class="row actions">
-                  {#if isSecret}<Copy label="Copy" text={() => text} />{/if}
+                  <!-- key-auth-enc only stores a hash -->
+                  {#if isSecret && kind !== "key-auth-enc"}<Copy
+                      label="Copy"
+                      text={() => text}
+                    />{/if}
                   {#if isSecret && "ttl" in row}
                     <Rotate path="{path}/{kind}" {row} label={masked(text)} />
                   {/if}

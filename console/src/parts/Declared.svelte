@@ -9,14 +9,20 @@
   /** A route with its service, or a service with its routes, as a file for decK. */
   let { path, row }: { path: string; row: Row } = $props();
   let text = $state("");
+  /** The same without secrets. */
+  let visible = $state("");
   let error = $state("");
 
   keepFresh(async () => {
     try {
-      text =
+      const [services, routes] =
         path === "services"
-          ? await exported([row], await all(`/services/${row.id}/routes`))
-          : await exported(row.service ? [await get(`/services/${row.service.id}`)] : [], [row]);
+          ? [[row], await all(`/services/${row.id}/routes`)]
+          : [row.service ? [await get(`/services/${row.service.id}`)] : [], [row]];
+      [text, visible] = await Promise.all([
+        exported(services, routes),
+        exported(services, routes, true),
+      ]);
       error = "";
     } catch (failure) {
       if (!text) error = (failure as Error).message;
@@ -42,6 +48,6 @@
       </div>
     </div>
     <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
-    <pre class="diff" role="group" aria-label="YAML" tabindex="0">{text}</pre>
+    <pre class="diff" role="group" aria-label="YAML" tabindex="0">{visible}</pre>
   {/if}
 </section>

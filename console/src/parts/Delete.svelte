@@ -21,6 +21,8 @@
   let dialog: HTMLDialogElement;
   let requests: Row[] = [];
   let affected: Row[] = $state.raw([]);
+  /** A dry run only lists its first rows. */
+  let total = $state(0);
   /** The services that send their requests to this upstream. */
   let users: Row[] = $state.raw([]);
   /** What the deletion means for requests. */
@@ -29,6 +31,7 @@
   let isReady = $state(false);
 
   const others = $derived.by(() => {
+    if (total > affected.length) return [count(total - 1, "other entity", "other entities")];
     const counts = new Map<string, number>();
     for (const each of affected) {
       if (each.id !== row.id) counts.set(each.entity, (counts.get(each.entity) ?? 0) + 1);
@@ -37,7 +40,7 @@
   });
 
   async function open() {
-    [affected, users, effects, error, isReady] = [[], [], [], "", false];
+    [affected, total, users, effects, error, isReady] = [[], 0, [], [], "", false];
     dialog.showModal();
     try {
       // routes aren't deleted together with their service
@@ -47,7 +50,7 @@
         path: each,
       }));
       const [tried] = await request("POST", "/batch?dry_run=1", { requests });
-      affected = tried.rows;
+      [affected, total] = [tried.rows, tried.total];
       const reach = one === "plugin" ? await reachOf(row) : "";
       effects = [reach, ...(await effectsOf(tried))].filter(Boolean);
       if (one === "upstream") {
@@ -104,7 +107,7 @@
   {/if}
   <div class="row">
     <button type="button" class="btn risk" disabled={!isReady} onclick={run}>
-      Delete {affected.length > 1 ? `${affected.length} entities` : one}
+      Delete {total > 1 ? count(total, "entity", "entities") : one}
     </button>
     <button type="button" class="btn plain" onclick={() => dialog.close()}>Cancel</button>
   </div>

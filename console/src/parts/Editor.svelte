@@ -1,12 +1,12 @@
 <script lang="ts">
-  import { onMount, tick, untrack } from "svelte";
+  import { onDestroy, onMount, tick, untrack } from "svelte";
   import { all, ApiError, connection, get, request, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
-  import { curl, deck, parse, yaml } from "../document";
+  import { curl, deck, needsId, parse, yaml, type Parent } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
-  import { kindOf, pageOf, SHARED, type Kind } from "../kinds";
+  import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { pending } from "../pending.svelte";
   import { lookUp } from "../references";
   import { ownFields } from "../roles";
@@ -19,6 +19,7 @@
     errorOfField,
     hasSecrets,
     located,
+    masked,
     messagesOf,
     overlap,
     patched,
@@ -26,12 +27,13 @@
     schemaOf,
     setAt,
     unknown,
+    unmasked,
     valueAt,
     withoutSolved,
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
-  import { adminUrl, keepFresh, keyBy, node } from "../state.svelte";
+  import { adminUrl, keepFresh, keyBy, node, sayError, saySaved } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
@@ -52,7 +54,7 @@
     /** The plugin's name. */
     plugin?: string;
     /** The entity that decK expects this one in. */
-    parent?: { path: string; key: string; name: string };
+    parent?: Parent;
     /** The entities that a new plugin is added to, with all or none of them. */
     targets?: Selected[];
     /** The only field, for a small form within a page. */
@@ -102,9 +104,20 @@
   let hasDryRun = $state(false);
   let root: HTMLElement | undefined = $state();
   let version = "";
+  /** Whether people have left the form, for example while it was saving. */
+  let isGone = false;
+  /** The name of the plugin or saved vault, which can't be changed. */
+  let fixedName: string | undefined;
+  /** The name of a new vault, which decides the fields of `config`. */
+  let vaultName: unknown = null;
 
+  const isVault = $derived(kind.schema === "vaults");
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
-  const former = $derived(isReady && !isNew ? yaml(named(compact(fields, before))) : "");
+  /** The same without stored secrets. */
+  const visible = $derived(masked(fields, snapshot, before));
+  const former = $derived(
+    isReady && !isNew ? yaml(named(masked(fields, compact(fields, before), before))) : "",
+  );
   const current = $derived(yaml(snapshot));
   const body = $derived(
     isNew
@@ -146,8 +159,14 @@
 
   /** What the form shows together. A plugin's own fields come first. */
   const sections = $derived.by(() => {
-    const config = plugin ? fields.find((field) => field.name === "config") : undefined;
-    if (!config?.fields) return [{ title: "", fields, isConfig: false }];
+    const config = fields.find((field) => field.name === "config");
+    if (isVault) {
+      return [
+        { title: "", fields: fields.filter((field) => field !== config), isConfig: false },
+        { title: "Configuration", fields: config?.fields ?? [], isConfig: true },
+      ].filter((section) => section.fields.length);
+    }
+    if (!plugin || !config?.fields) return [{ title: "", fields, isConfig: false }];
     const scope = fields.filter((field) => SCOPE.includes(field.name));
     const rest = fields.filter((field) => field !== config && !scope.includes(field));
     return [
@@ -161,16 +180,18 @@
     void open().catch((error) => (problem = error));
     return protect(() => isEdited && !isSaving);
   });
+  onDestroy(() => (isGone = true));
 
   async function open() {
-    const schema = await schemaOf(kind.schema, plugin);
     const [row, response] = isNew ? [{} as Row, null] : await request("GET", path);
     version = response?.headers.get("ETag") ?? "";
-    // the name of a plugin and the parent in the path can't be changed
+    fixedName = isVault ? row.name : plugin;
+    const schema = await schemaOf(kind.schema, fixedName);
+    // the parent in the path can't be changed either
     fields = schema.filter(
       (field) =>
         (!only || field.name === only) &&
-        !(plugin && field.name === "name") &&
+        !(fixedName && field.name === "name") &&
         !(targets.length && SCOPE.includes(field.name)) &&
         !(parent && field.reference && kindOf(field.reference)?.path === parent.path),
     );
@@ -185,6 +206,20 @@
     const available = plugin ? await availablePlugins().catch(() => []) : [];
     hasDryRun = available.some((each) => each.name === plugin && each.dry_run);
   }
+
+  /** Gives a new vault the `config` that belongs to its name. */
+  async function adaptToVault(name: unknown) {
+    if (!isVault || !isNew || name === vaultName) return;
+    vaultName = name;
+    const schema = await schemaOf("vaults", String(name ?? "")).catch(() => schemaOf("vaults"));
+    if (name !== vaultName) return;
+    fields = schema;
+    doc = complete(fields, { ...$state.snapshot(doc), config: undefined });
+    if (format !== "form") readText();
+  }
+  $effect(() => {
+    if (isReady && format === "form") void adaptToVault(doc.name);
+  });
 
   /** Shows the changes of others, or says that there are some if they would replace an edit. */
   async function follow() {
@@ -225,17 +260,18 @@
   function show(next: typeof format) {
     if ((textError || focusUnreadable()) && next !== format) return;
     format = next;
-    text = next === "json" ? JSON.stringify(snapshot, null, 2) : current;
+    text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(visible);
   }
 
   function readText() {
     try {
       const value = parse(text, format === "json" ? "json" : "yaml");
       // as in the entries of a file
-      if (plugin && value.name === plugin) delete value.name;
+      if (fixedName && value.name === fixedName) delete value.name;
+      void adaptToVault(value.name ?? null);
       const names = unknown(fields, value);
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
-      doc = complete(fields, value);
+      doc = complete(fields, unmasked(fields, value, before));
       textError = "";
     } catch (error) {
       textError = (error as Error).message;
@@ -296,10 +332,13 @@
       const [row, response] = isNew
         ? await request("POST", creation.path, creation.body)
         : await request("PATCH", path, body, headers);
+      const saved = row.results?.[0].body ?? row;
+      if (isGone) return void saySaved("Saved", saved.id, response);
       release();
-      done(row.results?.[0].body ?? row, response);
+      done(saved, response);
     } catch (error) {
-      if (error instanceof ApiError && error.status === 412) await merge().catch(explain);
+      if (isGone) sayError(`Your edits weren't saved: ${(error as Error).message}`);
+      else if (error instanceof ApiError && error.status === 412) await merge().catch(explain);
       else await explain(rejection(error));
     } finally {
       isSaving = false;
@@ -395,14 +434,17 @@
   $effect(() => void named(snapshot));
 
   function forDeck(): string {
-    const entity = named({ ...(plugin && { name: plugin }), ...snapshot }, (same) => same);
-    // certificates have no name
-    if (kind.path === "certificates") entity.id ??= isNew ? newId() : path.split("/").at(-1);
+    const entity = named({ ...(fixedName && { name: fixedName }), ...snapshot }, (same) => same);
+    if (needsId(kind.path, entity)) entity.id = id ?? newId();
     // the saved password is a hash, which would become the new password
     if (kind.path === "basic-auth" && !isNew && !body.password) {
       entity.password = '${{ env "DECK_PASSWORD" }}';
     }
-    return deck(kind.path, entity, parent);
+    const copies = targets.map(({ path, row }) => ({
+      ...entity,
+      [path.slice(0, -1)]: { name: keyOf(path, row) },
+    }));
+    return deck(kind.path, copies.length ? copies : [entity], parent);
   }
 
   function forCurl(): string {
@@ -449,7 +491,7 @@
     {@render notes()}
     {#if isReady}
       <Fields id="entity" {fields} bind:value={doc} errors={unsolved} saved={before} />
-      {#if changed}<Diff before={former} after={yaml(named(snapshot))} />{/if}
+      {#if changed}<Diff before={former} after={yaml(named(visible))} />{/if}
     {/if}
     <div class="row">
       <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={save}>
@@ -487,13 +529,13 @@
           {#if title}<h2 class="part">{title}</h2>{/if}
           {#if everywhere && title === "Applies to"}<p class="note warn">{everywhere}</p>{/if}
           {#if isConfig}
-            <Fields
-              id="config"
-              fields={own}
-              bind:value={doc.config}
-              errors={unsolved.config}
-              saved={isNew ? undefined : before.config}
-            />
+            {#key own}<Fields
+                id="config"
+                fields={own}
+                bind:value={doc.config}
+                errors={unsolved.config}
+                saved={isNew ? undefined : before.config}
+              />{/key}
             {#if doc.route?.id}
               {#key doc.route.id}<OtherScopes route={doc.route.id} name={plugin!} {id} />{/key}
             {/if}
@@ -546,7 +588,7 @@
                 .join(", ")}{targets.length > 10 ? " and others" : ""}
             </p>
           {/if}
-          {#if isNew ? current : changed}<Diff before={former} after={yaml(named(snapshot))} />
+          {#if isNew ? current : changed}<Diff before={former} after={yaml(named(visible))} />
           {:else}<p class="dim">
               {isNew ? "Only defaults so far" : "Nothing has changed yet"}
             </p>{/if}

@@ -32,7 +32,8 @@
   const BESIDE = ["name", "username", "tags", "enabled"];
 
   let fields: Field[] = $state.raw([]);
-  $effect(() => void schemaOf(schema).then((found) => (fields = found)));
+  const vault = $derived(schema === "vaults" ? row.name : undefined);
+  $effect(() => void schemaOf(schema, vault).then((found) => (fields = found)));
 
   const set = $derived(
     fields

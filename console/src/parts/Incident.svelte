@@ -78,17 +78,19 @@
   let asked = "";
   $effect(() => {
     const id: string = change?.id ?? "";
-    if (!id || id === asked) return;
-    asked = id;
+    if (id === asked) return;
+    [asked, values] = [id, []];
+    if (!id) return;
     void allowed(get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
       async ({ rows: [row], total }: Row) => {
         if (total !== 1 || !row.before || !row.after) return;
         // the summary of a plugin also says where it is
         if (row.entity === "plugins") return;
         const fields = await schemaOf(row.entity).catch(() => []);
+        if (id !== asked) return;
         [edited, values] = [row.name ?? row.entity, edits(fields, row.before, row.after)];
       },
-      () => (asked = ""),
+      () => id === asked && (asked = ""),
     );
   });
 

@@ -11,8 +11,6 @@
     /** Its class next to an open row. Without one, there is no room for it. */
     besideClass?: string;
     cell: Snippet<[Row]>;
-    /** The same as text, for exports. */
-    text?: (row: Row) => unknown;
   }
 
   /** The parameters for the listed rows, in their order. `sort` is the order at first. */
@@ -87,6 +85,8 @@
 
   const collection = $derived(path.slice(1));
   untrack(() => selection.open(path));
+  // the page may still have that of another view
+  total = -1;
 
   const sorted = $derived(place.query.sort ?? sort);
   const address = $derived(`${path}?${search(sort)}&size=${SIZE}${query}${filter}`);

@@ -14,9 +14,14 @@
   let { id, field, value = $bindable() }: Props = $props();
 
   const values: Field = $derived(field.elements ?? { name: "", title: "", type: "string" });
-  let pairs = $state(
-    untrack(() => Object.entries(value ?? {}).map(([name, of]) => ({ name, of }))),
+  let pairs = $state(untrack(pairsOfValue));
+  const map = $derived(
+    Object.fromEntries(pairs.filter(({ name }) => name).map(({ name, of }) => [name, of])),
   );
+
+  function pairsOfValue() {
+    return Object.entries(value ?? {}).map(([name, of]) => ({ name, of }));
+  }
 
   /** Pairs that a map can't have. */
   function problemOf({ name, of }: Row, at: number): string {
@@ -30,11 +35,22 @@
     document.getElementById(`${id}-name-${pairs.length - 1}`)?.focus();
   }
 
-  $effect(() => {
-    const named = pairs.filter(({ name }) => name).map(({ name, of }) => [name, of]);
-    const next = named.length || field.required ? Object.fromEntries(named) : null;
+  // the value also changes from outside, for example when somebody else saves
+  $effect.pre(() => {
+    const given = JSON.stringify(value ?? {});
     untrack(() => {
-      if (JSON.stringify(next) !== JSON.stringify(value ?? null)) value = next;
+      if (given !== JSON.stringify(map)) pairs = pairsOfValue();
+    });
+  });
+
+  $effect(() => {
+    const next = Object.keys(map).length || field.required ? map : null;
+    untrack(() => {
+      // a stored map may be empty, which isn't an edit
+      const isSame = [map, next].some(
+        (own) => JSON.stringify(own) === JSON.stringify(value ?? null),
+      );
+      if (!isSame) value = next;
     });
   });
 </script>

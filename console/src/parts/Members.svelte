@@ -59,7 +59,7 @@
   {/if}
   <div class="spaced">
     <label class="hidden" for="member">Add consumer</label>
-    {#key members}
+    {#key members.length}
       <Reference id="member" reference="consumers" placeholder="Add consumer" chosen={add} />
     {/key}
   </div>

@@ -1,18 +1,11 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
+  import { unhealthyByNode } from "./timeline";
 
   /** Whether each node considers targets unhealthy. If they disagree, it says how many. */
   let { targets }: { targets: Row[] } = $props();
 
-  const nodes = $derived.by(() => {
-    const found = new Map<string, { name: string; unhealthy: number }>();
-    for (const { id, name, state } of targets.flatMap((target) => target.nodes as Row[])) {
-      const node = found.get(id) ?? { name: name ?? id.slice(0, 8), unhealthy: 0 };
-      if (state === "UNHEALTHY" || state === "DNS_ERROR") node.unhealthy++;
-      found.set(id, node);
-    }
-    return [...found.values()];
-  });
+  const nodes = $derived(unhealthyByNode(targets));
   /** Nodes that see more unhealthy targets than others. */
   const least = $derived(Math.min(...nodes.map((node) => node.unhealthy)));
   const worse = $derived(nodes.filter((node) => node.unhealthy > least));

@@ -22,7 +22,8 @@
   <span class="row">
     <h2><a href={to("cluster")}>Nodes</a></h2>
     <span class={["small", lost ? "bad" : "dim"]}>
-      {#if lost}{lost} of {count(health.nodes.length, "node")} unhealthy
+      {#if connection.lostAt}Unknown
+      {:else if lost}{lost} of {count(health.nodes.length, "node")} unhealthy
       {:else if draining.length}{draining.length} draining
       {:else}All healthy{/if}
     </span>

@@ -1,7 +1,9 @@
 <script lang="ts" module>
+  import { isVaultReference } from "../schema";
+
   /** Why the value of a field for numbers can't be saved. Empty if it can. */
   export function numberProblem(value: unknown): string {
-    const isText = typeof value === "string" && value !== "" && !value.startsWith("{vault://");
+    const isText = typeof value === "string" && value !== "" && !isVaultReference(value);
     return isText ? `Expected a number, not ${value}` : "";
   }
 </script>

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { connection } from "../api.svelte";
   import { elapsed, minuteOf, timeOfDay, weekday } from "../format";
-  import { clock } from "../live.svelte";
+  import { clock, pageAge } from "../live.svelte";
   import { RANGES, showRange, timeRange } from "../range";
   import { DEFAULT_RANGE, go, withQuery } from "../router.svelte";
   import Icon from "./Icon.svelte";
@@ -19,8 +19,6 @@
     const day = clock.now - range.from > DAY ? `${weekday(range.from)}, ` : "";
     return `${day}${minuteOf(range.from)} – ${minuteOf(range.until)}`;
   });
-  const age = $derived(clock.now - connection.respondedAt / 1000);
-
   /** As `<input type="datetime-local">` has it. */
   function local(time: number): string {
     const zone = new Date(time * 1000).getTimezoneOffset() * 60;
@@ -45,7 +43,7 @@
 </script>
 
 <span class="live wide">
-  {#if connection.lostAt}<span class="warn">{elapsed(age)} old</span>
+  {#if connection.lostAt}<span class="warn">{elapsed(pageAge())} old</span>
   {:else if range.isLive}<i></i>Live · {timeOfDay(connection.respondedAt / 1000)}
   {:else}<a class="link" data-stay href={withQuery({ range: DEFAULT_RANGE })}>Back to live</a>{/if}
 </span>

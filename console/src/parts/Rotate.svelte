@@ -1,7 +1,7 @@
 <script lang="ts">
-  import { request, writes, type ApiError, type Row } from "../api.svelte";
+  import { get, request, writes, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { elapsed, masked } from "../format";
+  import { elapsed } from "../format";
   import { newSecret } from "../keys";
   import { needs } from "../roles";
   import { saySaved } from "../state.svelte";
@@ -39,13 +39,13 @@
     event.preventDefault();
     if (isBusy || isAdded) return dialog.close();
     isBusy = true;
-    // a key that expires earlier isn't prolonged
-    const remaining = Math.min(ttl, row.ttl ?? Infinity);
-    const requests = [
-      { method: "POST", path, body: { key, ...(row.tags && { tags: row.tags }) } },
-      { method: "PATCH", path: `${path}/${row.id}`, body: { ttl: remaining } },
-    ];
     try {
+      // a key that expires earlier isn't prolonged, however long the page has been open
+      const remaining = Math.min(ttl, (await get(`${path}/${row.id}`)).ttl ?? Infinity);
+      const requests = [
+        { method: "POST", path, body: { key, ...(row.tags && { tags: row.tags }) } },
+        { method: "PATCH", path: `${path}/${row.id}`, body: { ttl: remaining } },
+      ];
       const [, response] = await request("POST", "/batch", { requests });
       isAdded = true;
       await saySaved("Rotated the key", row.id, response);
@@ -62,7 +62,7 @@
 </button>
 <dialog bind:this={dialog} aria-label="Rotate key">
   <form class="stack" onsubmit={run}>
-    <h2>Rotate key {masked(row.key)}</h2>
+    <h2>Rotate key {label}</h2>
     {#if isAdded}
       <p class="mid">This is the new key. Both keys work until the old one expires.</p>
       <p class="row"><code class="secret">{key}</code><Copy label="Copy" text={() => key} /></p>

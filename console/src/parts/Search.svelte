@@ -171,7 +171,8 @@
     event.preventDefault();
     const input = event.currentTarget;
     isOutdated = true;
-    const owner = await ownerOf(text).catch(() => undefined);
+    let failure = "";
+    const owner = await ownerOf(text).catch((error: Error) => void (failure = error.message));
     const waiting = entered;
     [isOutdated, entered] = [false, null];
     if (owner) {
@@ -182,7 +183,8 @@
       const address = to("requests", text);
       [q, found] = ["", [{ group: "Requests", name, text, address, icon: "explain" }]];
     } else if (maybeSecret(text)) {
-      note = mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.";
+      if (failure) note = `The search has failed: ${failure}`;
+      else note = mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.";
       return;
     } else {
       input.setRangeText(text, input.selectionStart ?? 0, input.selectionEnd ?? 0, "end");

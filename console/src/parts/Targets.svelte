@@ -2,6 +2,7 @@
   import { get, request, writes, type Row } from "../api.svelte";
   import { accepted, confirmed, effectsOf } from "../confirm.svelte";
   import { capitalized, duration, elapsed, percent, rate } from "../format";
+  import { keyOf } from "../kinds";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
   import { needs } from "../roles";
@@ -37,7 +38,9 @@
   let opened = $state("");
   const path = $derived(`/upstreams/${upstream.id}`);
   const targetsPath = $derived(`${path}/targets`);
-  const query = $derived(`?upstreams=${encodeURIComponent(upstream.name)}&schema=targets`);
+  const query = $derived(
+    `?upstreams=${encodeURIComponent(keyOf("upstreams", upstream))}&schema=targets`,
+  );
   const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
   const loading = keepFresh(async () => {

@@ -1,10 +1,11 @@
 // Entities as a file for decK, without their credentials and private keys.
 
 import { all, allowed, type Row } from "../api.svelte";
-import { download, yaml } from "../document";
+import { refreshed } from "../bulk";
+import { download, forDeck, needsId, yaml } from "../document";
 import { kindOf } from "../kinds";
 import { hides } from "../roles";
-import { compact, schemaOf } from "../schema";
+import { compact, masked, schemaOf, type Field } from "../schema";
 import type { Selected } from "../selection.svelte";
 import { say, sayError } from "../state.svelte";
 
@@ -17,8 +18,15 @@ const LEFT_OUT: Record<string, string> = {
 };
 const WHOLE = "To get these too, use troop config dump.";
 
-/** Services with their routes and plugins. */
-export async function exported(services: Row[], routes: Row[]): Promise<string> {
+const hasBoth = (plugin: Row) => plugin.service && plugin.route;
+
+/** A row as an entry of the file. */
+export function entryOf(path: string, fields: Field[], row: Row): Row {
+  return { ...(needsId(path, row) && { id: row.id }), ...forDeck(path, compact(fields, row)) };
+}
+
+/** Services with their routes and plugins. `masks` hides secrets, for a file that is only shown. */
+export async function exported(services: Row[], routes: Row[], masks = false): Promise<string> {
   const [forServices, forRoutes, found] = await Promise.all([
     schemaOf("services"),
     schemaOf("routes"),
@@ -26,48 +34,60 @@ export async function exported(services: Row[], routes: Row[]): Promise<string> 
   ]);
   // those of consumers would need the consumers too
   const plugins = found.filter((plugin) => !plugin.consumer && !plugin.consumer_group);
+  const names = new Map([...services, ...routes].map(({ id, name }) => [id, name]));
 
-  async function pluginsOf(scope: "service" | "route", id: string): Promise<Row> {
-    const own = plugins.filter((plugin) => plugin[scope]?.id === id);
-    const short = own.map(async (plugin) =>
-      compact(await schemaOf("plugins", plugin.name), { ...plugin, service: null, route: null }),
-    );
-    return own.length ? { plugins: await Promise.all(short) } : {};
+  async function listed(own: Row[]): Promise<Row> {
+    const entries = own.map(async (plugin) => {
+      const fields = await schemaOf("plugins", plugin.name);
+      return entryOf("plugins", fields, masks ? masked(fields, plugin, plugin) : plugin);
+    });
+    return own.length ? { plugins: await Promise.all(entries) } : {};
+  }
+
+  function pluginsOf(scope: "service" | "route", id: string): Promise<Row> {
+    const own = plugins.filter((plugin) => plugin[scope]?.id === id && !hasBoth(plugin));
+    return listed(own.map((plugin) => ({ ...plugin, [scope]: null })));
   }
 
   function routesOf(service?: string): Promise<Row[]> {
     const own = routes.filter((route) => route.service?.id === service);
     return Promise.all(
       own.map(async (route) => ({
-        ...compact(forRoutes, { ...route, service: null }),
+        ...entryOf("routes", forRoutes, { ...route, service: null }),
         ...(await pluginsOf("route", route.id)),
       })),
     );
   }
 
+  const isOwn = (plugin: Row) => names.has((plugin.route ?? plugin.service)?.id);
+  const named = ({ id }: Row) => ({ id, name: names.get(id) });
+  // below either of them, a plugin would lose the other reference
+  const ofBoth = plugins
+    .filter((plugin) => hasBoth(plugin) && isOwn(plugin))
+    .map((plugin) => ({ ...plugin, service: named(plugin.service), route: named(plugin.route) }));
   const others = await routesOf(undefined);
   const file = yaml({
     _format_version: "3.0",
     services: await Promise.all(
       services.map(async (service) => ({
-        ...compact(forServices, service),
+        ...entryOf("services", forServices, service),
         ...(await pluginsOf("service", service.id)),
         routes: await routesOf(service.id),
       })),
     ),
     ...(others.length && { routes: others }),
+    ...(await listed(ofBoth)),
   });
   if (hides("plugins")) return `# Without plugins, which your role doesn't include\n${file}`;
-  const ids = new Set([...services, ...routes].map(({ id }) => id));
-  const isOwn = (plugin: Row) => ids.has((plugin.route ?? plugin.service)?.id);
   const isWhole = found.filter(isOwn).length === plugins.filter(isOwn).length;
   return isWhole ? file : `# Without plugins of consumers and groups\n${file}`;
 }
 
 /** Saves the selected rows as a file. */
-export async function exportSelected(selected: Selected[]): Promise<void> {
+export async function exportSelected(chosen: Selected[]): Promise<void> {
   try {
-    const [{ path }] = selected;
+    const [{ path }] = chosen;
+    const selected = await refreshed(chosen);
     const rows = selected.map(({ row }) => row);
     if (path === "services" || path === "routes") {
       // routes belong below their services
@@ -79,7 +99,7 @@ export async function exportSelected(selected: Selected[]): Promise<void> {
     const fields = await schemaOf(kindOf(path)?.schema ?? path);
     const list = await Promise.all(
       rows.map(async (row) => ({
-        ...compact(fields, row),
+        ...entryOf(path, fields, row),
         ...(path === "upstreams" && { targets: await targetsOf(row) }),
       })),
     );

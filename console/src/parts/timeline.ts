@@ -34,6 +34,17 @@ export function timeline(target: Row, nodes: Row[], range: TimeRange, parts: num
   });
 }
 
+/** How many targets each node considers unhealthy. */
+export function unhealthyByNode(targets: Row[]): { name: string; unhealthy: number }[] {
+  const found = new Map<string, { name: string; unhealthy: number }>();
+  for (const { id, name, state } of targets.flatMap((target) => target.nodes as Row[])) {
+    const node = found.get(id) ?? { name: name ?? id.slice(0, 8), unhealthy: 0 };
+    if (state === "UNHEALTHY" || state === "DNS_ERROR") node.unhealthy++;
+    found.set(id, node);
+  }
+  return [...found.values()];
+}
+
 export interface HealthEvent {
   at: number;
   target: Row;

@@ -19,6 +19,11 @@ metadata:
     {{- with $values.dblessConfig.config }}
     checksum/dbless.config: {{ sha256sum . }}
     {{- end }}
+    {{- /* Without generated secrets, which can be different each time the chart is rendered. */}}
+    {{- $secrets := include "kong.secrets" $ | fromYaml }}
+    {{- with list $secrets $values.env.cluster_secret $values.env.pg_password $values.postgresql.auth.password | compact }}
+    checksum/secrets: {{ toJson . | sha256sum }}
+    {{- end }}
     {{- range $name, $value := $values.podAnnotations }}
     {{ $name }}: {{ tpl (toString $value) $ | quote }}
     {{- end }}

@@ -154,7 +154,7 @@ impl Quota for SharedLimits {
             return QuotaOutcome::Unknown;
         };
         let spent = match action {
-            QuotaAction::Spend => grant.try_spend(1),
+            QuotaAction::Spend(cost) => grant.try_spend(cost.unsigned_abs()),
             QuotaAction::Check => grant.has(1).then_some(false),
             QuotaAction::Count { since } => return last_count(grant, since),
         };
@@ -167,7 +167,7 @@ impl Quota for SharedLimits {
                 self.leases.refill(id);
                 QuotaOutcome::Left(left)
             }
-            None if grant.is_used_up(now.0) => QuotaOutcome::UsedUp(left.min(0)),
+            None if grant.is_used_up(now.0) => QuotaOutcome::UsedUp(left.min(action.needed() - 1)),
             None => QuotaOutcome::Unknown,
         }
     }
@@ -185,7 +185,10 @@ impl Quota for SharedLimits {
                 return self.last_logged(Decision::Full);
             };
             let decision = match action {
-                QuotaAction::Spend => self.leases.spend(&window, 1, timeout).await,
+                QuotaAction::Spend(cost) => {
+                    let cost = cost.unsigned_abs();
+                    self.leases.spend(&window, cost, timeout).await
+                }
                 QuotaAction::Check => self.leases.ensure(&window, 1, timeout).await,
                 QuotaAction::Count { .. } => self.leases.count(&window, timeout).await,
             };
@@ -200,7 +203,7 @@ impl Quota for SharedLimits {
                         0
                     }))
                 }
-                Decision::Rejected => QuotaOutcome::UsedUp(grant.left().min(0)),
+                Decision::Rejected => QuotaOutcome::UsedUp(grant.left().min(action.needed() - 1)),
                 Decision::Wait | Decision::Unanswered | Decision::Full => {
                     self.last_logged(decision)
                 }
@@ -208,9 +211,9 @@ impl Quota for SharedLimits {
         })
     }
 
-    fn refund(&self, key: CounterKey) {
+    fn refund(&self, key: CounterKey, cost: i64) {
         if let Some(grant) = self.shard(key).read().get(&key) {
-            grant.refund(1);
+            grant.refund(cost.unsigned_abs());
         }
     }
 

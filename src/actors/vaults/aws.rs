@@ -61,7 +61,12 @@ impl SecretSource for AwsSecrets {
         let credentials = credentials.map_err(|error| VaultFailure::from(&*error))?;
         let mut asked = json!({"SecretId": resource});
         if let Some(version) = version {
-            // such as AWSPREVIOUS
+            // Kong's numbers for these stages
+            let version = match version {
+                "1" => "AWSCURRENT",
+                "2" => "AWSPREVIOUS",
+                other => other,
+            };
             let is_stage = Uuid::try_parse(version).is_err();
             let field = if is_stage {
                 "VersionStage"

@@ -17,7 +17,7 @@ use crate::admin::usage::{self, UsageQuery};
 use crate::catalog::vault::{Vaults, process_variable};
 use crate::catalog::{Catalog, Row, row};
 use crate::model::{Certificate, Consumer, PluginRow, pem};
-use crate::services::usage::hour;
+use crate::services::usage::{UsageLog, UsageReport, hour};
 
 /// How long before the end an alert begins, in milliseconds.
 const WARN_BEFORE: u64 = 7 * DAY;
@@ -26,7 +26,7 @@ const DAY: u64 = 24 * 3_600 * 1_000;
 const MIN_LIFE: u64 = 14 * DAY;
 /// How often to look for credentials.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of credentials to report: those that expire first.
+/// Maximum number of credentials to report: the used ones that expire first.
 const MAX_CREDENTIALS: usize = 100;
 
 /// Rows that expire soon.
@@ -64,8 +64,10 @@ impl ExpiryCache {
         }
         if u128::from(now.abs_diff(self.at)) >= INTERVAL.as_millis() {
             self.at = now;
-            let source = Arc::clone(&catalog);
-            let found = spawn_blocking(move || credentials(&source, now)).await;
+            let (source, own) = (Arc::clone(&catalog), Arc::clone(context));
+            let found =
+                spawn_blocking(move || most_urgent(credentials(&source, now), &own.services.usage));
+            let found = found.await;
             self.credentials = used(context, found.unwrap_or_default()).await;
         }
         let certificates = self.certificates.iter();
@@ -157,31 +159,40 @@ fn credentials(catalog: &Catalog, now: u64) -> Vec<ExpiringRow> {
         };
         found.push(ExpiringRow { entity, expires });
     }
-    found.sort_by_key(|found| found.expires);
-    found.truncate(MAX_CREDENTIALS);
     found
 }
 
-/// Only those that were used within a week.
-async fn used(context: &Arc<AdminContext>, credentials: Vec<ExpiringRow>) -> Vec<ExpiringRow> {
+/// The credentials to ask all nodes about. Those that this node knows to be in use come first, so
+/// that unused ones can't hide them. It learns of uses on other nodes within minutes.
+fn most_urgent(mut credentials: Vec<ExpiringRow>, usage: &UsageLog) -> Vec<ExpiringRow> {
+    let used = recently_used([usage.of(&ids(&credentials))]);
+    credentials.sort_by_cached_key(|found| (!used.contains(&found.entity.id), found.expires));
+    credentials.truncate(MAX_CREDENTIALS);
+    credentials
+}
+
+/// Only those that were recently used on any node.
+async fn used(context: &Arc<AdminContext>, mut credentials: Vec<ExpiringRow>) -> Vec<ExpiringRow> {
     if credentials.is_empty() {
         return credentials;
     }
-    let ids = credentials.iter();
-    let ids = ids.filter_map(|found| found.entity.id.parse().ok());
-    let all = all_nodes::ask(context, UsageQuery::Of(ids.collect())).await;
-    let first = hour(SystemTime::now()).saturating_sub(7 * 24);
-    let uses = all
-        .responses
-        .into_iter()
-        .filter_map(|(_, report)| report)
-        .flat_map(|report| report.uses);
-    let recent = uses.filter(|(_, hour)| *hour >= first);
-    let used: HashSet<String> = recent.map(|(id, _)| id.to_string()).collect();
-    let credentials = credentials.into_iter();
+    let all = all_nodes::ask(context, UsageQuery::Of(ids(&credentials))).await;
+    let used = recently_used(all.responses.into_iter().filter_map(|(_, report)| report));
+    credentials.retain(|found| used.contains(&found.entity.id));
     credentials
-        .filter(|found| used.contains(&found.entity.id))
-        .collect()
+}
+
+fn ids(rows: &[ExpiringRow]) -> Vec<Uuid> {
+    let ids = rows.iter().filter_map(|row| row.entity.id.parse().ok());
+    ids.collect()
+}
+
+/// The IDs that were used within a week.
+fn recently_used(reports: impl IntoIterator<Item = UsageReport>) -> HashSet<String> {
+    let first = hour(SystemTime::now()).saturating_sub(7 * 24);
+    let uses = reports.into_iter().flat_map(|report| report.uses);
+    let recent = uses.filter(|(_, hour)| *hour >= first);
+    recent.map(|(id, _)| id.to_string()).collect()
 }
 
 #[cfg(test)]
@@ -230,6 +241,23 @@ mod tests {
             "the certificate of shop.test expires in 3 days"
         );
         assert_eq!(alert.since, found[0].expires - WARN_BEFORE);
+    }
+
+    #[test]
+    fn unused_credentials_do_not_hide_used_ones() {
+        let last = MAX_CREDENTIALS as u64;
+        let id = |number: u64| Uuid::from_u64_pair(0, number);
+        let all = (0..=last).map(|number| ExpiringRow {
+            entity: AlertEntity {
+                kind: "key-auths".to_owned(),
+                id: id(number).to_string(),
+                name: None,
+            },
+            expires: number,
+        });
+        let usage = UsageLog::default();
+        assert!(usage.report(id(last), hour(SystemTime::now())));
+        assert!(ids(&most_urgent(all.collect(), &usage)).contains(&id(last)));
     }
 
     #[test]

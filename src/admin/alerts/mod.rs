@@ -313,6 +313,8 @@ async fn refresh(context: &Arc<AdminContext>) -> Arc<AlertList> {
         && let Some(list) = all_nodes::ask_node(context, node, &AlertQuery).await
         && list.is_younger_than(MAX_AGE)
     {
+        // it would be outdated when this node takes over again
+        *alerts.memory.lock().await = AlertMemory::default();
         return alerts.set(list, Some(&gauge));
     }
     let mut memory = alerts.memory.lock().await;

@@ -208,8 +208,8 @@ pub fn certificates(
 /// Log records that nodes have lost, as far as the coordinator has seen.
 #[derive(Default)]
 pub struct LostLogs {
-    /// By node and plugin. `None` before the first reports.
-    seen: Option<BTreeMap<(String, String), LostRecords>>,
+    /// By node, from its first report on, and by plugin.
+    seen: BTreeMap<String, BTreeMap<String, LostRecords>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -225,13 +225,13 @@ struct LostRecords {
 impl LostLogs {
     pub fn alerts(&mut self, reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
         let now = row::now();
-        let is_first = self.seen.is_none();
-        let seen = self.seen.get_or_insert_default();
         let mut alerts = Vec::new();
         for (node, report) in reports {
+            let is_first = !self.seen.contains_key(&node.id);
+            let seen = self.seen.entry(node.id.clone()).or_default();
             let mut lost = BTreeMap::<&str, u64>::new();
             for (plugin, count) in &report.lost_log_records {
-                let records = seen.entry((node.id.clone(), plugin.clone())).or_default();
+                let records = seen.entry(plugin.clone()).or_default();
                 if is_first {
                     records.count = *count;
                 }
@@ -441,6 +441,17 @@ mod tests {
         assert_eq!(alerts[0].message, "gw-a can't store changes");
         assert_eq!(alerts[0].detail.as_deref(), Some("it is full"));
         assert!(stores(&[(node("a"), unhealthy(true))], &AlertList::default()).is_empty());
+    }
+
+    #[test]
+    fn old_losses_of_a_node_that_responds_late_are_not_reported() {
+        let (mut lost, known) = (LostLogs::default(), AlertList::default());
+        assert!(lost.alerts(&[], &known).is_empty());
+        let report = NodeReport {
+            lost_log_records: [("http-log".to_owned(), 5)].into(),
+            ..NodeReport::default()
+        };
+        assert!(lost.alerts(&[(node("a"), report)], &known).is_empty());
     }
 
     #[test]

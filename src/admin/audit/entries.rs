@@ -7,6 +7,7 @@ use schema::{Value, json};
 use uuid::Uuid;
 
 use super::options::AuditOptions;
+use super::secrets;
 use crate::admin::access::AdminUser;
 use crate::admin::access_log::logged_path;
 use crate::admin::body::DecodedBody;
@@ -66,7 +67,9 @@ impl RequestEntry {
         };
         self.removed = remove(&mut payload, excluded);
         leave_out("", &mut payload, table);
-        secret_fields::hide_any(false, &mut payload, &Redactor::default());
+        let redactor = Redactor::default();
+        secrets::hide(&mut payload, &redactor);
+        secret_fields::hide_any(false, &mut payload, &redactor);
         self.payload = Some(payload.to_string());
     }
 
@@ -253,6 +256,19 @@ mod tests {
         assert!(payload.contains("/consumers/anna/key-auth/******?a=b"));
         entry.finish("/consumers", 201, None, None);
         assert_eq!(entry.path, "/consumers?apikey=REDACTED&a=b");
+    }
+
+    #[test]
+    fn fields_that_schemas_mark_as_secret_are_hidden() {
+        let mut entry = RequestEntry::new("id", "POST", "");
+        let body = json!({"name": "anna", "jwk": "s3cret", "config.param_value": "s3cret",
+            "requests": [{"body": {"config": {"approle_secret_id": "s3cret"}}}]});
+        entry.set_payload(&DecodedBody::Json(body), &[], &EndpointTable::default());
+        let payload = entry.payload.expect("a payload");
+        assert!(
+            payload.contains("anna") && !payload.contains("s3cret"),
+            "{payload}"
+        );
     }
 
     #[test]

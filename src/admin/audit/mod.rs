@@ -10,12 +10,14 @@
 //! | [`entries`] | the fields of an entry |
 //! | [`options`] | the settings `audit_log_*` |
 //! | [`rejected`] | limits the entries of clients without a valid token |
+//! | [`secrets`] | hides the fields that schemas mark as secret |
 //! | [`writer`] | saves entries |
 
 pub mod endpoints;
 mod entries;
 pub mod options;
 mod rejected;
+mod secrets;
 mod writer;
 
 use std::net::IpAddr;

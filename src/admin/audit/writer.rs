@@ -15,6 +15,9 @@ use crate::catalog::{Schemas, row};
 const BATCH_SIZE: usize = 256;
 /// Maximum number of entities per change. Larger changes are those of a whole configuration.
 const MAX_ROWS: usize = 20_000;
+/// Entries of large changes are saved in parts of this size, which limits memory use and how long
+/// other changes wait for the store.
+const MAX_RECORDS: usize = 1_000;
 
 pub struct AuditWriter {
     pub options: Arc<AuditOptions>,
@@ -61,6 +64,13 @@ impl AuditWriter {
                     let found = self.history.find(change, change).unwrap_or_default();
                     for (_, change) in found {
                         let rows = self.history.rows(&change, MAX_ROWS).unwrap_or_default();
+                        if rows.len() == MAX_ROWS {
+                            tracing::warn!(
+                                request_id = &*request_id,
+                                logged = MAX_ROWS,
+                                "the audit log only has the first entities of a large change"
+                            );
+                        }
                         for row in &rows {
                             if self
                                 .options
@@ -81,18 +91,25 @@ impl AuditWriter {
                                 at,
                                 text: entry.text(&self.schemas, &self.options),
                             });
+                            if records.len() >= MAX_RECORDS {
+                                self.append(&std::mem::take(&mut records));
+                            }
                         }
                     }
                 }
                 AuditMessage::Flush(done) => flushed.push(done),
             }
         }
+        self.append(&records);
+        flushed
+    }
+
+    fn append(&self, records: &[AuditRecord]) {
         let oldest = row::now().saturating_sub(self.options.ttl.as_millis() as u64);
         if !records.is_empty()
-            && let Err(error) = self.storage.append(&records, oldest)
+            && let Err(error) = self.storage.append(records, oldest)
         {
             tracing::error!(%error, entries = records.len(), "audit log entries lost");
         }
-        flushed
     }
 }

@@ -28,7 +28,7 @@ pub async fn single(call: &AdminRequest, row: &Row) -> AdminResponse {
     match (conflict, serde_json::from_str::<Value>(&text)) {
         (Some(conflict), Ok(Value::Object(mut shown))) => {
             shown.insert(input::CONFLICT.to_owned(), conflict);
-            AdminResponse::ok(&shown.into())
+            AdminResponse::ok(&shown.into()).header(ETAG, tag)
         }
         _ => AdminResponse::raw(200, text).header(ETAG, tag),
     }

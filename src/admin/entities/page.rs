@@ -19,6 +19,9 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
+/// The options of lists that the link to the next page keeps.
+pub const OPTIONS: [&str; 5] = ["tags", "size", "details", "usage", "health"];
+
 /// The page that the client requests.
 pub fn requested(call: &AdminRequest) -> Result<Page, WriteError> {
     let mut page = Page::new(Uuid::nil(), call.query.size()?);
@@ -56,7 +59,7 @@ pub fn answer(call: &AdminRequest, path: &str, rows: &RowPage) -> AdminResponse 
 pub fn next(call: &AdminRequest, path: &str, from: Option<Uuid>) -> Option<(String, String)> {
     let offset = offset(from?);
     let mut link = format!("{path}?offset={}", escape(&offset));
-    for name in ["tags", "size"] {
+    for name in OPTIONS {
         if let Some(value) = call.query.get(name) {
             link.push_str(&format!("&{name}={}", escape(value)));
         }

@@ -88,7 +88,7 @@ pub async fn list(
     let next = from + rows.len();
     let next = (next < total && !rows.is_empty()).then(|| {
         let mut link = format!("{path}?offset={next}");
-        for name in PARAMETERS.iter().chain(further).chain(&["tags", "size"]) {
+        for name in PARAMETERS.iter().chain(further).chain(&page::OPTIONS) {
             for value in query.all(name) {
                 link.push_str(&format!("&{name}={}", page::escape(value)));
             }

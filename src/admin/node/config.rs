@@ -16,7 +16,7 @@ use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
-use crate::catalog::{Catalog, Row, Schemas, is_access_control};
+use crate::catalog::{Catalog, Change, Row, Schemas, is_access_control};
 use crate::declarative::missing_plugins::load_without;
 use crate::declarative::{self, DeclarativeError, Document};
 use crate::entities::ENTITIES;
@@ -144,7 +144,8 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     let Ok(_turn) = timeout(QUEUE_TIMEOUT, context.loading.lock()).await else {
         return Err(busy());
     };
-    context.replace(document.rows, hash, call.origin()).await?;
+    call.write(Change::Replace(document.rows)).await?;
+    context.configuration_hash.store(Arc::new(hash));
     Ok(AdminResponse::raw(201, shown))
 }
 

@@ -1,7 +1,7 @@
 //! `POST /plugins/dry-run`: the requests that a limit would have rejected in the last hour.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use actix_web::rt::task::spawn_blocking;
 use schema::EntityType;
@@ -44,6 +44,9 @@ pub struct LimitQuery {
     id: Uuid,
     scope: PluginScope,
     per: LimitedClient,
+    /// Other plugins with the same counters.
+    #[serde(default)]
+    sharing: HashSet<Uuid>,
 }
 
 /// The requests that a plugin would have counted on a node.
@@ -55,6 +58,8 @@ pub struct LimitedRequests {
     unknown: RequestsByMinute,
     /// Whether clients with few requests are missing.
     is_partial: bool,
+    /// When the node began to count, in seconds since the Unix epoch. `None` if it doesn't.
+    since: Option<u64>,
 }
 
 impl NodeQuery for LimitQuery {
@@ -71,20 +76,24 @@ impl NodeQuery for LimitQuery {
         let Some(snapshot) = configuration.as_any().downcast_ref::<Snapshot>() else {
             return found;
         };
+        let history = &context.services.traffic;
+        found.since = history.is_enabled().then_some(history.since);
         let reach = PluginReach::new(snapshot, descriptor, self.id, self.scope);
         let routes = snapshot.served_routes();
         let routes: HashMap<_, _> = routes.map(|entry| (entry.route.id, entry)).collect();
         let mut clients = HashMap::<Uuid, RequestsByMinute>::new();
-        context.services.traffic.visit_clients(|traffic| {
+        history.visit_clients(|traffic| {
             found.is_partial = !traffic.is_complete();
             for ((route, consumer), minutes) in &traffic.minutes {
                 let groups = consumer.map(|id| configuration.groups_of(id));
                 let groups = groups.unwrap_or_default();
-                let entry = routes.get(route);
-                let Some(entry) = entry.filter(|entry| reach.includes(entry, *consumer, &groups))
-                else {
+                let Some(entry) = routes.get(route) else {
                     continue;
                 };
+                let picked = reach.pick(entry, *consumer, &groups);
+                if !picked.is_some_and(|id| id == self.id || self.sharing.contains(&id)) {
+                    continue;
+                }
                 let client = match self.per {
                     LimitedClient::Consumer | LimitedClient::Credential => *consumer,
                     LimitedClient::Service => entry.route.service.map(|key| key.id),
@@ -133,19 +142,47 @@ async fn dry_run(mut call: AdminRequest) -> AdminResult {
         let message = format!("name: expected one of {}", names.join(", "));
         return Err(AdminResponse::message(400, message));
     };
+    let sharing = sharing_counters(&call.catalog, &row, &limits);
+    let has_other_limits = sharing.values().any(|other| *other != limits);
     let query = LimitQuery {
         name: row.name.clone(),
         id: row.id,
         scope: reach::scope_of(&row),
         per: limits.per,
+        sharing: sharing.into_keys().collect(),
     };
     let _turn = all_nodes::turn().await?;
-    let all = all_nodes::ask(&call.context, query).await;
+    let mut all = all_nodes::ask(&call.context, query).await;
+    for (node, found) in &all.responses {
+        if found.since.is_none() {
+            all.missing.push(node.name.clone());
+        }
+    }
+    all.missing.extend(all_nodes::unknown_nodes(&call.context));
     let catalog = call.catalog.clone();
-    let replayed = spawn_blocking(move || response(&catalog, &limits, &all));
+    let replayed = spawn_blocking(move || response(&catalog, &limits, has_other_limits, &all));
     let mut body = replayed.await.map_err(|_| AdminResponse::unexpected())?;
     body["summary"] = summary.into();
     Ok(AdminResponse::ok(&body))
+}
+
+/// The limits of a plugin, if it has any.
+pub fn limits_of(row: &PluginRow) -> Option<RequestLimits> {
+    Some(plugin(&row.name)?.limits?(row.config.as_object()?))
+}
+
+/// The other plugins that use the counters of this one, by ID.
+fn sharing_counters(
+    catalog: &Catalog,
+    tried: &PluginRow,
+    limits: &RequestLimits,
+) -> HashMap<Uuid, RequestLimits> {
+    let rows = catalog.rows("plugins");
+    rows.filter_map(|row| row.typed::<PluginRow>())
+        .filter(|row| row.name == tried.name && row.enabled && row.id != tried.id)
+        .filter_map(|row| Some((row.id, limits_of(&row)?)))
+        .filter(|(_, other)| limits.shares_counters(other))
+        .collect()
 }
 
 /// The plugin as it would be saved. With `id`, the body contains changes to this plugin.
@@ -179,6 +216,7 @@ async fn planned(call: &mut AdminRequest) -> Result<PluginRow, AdminResponse> {
 fn response(
     catalog: &Catalog,
     limits: &RequestLimits,
+    has_other_limits: bool,
     all: &NodeResponses<LimitedRequests>,
 ) -> Value {
     let last = (traffic::now() / 60) as u32;
@@ -219,7 +257,7 @@ fn response(
         let points = (first..=last).map(|minute| minutes.get(&minute).copied().unwrap_or(0));
         points.collect::<Vec<u64>>()
     });
-    let (accuracy, notes) = accuracy(limits, all, total(&unknown));
+    let (accuracy, notes) = accuracy(limits, has_other_limits, all, total(&unknown), first);
     json!({
         "from": times::format(u64::from(first) * 60_000),
         "step": 60,
@@ -242,14 +280,25 @@ pub fn add(sums: &mut RequestsByMinute, minutes: &RequestsByMinute) {
     }
 }
 
-/// How exact the number of rejections is, and why.
+/// How exact the number of rejections since the minute `first` is, and why.
 fn accuracy(
     limits: &RequestLimits,
+    has_other_limits: bool,
     all: &NodeResponses<LimitedRequests>,
     unknown: u64,
+    first: u32,
 ) -> (&'static str, Vec<&'static str>) {
     let lengths = || limits.windows.iter().map(|window| window.seconds.max(1));
+    // the first window can begin earlier than the period
+    let from = u64::from(first) * 60;
+    let known = lengths().filter(|length| *length <= 3_600);
+    let needed = known.fold(from, |needed, length| needed.min(from - from % length));
+    let mut starts = all.responses.iter().filter_map(|(_, found)| found.since);
     let too_low = [
+        (
+            starts.any(|since| since > needed),
+            "A node has started recently, so earlier requests are missing.",
+        ),
         (
             unknown > 0,
             "Past requests are only known by consumer and service, not by IP address, header or \
@@ -267,7 +316,10 @@ fn accuracy(
             all.responses.iter().any(|(_, found)| found.is_partial),
             "Clients with few requests are missing.",
         ),
-        (!all.missing.is_empty(), "Some nodes did not respond."),
+        (
+            !all.missing.is_empty(),
+            "The requests of some nodes are missing.",
+        ),
     ];
     let is_uneven = lengths().any(|length| !length.is_multiple_of(60) && 60 % length != 0);
     let estimated = [
@@ -283,6 +335,11 @@ fn accuracy(
             limits.throttles,
             "Requests that would wait are counted as rejected.",
         ),
+        (
+            has_other_limits,
+            "Plugins with the same namespace have other limits. These limits are applied to their \
+             requests too.",
+        ),
     ];
     let [too_low, estimated] = [&too_low[..], &estimated[..]].map(|reasons| {
         let reasons = reasons.iter().filter(|(applies, _)| *applies);
@@ -294,4 +351,33 @@ fn accuracy(
         (true, true) => "exact",
     };
     (accuracy, [too_low, estimated].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::all_nodes::NodeLabel;
+
+    #[test]
+    fn exact_results_need_all_requests_of_the_first_window() {
+        let of_plugin = plugin("rate-limiting").and_then(|plugin| plugin.limits);
+        let config = json!({"hour": 5});
+        let limits = of_plugin.expect("limits")(config.as_object().expect("an object"));
+        // the period begins at 1:30
+        for (since, expected) in [(3_600, "exact"), (3_601, "at_least")] {
+            let node = NodeLabel {
+                id: String::new(),
+                name: String::new(),
+            };
+            let found = LimitedRequests {
+                since: Some(since),
+                ..LimitedRequests::default()
+            };
+            let all = NodeResponses {
+                responses: vec![(node, found)],
+                missing: Vec::new(),
+            };
+            assert_eq!(accuracy(&limits, false, &all, 0, 90).0, expected);
+        }
+    }
 }

@@ -17,7 +17,6 @@ use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::Catalog;
 use crate::model::{Consumer, PluginRow};
 use crate::plugin::limits::{LimitedClient, RequestLimits, RequestsByMinute};
-use crate::plugins::plugin;
 use crate::services::traffic;
 use crate::snapshot::Snapshot;
 
@@ -72,7 +71,10 @@ impl NodeQuery for NearLimitQuery {
         let first = first_minute();
         let counters = counters.into_iter().filter_map(|(counter, minutes)| {
             let limits = limits_of(&snapshot.catalog, counter.0)?;
-            Some((limits.peak(&minutes, first)?.0, counter, minutes))
+            let windows = limits.windows.iter();
+            let peaks = windows.filter_map(|window| window.peak(&minutes, first));
+            let peak = peaks.max_by(f64::total_cmp)?;
+            Some((peak, counter, minutes))
         });
         let mut counters: Vec<_> = counters.collect();
         counters.sort_by(|a, b| b.0.total_cmp(&a.0));
@@ -89,7 +91,7 @@ fn first_minute() -> u32 {
 fn limits_of(catalog: &Catalog, id: Uuid) -> Option<RequestLimits> {
     let row = catalog.get(PluginRow::entity().name, &id)?;
     let row = row.typed::<PluginRow>()?;
-    let limits = plugin(&row.name)?.limits?(row.config.as_object()?);
+    let limits = dry_run::limits_of(&row)?;
     (limits.per == LimitedClient::Consumer).then_some(limits)
 }
 
@@ -97,7 +99,8 @@ async fn list(call: AdminRequest) -> AdminResult {
     series::require_counts(&call)?;
     explain::may_explain(&call)?;
     let _turn = all_nodes::turn().await?;
-    let all = all_nodes::ask(&call.context, NearLimitQuery).await;
+    let mut all = all_nodes::ask(&call.context, NearLimitQuery).await;
+    all.missing.extend(all_nodes::unknown_nodes(&call.context));
     let (catalog, responses) = (call.catalog, all.responses);
     let data = spawn_blocking(move || nearest(&catalog, &responses)).await;
     let data = data.map_err(|_| AdminResponse::unexpected())?;
@@ -107,22 +110,28 @@ async fn list(call: AdminRequest) -> AdminResult {
 
 /// Each consumer with the limit that it is nearest to, the nearest first.
 fn nearest(catalog: &Catalog, nodes: &[(NodeLabel, LimitCounters)]) -> Vec<Value> {
-    // also by node, if each one counts by itself
-    let mut sums = HashMap::<(LimitCounter, usize), (RequestLimits, RequestsByMinute)>::new();
+    // by namespace or plugin, window, consumer, and node if each one counts by itself
+    let mut sums = HashMap::<(String, u64, Uuid, usize), RequestsByMinute>::new();
+    let mut windows = Vec::new();
     for (at, (_, counters)) in nodes.iter().enumerate() {
         for (counter, minutes) in counters {
-            let Some(limits) = limits_of(catalog, counter.0) else {
+            let (plugin, consumer) = *counter;
+            let Some(limits) = limits_of(catalog, plugin) else {
                 continue;
             };
-            let sum = sums.entry((*counter, if limits.is_shared { 0 } else { at }));
-            let (_, sum) = sum.or_insert((limits, RequestsByMinute::new()));
-            dry_run::add(sum, minutes);
+            let node = if limits.is_shared { 0 } else { at };
+            let namespace = limits.namespace.unwrap_or_else(|| plugin.to_string());
+            for window in limits.windows {
+                let key = (namespace.clone(), window.seconds, consumer, node);
+                dry_run::add(sums.entry(key.clone()).or_default(), minutes);
+                windows.push((*counter, window, key));
+            }
         }
     }
     let first = first_minute();
-    let peaks = sums.iter().filter_map(|((counter, _), (limits, minutes))| {
-        let (share, window) = limits.peak(minutes, first)?;
-        (share >= NEAR).then_some((share, *counter, window))
+    let peaks = windows.into_iter().filter_map(|(counter, window, key)| {
+        let share = window.peak(sums.get(&key)?, first)?;
+        (share >= NEAR).then_some((share, counter, window))
     });
     let mut peaks: Vec<_> = peaks.collect();
     peaks.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::args::{MigrationOptions, MigrationsCommand, StartOptions};
 use crate::cli::privileges::as_owner;
-use crate::cli::{CommandResult, Program, fail, print_line};
+use crate::cli::{CommandResult, Program, fail, print_error, print_line};
 use crate::node;
 use crate::settings::Settings;
 use crate::settings::value::Database;
@@ -40,13 +40,14 @@ pub fn run(
         MigrationsCommand::Bootstrap(options) => {
             if options.force && !state.needs_bootstrap() {
                 migrator.reset()?;
-                migrator.bootstrap()
+                migrator.bootstrap()?;
             } else if state.needs_bootstrap() {
-                migrator.bootstrap()
+                migrator.bootstrap()?;
             } else {
                 migrator.print("Database already bootstrapped");
-                Ok(ExitCode::SUCCESS)
             }
+            warn_if_not_copied(&migrator.store.migrations()?, name);
+            Ok(ExitCode::SUCCESS)
         }
         MigrationsCommand::Up(_) => migrator.up(&state),
         MigrationsCommand::Finish(_) => {
@@ -90,7 +91,7 @@ pub fn check_restart(
     if settings.database != Database::Postgres {
         return Ok(());
     }
-    let responds = prepare(settings, start, name)?;
+    let responds = checked_state(settings, start, name)?.is_some();
     if !responds && as_owner(&settings.prefix, || Ok(node::has_copy(settings)?))? {
         return Ok(());
     }
@@ -99,12 +100,23 @@ pub fn check_restart(
     Ok(())
 }
 
-/// Checks the database of a node before it starts, and migrates it with `--run-migrations`. Returns
-/// false if it doesn't respond, as nodes can start without it if they have a copy.
-pub fn prepare(settings: &Settings, start: &StartOptions, name: Program) -> anyhow::Result<bool> {
-    if settings.database != Database::Postgres {
-        return Ok(true);
+/// Checks the database of a node before it starts, and migrates it with `--run-migrations`.
+pub fn prepare(settings: &Settings, start: &StartOptions, name: Program) -> anyhow::Result<()> {
+    if settings.database == Database::Postgres
+        && let Some(state) = checked_state(settings, start, name)?
+    {
+        warn_if_not_copied(&state, name);
     }
+    Ok(())
+}
+
+/// Checks and migrates the database, and returns the state that it had. `None` if it doesn't
+/// respond, as nodes can start without it if they have a copy.
+fn checked_state(
+    settings: &Settings,
+    start: &StartOptions,
+    name: Program,
+) -> anyhow::Result<Option<MigrationState>> {
     let options = MigrationOptions {
         db_timeout: start.db_timeout,
         lock_timeout: start.lock_timeout,
@@ -113,17 +125,29 @@ pub fn prepare(settings: &Settings, start: &StartOptions, name: Program) -> anyh
     let migrator = Migrator::new(settings.clone(), name, &options)?;
     let state = match migrator.store.migrations() {
         Ok(state) => state,
-        Err(error) if error.is_lost_connection() => return Ok(false),
+        Err(error) if error.is_lost_connection() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     if start.run_migrations && !state.new.is_empty() {
         migrator.up(&state)?;
-        return Ok(true);
+        return Ok(Some(state));
     }
     match state.check() {
         Err(PostgresError::NeedsBootstrap) => fail(bootstrap(&state, name)),
         Err(PostgresError::NeedsMigrations) => fail(new_migrations(name)),
-        checked => Ok(checked.map(|()| true)?),
+        checked => Ok(checked.map(|()| Some(state))?),
+    }
+}
+
+/// Warns users who expect the gateway to read Kong's tables.
+fn warn_if_not_copied(state: &MigrationState, name: Program) {
+    if state.has_only_kong {
+        print_error(&format!(
+            "warning: the gateway has no services or routes. The database contains Kong's tables, \
+                but the gateway uses its own. Copy Kong's configuration with \
+                '{} migrate-from-kong'",
+            name.command
+        ));
     }
 }
 
@@ -152,11 +176,11 @@ impl Migrator {
         }
     }
 
-    fn bootstrap(&self) -> CommandResult {
+    fn bootstrap(&self) -> anyhow::Result<()> {
         self.print("Bootstrapping database...");
         self.migrate()?;
         self.print("Database is up-to-date");
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 
     fn up(&self, state: &MigrationState) -> CommandResult {
@@ -227,7 +251,7 @@ fn bootstrap(state: &MigrationState, name: Program) -> String {
         "Database needs bootstrapping or is older than Kong 1.0.\n\nTo start a new installation \
             from scratch, run '{command} migrations bootstrap'."
     );
-    if state.has_kong {
+    if state.has_only_kong {
         text.push_str(&format!(
             "\n\nThe database contains Kong's tables, which {} doesn't change. After \
                 bootstrapping, copy their configuration with '{command} migrate-from-kong'.",

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::cli::missing_plugins::LEAVE_OUT;
 use crate::cli::{fail, print_error};
-use crate::declarative::deck::{DeckDocument, with_variables};
+use crate::declarative::deck::{DeckDocument, FileTemplate};
 use crate::declarative::{
     DeclarativeError, Document, load_onto, load_part, missing_plugins, read_value,
 };
@@ -64,16 +64,16 @@ impl StateDocument {
                 }
                 Some(value)
             };
-            let text =
-                with_variables(&text, &variable).map_err(|error| anyhow!("{named}: {error}"))?;
-            let (value, warnings) =
-                read_value(&text).map_err(|error| anyhow!("{named}:\n{}", error.listing()))?;
+            let template =
+                FileTemplate::new(&text, &variable).map_err(|error| anyhow!("{named}: {error}"))?;
+            let (value, warnings) = read_value(&template.text)
+                .map_err(|error| anyhow!("{named}:\n{}", error.listing()))?;
             for warning in warnings {
                 print_error(&format!("{named}: {warning}"));
             }
-            deck.add(value)
+            deck.add(template.fill(value))
                 .map_err(|error| anyhow!("{named}: {error}"))?;
-            only_text = (files.len() == 1).then_some(text);
+            only_text = (files.len() == 1).then_some(template.text);
         }
         deck.apply().map_err(|error| anyhow!(error))?;
         let names: Vec<_> = files

@@ -19,7 +19,9 @@ use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
 use crate::catalog::{Catalog, Row, Schemas, is_access_control};
-use crate::declarative::diff::{Ownership, RowDifference, differences, taken_along, taken_over};
+use crate::declarative::diff::{
+    Ownership, RowDifference, differences, still_referenced, taken_along, taken_over,
+};
 use crate::declarative::dump::{DumpOptions, dump};
 use crate::declarative::present::label;
 use crate::declarative::{self, yaml};
@@ -187,6 +189,14 @@ fn compare(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<Vec<RowDi
              write its id in the file",
             file.tags.join(", "),
             labels(&taken, &state.catalog)
+        ));
+    }
+    let missing = still_referenced(&found, &file.rows);
+    if !missing.is_empty() {
+        return fail(format!(
+            "the files refer to these entities but don't contain them, so a sync would delete \
+             them: {}. Add them, or remove what refers to them",
+            labels(&missing, &state.catalog)
         ));
     }
     Ok(found)

@@ -5,7 +5,7 @@ use schema::types::{ForeignKey, Id, Tags};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::plugin::Exchange;
+use crate::plugin::ConfigView;
 
 /// A group that a consumer belongs to.
 #[derive(Clone, Debug, Deserialize, Entity)]
@@ -24,8 +24,8 @@ pub struct AclGroup {
 
 impl AclGroup {
     /// The names of a consumer's groups.
-    pub fn names(x: &Exchange, consumer: Uuid) -> Vec<String> {
-        let rows = x.configuration.children::<Self>("consumer", consumer);
+    pub fn names(configuration: &(dyn ConfigView + 'static), consumer: Uuid) -> Vec<String> {
+        let rows = configuration.children::<Self>("consumer", consumer);
         rows.iter().map(|row| row.group.clone()).collect()
     }
 }

@@ -117,7 +117,7 @@ impl ClusterLimits<'_> {
                     quota,
                     key,
                     (period, limit),
-                    QuotaAction::Spend,
+                    QuotaAction::Spend(1),
                     now,
                     &mut end,
                 )
@@ -186,7 +186,7 @@ impl ClusterLimits<'_> {
             .take(limited_period as usize)
             .filter(|shorter| limits[*shorter as usize].is_some())
         {
-            quota.refund(key.within(shorter, now.start(shorter)));
+            quota.refund(key.within(shorter, now.start(shorter)), 1);
         }
     }
 
@@ -248,7 +248,7 @@ mod tests {
             Box::pin(async { self.0 })
         }
 
-        fn refund(&self, _: CounterKey) {}
+        fn refund(&self, _: CounterKey, _: i64) {}
 
         fn left(&self, _: CounterKey) -> Option<i64> {
             None

@@ -8,37 +8,41 @@ use parking_lot::Mutex;
 use crate::services::counters::{CounterKey, Moment};
 use crate::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
 
-/// The counters of a cluster whose nodes reserve nothing.
+/// The counters of a cluster whose nodes reserve nothing, so that all requests wait for the owner.
 #[derive(Default)]
 pub struct ExactQuota(Mutex<HashMap<CounterKey, i64>>);
 
 impl Quota for ExactQuota {
-    fn attempt(&self, key: CounterKey, limit: u64, action: QuotaAction, _: Moment) -> QuotaOutcome {
-        let mut counts = self.0.lock();
-        let count = counts.entry(key).or_default();
-        let left = limit as i64 - *count;
-        match action {
-            _ if left <= 0 => QuotaOutcome::UsedUp(left),
-            QuotaAction::Check | QuotaAction::Count { .. } => QuotaOutcome::Left(left),
-            QuotaAction::Spend => {
-                *count += 1;
-                QuotaOutcome::Left(left - 1)
-            }
-        }
+    fn attempt(&self, _: CounterKey, _: u64, _: QuotaAction, _: Moment) -> QuotaOutcome {
+        QuotaOutcome::Unknown
     }
 
     fn request(
         &self,
-        _: CounterKey,
-        _: LimitWindow,
-        _: QuotaAction,
+        key: CounterKey,
+        window: LimitWindow,
+        action: QuotaAction,
         _: Duration,
     ) -> QuotaFuture<'_> {
-        unreachable!("all windows are known")
+        let mut counts = self.0.lock();
+        let count = counts.entry(key).or_default();
+        let left = window.limit as i64 - *count;
+        let outcome = match action {
+            _ if left < action.needed() => QuotaOutcome::UsedUp(left),
+            QuotaAction::Check | QuotaAction::Count { .. } => QuotaOutcome::Left(left),
+            QuotaAction::Spend(cost) => {
+                *count += cost;
+                QuotaOutcome::Left(left - cost)
+            }
+        };
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            outcome
+        })
     }
 
-    fn refund(&self, key: CounterKey) {
-        self.charge(key, -1);
+    fn refund(&self, key: CounterKey, cost: i64) {
+        self.charge(key, -cost);
     }
 
     fn left(&self, _: CounterKey) -> Option<i64> {

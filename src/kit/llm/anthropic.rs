@@ -47,7 +47,7 @@ pub fn request(task: LlmTask, mut openai: Map<String, Value>) -> Map<String, Val
                 "content": text(&message["content"]),
             }]})),
             _ => {
-                let content = user_content(message["content"].take());
+                let content = user_content(take(&mut message, "content"));
                 messages.push(json!({"role": "user", "content": content}));
             }
         }
@@ -59,14 +59,14 @@ pub fn request(task: LlmTask, mut openai: Map<String, Value>) -> Map<String, Val
     let tools = elements(openai.remove("tools"))
         .into_iter()
         .map(|mut tool| {
-            let function = &mut tool["function"];
-            let mut schema = function["parameters"].take();
+            let mut function = take(&mut tool, "function");
+            let mut schema = take(&mut function, "parameters");
             if schema.is_null() {
                 schema = json!({"type": "object"});
             }
             let mut converted = json!({"name": function["name"], "input_schema": schema});
             if function["description"].is_string() {
-                converted["description"] = function["description"].take();
+                converted["description"] = take(&mut function, "description");
             }
             converted
         });
@@ -78,6 +78,11 @@ pub fn request(task: LlmTask, mut openai: Map<String, Value>) -> Map<String, Val
         }
     }
     request
+}
+
+/// Takes a field. Indexing would panic if the client has sent something other than an object.
+fn take(object: &mut Value, name: &str) -> Value {
+    object.get_mut(name).map(Value::take).unwrap_or_default()
 }
 
 fn elements(list: Option<Value>) -> Vec<Value> {
@@ -222,6 +227,12 @@ mod tests {
             Value::Object(request(LlmTask::Chat, object(openai))),
             expected
         );
+    }
+
+    #[test]
+    fn values_of_the_wrong_type_cause_no_panic() {
+        let sent = json!({"messages": [1], "tools": [1, {"function": "a"}]});
+        assert!(request(LlmTask::Chat, object(sent)).contains_key("tools"));
     }
 
     #[test]

@@ -30,8 +30,9 @@ pub fn request(mut openai: Map<String, Value>) -> Map<String, Value> {
     {
         let calls = message.get_mut("tool_calls").and_then(Value::as_array_mut);
         for call in calls.into_iter().flatten() {
-            let arguments = &mut call["function"]["arguments"];
-            if let Some(text) = arguments.as_str() {
+            if let Some(arguments) = call.pointer_mut("/function/arguments")
+                && let Some(text) = arguments.as_str()
+            {
                 *arguments = serde_json::from_str(text).unwrap_or_else(|_| json!({}));
             }
         }

@@ -49,13 +49,30 @@ impl QueueConfig {
         }
     }
 
-    /// The same with the values of old settings, which have precedence.
+    /// The same with `queue_size` and `flush_timeout`.
     pub fn options_with(&self, old: OldQueueSettings) -> DeliveryOptions {
+        self.overridden(old, 1, 2.0)
+    }
+
+    /// The same with `batch_span_count` and `batch_flush_delay`.
+    pub fn span_options_with(&self, old: OldQueueSettings) -> DeliveryOptions {
+        self.overridden(old, 200, 3.0)
+    }
+
+    /// Old settings have precedence, unless they have their former defaults: configurations from
+    /// earlier versions of Kong contain those.
+    fn overridden(
+        &self,
+        old: OldQueueSettings,
+        default_size: i64,
+        default_timeout: f64,
+    ) -> DeliveryOptions {
         let mut options = self.options();
-        if let Some(size) = old.queue_size.and_then(|size| usize::try_from(size).ok()) {
+        let size = old.queue_size.filter(|size| *size != default_size);
+        if let Some(size) = size.and_then(|size| usize::try_from(size).ok()) {
             options.max_batch_size = size.max(1);
         }
-        if old.flush_timeout.is_some() {
+        if old.flush_timeout.is_some_and(|set| set != default_timeout) {
             options.max_coalescing_delay = seconds(old.flush_timeout, 0.0);
         }
         options
@@ -79,18 +96,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_settings_have_precedence() {
+    fn old_settings_have_precedence_unless_they_are_defaults() {
         let schema::FieldKind::Record(record) = QueueConfig::field().kind else {
             panic!("a record")
         };
-        let queue = json!({"max_batch_size": 5, "max_coalescing_delay": 3});
+        let queue = json!({"max_batch_size": 5, "max_coalescing_delay": 7});
         let queue: QueueConfig = schema::read(record, queue).expect("a valid queue");
-        let old = OldQueueSettings {
-            queue_size: Some(20),
-            flush_timeout: Some(0.5),
+        let old = |size, timeout| OldQueueSettings {
+            queue_size: Some(size),
+            flush_timeout: Some(timeout),
         };
-        let options = queue.options_with(old);
-        assert_eq!(options.max_batch_size, 20);
-        assert_eq!(options.max_coalescing_delay, Duration::from_millis(500));
+        for (options, size, delay) in [
+            (queue.options_with(old(20, 0.5)), 20, 500),
+            (queue.options_with(old(1, 2.0)), 5, 7000),
+            (queue.span_options_with(old(1, 2.0)), 1, 2000),
+            (queue.span_options_with(old(200, 3.0)), 5, 7000),
+        ] {
+            assert_eq!(options.max_batch_size, size);
+            assert_eq!(options.max_coalescing_delay, Duration::from_millis(delay));
+        }
     }
 }

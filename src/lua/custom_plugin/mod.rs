@@ -158,6 +158,7 @@ impl Plugin for CustomPlugin {
     const NAME: &'static str = "custom";
     const PRIORITY: i32 = 0;
     const PHASES: Phases = Phases::NONE;
+    const MAY_IDENTIFY: bool = true;
     type Config = NoConfig;
 
     fn new(_: NoConfig, _: &Env) -> Result<Self, Violations> {
@@ -174,7 +175,7 @@ impl Plugin for CustomPlugin {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        self.0.run(x, LuaPhase::Access).await
+        self.0.access(x).await
     }
 
     async fn response(&self, x: &mut Exchange) -> PhaseResult {

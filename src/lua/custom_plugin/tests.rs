@@ -4,7 +4,7 @@ use super::*;
 use crate::http::Body;
 use crate::model::PluginRow;
 use crate::plugin::Instance;
-use crate::plugin::testing::{env, exchange, message as text, run, values};
+use crate::plugin::testing::{chunks, env, exchange, message as text, run, values};
 
 const SCHEMA: &str = r#"
 local typedefs = require "kong.db.schema.typedefs"
@@ -264,6 +264,22 @@ fn whole_responses_can_be_changed() {
         assert_eq!(values(&x.response.headers, "x-length"), [length]);
         assert!(matches!(&x.response.body, Body::Bytes(found) if found == sent));
     }
+}
+
+#[test]
+fn the_response_phase_sees_the_requests_body() {
+    let handler = "return { PRIORITY = 5, VERSION = '1', response = function() \
+        kong.response.set_header('X-Asked', kong.request.get_raw_body()) end }";
+    let files = [("handler.lua", handler), ("schema.lua", EMPTY_SCHEMA)];
+    let instance = instance("asked", &files, json!({}));
+    assert!(instance.phases.has(Phases::ACCESS));
+    let mut x = exchange("POST", "/", &[]);
+    x.request.body = chunks(&["a", "b"]);
+    assert!(run(instance.access(&mut x)).is_ok());
+    // the upstream gets it
+    x.request.body = Body::Empty;
+    assert!(run(instance.response(&mut x)).is_ok());
+    assert_eq!(values(&x.response.headers, "x-asked"), ["ab"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ local during, EARLY = common.during, common.phases("rewrite", "access")
 -- `ngx.ctx.balancer_data`
 
 local function set_target(to)
-  return kong.service.set_target(to.host, tonumber(to.port))
+  return common.set_target(to.host, tonumber(to.port))
 end
 
 local function set_timeouts(to)

@@ -8,9 +8,10 @@ local yield = coroutine.yield
 local state = setmetatable({}, {
   __index = function(state, name)
     if name == "request" then
-      state.request = { shared = {}, plugins = {}, ngx = {}, held = {} }
-      native.keep_tables(state.request)
-      return state.request
+      local request = { shared = {}, plugins = {}, ngx = {}, held = {} }
+      native.keep_tables(request)
+      state.request = request
+      return request
     end
   end,
 })

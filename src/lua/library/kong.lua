@@ -19,6 +19,7 @@ end
 
 local ANY = phases("rewrite", "access", "response", "header_filter", "body_filter", "log")
 local EARLY = phases("rewrite", "access")
+local CAN_WAIT = phases("rewrite", "access", "response")
 local LOG = phases("log")
 
 -- Raises an error unless the caller's caller may call this function now.
@@ -86,11 +87,13 @@ function request.get_host() during(ANY) return native.variable("host") end
 function request.get_port() during(ANY) return tonumber(native.variable("server_port")) end
 function request.get_forwarded_scheme()
   during(ANY)
-  return state.forwarded("proto") or native.variable("scheme")
+  local scheme = state.forwarded("proto")
+  return scheme and scheme:lower() or native.variable("scheme")
 end
 function request.get_forwarded_host()
   during(ANY)
-  return state.forwarded("host") or native.variable("host")
+  local host = state.forwarded("host")
+  return host and (host:lower():gsub(":%d+$", "")) or native.variable("host")
 end
 function request.get_forwarded_port()
   during(ANY)
@@ -163,7 +166,7 @@ local function raw_body()
 end
 
 function request.get_raw_body()
-  during(EARLY)
+  during(CAN_WAIT)
   return raw_body()
 end
 
@@ -181,7 +184,7 @@ local function media_type(content_type)
 end
 
 function request.get_body(mimetype, limit)
-  during(EARLY)
+  during(CAN_WAIT)
   limit = check_limit(limit)
   local content_type = mimetype or native.header(REQUEST, "content-type")
   if not content_type then
@@ -201,7 +204,7 @@ function request.get_body(mimetype, limit)
     local fields = native.form(native.header(REQUEST, "content-type") or "", body)
     return fields, not fields and "invalid multipart body" or nil, known
   end
-  local ok, value = native.decode_json(body)
+  local ok, value = native.decode_json(body, true)
   if not ok or type(value) ~= "table" then
     return nil, "invalid json body", known
   end
@@ -238,7 +241,7 @@ function client.get_protocol(allow_terminated)
 end
 
 function client.load_consumer(consumer, by_username)
-  during(EARLY)
+  during(ANY)
   if type(consumer) ~= "string" or consumer == "" then
     error("consumer_id must be a string", 2)
   end

@@ -9,42 +9,36 @@ local modules = { bit = bit }
 
 -- JSON
 
-local safe = { null = native.null, array_mt = native.array, empty_array_mt = native.array }
-safe.encode, safe.empty_array = native.encode_json, setmetatable({}, native.array)
+-- An instance of cjson with its own settings. A safe one returns errors instead of raising them.
+local function new_cjson(is_safe)
+  local cjson = { null = native.null, array_mt = native.array, empty_array_mt = native.array }
+  cjson.empty_array = setmetatable({}, native.array)
+  local marks_arrays = false
 
-function safe.decode(text)
-  local ok, value = native.decode_json(text)
-  if not ok then
-    return nil, value
+  function cjson.encode(value)
+    local text, problem = native.encode_json(value)
+    if text then
+      return text
+    end
+    return nil, is_safe and problem or error(problem, 2)
   end
-  return value
-end
 
--- Empty arrays always stay arrays, and slashes are never escaped.
-function safe.decode_array_with_array_mt() end
-function safe.encode_escape_forward_slash() end
-
-local cjson = {}
-for name, value in pairs(safe) do
-  cjson[name] = value
-end
-
-function cjson.encode(value)
-  local text, problem = native.encode_json(value)
-  return text or error(problem, 2)
-end
-
-function cjson.decode(text)
-  local ok, value = native.decode_json(text)
-  if not ok then
-    error(value, 2)
+  function cjson.decode(text)
+    local ok, value = native.decode_json(text, marks_arrays)
+    if ok then
+      return value
+    end
+    return nil, is_safe and value or error(value, 2)
   end
-  return value
+
+  -- Empty arrays always stay arrays, and slashes are never escaped.
+  function cjson.decode_array_with_array_mt(enabled) marks_arrays = enabled end
+  function cjson.encode_escape_forward_slash() end
+  function cjson.new() return new_cjson(is_safe) end
+  return cjson
 end
 
-function safe.new() return safe end
-function cjson.new() return cjson end
-modules.cjson, modules["cjson.safe"] = cjson, safe
+modules.cjson, modules["cjson.safe"] = new_cjson(false), new_cjson(true)
 
 -- Tables
 

@@ -83,11 +83,16 @@ function ngx.decode_args(arguments, limit)
   return (native.arguments(arguments, maximum(limit)))
 end
 
--- Encodes a table as a query, sorted by name.
+-- Encodes a table as a query, sorted by name. The values of a name keep their order.
 function ngx.encode_args(arguments)
-  local parts = {}
+  local names, values, parts = {}, {}, {}
   for name, value in pairs(arguments) do
     name = native.escape(tostring(name))
+    names[#names + 1], values[name] = name, value
+  end
+  sort(names)
+  for _, name in ipairs(names) do
+    local value = values[name]
     for _, one in ipairs(type(value) == "table" and value or { value }) do
       if one == true then
         parts[#parts + 1] = name
@@ -96,7 +101,6 @@ function ngx.encode_args(arguments)
       end
     end
   end
-  sort(parts)
   return concat(parts, "&")
 end
 
@@ -191,6 +195,8 @@ ngx.req = {
     early("ngx.req.read_body")
     if select(2, native.body()) == "wait" then
       wait()
+      -- keeps it for later phases
+      native.body(true)
     end
   end,
   get_body_data = function() return (native.body(true)) end,
@@ -261,7 +267,7 @@ ngx.var = setmetatable({}, {
 })
 
 ngx.header = setmetatable({}, {
-  __index = function(_, name) return native.header(RESPONSE, name) end,
+  __index = function(_, name) return native.header_values(RESPONSE, name) end,
   __newindex = function(_, name, value)
     name = name:gsub("_", "-")
     if value == nil then
@@ -270,6 +276,14 @@ ngx.header = setmetatable({}, {
     native.set_header(RESPONSE, name, state.header_values(value))
   end,
 })
+
+-- Makes the current chunk the last one. Later ones are discarded.
+function state.end_body()
+  if not state.last then
+    state.last = true
+    native.end_body()
+  end
+end
 
 -- The chunk of the body in `body_filter`, and whether it is the last one.
 ngx.arg = setmetatable({}, {
@@ -281,10 +295,13 @@ ngx.arg = setmetatable({}, {
     end
   end,
   __newindex = function(_, n, value)
-    if n ~= 1 or state.phase ~= "body_filter" then
-      error("only ngx.arg[1] can be changed, in body_filter", 2)
+    if n ~= 1 and n ~= 2 or state.phase ~= "body_filter" then
+      error("only ngx.arg[1] and ngx.arg[2] can be changed, in body_filter", 2)
+    elseif n == 1 then
+      state.chunk = type(value) == "table" and concat(value) or value or ""
+    elseif value then
+      state.end_body()
     end
-    state.chunk = type(value) == "table" and concat(value) or value or ""
   end,
 })
 

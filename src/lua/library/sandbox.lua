@@ -8,6 +8,7 @@ local raw_load, raw_loadfile = load, loadfile
 local error, getmetatable, ipairs, pairs = error, getmetatable, ipairs, pairs
 local rawget, rawset = rawget, rawset
 local setmetatable, tostring, type = setmetatable, tostring, type
+local REQUEST = false
 
 -- Runs the functions of a phase. If code returns a function the first time that it runs to its end,
 -- that function is used from then on. Most phases have one function, which then becomes `only`.
@@ -212,6 +213,8 @@ local function view(original)
       local value = rawget(original, name)
       if value == nil then
         return meta.__index and meta.__index(self, name)
+      elseif value == native.array then
+        value = { __array = true }
       elseif getmetatable(value) == native.array then
         value = setmetatable({}, native.array)
       elseif type(value) == "table" then
@@ -303,7 +306,7 @@ local function locked(index)
 end
 
 local templates = {
-  headers = locked(function(_, name) return native.header_values(name) end),
+  headers = locked(function(_, name) return native.header_values(REQUEST, name) end),
   query_params = locked(function(_, name) return native.argument(name) end),
   uri_captures = locked(function(_, name) return native.capture(name) end),
   os = locked({ clock = os.clock, date = os.date, difftime = os.difftime, time = os.time }),

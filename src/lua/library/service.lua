@@ -12,7 +12,7 @@ local EARLY = phases("rewrite", "access")
 local ACCESS = phases("access")
 local HEADERS = phases("rewrite", "access", "response", "header_filter")
 local RESPONSES = phases("response", "header_filter", "body_filter", "log")
-local WHOLE_RESPONSE, BODY_FILTER = phases("response", "header_filter"), phases("body_filter")
+local BODY_FILTER = phases("body_filter")
 
 local function check_header(name, value)
   if type(name) ~= "string" then
@@ -73,7 +73,7 @@ end
 local service = { request = {}, response = {} }
 kong.service = service
 
-function service.set_target(host, port)
+function common.set_target(host, port, sets_host_header)
   during(ACCESS)
   expect(host, "string", "host")
   if host == "" or host:find("[^%w%.%-_:%[%]]") then
@@ -82,7 +82,12 @@ function service.set_target(host, port)
     error("port must be an integer between 0 and 65535", 2)
   end
   native.set_target(host, port)
+  if sets_host_header then
+    native.set_header(REQUEST, "Host", host)
+  end
 end
+
+function service.set_target(host, port) return common.set_target(host, port, true) end
 
 function service.set_upstream(name)
   during(ACCESS)
@@ -122,7 +127,7 @@ for _, method in ipairs({
 end
 
 function to_service.set_scheme(scheme)
-  during(ACCESS)
+  during(EARLY)
   if scheme ~= "http" and scheme ~= "https" then
     error("invalid scheme: " .. tostring(scheme), 2)
   end
@@ -130,7 +135,7 @@ function to_service.set_scheme(scheme)
 end
 
 function to_service.set_path(path)
-  during(ACCESS)
+  during(EARLY)
   expect(path, "string", "path")
   if path:sub(1, 1) ~= "/" then
     error("path must start with /", 2)
@@ -197,7 +202,10 @@ function to_service.set_body(arguments, mimetype)
     end
     sort(names)
     for _, name in ipairs(names) do
-      fields[#fields + 1], fields[#fields + 2] = name, tostring(arguments[name])
+      local value = arguments[name]
+      for _, one in ipairs(type(value) == "table" and value or { value }) do
+        fields[#fields + 1], fields[#fields + 2] = name, tostring(one)
+      end
     end
     body = native.encode_form(content_type, fields)
       or error("missing boundary in the content type, or a value contains it", 2)
@@ -229,7 +237,7 @@ function from_service.get_header(name)
 end
 
 local function service_body()
-  local body = native.response_body()
+  local body = native.service_body()
   if not body then
     error("the response isn't buffered: it is larger than 1 MiB, or enable_buffering() wasn't "
       .. "called in the access phase", 3)
@@ -238,12 +246,12 @@ local function service_body()
 end
 
 function from_service.get_raw_body()
-  during(WHOLE_RESPONSE)
+  during(RESPONSES)
   return (service_body())
 end
 
 function from_service.get_body(mimetype, limit)
-  during(WHOLE_RESPONSE)
+  during(RESPONSES)
   local body = service_body()
   local content_type = mimetype or native.header(RESPONSE, "content-type") or ""
   local known = media_type(content_type)
@@ -254,7 +262,7 @@ function from_service.get_body(mimetype, limit)
   elseif known ~= JSON then
     return nil, "unsupported content type '" .. content_type .. "'"
   end
-  local ok, value = native.decode_json(body)
+  local ok, value = native.decode_json(body, true)
   if not ok then
     return nil, "invalid json body"
   end
@@ -311,7 +319,8 @@ end
 function response.set_raw_body(body)
   during(BODY_FILTER)
   expect(body, "string", "body")
-  state.chunk = state.last and body or ""
+  state.chunk = body
+  state.end_body()
 end
 
 -- Names and values of headers in one list, and whether there is a Content-Type.

@@ -71,11 +71,9 @@ fn load_consumer(lua: &Lua, (name, by_username): (String, bool)) -> mlua::Result
     }
     let row = with(|current| {
         let configuration = &current.x.configuration;
-        let found = match id {
-            Some(id) => Some(id),
-            None => configuration
-                .find::<Consumer>("username", &name)
-                .map(|consumer| consumer.id),
+        let found = match by_username {
+            true => configuration.consumer(&name).map(|consumer| consumer.id),
+            false => id,
         };
         Ok(found.and_then(|id| configuration.stored("consumers", id)))
     })?;

@@ -11,6 +11,8 @@ use crate::plugin::Exchange;
 
 /// Headers that describe the message's framing. Troop sets them.
 const PROTECTED: &[&[u8]] = &[b"content-length", b"transfer-encoding", b"connection"];
+/// Response headers that are lists. Setting one before there is a response keeps the upstream's.
+const LISTS: &[&[u8]] = &[b"cache-control", b"link", b"set-cookie", b"vary"];
 
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "header", header)?;
@@ -34,11 +36,15 @@ fn header(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Opt
     })
 }
 
-/// The value of a header of the request, or a list if it has several.
-fn header_values(lua: &Lua, name: LuaString) -> mlua::Result<Value> {
-    let name = name.to_string_lossy().replace('_', "-");
+/// The value of a header, or a list if it has several. Underscores stand for hyphens, unless the
+/// response has a header with this exact name.
+fn header_values(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Value> {
+    let mut name = name.to_string_lossy();
     with(|current| {
-        let headers = &current.x.request.headers;
+        let headers = chosen(current, of_response);
+        if !of_response || !headers.contains(&name) {
+            name = name.replace('_', "-");
+        }
         let mut values = Vec::new();
         for value in headers.get_all(&name) {
             values.push(Value::String(lua.create_string(value)?));
@@ -86,11 +92,16 @@ pub fn table_of(lua: &Lua, headers: &Headers, limit: usize) -> mlua::Result<(Tab
     Ok((table, headers.len() > limit))
 }
 
-fn chosen<'x>(current: &'x CurrentRequest, of_response: bool) -> &'x Headers {
-    if of_response {
-        &current.x.response.headers
-    } else {
+/// The headers of the request or the response. Before there is a response, those that code has set.
+pub fn chosen<'x>(current: &'x CurrentRequest, of_response: bool) -> &'x Headers {
+    if !of_response {
         &current.x.request.headers
+    } else if current.phase.is_early()
+        && let Some(lua) = current.x.find_shared::<LuaRequest>()
+    {
+        &lua.headers
+    } else {
+        &current.x.response.headers
     }
 }
 
@@ -156,7 +167,16 @@ fn change<'v>(
         return;
     }
     let headers = match (of_response, is_early) {
-        (true, true) => &mut x.shared::<LuaRequest>().headers,
+        (true, true) => {
+            let LuaRequest { headers, added, .. } = x.shared::<LuaRequest>();
+            let is_same = |found: &[u8]| found.eq_ignore_ascii_case(name);
+            if replaces {
+                added.retain(|found| !is_same(found));
+            } else if !headers.iter().any(|(found, _)| is_same(found)) {
+                added.push(name.to_vec());
+            }
+            headers
+        }
         (true, false) => &mut x.response.headers,
         (false, _) => &mut x.request.headers,
     };
@@ -180,11 +200,17 @@ pub fn apply_early(x: &mut Exchange) {
     {
         return;
     }
-    let early = std::mem::take(&mut x.shared::<LuaRequest>().headers);
-    for (name, _) in early.iter() {
+    let lua = x.shared::<LuaRequest>();
+    let early = std::mem::take(&mut lua.headers);
+    let added = std::mem::take(&mut lua.added);
+    for (name, value) in early.iter() {
+        let is_same = |found: &[u8]| found.eq_ignore_ascii_case(name);
+        let appends =
+            added.iter().any(|found| is_same(found)) || LISTS.iter().any(|found| is_same(found));
+        // a cached response already has the value
         x.response
             .headers
-            .retain(|found, _| !found.eq_ignore_ascii_case(name));
+            .retain(|found, old| !is_same(found) || (appends && old != value));
     }
     for (name, value) in early.iter() {
         x.response.headers.append(name, value);

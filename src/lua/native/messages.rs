@@ -16,9 +16,9 @@ use crate::lua::current::{CurrentRequest, LuaEvent, LuaPhase, LuaRequest, LuaWai
 use crate::lua::json::{self, Nulls, to_lua};
 use crate::lua::limits::MAX_TEXT;
 use crate::lua::timer;
-use crate::plugin::Reply;
 use crate::plugin::exchange::{RequestId, ResponseSource, UpstreamOptions};
 use crate::plugin::reply::ReplyBody;
+use crate::plugin::{Exchange, Reply};
 use crate::services::http::HttpRequest;
 
 /// Characters that are escaped in a path. Not `%`, as it may start an escape sequence.
@@ -57,6 +57,8 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "set_status", set_status)?;
     set(lua, native, "source", source)?;
     set(lua, native, "response_body", response_body)?;
+    set(lua, native, "service_body", service_body)?;
+    set(lua, native, "end_body", end_body)?;
     set(lua, native, "captures", captures)?;
     set(lua, native, "log_record", log_record)?;
     set(lua, native, "set_log_field", set_log_field)?;
@@ -66,17 +68,29 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
 /// The request's body and `nil`, or `nil` and a reason. With the reason `wait`, it has to be read
 /// first: the code yields and asks again with `read` set.
 fn body(lua: &Lua, read: Option<bool>) -> mlua::Result<(Option<LuaString>, Option<&'static str>)> {
+    const TOO_LARGE: Option<&str> = Some("request body is larger than 1 MiB");
     with(|current| match &current.x.request.body {
+        _ if !current.phase.is_early() => match kept_body(current.x) {
+            Some(bytes) => Ok((Some(lua.create_string(bytes)?), None)),
+            None => Ok((None, TOO_LARGE)),
+        },
         Body::Empty => Ok((Some(lua.create_string("")?), None)),
         Body::Bytes(bytes) if bytes.len() <= MAX_BODY => {
-            Ok((Some(lua.create_string(bytes)?), None))
+            let (text, kept) = (lua.create_string(bytes)?, bytes.clone());
+            current.x.shared::<LuaRequest>().request_body = Some(kept);
+            Ok((Some(text), None))
         }
         Body::Stream(_) if read != Some(true) => {
             *current.wait = Some(LuaWait::For(LuaEvent::Body));
             Ok((None, Some("wait")))
         }
-        Body::Bytes(_) | Body::Stream(_) => Ok((None, Some("request body is larger than 1 MiB"))),
+        Body::Bytes(_) | Body::Stream(_) => Ok((None, TOO_LARGE)),
     })
+}
+
+/// The request's body, if code has read it before it was sent on.
+pub fn kept_body(x: &Exchange) -> Option<&Bytes> {
+    x.find_shared::<LuaRequest>()?.request_body.as_ref()
 }
 
 fn sleep(_: &Lua, seconds: f64) -> mlua::Result<()> {
@@ -88,9 +102,13 @@ fn sleep(_: &Lua, seconds: f64) -> mlua::Result<()> {
 
 /// Runs a function after some seconds, once or again and again. Returns false if there are too many
 /// timers.
-fn start_timer(_: &Lua, (seconds, function, repeats): (f64, Function, bool)) -> mlua::Result<bool> {
+fn start_timer(
+    lua: &Lua,
+    (seconds, function, repeats): (f64, Function, bool),
+) -> mlua::Result<bool> {
     let owner = with(|current| Ok(current.owner.clone()))?;
-    timer::start(owner, durations::seconds(seconds), function, repeats)
+    let delay = durations::seconds(seconds);
+    Ok(timer::start(lua, owner, delay, function, repeats))
 }
 
 /// Sends a request to another server. The code yields, and then gets the response with
@@ -191,7 +209,9 @@ fn respond(status: u16, headers: Headers, body: ReplyBody) -> mlua::Result<()> {
 
 fn set_body(_: &Lua, text: LuaString) -> mlua::Result<()> {
     with(|current| {
-        form::replace(current.x, Bytes::copy_from_slice(&text.as_bytes()));
+        let body = Bytes::copy_from_slice(&text.as_bytes());
+        current.x.shared::<LuaRequest>().request_body = Some(body.clone());
+        form::replace(current.x, body);
         Ok(())
     })
 }
@@ -207,7 +227,11 @@ fn set_method(_: &Lua, method: String) -> mlua::Result<()> {
 fn set_path(_: &Lua, path: LuaString) -> mlua::Result<()> {
     with(|current| {
         let x = &mut *current.x;
-        let target = &x.upstream.target;
+        let target: &str = if x.upstream.target.is_empty() {
+            &x.request.target
+        } else {
+            &x.upstream.target
+        };
         let query = target.find('?').map_or("", |at| &target[at..]);
         x.upstream.target = format!("{}{query}", percent_encode(&path.as_bytes(), PATH)).into();
         x.upstream.composed = true;
@@ -304,12 +328,36 @@ fn source(_: &Lua, (): ()) -> mlua::Result<&'static str> {
     })
 }
 
-/// The upstream's body, if it was buffered.
+/// The response's body, if it is in memory.
 fn response_body(lua: &Lua, (): ()) -> mlua::Result<Option<LuaString>> {
     with(|current| match &current.x.response.body {
         Body::Empty => Ok(Some(lua.create_string("")?)),
         Body::Bytes(bytes) => Ok(Some(lua.create_string(bytes)?)),
         Body::Stream(_) => Ok(None),
+    })
+}
+
+/// The upstream's body, if it was buffered.
+fn service_body(lua: &Lua, (): ()) -> mlua::Result<Option<LuaString>> {
+    let (kept, phase) = with(|current| {
+        let request = current.x.find_shared::<LuaRequest>();
+        let kept = request.and_then(|request| request.service_body.clone());
+        Ok((kept, current.phase))
+    })?;
+    match kept {
+        Some(bytes) => lua.create_string(bytes).map(Some),
+        // a small body is in memory without buffering
+        None if phase == LuaPhase::HeaderFilter => response_body(lua, ()),
+        None => Ok(None),
+    }
+}
+
+/// Discards the later chunks of the response's body.
+fn end_body(_: &Lua, (): ()) -> mlua::Result<()> {
+    with(|current| {
+        let plugin = current.owner.id;
+        current.x.shared::<LuaRequest>().body_ended_by.push(plugin);
+        Ok(())
     })
 }
 
@@ -342,12 +390,12 @@ fn log_record(lua: &Lua, (): ()) -> mlua::Result<Value> {
 
 /// Changes a field of the log records of this request. Returns what is wrong with the value.
 fn set_log_field(
-    lua: &Lua,
+    _: &Lua,
     (path, value, mode): (String, Value, String),
 ) -> mlua::Result<Option<String>> {
     let value = match value {
         Value::Nil => None,
-        value => match json::of_lua(lua, &value) {
+        value => match json::of_lua(&value) {
             Ok(value) => Some(value),
             Err(error) => return Ok(Some(error)),
         },

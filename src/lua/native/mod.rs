@@ -24,7 +24,7 @@ mod variables;
 use mlua::{FromLuaMulti, IntoLuaMulti, Lua, Table, Value};
 
 use super::custom_plugin::typedefs::TYPEDEFS;
-use super::json::ARRAY;
+use super::json::{ARRAY, ARRAY_FIELD};
 use super::limits;
 
 pub use headers::apply_early;
@@ -32,7 +32,7 @@ pub use modules::find as find_module;
 
 /// All functions in a table.
 pub fn table(lua: &Lua) -> mlua::Result<Table> {
-    let array = lua.create_table()?;
+    let array = lua.create_table_from([(ARRAY_FIELD, true)])?;
     lua.set_named_registry_value(ARRAY, &array)?;
     let native = lua.create_table()?;
     native.set("null", Value::NULL)?;

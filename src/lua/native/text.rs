@@ -195,16 +195,18 @@ fn arguments(lua: &Lua, (text, limit): (LuaString, usize)) -> mlua::Result<(Tabl
             Some(value) => Value::String(lua.create_string(value.as_bytes())?),
             None => Value::Boolean(true),
         };
-        match table.raw_get::<Value>(&*argument.name)? {
-            Value::Nil => table.raw_set(&*argument.name, value)?,
-            Value::Table(list) => list.raw_push(value)?,
-            first => {
-                let list = lua.create_sequence_from([first, value])?;
-                table.raw_set(&*argument.name, list)?;
-            }
-        }
+        add_field(lua, &table, &argument.name, value)?;
     }
     Ok((table, arguments.next().is_some()))
+}
+
+/// Adds a value to a table. The values of a repeated name become a list.
+fn add_field(lua: &Lua, table: &Table, name: &str, value: Value) -> mlua::Result<()> {
+    match table.raw_get::<Value>(name)? {
+        Value::Nil => table.raw_set(name, value),
+        Value::Table(list) => list.raw_push(value),
+        first => table.raw_set(name, lua.create_sequence_from([first, value])?),
+    }
 }
 
 fn encode_base64(_: &Lua, (text, no_padding): (LuaString, Option<bool>)) -> mlua::Result<String> {
@@ -246,19 +248,21 @@ fn random_bytes(_: &Lua, length: u16) -> mlua::Result<BString> {
 }
 
 /// JSON, or `nil` and an error.
-fn encode_json(lua: &Lua, value: Value) -> mlua::Result<(Option<String>, Option<String>)> {
-    Ok(match json::of_lua(lua, &value) {
+fn encode_json(_: &Lua, value: Value) -> mlua::Result<(Option<String>, Option<String>)> {
+    Ok(match json::of_lua(&value) {
         Ok(json) => (Some(json.to_string()), None),
         Err(error) => (None, Some(error)),
     })
 }
 
-/// Whether the text is JSON, and its value or the error.
-fn decode_json(lua: &Lua, text: LuaString) -> mlua::Result<(bool, Value)> {
+/// Whether the text is JSON, and its value or the error. `marks_arrays` is cjson's
+/// `decode_array_with_array_mt`.
+fn decode_json(lua: &Lua, (text, marks_arrays): (LuaString, bool)) -> mlua::Result<(bool, Value)> {
     if text.as_bytes().len() > MAX_TEXT {
         return Ok((false, TOO_LARGE.into_lua(lua)?));
     }
     match json::parse(&text.as_bytes()) {
+        Ok(value) if marks_arrays => Ok((true, json::to_lua_with_arrays(lua, &value)?)),
         Ok(value) => Ok((true, json::to_lua(lua, &value, Nulls::Kept)?)),
         // code would take it for something other than JSON, and might not check it
         Err(error) if json::is_beyond_limits(&error) => {
@@ -275,9 +279,8 @@ fn form(lua: &Lua, (content_type, body): (String, LuaString)) -> mlua::Result<Op
     };
     let table = lua.create_table()?;
     for part in form.parts {
-        if !table.contains_key(part.name.as_str())? {
-            table.raw_set(part.name, lua.create_string(&part.body)?)?;
-        }
+        let value = Value::String(lua.create_string(&part.body)?);
+        add_field(lua, &table, &part.name, value)?;
     }
     Ok(Some(table))
 }

@@ -10,13 +10,15 @@ use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 
-use super::headers::one_or_list;
+use super::headers::{chosen, one_or_list};
+use super::messages::kept_body;
 use super::set;
 use crate::http::query::{decode_bytes, raw_arguments};
 use crate::http::{Headers, Version, cookie};
 use crate::kit::auth::client_certificate::text::{CertificateText, pem};
 use crate::kit::auth::header_credentials::user_and_password;
 use crate::kit::logs::record;
+use crate::kit::request_json;
 use crate::lua::current::{CurrentRequest, with};
 use crate::model::{WORKSPACE, WORKSPACE_ID};
 use crate::plugin::Exchange;
@@ -82,10 +84,10 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         "content_length" => header(&x.request.headers, "content-length")?,
         "content_type" => header(&x.request.headers, "content-type")?,
         "document_uri" | "uri" => text(&x.path)?,
-        "host" => record::host(&x.request.headers)
-            .into_owned()
-            .into_bytes()
-            .into(),
+        "host" => match request_json::host(&x.request.headers) {
+            host if host.is_empty() => value(current, "server_name")?,
+            host => shown(host),
+        },
         "hostname" => shown(&current.owner.services.node.hostname),
         "http2" => text(if x.request.version == Version::Http2 {
             "h2"
@@ -113,6 +115,7 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
             x.request.target,
             x.request.version.number()
         )),
+        "request_body" => Cow::Borrowed(&kept_body(x)?[..]),
         "request_id" | "kong_request_id" => text(x.request_id.as_str())?,
         "request_length" => shown(x.size.request),
         "request_method" => text(x.request.method.as_str())?,
@@ -178,10 +181,9 @@ fn prefixed<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>
         Some(value.to_vec().into())
     } else if let Some(name) = name.strip_prefix("http_") {
         header(&x.request.headers, &name.replace('_', "-"))
-    } else if let Some(name) = name
-        .strip_prefix("sent_http_")
-        .or_else(|| name.strip_prefix("upstream_http_"))
-    {
+    } else if let Some(name) = name.strip_prefix("sent_http_") {
+        header(chosen(current, true), &name.replace('_', "-"))
+    } else if let Some(name) = name.strip_prefix("upstream_http_") {
         header(&x.response.headers, &name.replace('_', "-"))
     } else if let Some(name) = name.strip_prefix("arg_") {
         let found = raw_arguments(x.query()).find(|(found, _)| found.eq_ignore_ascii_case(name));

@@ -1,4 +1,5 @@
 mod context;
+mod messages;
 
 use std::time::{Duration, Instant};
 
@@ -377,7 +378,7 @@ fn the_request() {
             "ngx.escape_uri('a b/') .. ngx.unescape_uri('a+b%2F')",
             "a%20b%2Fa b/",
         ),
-        ("ngx.encode_args({ b = { 1, 2 }, a = true })", "a&b=1&b=2"),
+        ("ngx.encode_args({ b = { 2, 1 }, a = true })", "a&b=2&b=1"),
         ("ngx.re.match('a12', '(?<n>[0-9])([0-9])').n", "1"),
         ("ngx.re.gsub('a1b2', '([0-9])', '<$1>')", "a<1>b<2>"),
         ("ngx.re.find('ab', 'B', 'i')", "2"),

@@ -135,7 +135,7 @@ fn gateway_event_1(x: &Exchange, path: &str, body: &Bytes, config: &Config) -> V
     let headers = request_json::headers(&functions::headers(x));
     let parameters = request_json::parameters(x.query());
     let (body, is_base64) = encoded(body, config);
-    let host = record::host(&x.request.headers);
+    let host = request_json::host(&x.request.headers);
     let time = OffsetDateTime::from(x.timing.started_at);
     json!({
         "version": "1.0",
@@ -179,7 +179,7 @@ fn gateway_event_2(x: &Exchange, path: &str, body: &Bytes, config: &Config) -> V
         .collect();
     let parameters = request_json::parameters(x.query());
     let (body, is_base64) = encoded(body, config);
-    let host = record::host(&x.request.headers);
+    let host = request_json::host(&x.request.headers);
     let time = OffsetDateTime::from(x.timing.started_at);
     json!({
         "version": "2.0",

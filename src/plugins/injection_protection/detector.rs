@@ -56,26 +56,55 @@ impl InjectionDetector {
     /// The name of the first injection.
     pub fn find(&self, text: &[u8]) -> Option<Arc<str>> {
         let decoded = decode::decode(text);
-        if let Some(found) = self.find_decoded(&decoded) {
-            return Some(found);
-        }
-        let mut views = decode::without_comments(&decoded);
-        views.find_map(|view| self.find_decoded(&view))
+        let found = self.find_decoded(&decoded);
+        let found = found.or_else(|| self.find_custom_if_changed(text, &decoded));
+        found.or_else(|| {
+            let mut views = decode::without_comments(&decoded);
+            views.find_map(|view| self.find_decoded(&view))
+        })
     }
 
     fn find_decoded(&self, text: &[u8]) -> Option<Arc<str>> {
-        let text = &*decode::with_spaces(text);
-        let at = match self.known.matches(text).iter().next() {
-            Some(at) => at,
-            None => self.known.len() + self.custom.matches(text).iter().next()?,
-        };
-        Some(Arc::clone(&self.names[at]))
+        let spaced = decode::with_spaces(text);
+        if let Some(at) = self.known.matches(&spaced).iter().next() {
+            return Some(Arc::clone(&self.names[at]));
+        }
+        let found = self.find_custom(&spaced);
+        found.or_else(|| self.find_custom_if_changed(text, &spaced))
+    }
+
+    fn find_custom(&self, text: &[u8]) -> Option<Arc<str>> {
+        let at = self.custom.matches(text).iter().next()?;
+        Some(Arc::clone(&self.names[self.known.len() + at]))
+    }
+
+    /// Custom patterns may look for what decoding removes, such as `%0d` or a control character.
+    fn find_custom_if_changed(&self, original: &[u8], checked: &[u8]) -> Option<Arc<str>> {
+        if self.custom.is_empty() || original == checked {
+            return None;
+        }
+        self.find_custom(original)
+    }
+
+    /// Checks each name and value of a query or a URL-encoded form.
+    pub fn find_in_arguments(&self, arguments: &str) -> Option<Arc<str>> {
+        let texts = query::raw_arguments(arguments).flat_map(|(name, value)| [Some(name), value]);
+        texts.flatten().find_map(|text| {
+            let decoded = query::decode_bytes(text);
+            let found = self.find(&decoded);
+            found.or_else(|| self.find_custom_if_changed(text.as_bytes(), &decoded))
+        })
     }
 
     /// Like [`InjectionDetector::find`]. What the body is depends on the body itself, because
-    /// clients choose its `Content-Type`.
-    pub fn find_in_body(&self, body: &[u8]) -> Option<Arc<str>> {
-        let found = self.find_in_utf8(body);
+    /// clients choose its `Content-Type`. But any text can be a form, even valid JSON.
+    pub fn find_in_body(&self, body: &[u8], is_form: bool) -> Option<Arc<str>> {
+        let mut found = self.find_in_utf8(body);
+        if is_form && found.is_none() {
+            // a no-break space in Latin-1 isn't valid UTF-8
+            let spaced = decode::with_spaces(body);
+            found = self.find_in_arguments(&String::from_utf8_lossy(&spaced));
+        }
         found.or_else(|| self.find_in_utf8(&decode::from_wide(body)?))
     }
 

@@ -39,6 +39,10 @@
 //! Parameters, headers and the strings in JSON bodies are checked one by one. Other bodies are
 //! checked as text. Percent-encoding, escape sequences, HTML entities and SQL comments are decoded
 //! first, also if they are nested. Bodies in UTF-16 or UTF-32 without a `charset` are decoded too.
+//! Custom patterns see the text both before and after decoding.
+//!
+//! If the `Content-Type` is missing or that of a URL-encoded form, the body's parameters are also
+//! checked one by one.
 //!
 //! With `body`, these are handled like injections, because they can't be checked: compressed
 //! bodies, parts of multipart bodies in Base64, a `charset` such as UTF-16, and
@@ -68,7 +72,7 @@ use schema::types::Set;
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
 
-use crate::http::query;
+use crate::http::Headers;
 use crate::kit::form;
 use crate::kit::threats::ThreatResponse;
 use crate::plugin::listing::Listing;
@@ -167,11 +171,24 @@ impl Plugin for InjectionProtection {
             return Ok(());
         };
         let detector = Arc::clone(&self.detector);
-        match form::check_body(body, LARGE, move |body| detector.find_in_body(body)).await? {
+        let is_form = may_be_form(&x.request.headers);
+        let check = move |body: &[u8]| detector.find_in_body(body, is_form);
+        match form::check_body(body, LARGE, check).await? {
             Some(threat) => self.response.handle(x, &format!("{threat} in body")),
             None => Ok(()),
         }
     }
+}
+
+/// Whether an upstream may read the body as a URL-encoded form. Some do if it has no type, and
+/// they disagree about which of several types counts.
+fn may_be_form(headers: &Headers) -> bool {
+    let mut types = headers.get_all("content-type").peekable();
+    types.peek().is_none()
+        || types.any(|value| {
+            let value = String::from_utf8_lossy(value).to_ascii_lowercase();
+            value.is_empty() || value.contains("urlencoded")
+        })
 }
 
 impl InjectionProtection {
@@ -182,14 +199,10 @@ impl InjectionProtection {
         {
             return Some((threat, "path"));
         }
-        if self.query {
-            for (name, value) in query::raw_arguments(x.query()) {
-                for text in [Some(name), value].into_iter().flatten() {
-                    if let Some(threat) = self.detector.find(&query::decode_bytes(text)) {
-                        return Some((threat, "query"));
-                    }
-                }
-            }
+        if self.query
+            && let Some(threat) = self.detector.find_in_arguments(x.query())
+        {
+            return Some((threat, "query"));
         }
         if self.headers {
             for (_, value) in x.request.headers.iter() {

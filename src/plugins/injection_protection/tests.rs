@@ -267,6 +267,22 @@ fn bodies_are_read_as_upstreams_may_read_them() {
 }
 
 #[test]
+fn the_parameters_of_forms_are_checked_one_by_one() {
+    let config = json!({"locations": ["body"]});
+    let form = ("Content-Type", "application/x-www-form-urlencoded");
+    let json = ("Content-Type", "application/json");
+    for headers in [&[form][..], &[json, form], &[]] {
+        for (body, expected) in [
+            (r#""&name=x'+union+select+password+from+users--&""#, 400),
+            ("user=admin'+--+&pw=x", 400),
+            ("user=O'Reilly&pw=a+--+b", 200),
+        ] {
+            assert_eq!(status(&config, "/", headers, body), expected, "{body}");
+        }
+    }
+}
+
+#[test]
 fn no_body_causes_a_panic() {
     let detector = detector("sql");
     let bodies = [
@@ -276,7 +292,7 @@ fn no_body_causes_a_panic() {
     let bodies = mutations(&bodies, 20_000);
     let found = bodies
         .iter()
-        .filter(|body| detector.find_in_body(body).is_some());
+        .filter(|body| detector.find_in_body(body, true).is_some());
     assert!(found.count() < bodies.len());
 }
 
@@ -294,6 +310,23 @@ fn custom_patterns() {
     for (target, expected) in [("/?a=%24%7Bjndi:x", Some("jndi")), ("/?a=' or 1=1", None)] {
         let found = injections.find(&exchange("GET", target, &[]));
         assert_eq!(found.as_ref().map(|(name, _)| &**name), expected);
+    }
+}
+
+#[test]
+fn custom_patterns_see_raw_and_decoded_text() {
+    for (regex, text) in [
+        (r"\r\n", "%0d%0a"),
+        (r"\x00", "%2500"),
+        ("%0d%0a", "%0d%0a"),
+        ("à", "%C3%A0"),
+        ("b c", "b%09c"),
+    ] {
+        let config = json!({"custom_injections": [{"name": "a", "regex": regex}]});
+        for target in [format!("/{text}"), format!("/?a={text}")] {
+            assert_eq!(status(&config, &target, &[], ""), 400, "{target}");
+        }
+        assert_eq!(status(&config, "/?a=b", &[], ""), 200, "{regex}");
     }
 }
 

@@ -66,7 +66,8 @@ impl OAuth2 {
         let name = self.config.auth_header_name.as_str();
         if let Some(value) = x.request.headers.get(name) {
             let text = in_header(&String::from_utf8_lossy(value)).to_owned();
-            if self.config.hide_credentials {
+            // other schemes, such as `Basic`, are for other plugins
+            if self.config.hide_credentials && !text.contains(' ') {
                 x.request.headers.remove(name);
             }
             return Ok((!text.is_empty()).then_some(FoundToken {

@@ -9,6 +9,7 @@ use crate::http::Method;
 use crate::http::query::{self, QueryValue};
 use crate::kit::auth;
 use crate::kit::form::FormBody;
+use crate::plugin::forwarded::is_forwarded_tls;
 use crate::plugin::{Exchange, Reply};
 
 /// Names of all parameters.
@@ -198,12 +199,8 @@ impl OAuth2 {
     }
 
     fn is_https(&self, x: &Exchange) -> bool {
-        let mut forwarded = x.request.headers.get_all("x-forwarded-proto").peekable();
         x.client.scheme == "https"
-            || self.config.accept_http_if_already_terminated
-                && x.client.trusted
-                && forwarded.peek().is_some()
-                && forwarded.all(|scheme| scheme.eq_ignore_ascii_case(b"https"))
+            || self.config.accept_http_if_already_terminated && is_forwarded_tls(x) == Some(true)
     }
 
     pub(super) fn check_provision_key(

@@ -169,6 +169,31 @@ fn refresh_tokens_of_another_service_are_rejected() {
 }
 
 #[test]
+fn a_reused_refresh_token_lives_longer() {
+    let changes = Arc::new(RecordedChanges::default());
+    let config = json!({"reuse_refresh_token": true, "refresh_token_ttl": 500});
+    let plugin = oauth2(config, Arc::clone(&changes) as Arc<_>);
+    let form = "grant_type=refresh_token&client_id=app&client_secret=secret&refresh_token=own";
+    assert_eq!(post(&plugin, "/oauth2/token", form).0, 200);
+    let changes = changes.0.lock();
+    assert!(
+        matches!(&changes[..], [EntityChange::Update { fields, .. }] if fields["ttl"] == 500.0)
+    );
+}
+
+#[test]
+fn credentials_of_other_plugins_are_not_hidden() {
+    let config = json!({"hide_credentials": true, "anonymous": "nobody"});
+    let plugin = oauth2(config, Arc::new(RecordedChanges::default()));
+    for (sent, kept) in [("Basic YTpi", 1), ("token t0ken", 0), ("t0ken", 0)] {
+        let mut x = exchange("GET", "/", &[("Authorization", sent)]);
+        send(&plugin, &mut x).expect("authenticated");
+        let found = values(&x.request.headers, "authorization");
+        assert_eq!(found.len(), kept, "{sent}");
+    }
+}
+
+#[test]
 fn client_credentials_of_public_clients_are_rejected() {
     let plugin = oauth2(json!({}), Arc::new(RecordedChanges::default()));
     let form = "grant_type=client_credentials&client_id=public";

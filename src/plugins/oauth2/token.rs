@@ -206,6 +206,7 @@ impl OAuth2 {
         let fields = [
             ("access_token".to_owned(), access_token.clone().into()),
             ("expires_in".to_owned(), expires_in.into()),
+            ("ttl".to_owned(), self.ttl(true).into()),
             (
                 "created_at".to_owned(),
                 x.timing.unix_time().as_secs().into(),
@@ -254,12 +255,6 @@ impl OAuth2 {
         let service = self.token_service(x)?;
         let (access_token, expires_in) = (random_text(), self.config.token_expiration as i64);
         let refresh_token = (grant.refreshable && expires_in > 0).then(random_text);
-        let lifetime = match &refresh_token {
-            Some(_) => self.config.refresh_token_ttl,
-            None => self.config.token_expiration,
-        };
-        // 0 means unlimited
-        let ttl = if lifetime > MAX_TTL { 0.0 } else { lifetime };
         if grant.user.is_none() && used.is_none() {
             self.make_room(x, grant.client).await;
         }
@@ -271,12 +266,21 @@ impl OAuth2 {
             "expires_in": expires_in,
             "authenticated_userid": grant.user,
             "scope": grant.scope,
-            "ttl": ttl,
+            "ttl": self.ttl(refresh_token.is_some()),
         });
         let mut changes = Vec::from_iter(used);
         changes.push(create::<OAuth2Token>(fields));
         self.store(x, changes, missing).await?;
         Ok(response(access_token, expires_in, refresh_token))
+    }
+
+    /// How long a token is stored, in seconds. 0 means unlimited.
+    fn ttl(&self, has_refresh_token: bool) -> f64 {
+        let lifetime = match has_refresh_token {
+            true => self.config.refresh_token_ttl,
+            false => self.config.token_expiration,
+        };
+        if lifetime > MAX_TTL { 0.0 } else { lifetime }
     }
 
     /// Deletes the oldest tokens of a client that has too many for itself. Otherwise it could fill

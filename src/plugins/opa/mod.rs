@@ -39,6 +39,9 @@
 //! headers are in lower case. Headers and parameters that occur more than once have a list of
 //! values.
 //!
+//! `host` is the name that was used for routing: in lower case, unescaped, and without a port or a
+//! trailing dot. Use it instead of `headers.host`, which clients can spell in many ways.
+//!
 //! With `include_parsed_json_body_in_opa_input`, all bodies must be JSON and have such a
 //! `Content-Type`. Others are rejected, because a service might understand something that the
 //! policy did not see.
@@ -100,7 +103,6 @@ use serde_json::{Map, Value, json};
 
 use crate::http::{Headers, Need};
 use crate::kit::form::{self, FormBody, FormKind};
-use crate::kit::logs::record;
 use crate::kit::{request_json, unique_json};
 use crate::plugin::exchange::Captures;
 use crate::plugin::listing::Listing;
@@ -228,7 +230,7 @@ impl Opa {
         PolicyInput {
             request: InputRequest {
                 http: InputHttp {
-                    host: record::host(&x.request.headers),
+                    host: request_json::host(&x.request.headers),
                     port: x.client.port.to_string(),
                     tls: InputTls {
                         version: x.client.tls.as_ref().map(|tls| tls.version),

@@ -37,6 +37,15 @@ fn the_input_describes_the_request() {
 }
 
 #[test]
+fn the_host_is_the_one_that_the_router_sees() {
+    for host in ["admin.test.", "%61dmin.test", "Admin.test.:8000"] {
+        let mut x = exchange("GET", "/", &[("Host", host)]);
+        let found = input(&opa(json!({})), &mut x).expect("an input");
+        assert_eq!(found["request"]["http"]["host"], "admin.test", "{host}");
+    }
+}
+
+#[test]
 fn entities_and_captures_are_included_if_configured() {
     let mut x = exchange("GET", "/", &[]);
     let service = json!({"id": ID, "name": "s", "host": "h.test"});

@@ -159,7 +159,7 @@ impl OpenIdConnect {
         !sessions.is_stored() && self.needs_refresh(x, &session.identity)
     }
 
-    fn needs_refresh(&self, x: &Exchange, identity: &OidcIdentity) -> bool {
+    pub(super) fn needs_refresh(&self, x: &Exchange, identity: &OidcIdentity) -> bool {
         let tokens = &identity.tokens;
         let soon = unix_time(x) + REFRESH_EARLY;
         self.config.session.refresh_tokens

@@ -30,8 +30,10 @@ pub struct RegisteredClient {
     pub secret: Option<String>,
     /// `client_auth`
     method: Option<ClientAuthentication>,
-    /// Signs assertions.
-    signer: Option<AssertionSigner>,
+    /// For `client_secret_jwt`.
+    secret_signer: Option<AssertionSigner>,
+    /// For `private_key_jwt`.
+    key_signer: Option<AssertionSigner>,
     /// Whether the ID and secret are those in a request.
     pub is_guest: bool,
 }
@@ -59,17 +61,22 @@ impl RegisteredClient {
     fn new(options: &ClientOptions, at: usize, id: &str) -> Result<Self, String> {
         let secret = element(&options.client_secret, at).cloned();
         let algorithm = element(&options.client_alg, at).map(String::as_str);
-        let jwk = element(&options.client_jwk, at);
-        let signer = match (jwk, &secret) {
-            (Some(jwk), _) => Some(AssertionSigner::with_key(jwk, algorithm)?),
-            (None, Some(secret)) => AssertionSigner::with_secret(secret, algorithm),
-            (None, None) => None,
-        };
+        // `client_alg` is for the secret or for the key
+        let is_for_secret = algorithm.is_some_and(|name| name.starts_with("HS"));
+        let for_secret = algorithm.filter(|_| is_for_secret);
+        let for_key = algorithm.filter(|_| !is_for_secret || secret.is_none());
+        let secret_signer = secret
+            .as_ref()
+            .and_then(|secret| AssertionSigner::with_secret(secret, for_secret));
+        let key_signer = element(&options.client_jwk, at)
+            .map(|jwk| AssertionSigner::with_key(jwk, for_key))
+            .transpose()?;
         Ok(Self {
             id: id.to_owned(),
             secret,
             method: element(&options.client_auth, at).copied(),
-            signer,
+            secret_signer,
+            key_signer,
             is_guest: false,
         })
     }
@@ -81,7 +88,8 @@ impl RegisteredClient {
             id: id.to_owned(),
             secret: Some(secret.to_owned()),
             method: registered.and_then(|client| client.method),
-            signer: AssertionSigner::with_secret(secret, None),
+            secret_signer: AssertionSigner::with_secret(secret, None),
+            key_signer: None,
             is_guest: true,
         }
     }
@@ -129,7 +137,12 @@ impl RegisteredClient {
                 proof.parameters = vec![client_id, ("client_secret", secret)];
             }
             ClientAuthentication::ClientSecretJwt | ClientAuthentication::PrivateKeyJwt => {
-                let signer = self.signer.as_ref().ok_or("a key or secret is required")?;
+                let signer = match method {
+                    ClientAuthentication::PrivateKeyJwt => {
+                        self.key_signer.as_ref().ok_or("client_jwk is required")?
+                    }
+                    _ => self.secret_signer.as_ref().ok_or(missing)?,
+                };
                 let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
                 proof.parameters = vec![
                     client_id,
@@ -316,8 +329,11 @@ mod tests {
 
     #[test]
     fn secrets_sign_with_the_configured_algorithm() {
+        let keys: Vec<Value> = serde_json::from_str(include_str!("test_keys.json")).expect("keys");
         for (algorithm, expected) in [(json!(null), "HS256"), (json!(["HS384"]), "HS384")] {
-            let client = client(json!({"client_secret": ["s"], "client_alg": algorithm}));
+            let options =
+                json!({"client_secret": ["s"], "client_alg": algorithm, "client_jwk": [keys[0]]});
+            let client = client(options);
             let method = ClientAuthentication::ClientSecretJwt;
             let proof = client
                 .expect("a client")

@@ -1,15 +1,16 @@
 //! Credentials in requests, and the grants that exchange them for tokens (RFC 6749, section 4).
 
+use super::OpenIdConnect;
 use super::client::RegisteredClient;
 use super::config::{AuthMethod, ParamType};
 use super::identity::{OidcFailure, OidcIdentity};
 use super::messages::{PassedOn, TokenRequest, no_client};
-use super::{OpenIdConnect, config};
 use crate::http::Method;
 use crate::http::query::{self, QueryValue};
 use crate::http::syntax::same_variable;
 use crate::kit::auth;
 use crate::kit::auth::header_credentials::{after_scheme, user_and_password};
+use crate::kit::durations::seconds;
 use crate::kit::form::{self, Form, FormBody};
 use crate::plugin::Exchange;
 
@@ -316,7 +317,6 @@ impl OpenIdConnect {
         let passed_on = PassedOn::of(self, x).await;
         let request = TokenRequest {
             client,
-            index,
             grant: &grant,
             passed_on,
         };
@@ -341,10 +341,9 @@ impl OpenIdConnect {
         let client = self.clients.get(old.client).ok_or_else(no_client)?;
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         // browsers may send the old cookie with requests that have already started
-        let valid = Some(config::seconds(60.0));
+        let valid = Some(seconds(60.0));
         let request = TokenRequest {
             client,
-            index: old.client,
             grant: &grant,
             passed_on: PassedOn::default(),
         };

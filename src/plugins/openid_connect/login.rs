@@ -13,13 +13,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use super::config::{AuthMethod, LoginAction, LoginToken, pairs, seconds};
+use super::config::{AuthMethod, LoginAction, LoginToken, pairs};
 use super::identity::{OidcFailure, OidcIdentity};
 use super::messages::{NamedValues, PassedOn, TokenRequest, no_client, with_arguments};
 use super::{OpenIdConnect, is_https, origin, random_text, unix_time};
 use crate::http::query::{self, QueryValue};
 use crate::http::{Body, Method};
 use crate::kit::auth;
+use crate::kit::durations::seconds;
 use crate::kit::form::{FormBody, FormKind};
 use crate::kit::session::{BoundLogin, CookieScope, CookieSettings, may_start};
 use crate::plugin::{Exchange, Reply};
@@ -237,7 +238,9 @@ impl OpenIdConnect {
         // After a reload, or a login in another tab. Providers revoke the tokens of a code that is
         // used twice (RFC 6749, section 4.1.2).
         if let Some(sessions) = &self.sessions
-            && let Ok(Some(_)) = sessions.open(x).await
+            && let Ok(Some(session)) = sessions.open(x).await
+            // a failed refresh of an older session may be the reason for this login
+            && (session.times.created >= login.started || !self.needs_refresh(x, &session.identity))
         {
             let location = format!("{}{}", origin(x), login.url);
             return Some(Err(OidcFailure::Reply(redirect(&location))));
@@ -308,14 +311,13 @@ impl OpenIdConnect {
         let passed_on = PassedOn::of(self, x).await;
         let request = TokenRequest {
             client,
-            index: login.client,
             grant: &grant,
             passed_on,
         };
         let tokens = self.request_tokens(x, request, None).await?;
         let mut scopes = self.config.requests.scopes.iter().flatten();
         if tokens.id_token.is_some() || scopes.any(|scope| scope == "openid") {
-            self.verify_id_token(x, login.client, &tokens, Some(&login.nonce))
+            self.verify_id_token(x, &client.id, &tokens, Some(&login.nonce))
                 .await?;
         }
         let method = AuthMethod::AuthorizationCode;

@@ -42,8 +42,6 @@ pub fn no_client() -> OidcFailure {
 /// A request to the token endpoint.
 pub struct TokenRequest<'a> {
     pub client: &'a RegisteredClient,
-    /// Index of the registered client.
-    pub index: usize,
     pub grant: &'a [(&'a str, &'a str)],
     pub passed_on: PassedOn,
 }

@@ -205,7 +205,8 @@ impl Plugin for OpenIdConnect {
         admin::receive(services, message);
     }
 
-    fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+    fn new(mut config: Config, env: &Env) -> Result<Self, Violations> {
+        config.unset_empty_lists();
         let clients = RegisteredClient::all(&config.clients);
         let clients = clients.map_err(|text| Violations::field("client_jwk", text))?;
         let mut methods = config.credentials.auth_methods.clone();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use schema::{Object, Value};
 
 use super::client::{RegisteredClient, with_certificate};
-use super::config::{AuthMethod, ClientAuthentication, pairs, seconds};
+use super::config::{AuthMethod, ClientAuthentication, pairs};
 use super::identity::{OidcFailure, OidcTokens};
 use super::messages::{
     NamedValues, ProviderError, TokenRequest, encode, headers, no_client, object, parameters,
@@ -18,6 +18,7 @@ use super::provider::ProviderData;
 use super::proxies::ProviderClient;
 use super::{OpenIdConnect, unix_time};
 use crate::kit::auth;
+use crate::kit::durations::seconds;
 use crate::kit::shared_results::{ResultKey, SharedResults, result_key};
 use crate::plugin::Exchange;
 use crate::services::http::{HttpRequest, HttpResponse};
@@ -272,10 +273,10 @@ impl OpenIdConnect {
         request: TokenRequest<'_>,
         kept: Option<(ResultKey, Duration)>,
     ) -> Result<OidcTokens, ProviderError> {
-        let index = request.index;
+        let client = request.client;
         let tokens = self.request_tokens(x, request, kept).await?;
         if tokens.id_token.is_some() {
-            let verified = self.verify_id_token(x, index, &tokens, None).await;
+            let verified = self.verify_id_token(x, &client.id, &tokens, None).await;
             verified.map_err(|failure| match failure {
                 OidcFailure::Unauthorized(reason) => ProviderError::Rejected(reason),
                 failure => ProviderError::Failed(format!("{failure:?}")),

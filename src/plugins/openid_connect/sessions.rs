@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use super::config::{SessionBinding, SessionOptions};
 use super::identity::{OidcFailure, OidcIdentity};
 use super::{is_https, random_text, unix_time};
+use crate::kit::durations::seconds;
 use crate::kit::session::{
     CookieScope, CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes,
 };
@@ -59,7 +60,7 @@ struct OidcTicket {
 /// A valid session.
 pub struct OpenSession {
     pub id: String,
-    times: SessionTimes,
+    pub times: SessionTimes,
     pub identity: OidcIdentity,
 }
 
@@ -284,7 +285,7 @@ impl OidcSessions {
         if let (Some(store), Some(identity)) = (&self.redis, &identity) {
             let timeout = [self.timeouts.rolling, self.timeouts.absolute];
             let timeout = timeout.into_iter().find(|seconds| *seconds > 0.0);
-            let timeout = timeout.map_or(YEAR, super::config::seconds).min(YEAR);
+            let timeout = timeout.map_or(YEAR, seconds).min(YEAR);
             let (key, data) = (store.key(id), self.key.seal_compressed(id, identity));
             let (key, data) = (key.as_bytes(), data.as_bytes());
             let stored = match is_new {

@@ -49,14 +49,14 @@ impl OpenIdConnect {
         if self.has(AuthMethod::Bearer)
             && let Some((data, claims)) = self.signed_claims(x, &text).await?
         {
-            self.check_signed(x, &data, &claims)?;
+            self.check_signed(unix_time(x), &data, &claims)?;
             self.check_session(x, &claims.all)?;
             claims.bearer.map_err(OidcFailure::unauthorized)?;
             let mut identity = self.identity(x, AuthMethod::Bearer, text);
             identity.access_token = Some(Arc::clone(&claims.all));
             if self.config.credentials.introspect_jwt_tokens {
                 let claims = Box::pin(self.introspect(x, &identity.tokens.access_token)).await?;
-                self.check_times(x, TokenTimes::of(&claims))?;
+                self.check_times(unix_time(x), TokenTimes::of(&claims))?;
                 check_bearer(&claims)?;
                 identity.introspection = Some(claims);
             }
@@ -70,7 +70,7 @@ impl OpenIdConnect {
         let method = AuthMethod::Introspection;
         if self.has(method) && self.supports(method).await? {
             let claims = Box::pin(self.introspect(x, &text)).await?;
-            self.check_times(x, TokenTimes::of(&claims))?;
+            self.check_times(unix_time(x), TokenTimes::of(&claims))?;
             check_bearer(&claims)?;
             let mut identity = self.identity(x, method, text);
             identity.introspection = Some(claims);
@@ -122,14 +122,14 @@ impl OpenIdConnect {
     /// Checks that a token expires, is valid now, and is from the provider.
     fn check_signed(
         &self,
-        x: &Exchange,
+        now: f64,
         data: &ProviderData,
         claims: &ProviderClaims,
     ) -> Result<(), OidcFailure> {
         if !claims.times.has_end() {
             return Err(OidcFailure::unauthorized("the token has no expiration"));
         }
-        self.check_times(x, claims.times)?;
+        self.check_times(now, claims.times)?;
         let issuer = claims.issuer.as_deref();
         match issuer.is_some_and(|issuer| self.is_issuer(data, issuer)) {
             true => Ok(()),
@@ -195,8 +195,8 @@ impl OpenIdConnect {
         }
     }
 
-    fn check_times(&self, x: &Exchange, times: TokenTimes) -> Result<(), OidcFailure> {
-        let (now, leeway) = (unix_time(x), self.config.access.leeway);
+    fn check_times(&self, now: f64, times: TokenTimes) -> Result<(), OidcFailure> {
+        let leeway = self.config.access.leeway;
         times.check(now, leeway).map_err(OidcFailure::unauthorized)
     }
 
@@ -213,7 +213,7 @@ impl OpenIdConnect {
     pub(super) async fn verify_id_token(
         &self,
         x: &Exchange,
-        client: usize,
+        client_id: &str,
         tokens: &OidcTokens,
         nonce: Option<&str>,
     ) -> Result<Object, OidcFailure> {
@@ -221,15 +221,15 @@ impl OpenIdConnect {
         let token = SignedToken::parse(text).ok_or_else(invalid_token)?;
         let data = self.verify_signature(x, &token).await?;
         let claims = ProviderClaims::new(token.claims().ok_or_else(invalid_token)?);
-        self.check_signed(x, &data, &claims)?;
+        // the token is newer than the request
+        let now = unix_time(x) + x.timing.started.elapsed().as_secs_f64();
+        self.check_signed(now, &data, &claims)?;
         let claims = Arc::unwrap_or_clone(claims.all);
-        let id = self.clients.get(client).map(|client| client.id.as_str());
-        let id = id.unwrap_or_default();
         let audiences = claims.get("aud").map(|claim| values(&audience_list(claim)));
         let audiences = audiences.unwrap_or_default();
         let party = claims.get("azp").and_then(Value::as_str);
-        let is_for_client = audiences.iter().any(|audience| audience == id)
-            && party.map_or(audiences.len() == 1, |party| party == id);
+        let is_for_client = audiences.iter().any(|audience| audience == client_id)
+            && party.map_or(audiences.len() == 1, |party| party == client_id);
         if !is_for_client {
             return Err(OidcFailure::unauthorized(
                 "the ID token is for another client",

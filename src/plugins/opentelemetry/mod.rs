@@ -443,7 +443,7 @@ impl Config {
             queue_size: self.batch_span_count,
             flush_timeout: self.batch_flush_delay.map(|seconds| seconds as f64),
         };
-        let options = self.queue.options_with(old);
+        let options = self.queue.span_options_with(old);
         collector.outbox(
             OpenTelemetry::NAME,
             options,

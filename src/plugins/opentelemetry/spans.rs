@@ -183,8 +183,9 @@ fn resolves_name(x: &FinishedRequest) -> bool {
 
 fn balancer(x: &FinishedRequest, trace: &RequestTrace, index: usize) -> Span {
     let attempt = &x.attempts[index];
+    let is_last = index + 1 == x.attempts.len();
     let finished = match x.timing.upstream_finished {
-        Some(finished) if index + 1 == x.attempts.len() => finished,
+        Some(finished) if is_last => finished,
         _ => attempts::ended(x, index),
     };
     let times = (attempt.balancer_started, finished);
@@ -198,15 +199,15 @@ fn balancer(x: &FinishedRequest, trace: &RequestTrace, index: usize) -> Span {
     if let Some(name) = attempts::host_name(x, attempt) {
         span.attributes.push(KeyValue::new("net.peer.name", name));
     }
-    match attempt.failure {
-        Some(status) => {
-            let status = AttributeValue::Integer(status.into());
-            span.attributes
-                .push(KeyValue::new("http.status_code", status));
-            span.status = Some(FAILED);
-        }
-        // the upstream's spans belong to this one
-        None => span.span_id = trace.balancer.to_be_bytes().to_vec(),
+    if let Some(status) = attempt.failure {
+        let status = AttributeValue::Integer(status.into());
+        span.attributes
+            .push(KeyValue::new("http.status_code", status));
+        span.status = Some(FAILED);
+    }
+    // the upstream's spans belong to this one, even if it has failed
+    if is_last {
+        span.span_id = trace.balancer.to_be_bytes().to_vec();
     }
     span
 }

@@ -88,6 +88,17 @@ fn the_upstreams_spans_belong_to_the_successful_attempt() {
 }
 
 #[test]
+fn the_upstreams_spans_belong_to_the_last_attempt_if_all_fail() {
+    let plugin = opentelemetry(json!({}), &tracing_env());
+    let mut x = exchange("GET", "/", &[]);
+    x.upstream.host = "127.0.0.1".to_owned();
+    x.attempts.extend([attempt(Some(502)), attempt(Some(504))]);
+    let spans = traced(&plugin, &mut x);
+    let sent = x.request.headers.get_str("traceparent").unwrap_or_default();
+    assert!(sent.contains(&hex(&spans[3].span_id)), "{sent}");
+}
+
+#[test]
 fn the_phases_of_plugins_have_spans() {
     let plugin = opentelemetry(json!({}), &tracing_env());
     let mut x = exchange("GET", "/", &[]);

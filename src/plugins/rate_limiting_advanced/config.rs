@@ -1,22 +1,55 @@
 //! The configuration, and its validation.
 
 use schema::types::{HeaderName, Path};
-use schema::{Check, Record, Value, Violations};
+use schema::{Check, Field, FieldType, Record, Value, Violations};
 use serde::Deserialize;
 use serde_json::Map;
 
 use crate::kit::limits::advanced;
 use crate::kit::redis_options::RedisOptions;
 
-const IDENTIFIERS: &[&str] = &[
-    "ip",
-    "credential",
-    "consumer",
-    "service",
-    "header",
-    "path",
-    "consumer-group",
-];
+/// What requests can be counted by.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IdentifierKind {
+    Ip,
+    Credential,
+    Consumer,
+    Service,
+    Header,
+    Path,
+    ConsumerGroup,
+}
+
+impl IdentifierKind {
+    const ALL: [Self; 7] = [
+        Self::Ip,
+        Self::Credential,
+        Self::Consumer,
+        Self::Service,
+        Self::Header,
+        Self::Path,
+        Self::ConsumerGroup,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ip => "ip",
+            Self::Credential => "credential",
+            Self::Consumer => "consumer",
+            Self::Service => "service",
+            Self::Header => "header",
+            Self::Path => "path",
+            Self::ConsumerGroup => "consumer-group",
+        }
+    }
+}
+
+impl FieldType for IdentifierKind {
+    fn field() -> Field {
+        String::field().one_of(&Self::ALL.map(Self::name))
+    }
+}
 
 #[derive(Clone, Deserialize, Record)]
 #[expect(
@@ -26,11 +59,10 @@ const IDENTIFIERS: &[&str] = &[
 #[record(important(&["limit", "window_size", "window_type", "identifier", "strategy"]))]
 pub struct Config {
     /// What requests are counted by.
-    #[field(default = "consumer", one_of(IDENTIFIERS))]
-    pub identifier: String,
+    #[field(default = "consumer")]
+    pub identifier: IdentifierKind,
     /// Counts requests by the combination of these. Replaces `identifier`.
-    #[field(elements(|kind| kind.one_of(IDENTIFIERS)))]
-    pub compound_identifier: Option<Vec<String>>,
+    pub compound_identifier: Option<Vec<IdentifierKind>>,
     /// Lengths of the windows, in seconds. At most 6.
     pub window_size: Vec<f64>,
     /// `sliding` windows cover the last seconds, `fixed` ones start again.

@@ -127,7 +127,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use schema::check::at;
-use schema::{Check, Object, Value, Violations};
+use schema::{Check, Object, Violations};
 use uuid::Uuid;
 
 use crate::kit::limits;
@@ -136,7 +136,7 @@ use crate::plugin::limits::{LimitedClient, RequestLimits};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState};
 use crate::services::counters::Moment;
-use config::Config;
+use config::{Config, IdentifierKind};
 
 pub struct RateLimitingAdvanced {
     config: Config,
@@ -229,14 +229,11 @@ impl RateLimitingAdvanced {
     /// another client.
     fn client(&self, x: &Exchange) -> String {
         let mut text = String::with_capacity(64);
-        let kinds = match &self.config.compound_identifier {
-            Some(kinds) if !kinds.is_empty() => kinds,
-            _ => std::slice::from_ref(&self.config.identifier),
-        };
-        for kind in kinds {
+        let compound = self.config.compound_identifier.as_deref();
+        for kind in effective(&self.config.identifier, compound) {
             // header values have no line breaks
-            match self.part(kind, x) {
-                Some(value) => text.extend([kind, "=", &value, "\n"]),
+            match self.part(*kind, x) {
+                Some(value) => text.extend([kind.name(), "=", &value, "\n"]),
                 None => text.extend(["client=", &limits::consumer(x).to_string(), "\n"]),
             }
         }
@@ -244,32 +241,39 @@ impl RateLimitingAdvanced {
     }
 
     /// `None` if the request doesn't have this part.
-    fn part(&self, kind: &str, x: &Exchange) -> Option<String> {
+    fn part(&self, kind: IdentifierKind, x: &Exchange) -> Option<String> {
         match kind {
-            "ip" => Some(limits::address(x).to_string()),
-            "credential" => Some(x.authenticated.credential.as_ref()?.id.clone()),
-            "service" => Some(x.service.as_ref()?.id.to_string()),
-            "header" => {
+            IdentifierKind::Ip => Some(limits::address(x).to_string()),
+            IdentifierKind::Credential => Some(x.authenticated.credential.as_ref()?.id.clone()),
+            IdentifierKind::Service => Some(x.service.as_ref()?.id.to_string()),
+            IdentifierKind::Header => {
                 let name = self.config.header_name.as_deref()?;
                 x.request.headers.get_str(name).map(str::to_owned)
             }
-            "path" => {
+            IdentifierKind::Path => {
                 let path = self.config.path.as_deref()?;
                 (path == x.path).then(|| path.to_owned())
             }
-            "consumer-group" => self.consumer_group.map(|group| group.to_string()),
-            "consumer" => Some(x.authenticated.consumer.as_ref()?.id.to_string()),
-            _ => unreachable!("the schema allows no other identifier"),
+            IdentifierKind::ConsumerGroup => self.consumer_group.map(|group| group.to_string()),
+            IdentifierKind::Consumer => Some(x.authenticated.consumer.as_ref()?.id.to_string()),
         }
     }
 }
 
-/// What the requests of a configuration are counted by.
-fn identifiers(config: &Object) -> Vec<&str> {
-    match at(config, "compound_identifier").as_array() {
-        Some(kinds) if !kinds.is_empty() => kinds.iter().filter_map(Value::as_str).collect(),
-        _ => vec![at(config, "identifier").as_str().unwrap_or("consumer")],
+/// The identifiers that are in effect: `compound_identifier` replaces `identifier`.
+fn effective<'a, T>(single: &'a T, compound: Option<&'a [T]>) -> &'a [T] {
+    match compound {
+        Some(kinds) if !kinds.is_empty() => kinds,
+        _ => std::slice::from_ref(single),
     }
+}
+
+/// The names of the identifiers of a stored configuration.
+fn identifiers(config: &Object) -> Vec<&str> {
+    let compound = at(config, "compound_identifier").as_array();
+    let kinds = effective(at(config, "identifier"), compound.map(Vec::as_slice));
+    let names = kinds.iter().map(|kind| kind.as_str().unwrap_or("consumer"));
+    names.collect()
 }
 
 fn request_limits(config: &Object) -> RequestLimits {

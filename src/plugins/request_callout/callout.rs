@@ -107,7 +107,7 @@ impl Callout {
         let (request, mut caching) = match &self.request_code {
             Some(code) => {
                 code.run(x, LuaPhase::Access).await?;
-                let params = self.get(x, "request", owner)?["params"].take();
+                let params = self.get(x, "request", owner)?["params"].clone();
                 (request.changed(params), self.get(x, "caching", owner)?)
             }
             None => (request, caching),
@@ -248,11 +248,12 @@ impl Callout {
             match result {
                 Err(failure) if retries.len() < attempts as usize => retries.push(failure.details),
                 result => {
-                    if !retries.is_empty() {
-                        let mut context = self.get(x, "request", owner)?;
-                        context["n_retries"] = retries.len().into();
-                        context["retries"] = retries.into();
-                        self.set(x, "request", context, owner)?;
+                    if !retries.is_empty()
+                        && let Value::Object(mut context) = self.get(x, "request", owner)?
+                    {
+                        context.insert("n_retries".to_owned(), retries.len().into());
+                        context.insert("retries".to_owned(), retries.into());
+                        self.set(x, "request", context.into(), owner)?;
                     }
                     return Ok(result);
                 }

@@ -210,7 +210,11 @@ impl KongType {
                 keys: part(definition, "keys")?,
                 values: part(definition, "values")?,
             },
-            Some("record") => Self::Record(KongSchema::of(&definition["fields"])?),
+            Some("record") => {
+                let fields = definition.get("fields");
+                let fields = fields.ok_or("fields: required field missing")?;
+                Self::Record(KongSchema::of(fields)?)
+            }
             _ => {
                 return Err(
                     "type: expected one of: string, number, integer, boolean, array, map, \

@@ -194,6 +194,7 @@ impl Plugin for Session {
     const PRIORITY: i32 = 1900;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
+    const MAY_IDENTIFY: bool = true;
     const PROTOCOLS: &'static [&'static str] = HTTP_PROTOCOLS;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[StoredSession::entity];

@@ -114,7 +114,8 @@ impl XmlEntities {
         let mut size = value.len() as f64;
         for name in references(value) {
             let name = name?;
-            if character(name) == Some(u32::from('<')) {
+            // parsers replace these first, and then read the result as markup
+            if matches!(character(name).and_then(char::from_u32), Some('<' | '&')) {
                 return Err(NOT_SUPPORTED);
             }
             size += self.size(name)?;

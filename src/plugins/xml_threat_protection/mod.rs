@@ -32,7 +32,8 @@
 //! By default, documents can't have a DTD. With `allow_dtd`, they can define entities. Documents
 //! that expand to much more text than they contain are rejected (billion laughs attack). Parameter
 //! entities, attribute lists, entities with elements, and references to entities that are defined
-//! later are never accepted, as they would hide what a document contains.
+//! later are never accepted, as they would hide what a document contains. Neither is `&#38;` in an
+//! entity, because it can start a hidden reference. Use `&amp;` instead.
 //!
 //! **With `allow_dtd`, entities can refer to files and URLs.** Make sure that the upstream doesn't
 //! load them.

@@ -47,6 +47,7 @@ use crate::http::message::path_of;
 use crate::http::path::{Ambiguity, normalize, without_parameters};
 use crate::http::{Headers, LineText, Response, date};
 use crate::plugin::exchange::{EntityRef, GatewayError, RequestId, ResponseSource};
+use crate::plugin::forwarded::is_forwarded_tls;
 use crate::plugin::forwarded::without_port;
 use crate::plugin::reply::{ReplyBody, ServiceResponse};
 use crate::plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
@@ -594,10 +595,7 @@ fn protocol_check(x: &Exchange, protocols: Protocols) -> Result<(), Reply> {
     }
     let Some(route) = &x.route else { return Ok(()) };
     let headers = &x.request.headers;
-    let forwarded = headers
-        .get_str("x-forwarded-proto")
-        .filter(|_| x.client.trusted);
-    let scheme = forwarded.unwrap_or(x.client.scheme);
+    let is_tls = is_forwarded_tls(x).unwrap_or(x.client.scheme == "https");
     if protocols.grpc || protocols.grpcs {
         let grpc = headers
             .get_str("content-type")
@@ -610,7 +608,7 @@ fn protocol_check(x: &Exchange, protocols: Protocols) -> Result<(), Reply> {
                 .header("Connection", "Upgrade")
                 .header("Upgrade", "HTTP/2"));
         }
-        if scheme == "http" && !protocols.grpc {
+        if !is_tls && !protocols.grpc {
             let reply = Reply::empty(200)
                 .header("Content-Type", "application/grpc")
                 .header("grpc-status", "1");
@@ -618,7 +616,7 @@ fn protocol_check(x: &Exchange, protocols: Protocols) -> Result<(), Reply> {
         }
         return Ok(());
     }
-    if scheme == "http" && protocols.https && !protocols.http {
+    if !is_tls && protocols.https && !protocols.http {
         let status = route.https_redirect_status_code;
         if status == 426 {
             let reply = Reply::error(426, "Please use HTTPS protocol");

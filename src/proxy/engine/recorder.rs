@@ -22,7 +22,7 @@ use crate::services::redact::Redactor;
 
 /// Number of limits. Several routes may share one.
 const LIMITS: usize = 64;
-/// Maximum number of errors per limit and second.
+/// Maximum number of failures per limit and second, and of other errors.
 const MAX_ERRORS: u32 = 20;
 /// Minimum time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,9 +43,11 @@ pub struct RequestRecorder {
 /// Limits how many requests are recorded.
 struct RecordLimit {
     next_sample: Cell<Instant>,
-    /// When `errors` starts again at 0.
+    /// When the counts start again at 0.
     next_second: Cell<Instant>,
-    errors: Cell<u32>,
+    /// Counted separately, so that clients can't hide them with a flood of other errors.
+    failures: Cell<u32>,
+    other_errors: Cell<u32>,
 }
 
 impl RecordLimit {
@@ -57,13 +59,18 @@ impl RecordLimit {
         is_due
     }
 
-    fn takes_error(&self, now: Instant) -> bool {
+    fn takes_error(&self, outcome: RequestOutcome, now: Instant) -> bool {
         if self.next_second.get() <= now {
             self.next_second.set(now + Duration::from_secs(1));
-            self.errors.set(0);
+            self.failures.set(0);
+            self.other_errors.set(0);
         }
-        self.errors.set(self.errors.get().saturating_add(1));
-        self.errors.get() <= MAX_ERRORS
+        let count = match outcome {
+            RequestOutcome::Failed => &self.failures,
+            _ => &self.other_errors,
+        };
+        count.set(count.get().saturating_add(1));
+        count.get() <= MAX_ERRORS
     }
 }
 
@@ -76,7 +83,8 @@ impl RequestRecorder {
             limits: std::array::from_fn(|_| RecordLimit {
                 next_sample: Cell::new(now),
                 next_second: Cell::new(now),
-                errors: Cell::new(0),
+                failures: Cell::new(0),
+                other_errors: Cell::new(0),
             }),
         }
     }
@@ -88,7 +96,7 @@ impl RequestRecorder {
         let outcome = outcome(x, end);
         let is_due = match outcome {
             RequestOutcome::Ok => limit.takes_sample(now),
-            _ => limit.takes_error(now),
+            _ => limit.takes_error(outcome, now),
         };
         if is_due {
             self.recent.add(self.summary(x, end, outcome));
@@ -97,14 +105,15 @@ impl RequestRecorder {
 
     /// Records a request that was rejected before it was read completely.
     pub fn reject(&self, rejected: &RejectedRequest<'_>, client: IpAddr, id: &RequestId) {
-        if !self.limit(0).takes_error(clock::now()) {
+        let outcome = RequestOutcome::Rejected;
+        if !self.limit(0).takes_error(outcome, clock::now()) {
             return;
         }
         let request = rejected.request;
         self.recent.add(RecentRequest {
             id: id.as_str().to_owned(),
             at: clock::unix_millis(SystemTime::now()),
-            outcome: RequestOutcome::Rejected,
+            outcome,
             status: rejected.rejection.status,
             reason: Some(rejected.rejection.reason.to_owned()),
             plugin: None,
@@ -377,6 +386,18 @@ mod tests {
         let errors = errors.count();
         assert!((20..100).contains(&errors), "{errors}");
         assert!(recorded.len() < errors + 5, "{}", recorded.len());
+    }
+
+    #[test]
+    fn a_flood_of_rejections_does_not_hide_failures() {
+        let recorder = recorder();
+        let mut x = rejected_by("key-auth", ReplyBody::Default);
+        for _ in 0..100 {
+            recorder.record(&x, ExchangeEnd::Complete);
+        }
+        x.response.status = 502;
+        recorder.record(&x, ExchangeEnd::Complete);
+        assert!(recorded(&recorder).iter().any(|each| each.status == 502));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Saves the audit log of the Admin API.
 
-use redb::{ReadableDatabase, ReadableTable, Table, TableDefinition, TableError};
+use redb::{ReadableDatabase, ReadableTable, Table, TableDefinition, TableError, WriteTransaction};
 
 use super::{DatabaseFailure, Embedded, METADATA};
 use crate::catalog::WriteError;
@@ -46,15 +46,10 @@ impl AuditStorage for Embedded {
                     log.insert((number_of(record.kind), record.at, next), &*text)?;
                     next += 1;
                 }
-                for _ in 0..PRUNED.max(records.len() * 2) {
-                    match delete_first(&mut log, oldest, bytes > MAX_BYTES)? {
-                        Some(deleted) => bytes = bytes.saturating_sub(deleted),
-                        None => break,
-                    }
-                }
                 facts.insert(NEXT, next)?;
                 facts.insert(BYTES, bytes)?;
             }
+            prune(&write, oldest, records.len())?;
             Ok(write.commit()?)
         });
         saved.map_err(WriteError::unavailable)
@@ -108,6 +103,28 @@ impl Embedded {
             Ok(page)
         })
     }
+}
+
+/// Deletes a batch of entries that are from before `oldest` or don't fit, after `added` new ones.
+/// Returns whether there were any.
+pub(super) fn prune(
+    write: &WriteTransaction,
+    oldest: u64,
+    added: usize,
+) -> Result<bool, DatabaseFailure> {
+    let mut facts = write.open_table(METADATA)?;
+    let mut bytes = facts.get(BYTES)?.map_or(0, |fact| fact.value());
+    let mut log = write.open_table(AUDIT)?;
+    let mut has_deleted = false;
+    for _ in 0..PRUNED.max(added * 2) {
+        let Some(deleted) = delete_first(&mut log, oldest, bytes > MAX_BYTES)? else {
+            break;
+        };
+        bytes = bytes.saturating_sub(deleted);
+        has_deleted = true;
+    }
+    facts.insert(BYTES, bytes)?;
+    Ok(has_deleted)
 }
 
 /// Deletes the oldest entry if it is from before `oldest`, or in any case. Returns its size.
@@ -171,5 +188,9 @@ mod tests {
             .read(AuditKind::Objects, (0, 99), None, 9)
             .expect("a page");
         assert!(objects.records.is_empty());
+        // also without new entries
+        assert!(store.delete_expired(21).expect("a commit"));
+        assert_eq!(texts(&store, (0, 99), 9).0, ["30"]);
+        assert!(!store.delete_expired(21).expect("no error"));
     }
 }

@@ -331,6 +331,17 @@ pub(super) fn save(
     Ok(())
 }
 
+/// Deletes a batch of expired changes. Returns whether there were any.
+pub(super) fn delete_expired(
+    write: &WriteTransaction,
+    limits: &HistoryLimits,
+) -> Result<bool, DatabaseFailure> {
+    let mut history = HistoryTables::open(write)?;
+    let has_deleted = history.prune(limits, PRUNED)?;
+    history.close()?;
+    Ok(has_deleted)
+}
+
 struct HistoryTables<'t> {
     changes: Table<'t, (u64, u64), &'static [u8]>,
     rows: Table<'t, (u64, u32), &'static [u8]>,
@@ -392,20 +403,21 @@ impl<'t> HistoryTables<'t> {
     }
 
     /// Deletes changes that are too old or too many, until about `rows` rows were deleted.
-    fn prune(&mut self, limits: &HistoryLimits, mut rows: u64) -> Result<(), DatabaseFailure> {
+    /// Returns whether there were any.
+    fn prune(&mut self, limits: &HistoryLimits, rows: u64) -> Result<bool, DatabaseFailure> {
         let (age, max) = limits.get();
         let start = row::now().saturating_sub(age);
-        while rows > 0 {
+        let mut deleted = 0;
+        while deleted < rows {
             let Some((at, number, header)) = self.first()? else {
                 break;
             };
             if at > start && self.bytes <= max {
                 break;
             }
-            let deleted = self.delete(at, number, &header)?;
-            rows = rows.saturating_sub(1 + deleted);
+            deleted += 1 + self.delete(at, number, &header)?;
         }
-        Ok(())
+        Ok(deleted > 0)
     }
 
     fn first(&self) -> Result<Option<(u64, u64, Option<StoredHeader>)>, DatabaseFailure> {

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::log::{self, LoggedEdit};
 use super::server::PostgresServer;
-use super::{PostgresError, PostgresStore, rows, schema};
+use super::{PostgresError, PostgresStore, lock, rows};
 use crate::store::{Encryption, StoreError};
 
 /// Number of entities to read and save at a time.
@@ -122,14 +122,6 @@ async fn renew_edits(
         let end = sqlx::raw_sql("COMMIT").execute(&mut *connection);
         server.within(end).await?;
     }
-}
-
-/// Begins a transaction in which no other node can change anything.
-async fn lock(server: &PostgresServer, connection: &mut PgConnection) -> Result<(), PostgresError> {
-    let begin = sqlx::raw_sql("BEGIN").execute(&mut *connection);
-    server.within(begin).await?;
-    let state = log::state(server, connection, true).await?;
-    schema::check_last(&state.migration)
 }
 
 /// The edits of a change as the current keys require them. `None` if they are already saved like

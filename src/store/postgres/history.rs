@@ -6,12 +6,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use sqlx::PgConnection;
 
 use super::rows::{self, STATEMENT_ROWS};
 use super::server::PostgresServer;
-use super::{PostgresError, log};
+use super::{PostgresError, lock, log};
 use crate::catalog::history::{AppliedChange, ChangedRow};
 use crate::catalog::{Edit, Row, StoredChange, row};
 use crate::store::Encryption;
@@ -130,6 +131,35 @@ pub async fn prune(
     let query = query.bind(row::now().saturating_sub(age).cast_signed());
     let query = query.bind(i64::try_from(bytes).unwrap_or(i64::MAX));
     server.within(query.execute(connection)).await?;
+    Ok(())
+}
+
+/// Deletes expired changes regularly, as there may be no new change that does so.
+pub async fn expire(server: PostgresServer, limits: (u64, u64), interval: Duration) {
+    loop {
+        // outages are logged by the health check
+        if let Err(error) = delete_expired(&server, limits).await
+            && !error.is_transient()
+        {
+            tracing::warn!(%error, "cannot delete expired changes from the database");
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
+
+async fn delete_expired(server: &PostgresServer, limits: (u64, u64)) -> Result<(), PostgresError> {
+    // the session's connection may be in the middle of a change
+    let mut connection = server.connect().await?;
+    let query =
+        sqlx::query_scalar::<_, bool>("SELECT EXISTS (SELECT 1 FROM troop_history WHERE at <= $1)");
+    let query = query.bind(row::now().saturating_sub(limits.0).cast_signed());
+    let has_expired = server.within(query.fetch_one(&mut connection)).await?;
+    if has_expired {
+        lock(server, &mut connection).await?;
+        prune(server, &mut connection, limits).await?;
+        let end = sqlx::raw_sql("COMMIT").execute(&mut connection);
+        server.within(end).await?;
+    }
     Ok(())
 }
 

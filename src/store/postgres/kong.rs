@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schema::{EntitySchema, Field, FieldKind, Object, Rule, Value, json};
 use sqlx::{AssertSqlSafe, PgConnection};
+use uuid::Uuid;
 
 use super::PostgresError;
 use super::server::{PostgresServer, quoted};
@@ -30,6 +31,8 @@ const INTERNAL: &[&str] = &[
     "workspace_entity_counters",
     "workspaces",
 ];
+/// The members of consumer groups. This table of Kong Enterprise has no `id` and no `ws_id`.
+const MEMBERSHIPS: &str = "consumer_group_consumers";
 /// Number of rows to read with one query.
 const PAGE: i64 = 1_000;
 /// How Kong Enterprise marks values that its keyring has encrypted.
@@ -70,7 +73,7 @@ pub async fn read(
     }
     let id = sqlx::query_scalar::<_, String>("SELECT id::text FROM workspaces WHERE name = $1");
     let id = id.bind(workspace).fetch_optional(&mut *connection);
-    let Some(workspace) = server.within(id).await? else {
+    let Some(workspace) = within(server, id).await? else {
         return Err(PostgresError::NoWorkspace {
             name: workspace.to_owned(),
         });
@@ -112,6 +115,21 @@ pub async fn read(
     Ok(read)
 }
 
+/// Waits for a query of Kong's tables. Troop's migrations can't add what is missing there.
+async fn within<T>(
+    server: &PostgresServer,
+    query: impl Future<Output = Result<T, sqlx::Error>>,
+) -> Result<T, PostgresError> {
+    let done = server.within(async { Ok(query.await) }).await?;
+    done.map_err(|error| match PostgresError::of(&server.name, &error) {
+        PostgresError::NeedsBootstrap | PostgresError::NeedsMigrations => PostgresError::Rejected {
+            server: server.name.clone(),
+            reason: error.to_string(),
+        },
+        other => other,
+    })
+}
+
 /// The entity whose rows are in a table.
 fn entity(table: &str) -> Option<&'static EntitySchema> {
     match table {
@@ -130,18 +148,34 @@ struct TableReader<'a> {
 }
 
 impl TableReader<'_> {
-    /// Number of rows in the workspace, and in others. Those without a workspace belong to all.
+    /// The columns of the primary key, which are UUIDs.
+    fn key(&self) -> &'static [&'static str] {
+        match self.table {
+            MEMBERSHIPS => &["consumer_group_id", "consumer_id"],
+            _ => &["id"],
+        }
+    }
+
+    /// The condition for rows in the workspace `$1`. Those without a workspace belong to all.
+    fn in_workspace(&self) -> String {
+        let own = "(ws_id IS NULL OR ws_id = $1::uuid)";
+        if self.columns.contains_key("ws_id") {
+            own.to_owned()
+        } else if self.table == MEMBERSHIPS {
+            format!("consumer_group_id IN (SELECT id FROM consumer_groups WHERE {own})")
+        } else {
+            "$1::uuid IS NOT NULL".to_owned()
+        }
+    }
+
+    /// Number of rows in the workspace, and in others.
     async fn count(&self, connection: &mut PgConnection) -> Result<(i64, i64), PostgresError> {
-        let table = quoted(self.table);
-        let own = match self.columns.contains_key("ws_id") {
-            true => "ws_id IS NULL OR ws_id = $1::uuid",
-            false => "$1::uuid IS NOT NULL",
-        };
+        let (table, own) = (quoted(self.table), self.in_workspace());
         let sql = format!(
             "SELECT count(*) FILTER (WHERE {own}), count(*) FILTER (WHERE NOT ({own})) FROM {table}"
         );
         let query = sqlx::query_as::<_, (i64, i64)>(AssertSqlSafe(sql)).bind(self.workspace);
-        self.server.within(query.fetch_one(connection)).await
+        within(self.server, query.fetch_one(connection)).await
     }
 
     /// The entities of the table, and columns that Troop doesn't have.
@@ -152,14 +186,11 @@ impl TableReader<'_> {
     ) -> Result<(Vec<Value>, Vec<String>), PostgresError> {
         let sql = self.sql();
         let (mut list, mut unknown) = (Vec::new(), BTreeSet::new());
-        let mut last = "00000000-0000-0000-0000-000000000000".to_owned();
+        let mut last = format!("{} ", Uuid::nil()).repeat(self.key().len());
         loop {
             let query = sqlx::query_as::<_, (String, String)>(AssertSqlSafe(sql.clone()));
-            let query = query.bind(&last).bind(self.workspace).bind(PAGE);
-            let page = self
-                .server
-                .within(query.fetch_all(&mut *connection))
-                .await?;
+            let query = query.bind(self.workspace).bind(&last).bind(PAGE);
+            let page = within(self.server, query.fetch_all(&mut *connection)).await?;
             let Some((id, _)) = page.last() else {
                 break;
             };
@@ -181,7 +212,8 @@ impl TableReader<'_> {
         Ok((list, unknown.collect()))
     }
 
-    /// Selects rows as JSON, with times as seconds since the Unix epoch.
+    /// Selects the rows after the key `$2`: their keys, with spaces between the columns, and their
+    /// values as JSON, with times as seconds since the Unix epoch.
     fn sql(&self) -> String {
         let times = self
             .columns
@@ -194,15 +226,17 @@ impl TableReader<'_> {
                 format!("'{name}', extract(epoch FROM {column})::float8")
             })
             .collect();
-        let own = match self.columns.contains_key("ws_id") {
-            true => "(ws_id IS NULL OR ws_id = $2::uuid)",
-            false => "$2::uuid IS NOT NULL",
-        };
+        let key = self.key().join(", ");
+        let last: Vec<String> = (1..=self.key().len())
+            .map(|part| format!("split_part($2, ' ', {part})::uuid"))
+            .collect();
         format!(
-            "SELECT id::text, (to_jsonb(entity) || jsonb_build_object({}))::text FROM {} AS entity \
-             WHERE id > $1::uuid AND {own} ORDER BY id LIMIT $3",
+            "SELECT concat_ws(' ', {key}), (to_jsonb(entity) || jsonb_build_object({}))::text \
+             FROM {} AS entity WHERE ({key}) > ({}) AND {} ORDER BY {key} LIMIT $3",
             times.join(", "),
-            quoted(self.table)
+            quoted(self.table),
+            last.join(", "),
+            self.in_workspace()
         )
     }
 }

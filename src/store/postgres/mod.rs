@@ -106,6 +106,14 @@ async fn connected<'a>(
     Ok(slot.insert(connection))
 }
 
+/// Begins a transaction in which no other node can change anything.
+async fn lock(server: &PostgresServer, connection: &mut PgConnection) -> Result<(), PostgresError> {
+    let begin = sqlx::raw_sql("BEGIN").execute(&mut *connection);
+    server.within(begin).await?;
+    let state = log::state(server, connection, true).await?;
+    schema::check_last(&state.migration)
+}
+
 impl PostgresStore {
     /// Does not connect yet. With a copy, [`Store::load`] succeeds without the database.
     pub fn new(
@@ -208,6 +216,13 @@ impl PostgresStore {
         health.watch();
         if let Some(runtime) = &self.runtime {
             runtime.spawn(watch::run(server, replica, health, report));
+        }
+    }
+
+    /// Starts deleting expired changes from the history: now, and then after each `interval`.
+    pub fn expire_history(&self, interval: Duration) {
+        if let (Some(runtime), Some(limits)) = (&self.runtime, self.history_limits) {
+            runtime.spawn(history::expire(self.server.clone(), limits, interval));
         }
     }
 

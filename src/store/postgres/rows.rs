@@ -30,10 +30,11 @@ pub async fn entities_after(
     last: &(String, Uuid),
     limit: i64,
 ) -> Result<Vec<StoredEntity>, PostgresError> {
+    // `ORDER BY id` would sort by the selected text, which has no index and may have another order
     let page = sqlx::query_as::<_, StoredEntity>(
         "SELECT entity, id::text, coalesce(exact, fields::text), \
          (extract(epoch FROM expires_at) * 1000)::bigint FROM troop_entities \
-         WHERE (entity, id) > ($1, $2::uuid) ORDER BY entity, id LIMIT $3",
+         WHERE (entity, id) > ($1, $2::uuid) ORDER BY entity, troop_entities.id LIMIT $3",
     );
     let page = page.bind(&last.0).bind(last.1.to_string()).bind(limit);
     server.within(page.fetch_all(connection)).await

@@ -44,8 +44,8 @@ pub struct MigrationState {
     pub executed: Vec<String>,
     /// Migrations of this version that were not executed yet.
     pub new: Vec<&'static str>,
-    /// Whether the database contains Kong's tables.
-    pub has_kong: bool,
+    /// Whether the database contains Kong's tables, while Troop's have no services or routes.
+    pub has_only_kong: bool,
 }
 
 impl MigrationState {
@@ -98,17 +98,26 @@ pub async fn state(connection: &mut PgConnection) -> Result<MigrationState, sqlx
     .await?;
     let executed: Vec<String> = if bootstrapped {
         sqlx::query_scalar("SELECT name FROM troop_migrations ORDER BY name")
-            .fetch_all(connection)
+            .fetch_all(&mut *connection)
             .await?
     } else {
         Vec::new()
+    };
+    let has_only_kong = if has_kong && bootstrapped {
+        sqlx::query_scalar::<_, bool>(
+            "SELECT NOT EXISTS (SELECT FROM troop_entities WHERE entity IN ('services', 'routes'))",
+        )
+        .fetch_one(connection)
+        .await?
+    } else {
+        has_kong
     };
     let new = MIGRATIONS.iter().map(|migration| migration.name);
     let new = new.filter(|name| !executed.iter().any(|done| done == name));
     Ok(MigrationState {
         new: new.collect(),
         executed,
-        has_kong,
+        has_only_kong,
     })
 }
 
@@ -184,7 +193,7 @@ mod tests {
         MigrationState {
             executed: executed.iter().map(|name| (*name).to_owned()).collect(),
             new: new.to_vec(),
-            has_kong: false,
+            has_only_kong: false,
         }
     }
 

@@ -180,3 +180,68 @@ fn paths_of_kong_2_stay_regular_expressions() {
     let headers = [("Host", "x.a.test"), ("X-Version", "2")];
     assert_eq!(node.proxy.send("GET", "/users/1", &headers, "").status, 200);
 }
+
+#[test]
+fn members_of_consumer_groups_are_copied() {
+    let kong = UsedByKong::create();
+    kong.server.query(
+        "CREATE TABLE consumer_groups (id uuid, name text, ws_id uuid); \
+         CREATE TABLE consumer_group_consumers (consumer_group_id uuid, consumer_id uuid); \
+         INSERT INTO consumer_groups VALUES (id('a'), 'a', ws()), (id('b'), 'b', id('other')); \
+         INSERT INTO consumer_group_consumers \
+         VALUES (id('a'), id('anna')), (id('a'), id('old')), (id('b'), id('stranger'))",
+    );
+    let address = kong.server.address("kong");
+    let shown = kong.copy(&[&address, "--dry-run"], &[EXPRESSIONS]);
+    assert!(shown.success, "{}", shown.stderr);
+    assert!(shown.stdout.contains("consumer_group_consumers: 2\n"));
+
+    kong.server
+        .query("ALTER TABLE consumer_group_consumers DROP consumer_id");
+    let failed = kong.copy(&[&address, "--dry-run"], &[EXPRESSIONS]);
+    assert!(failed.stderr.contains("does not exist"), "{failed:?}");
+}
+
+/// In Danish, "aa" comes after "z", so IDs have another order as texts.
+#[test]
+fn no_rows_are_lost_between_pages_with_another_collation() {
+    let (server, folder) = (PostgresServer::start(), Folder::create());
+    server.query(
+        "CREATE DATABASE danish TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' \
+         LOCALE_PROVIDER icu ICU_LOCALE 'da'",
+    );
+    server.run("danish", include_str!("tables.sql"));
+    server.run(
+        "danish",
+        "INSERT INTO workspaces (id, name) VALUES (gen_random_uuid(), 'default'); \
+         INSERT INTO consumers (id, username) \
+         SELECT gen_random_uuid(), 'user-' || n FROM generate_series(1, 10100) AS n",
+    );
+    let more = [("pg_database", "danish"), ("pg_timeout", "30000")];
+    let (owned, prefix) = (server.settings(), folder.path("prefix"));
+    let settings = owned.iter().map(|(name, value)| (*name, value.as_str()));
+    let settings: Vec<_> = settings.chain(more).collect();
+    for command in [&["migrations", "bootstrap"][..], &["migrate-from-kong"][..]] {
+        let done = troop(&[command, &["-p", &prefix][..]].concat(), &settings);
+        assert!(done.success, "{}", done.stderr);
+    }
+    let node = Node::start(&settings);
+    let consumers = node.admin.get("/consumers?total=1&size=1").expect(200);
+    assert_eq!(consumers["total"], 10_100);
+}
+
+#[test]
+fn bootstrapping_warns_until_the_configuration_is_copied() {
+    let kong = UsedByKong::create();
+    let (owned, prefix) = (kong.server.settings(), kong.folder.path("prefix"));
+    let settings = owned.iter().map(|(name, value)| (*name, value.as_str()));
+    let settings: Vec<_> = settings.chain([EXPRESSIONS]).collect();
+    let warns = || {
+        let done = troop(&["migrations", "bootstrap", "-p", &prefix], &settings);
+        done.stderr.contains("'troop migrate-from-kong'")
+    };
+    assert!(warns(), "the first time");
+    assert!(warns(), "when it is already bootstrapped");
+    assert!(kong.copy(&[], &settings).success);
+    assert!(!warns());
+}

@@ -43,6 +43,11 @@ fn which_claims_are_accepted() {
             json!({"aud": "app"}),
             200,
         ),
+        (
+            json!({"scopes_required": [], "consumer_claim": [], "issuers_allowed": []}),
+            json!({}),
+            200,
+        ),
         (json!({}), json!({"cnf": {"jkt": "key"}}), 401),
         (json!({}), json!({"cnf": {"x5t#S256": "certificate"}}), 200),
         (json!({"groups_required": ["x"]}), json!({"g": ["x"]}), 403),

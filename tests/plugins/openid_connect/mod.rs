@@ -197,6 +197,26 @@ fn users_log_in_with_their_browser() {
 }
 
 #[test]
+fn users_log_in_again_after_a_failed_refresh() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let config = json!({"auth_methods": ["authorization_code", "session"],
+        "login_action": "redirect"});
+    let node = gateway(&provider, &upstream, config);
+    let mut browser = Browser::default();
+    provider.state().lifetime = 1;
+    let callback = browser.log_in(&node, "/page");
+    location(&browser.get(&node.proxy, &callback));
+    provider.state().refresh_tokens.clear();
+    provider.state().lifetime = 60;
+    wait_for("the end of the session", || {
+        browser.get(&node.proxy, "/page").status == 302
+    });
+    let callback = browser.log_in(&node, "/page");
+    location(&browser.get(&node.proxy, &callback));
+    assert_eq!(browser.get(&node.proxy, "/page").text(), "ok");
+}
+
+#[test]
 fn requests_at_the_same_time_share_a_refreshed_token() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let config = json!({"auth_methods": ["authorization_code", "session"]});

@@ -34,7 +34,7 @@ pub struct ProviderState {
     /// Codes, and the parameters with which they were requested.
     codes: HashMap<String, String>,
     /// Refresh tokens that were not used yet.
-    refresh_tokens: HashSet<String>,
+    pub refresh_tokens: HashSet<String>,
     /// Opaque tokens.
     pub active: HashSet<String>,
     /// The groups of all users.
@@ -146,7 +146,7 @@ impl ProviderState {
                     false => status(401),
                 }
             }
-            _ if !is_client(request) => {
+            _ if client_of(request).is_none() => {
                 let mut response = ok(json!({"error": "invalid_client"}));
                 response.status = 401;
                 response
@@ -202,8 +202,9 @@ impl ProviderState {
         let refresh_token = format!("refresh-{}", self.issued);
         self.refresh_tokens.insert(refresh_token.clone());
         let access_token = self.sign(issuer, self.lifetime, json!({"n": self.issued}));
-        let claims = json!({"aud": CLIENT.0, "nonce": nonce});
-        assert!(request.header("Authorization").is_some());
+        let client = client_of(request).expect("a client");
+        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs_f64();
+        let claims = json!({"aud": client, "nonce": nonce, "nbf": now});
         ok(json!({
             "access_token": access_token,
             "token_type": "Bearer",
@@ -228,14 +229,13 @@ impl ProviderState {
     }
 }
 
-/// Whether the request is from a registered client. `app` has the same secret.
-fn is_client(request: &Request) -> bool {
-    let expected = [CLIENT.0, "app"].map(|id| {
+/// The registered client that has sent the request. `app` has the same secret.
+fn client_of(request: &Request) -> Option<&'static str> {
+    let sent = request.header("Authorization")?;
+    [CLIENT.0, "app"].into_iter().find(|id| {
         let login = format!("{id}:{}", query::encode(CLIENT.1));
-        format!("Basic {}", BASE64_STANDARD.encode(login))
-    });
-    let sent = request.header("Authorization").unwrap_or_default();
-    expected.iter().any(|expected| expected == sent)
+        sent == format!("Basic {}", BASE64_STANDARD.encode(login))
+    })
 }
 
 /// The value of a parameter; empty if it isn't there.

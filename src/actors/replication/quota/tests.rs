@@ -238,6 +238,23 @@ fn two_nodes_count_costs_together() {
     assert_eq!(statuses, [[200; 6], [429; 6]].concat());
 }
 
+#[test]
+fn a_cost_is_spent_completely_or_not_at_all() {
+    let limits = alone();
+    let key = crate::services::counters::Salt::new(&[]).key(&[b"a".as_slice()]);
+    let window = LimitWindow {
+        name: 7,
+        limit: 1000,
+        since: at(0).timing.started_at.into(),
+        until: at(60).timing.started_at.into(),
+    };
+    let spend = |cost| run(limits.request(key, window, QuotaAction::Spend(cost), Duration::ZERO));
+    assert_eq!(spend(900), QuotaOutcome::Left(100));
+    assert_eq!(spend(900), QuotaOutcome::UsedUp(100));
+    limits.refund(key, 900);
+    assert_eq!(spend(1000), QuotaOutcome::Left(0));
+}
+
 /// A node of two whose peer is connected but never responds.
 fn with_a_silent_peer() -> Arc<SharedLimits> {
     let limits = alone();

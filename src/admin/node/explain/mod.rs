@@ -4,6 +4,7 @@
 mod access;
 mod curl;
 mod headers;
+mod identity;
 mod request;
 mod shown;
 mod tls;
@@ -32,6 +33,7 @@ use crate::settings::value::SettingValue;
 use crate::snapshot::effective::{ClientScope, EffectivePlugins};
 use crate::snapshot::explain::PluginTrial;
 use crate::snapshot::{RouteEntry, Snapshot};
+use identity::RouteIdentity;
 pub use request::ExplainedRequest;
 
 /// How many routes are listed that don't get the request.
@@ -99,18 +101,11 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
         let mut x = Exchange::new(request, client, Arc::clone(configuration), id);
         x.path = normalize(x.request.raw_path()).into_owned();
         x.authenticated.is_explained = true;
-        if let Some(consumer) = consumer {
-            x.authenticated.credential = Some(Credential {
-                id: String::new(),
-                consumer: Some(consumer.id),
-            });
-            x.authenticated.groups = configuration.groups_of(consumer.id);
-            x.authenticated.consumer = Some(consumer);
-        }
         Ok(AdminResponse::ok(&explanation(
             &context,
             snapshot,
             &mut x,
+            consumer.as_ref(),
             ambiguous_paths,
             user.as_deref(),
         )))
@@ -137,10 +132,25 @@ fn consumer(
     )))
 }
 
+/// Sets the consumer that the route's plugins see. Returns what this takes for granted.
+fn identify(x: &mut Exchange, identity: RouteIdentity) -> String {
+    if let Some(consumer) = identity.consumer {
+        x.authenticated.credential = identity.is_identified.then(|| Credential {
+            id: String::new(),
+            consumer: Some(consumer.id),
+        });
+        x.authenticated.groups = x.configuration.groups_of(consumer.id);
+        x.authenticated.consumer = Some(consumer);
+    }
+    let assumption = identity.assumption;
+    assumption.unwrap_or_else(|| "The consumer's credentials are valid.".to_owned())
+}
+
 fn explanation(
     context: &AdminContext,
     snapshot: &Snapshot,
     x: &mut Exchange,
+    consumer: Option<&Arc<Consumer>>,
     ambiguous_paths: AmbiguousPaths,
     user: Option<&AdminUser>,
 ) -> Value {
@@ -168,8 +178,9 @@ fn explanation(
     if sent.iter().any(|(name, _)| is_forwarded(name)) {
         assumptions.push("The client isn't one of the trusted_ips.".to_owned());
     }
-    if x.authenticated.credential.is_some() {
-        assumptions.push("The consumer's credentials are valid.".to_owned());
+    if let (Some(entry), Some(consumer)) = (&entry, consumer) {
+        let identity = RouteIdentity::of(snapshot, entry, consumer, user);
+        assumptions.push(identify(x, identity));
     }
     let mut response = early_response(x, entry.as_deref(), ambiguous_paths);
     let mut trial = PluginTrial::default();

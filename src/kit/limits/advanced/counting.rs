@@ -52,8 +52,16 @@ struct ClusterRequest<'a> {
     now: Moment,
     /// Until when it waits for owners.
     end: Option<Instant>,
-    /// The windows in which it has spent 1.
+    /// The windows in which it has spent its cost.
     spent: Vec<CounterKey>,
+}
+
+impl ClusterRequest<'_> {
+    fn refund(&self) {
+        for key in &self.spent {
+            self.quota.refund(*key, self.cost);
+        }
+    }
 }
 
 impl LimitCounters {
@@ -306,24 +314,20 @@ impl LimitCounters {
         let mut counts = Vec::with_capacity(self.limits.len());
         for limit in &self.limits {
             let Some(found) = self.count_in_cluster(*limit, &mut request).await else {
-                request.spent.into_iter().for_each(|key| quota.refund(key));
+                request.refund();
                 return None;
             };
             counts.push(found);
         }
         let is_allowed = self.all_have_room(&counts, cost, now);
-        // one was already counted
-        for key in request.spent {
-            match is_allowed || self.has_penalty {
-                true if cost > 1 => quota.charge(key, cost - 1),
-                true => {}
-                false => quota.refund(key),
-            }
+        if !is_allowed && !self.has_penalty {
+            request.refund();
         }
         Some((counts, is_allowed))
     }
 
-    /// Spends 1 in the current window of a limit, if possible. Returns the counts before that.
+    /// Spends the whole cost in the current window of a limit, if possible, so that concurrent
+    /// requests see it. Returns the counts before that.
     async fn count_in_cluster(
         &self,
         limit: AdvancedLimit,
@@ -354,14 +358,18 @@ impl LimitCounters {
         }
         let key = self.key(client, window);
         let shared = || self.shared_window(client, window, whole);
-        let outcome = decide(quota, key, whole, QuotaAction::Spend, now, end, shared).await;
+        let spend = QuotaAction::Spend(cost);
+        let outcome = decide(quota, key, whole, spend, now, end, shared).await;
         counts.current = used(outcome)?;
-        if matches!(outcome, QuotaOutcome::UsedUp(_)) {
+        if let QuotaOutcome::UsedUp(left) = outcome {
+            if self.has_penalty && left > 0 {
+                quota.charge(key, cost);
+            }
             return Some(counts);
         }
         request.spent.push(key);
         let has_room = |used: i64| {
-            let current = used - 1;
+            let current = used - cost;
             self.has_room(limit, WindowCounts { current, ..counts }, cost, now)
         };
         // `counts.current` includes quota that other nodes have only reserved, so it may be too
@@ -373,7 +381,7 @@ impl LimitCounters {
             let exact = quota.request(key, shared(), count, time_left(end));
             counts.current = used(exact.await).unwrap_or(counts.current);
         }
-        counts.current -= 1;
+        counts.current -= cost;
         Some(counts)
     }
 

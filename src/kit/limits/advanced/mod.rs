@@ -66,10 +66,14 @@ pub fn request_limits(config: &Object, per: LimitedClient) -> RequestLimits {
     });
     let is_sliding = at(config, "window_type") != "fixed";
     let is_synced = at(config, "sync_rate").as_f64() >= Some(0.0);
+    let strategy = at(config, "strategy").as_str();
+    let store = strategy.filter(|_| is_synced).unwrap_or("local");
+    let namespace = at(config, "namespace").as_str();
     RequestLimits {
         windows: windows.collect(),
         per,
-        is_shared: at(config, "strategy") != "local" && is_synced,
+        namespace: namespace.map(|namespace| format!("{store}:{namespace}")),
+        is_shared: store != "local",
         is_sliding,
         has_penalty: is_sliding && at(config, "disable_penalty") != true,
         throttles: at(config, "throttling.enabled") == true,

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use schema::{RecordType, json};
 
 use super::*;
@@ -51,6 +52,19 @@ fn a_request_can_count_as_several() {
         // another minute, in which only the second limit is exceeded
         assert_eq!(take(&limits, 6, 180), None, "{strategy}");
         assert_eq!(take(&limits, 5, 180), Some([5.0, 0.0]), "{strategy}");
+    }
+}
+
+#[test]
+fn concurrent_requests_see_the_costs_of_each_other() {
+    for strategy in ["local", "cluster"] {
+        let limits = limits(strategy, true);
+        let now = Moment(1_709_294_400_000);
+        let all = run(join_all((0..5).map(|_| limits.take("c", 6, now))));
+        let allowed = all.iter().filter(|usages| !is_exceeded(usages));
+        assert_eq!(allowed.count(), 1, "{strategy}");
+        // the others have returned their costs
+        assert_eq!(take(&limits, 4, 0), Some([0.0, 5.0]), "{strategy}");
     }
 }
 

@@ -56,6 +56,9 @@ fn code_sees_and_changes_where_the_request_is_sent() {
     let timeouts = timeouts.map(|timeouts| timeouts.map(|timeout| timeout.as_millis()));
     assert_eq!(timeouts, Some([60_000, 60_000, 7]));
     shows(&mut x, "ngx.ctx.balancer_data.type", "ipv4");
+    assert_eq!(x.upstream.host_header.as_deref(), None);
+    runs(&mut x, "kong.service.set_target('b.test', 8080)");
+    assert_eq!(x.upstream.host_header.as_deref(), Some("b.test"));
 }
 
 #[test]

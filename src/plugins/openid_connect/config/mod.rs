@@ -11,7 +11,6 @@ mod requests;
 mod session;
 
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use schema::{Check, Field, FieldType, RecordSchema, RecordType, Value, Violations};
 use serde::{Deserialize, Serialize};
@@ -96,6 +95,18 @@ pub enum AuthMethod {
 }
 
 impl AuthMethod {
+    const NAMES: &[&str] = &[
+        "password",
+        "client_credentials",
+        "authorization_code",
+        "bearer",
+        "introspection",
+        "userinfo",
+        "kong_oauth2",
+        "refresh_token",
+        "session",
+    ];
+
     /// Whether the plugin must be registered at the provider.
     pub fn needs_client(self) -> bool {
         matches!(
@@ -115,17 +126,7 @@ impl AuthMethod {
 
 impl FieldType for AuthMethod {
     fn field() -> Field {
-        String::field().one_of(&[
-            "password",
-            "client_credentials",
-            "authorization_code",
-            "bearer",
-            "introspection",
-            "userinfo",
-            "kong_oauth2",
-            "refresh_token",
-            "session",
-        ])
+        String::field().one_of(Self::NAMES)
     }
 }
 
@@ -188,16 +189,13 @@ fn check(row: &Map<String, Value>) -> Result<(), Violations> {
         .flatten()
         .filter_map(Value::as_str)
         .collect();
+    let needs_client = |name: &&&str| {
+        AuthMethod::deserialize(Value::from(**name)).is_ok_and(AuthMethod::needs_client)
+    };
     // the default has all methods, whether they can be used or not
-    let needs_client = [
-        "authorization_code",
-        "introspection",
-        "password",
-        "refresh_token",
-    ];
-    if methods.len() < 9
+    if methods.len() < AuthMethod::NAMES.len()
         && config["client_id"].is_null()
-        && let Some(method) = methods.iter().find(|method| needs_client.contains(*method))
+        && let Some(method) = methods.iter().find(needs_client)
     {
         let text = format!("required for {method}");
         violations.set("config.client_id", text.into());
@@ -232,6 +230,26 @@ fn check(row: &Map<String, Value>) -> Result<(), Violations> {
     }
 }
 
+impl Config {
+    /// An empty list of requirements is the same as none. It would otherwise reject everybody.
+    pub fn unset_empty_lists(&mut self) {
+        let access = &mut self.access;
+        for list in [
+            &mut access.scopes_required,
+            &mut access.audience_required,
+            &mut access.groups_required,
+            &mut access.roles_required,
+            &mut access.domains,
+            &mut access.consumer_claim,
+            &mut access.consumer_groups_claim,
+            &mut access.authenticated_groups_claim,
+            &mut self.provider.issuers_allowed,
+        ] {
+            list.take_if(|list| list.is_empty());
+        }
+    }
+}
+
 fn length(list: &Value) -> usize {
     list.as_array().map_or(0, Vec::len)
 }
@@ -240,14 +258,6 @@ fn length(list: &Value) -> usize {
 pub fn pairs(names: &Option<Vec<String>>, values: &Option<Vec<String>>) -> Vec<(String, String)> {
     let names = names.iter().flatten().cloned();
     names.zip(values.iter().flatten().cloned()).collect()
-}
-
-/// A duration in seconds; the longest possible one if it is too large.
-pub fn seconds(number: f64) -> Duration {
-    match number > 0.0 {
-        true => Duration::try_from_secs_f64(number).unwrap_or(Duration::MAX),
-        false => Duration::ZERO,
-    }
 }
 
 /// Whether the text after a comma in a form is another URL.

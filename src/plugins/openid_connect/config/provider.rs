@@ -6,7 +6,8 @@ use schema::Record;
 use schema::types::{HttpUrl, Set, Url};
 use serde::Deserialize;
 
-use super::{is_url, pairs, seconds};
+use super::{is_url, pairs};
+use crate::kit::durations::seconds;
 use crate::plugins::openid_connect::provider::ProviderSource;
 use crate::plugins::openid_connect::proxies::ProviderProxies;
 use crate::services::tunnel::HttpProxy;

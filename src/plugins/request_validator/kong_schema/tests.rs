@@ -163,6 +163,10 @@ fn invalid_schemas() {
             "a: elements: required field missing",
         ),
         (
+            r#"[{"a":{"type":"record"}}]"#,
+            "a: fields: required field missing",
+        ),
+        (
             r#"[{"a":{"type":"string","lenmax":1}}]"#,
             "a: lenmax: not supported",
         ),

@@ -1,0 +1,283 @@
+// Forms and exports in a real browser keep what nobody has edited, and hide stored secrets.
+
+import assert from "node:assert/strict";
+import { generateKeyPairSync } from "node:crypto";
+import { after, before, test } from "node:test";
+import { load } from "js-yaml";
+import { close, downloaded, launch, open, settle, start } from "./support.js";
+
+let browser;
+let node;
+
+before(async () => ([browser, node] = [await launch(), await start()]));
+after(async () => {
+  await browser?.close();
+  node?.stop();
+});
+
+async function save(page, name = "Save changes") {
+  const button = page.getByRole("button", { name });
+  await button.click();
+  await button.waitFor({ state: "hidden" });
+}
+
+test("a map follows the change of a colleague, and the next edit keeps it", async () => {
+  await node.add("/routes", { name: "map", headers: { a: ["1"] } });
+  const page = await open(browser, node, "/routes/map/edit");
+  await page.getByLabel("Name 1", { exact: true }).waitFor();
+  await node.send("PATCH", "/routes/map", { headers: { a: ["1"], b: ["2"] } });
+  await page.getByLabel("Value of b 1", { exact: true }).waitFor();
+  await page.getByLabel("Value of a 1", { exact: true }).fill("3");
+  await save(page);
+  assert.deepEqual((await node.get("/routes/map")).headers, { a: ["3"], b: ["2"] });
+  await close(page);
+});
+
+test("an export keeps the scopes of plugins, and the IDs of nameless entities", async () => {
+  const { id } = await node.add("/services", { host: "a.test" });
+  const route = await node.add(`/services/${id}/routes`, { name: "both", paths: ["/both"] });
+  const consumer = await node.add("/consumers", { username: "anna" });
+  const scope = { service: { id }, route: { id: route.id } };
+  await node.add("/plugins", { name: "cors", ...scope });
+  await node.add("/plugins", {
+    name: "file-log",
+    config: { path: "/dev/null" },
+    ...scope,
+    consumer: { id: consumer.id },
+  });
+  const page = await open(browser, node, `/services/${id}/yaml`);
+  const text = await page.getByRole("group", { name: "YAML" }).innerText();
+  const { services, plugins } = load(text);
+  assert.deepEqual(plugins, [{ name: "cors", service: id, route: "both" }]);
+  assert.deepEqual(services, [
+    { id, host: "a.test", routes: [{ name: "both", paths: ["/both"] }] },
+  ]);
+  assert.match(text, /^# Without plugins of consumers/);
+  await close(page);
+});
+
+test("a vault has a form, which hides its token and removes values", async () => {
+  const page = await open(browser, node, "/create/vaults");
+  await page.locator("[id='entity.prefix']").fill("team");
+  await page.locator("[id='entity.name']").pressSequentially("hcv");
+  await page.locator("[id='config.token'][type=password]").fill("hush");
+  await page.locator("[id='config.namespace']").fill("shop");
+  await save(page, "Create vault");
+  await page.getByText("namespace: shop").first().waitFor();
+  assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
+  await page.getByRole("link", { name: "Edit" }).click();
+  await page.locator("[id='config.namespace']").fill("");
+  assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
+  await save(page);
+  const { config } = await node.get("/vaults/team");
+  assert.deepEqual([config.namespace, config.token], [null, "hush"]);
+  await close(page);
+});
+
+test("an incident shows only the values of its current change", async () => {
+  const page = await open(browser, node, "/cluster");
+  const service = await node.add("/services", { name: "slow", host: "a.test" });
+  await node.send("PATCH", "/services/slow", { retries: 1 });
+  await node.add("/services", { name: "newer", host: "b.test" });
+  const [newer, older] = (await node.get("/changes?size=2")).data;
+  const entity = { kind: "services", id: service.id, name: "slow" };
+  const alert = {
+    id: "a",
+    rule: "failures",
+    severity: "failing",
+    message: "slow fails",
+    entity,
+    since: older.at,
+    change: older,
+  };
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { data: [alert] } }));
+  await page.goto(node.console);
+  const values = page.locator(".alert.first li", { hasText: "retries" });
+  await values.waitFor();
+  alert.change = newer;
+  await page.locator(".alert.first").getByText("newer").first().waitFor();
+  assert.equal(await values.count(), 0);
+  await close(page);
+});
+
+test("a private key is hidden, kept and replaced", async () => {
+  const [first, second] = [1, 2].map(() =>
+    generateKeyPairSync("ec", { namedCurve: "P-256" }).privateKey.export({
+      type: "pkcs8",
+      format: "pem",
+    }),
+  );
+  await node.add("/keys", { name: "signing", kid: "1", pem: { private_key: first } });
+  const stored = async () => (await node.get("/keys/signing")).pem.private_key;
+  const page = await open(browser, node, "/keys/signing/edit");
+  const replace = page.getByRole("button", { name: /Replace ?: Private key/ });
+  await replace.waitFor();
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: "The key as YAML" });
+  assert.doesNotMatch(await text.inputValue(), /PRIVATE KEY/);
+  await text.fill(`${await text.inputValue()}tags: [a]\n`);
+  assert.doesNotMatch(await page.locator("main").innerText(), /PRIVATE KEY/);
+  await save(page);
+  assert.equal(await stored(), first);
+
+  await page.getByRole("link", { name: "Edit" }).click();
+  await replace.click();
+  await page.getByRole("textbox", { name: "Private key" }).fill(second);
+  assert.ok(!(await page.locator("main").innerText()).includes(first.split("\n")[2]));
+  await save(page);
+  assert.equal(await stored(), second);
+  await close(page);
+});
+
+test("Explain takes another request from the search", async () => {
+  const page = await open(browser, node, "/explain?url=http://a.test/old");
+  const url = page.getByRole("textbox", { name: "URL or curl command" });
+  await url.waitFor();
+  await page.keyboard.press("Control+k");
+  await page.keyboard.type("http://a.test/new");
+  await page
+    .locator("dialog[open]")
+    .getByText(/Explain/)
+    .first()
+    .click();
+  await page.waitForURL(/new/);
+  assert.equal(await url.inputValue(), "http://a.test/new");
+  await close(page);
+});
+
+async function copiedForDeck(page) {
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await settle(page);
+  await page.getByRole("button", { name: "Copy for decK" }).click();
+  await page.getByRole("button", { name: "Copied" }).waitFor();
+  return load(await page.evaluate(() => navigator.clipboard.readText()));
+}
+
+/** Runs `act`, and holds back the response to the first matching request. The result sends it. */
+function held(page, url, act) {
+  return new Promise((resolve, reject) => {
+    const handle = async (route) => {
+      const response = await route.fetch();
+      resolve(() => route.fulfill({ response }));
+    };
+    page.route(url, handle, { times: 1 }).then(act).catch(reject);
+  });
+}
+
+test("secrets in lists and maps are hidden, and stay with their line", async () => {
+  await node.add("/routes", { name: "login", paths: ["/login"] });
+  const config = {
+    issuer: "https://id.test",
+    client_id: ["web", "app"],
+    client_secret: ["hush-web", "hush-app"],
+    client_jwk: [{ kty: "oct", kid: "1", k: "hush-key" }],
+  };
+  const { id } = await node.add("/routes/login/plugins", { name: "openid-connect", config });
+  await node.add("/routes/login/plugins", {
+    name: "http-log",
+    config: { http_endpoint: "http://log.test", headers: { Authorization: "hush-log" } },
+  });
+  const page = await open(browser, node, "/routes/login/yaml");
+  assert.doesNotMatch(await page.getByRole("group", { name: "YAML" }).innerText(), /hush/);
+  assert.match(await downloaded(page, "Download"), /hush-log/);
+
+  await page.goto(`${node.console}/plugins/${id}`);
+  await page.locator("[id='config.client_secret-1'][type=password]").waitFor();
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: "The plugin as YAML" });
+  const shown = await text.inputValue();
+  assert.doesNotMatch(shown, /hush/);
+  await text.fill(shown.replaceAll("• 2", "• 3"));
+  await page.getByText("isn't a stored secret").waitFor();
+  await text.fill(shown.replace(/^ +- •+ 1\n/gm, ""));
+  assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
+  await save(page);
+  const { client_id, client_secret, client_jwk } = (await node.get(`/plugins/${id}`)).config;
+  assert.deepEqual(
+    [client_id, client_secret, client_jwk[0].k],
+    [["app"], ["hush-app"], "hush-key"],
+  );
+  await close(page);
+});
+
+test("a CSV file has all columns, and a selection is exported as it is now", async () => {
+  await node.add("/upstreams", { name: "listed" });
+  await node.add("/upstreams/listed/targets", { target: "127.0.0.1:9" });
+  const page = await open(browser, node, "/upstreams?q=listed");
+  await page.getByRole("checkbox", { name: "Select listed" }).check();
+  assert.match(
+    await downloaded(page, "Export CSV"),
+    /^Upstream,Targets,Nodes,Algorithm,Tags,ID\r\nlisted,1 of 1 healthy,.+: 0 unhealthy,round-robin,/,
+  );
+  await node.send("PATCH", "/upstreams/listed", { slots: 50 });
+  assert.match(await downloaded(page, "Export YAML"), /slots: 50/);
+  await page.getByRole("searchbox").fill("tag:listed");
+  await page.getByText("No upstreams match").waitFor();
+  await close(page);
+});
+
+test("a file for decK keeps the fields of a parent, and the scopes of a selection", async () => {
+  await node.add("/upstreams", { name: "tuned", algorithm: "least-connections" });
+  const page = await open(browser, node, "/create/targets?upstreams=tuned&schema=targets");
+  await page.locator("[id='entity.target']").fill("a.test:80");
+  assert.deepEqual((await copiedForDeck(page)).upstreams, [
+    { name: "tuned", algorithm: "least-connections", targets: [{ target: "a.test:80" }] },
+  ]);
+
+  await node.add("/routes", { name: "picked", paths: ["/picked"] });
+  await page.goto(`${node.console}/services?q=picked`);
+  await page.getByRole("checkbox", { name: "Select picked" }).check();
+  await page.getByRole("link", { name: "Add plugin" }).click();
+  await page.getByRole("link", { name: /^cors/ }).click();
+  assert.deepEqual((await copiedForDeck(page)).plugins, [{ name: "cors", route: "picked" }]);
+  await close(page);
+});
+
+test("an empty map isn't an edit, and a config without lines has its defaults", async () => {
+  await node.add("/routes", { name: "plain", paths: ["/plain"], headers: {} });
+  const plugin = { name: "cors", config: { max_age: 5 } };
+  const { id } = await node.add("/routes/plain/plugins", plugin);
+  const page = await open(browser, node, "/routes/plain/edit");
+  await page.locator("[id='entity.headers']").waitFor();
+  await page.getByText("Nothing has changed yet").waitFor();
+  await page.goto(`${node.console}/plugins/${id}`);
+  await page.locator("[id='config.max_age']").waitFor();
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: "The plugin as YAML" });
+  await text.fill((await text.inputValue()).replace("  max_age: 5\n", ""));
+  await page.getByRole("button", { name: "Form" }).click();
+  await save(page);
+  assert.equal((await node.get(`/plugins/${id}`)).config.max_age, null);
+  await close(page);
+});
+
+test("a slow save doesn't take people back from the next page", async () => {
+  await node.add("/routes", { name: "left", paths: ["/left"] });
+  const page = await open(browser, node, "/routes/left/edit");
+  await page.locator("[id='entity.paths-0']").fill("/moved");
+  const respond = await held(page, /dry_run=1/, () =>
+    page.getByRole("button", { name: "Save changes" }).click(),
+  );
+  await page.getByRole("link", { name: "Upstreams" }).click();
+  await page.getByRole("heading", { name: "Upstreams", exact: true }).waitFor();
+  await respond();
+  await page.getByRole("button", { name: "Undo" }).waitFor();
+  assert.match(page.url(), /\/upstreams$/);
+  assert.deepEqual((await node.get("/routes/left")).paths, ["/moved"]);
+  await close(page);
+});
+
+test("a late response doesn't stay in place of a newer one", async () => {
+  await node.add("/key-sets", { name: "late", tags: ["older"] });
+  const page = await open(browser, node, "/key-sets/late");
+  await page.getByText("older", { exact: true }).waitFor();
+  const respond = await held(page, /details=1/, () =>
+    page.evaluate(() => dispatchEvent(new Event("visibilitychange"))),
+  );
+  await node.send("PATCH", "/key-sets/late", { tags: ["newer"] });
+  await page.getByText("newer", { exact: true }).waitFor();
+  await respond();
+  await settle(page);
+  assert.equal(await page.getByText("older", { exact: true }).count(), 0);
+  await close(page);
+});

@@ -1,0 +1,84 @@
+//! Hides the fields of request bodies that schemas mark as secret. Bodies can be invalid, or have
+//! entities of several kinds, so fields are recognized by their name alone.
+
+use std::collections::HashSet;
+use std::sync::LazyLock;
+
+use schema::record::ShorthandMeaning;
+use schema::{Field, FieldKind, RecordSchema, Value};
+
+use crate::entities::ENTITIES;
+use crate::model::{self, VaultKind};
+use crate::plugins::PLUGINS;
+use crate::services::redact::Redactor;
+use crate::services::secret_fields;
+
+/// The names of all encrypted and sensitive fields of entities, plugins and vaults.
+static NAMES: LazyLock<HashSet<&'static str>> = LazyLock::new(|| {
+    let mut names = HashSet::new();
+    for entity in ENTITIES.iter() {
+        add_record(entity.record, &mut names);
+    }
+    for plugin in PLUGINS.iter() {
+        add_record((plugin.config)(), &mut names);
+    }
+    for kind in VaultKind::ALL {
+        if let Some(config) = model::vault(kind.name()).and_then(|vault| vault.config) {
+            add_record(config, &mut names);
+        }
+    }
+    names
+});
+
+fn add_record(record: &RecordSchema, names: &mut HashSet<&'static str>) {
+    for field in &record.fields {
+        add_field(field.name, field, names);
+    }
+    for shorthand in &record.shorthands {
+        add_field(shorthand.field.name, &shorthand.field, names);
+        let meant = match &shorthand.meaning {
+            ShorthandMeaning::Alias(path) => *path,
+            ShorthandMeaning::Replaced(replacement) => replacement.fields,
+            ShorthandMeaning::Expand(_) => continue,
+        };
+        if meant.iter().any(|name| names.contains(name)) {
+            names.insert(shorthand.field.name);
+        }
+    }
+}
+
+/// The elements of lists and maps have the `name` of the whole.
+fn add_field(name: &'static str, field: &Field, names: &mut HashSet<&'static str>) {
+    if field.encrypted || field.sensitive {
+        names.insert(name);
+    }
+    match &field.kind {
+        FieldKind::Record(record) => add_record(record, names),
+        FieldKind::Array(of) | FieldKind::Set(of) | FieldKind::Map { values: of, .. } => {
+            add_field(name, of, names);
+        }
+        _ => {}
+    }
+}
+
+/// Hides the values of secret fields at all levels.
+pub fn hide(value: &mut Value, redactor: &Redactor) {
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                // in forms, names are paths such as `config.client_secret[1]`
+                if name.split(['.', '[', ']']).any(|part| NAMES.contains(part)) {
+                    secret_fields::hide_any(true, value, redactor);
+                } else {
+                    hide(value, redactor);
+                }
+            }
+        }
+        Value::Array(list) => {
+            for value in list {
+                hide(value, redactor);
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,141 @@
+//! Headers and bodies, across phases.
+
+use super::*;
+
+/// What a filter makes of each chunk.
+fn filtered<const N: usize>(x: &mut Exchange, source: &str, parts: [&str; N]) -> [Bytes; N] {
+    let filter = code(LuaPhase::BodyFilter, source);
+    let mut parts = parts.map(|part| Bytes::copy_from_slice(part.as_bytes()));
+    for (at, chunk) in parts.iter_mut().enumerate() {
+        filter.body_filter(x, chunk, at + 1 == N);
+    }
+    parts
+}
+
+/// The request's body after the code has run.
+fn changed_body(content_type: &str, body: &str, source: &str) -> String {
+    let mut x = exchange("POST", "/", &[("Content-Type", content_type)]);
+    x.request.body = chunks(&[body]);
+    assert_eq!(response(&mut x, source), (0, String::new()));
+    let Body::Bytes(body) = &x.request.body else {
+        panic!("the body wasn't read")
+    };
+    String::from_utf8_lossy(body).into_owned()
+}
+
+#[test]
+fn a_response_fails_if_its_held_chunks_are_lost() {
+    let mut x = exchange("GET", "/", &[]);
+    let whole = code(LuaPhase::BodyFilter, "kong.response.get_raw_body()");
+    whole.body_filter(&mut x, &mut Bytes::from("head"), false);
+    let leak = "kept = {} for i = 1, 35 do kept[i] = ('x'):rep(1e6) .. i end";
+    assert_eq!(response(&mut exchange("GET", "/", &[]), leak).0, 0);
+    whole.body_filter(&mut x, &mut Bytes::from("tail"), true);
+    assert_eq!(x.failed_body_filter, Some("pre-function"));
+}
+
+#[test]
+fn early_headers_keep_the_upstreams_if_they_are_added_or_lists() {
+    let mut x = exchange("GET", "/", &[]);
+    let access = "ngx.header['Set-Cookie'] = { 'a', 'b' } \
+        assert(ngx.header.set_cookie[2] == 'b') \
+        kong.response.add_header('X-Added', 'a') kong.response.add_header('X-Cached', 'old') \
+        kong.response.set_header('X-Set', 'a') assert(ngx.header['X-Set'] == 'a') \
+        kong.response.add_header('X-Set', 'b')";
+    assert_eq!(response(&mut x, access), (0, String::new()));
+    for name in ["Set-Cookie", "X-Added", "X-Cached", "X-Set"] {
+        x.response.headers.append(name, "old");
+    }
+    let later = "assert(#ngx.header['Set-Cookie'] == 3)";
+    code(LuaPhase::HeaderFilter, later).header_filter(&mut x);
+    let headers = &x.response.headers;
+    assert_eq!(values(headers, "set-cookie"), ["old", "a", "b"]);
+    assert_eq!(values(headers, "x-added"), ["old", "a"]);
+    assert_eq!(values(headers, "x-cached"), ["old"]);
+    assert_eq!(values(headers, "x-set"), ["a", "b"]);
+}
+
+#[test]
+fn code_can_end_a_body_early() {
+    for source in [
+        "ngx.arg[1] = 'new' ngx.arg[2] = true",
+        "kong.response.set_raw_body('new')",
+    ] {
+        let mut x = exchange("GET", "/", &[]);
+        assert_eq!(filtered(&mut x, source, ["a", "b", "c"]), ["new", "", ""]);
+        assert_eq!(x.failed_body_filter, None);
+    }
+}
+
+#[test]
+fn a_buffered_body_can_be_read_after_it_was_sent_on() {
+    let source = "ngx.arg[1] = kong.service.response.get_raw_body()";
+    for (access, sent) in [
+        ("kong.service.request.enable_buffering()", "whole"),
+        ("return", ""),
+    ] {
+        let mut x = exchange("GET", "/", &[]);
+        let plugin = code(LuaPhase::Access, access);
+        run(plugin.run(&mut x, LuaPhase::Access)).expect("no response");
+        x.response.body = Body::from(Bytes::from("whole"));
+        plugin.header_filter(&mut x);
+        x.response.body = Body::Empty;
+        assert_eq!(filtered(&mut x, source, ["a"]), [sent]);
+        assert_eq!(x.failed_body_filter.is_some(), sent.is_empty());
+    }
+}
+
+#[test]
+fn lists_in_bodies_stay_lists() {
+    let source = "local body = kong.request.get_body() table.remove(body.a) \
+        kong.service.request.set_body(body)";
+    let sent = changed_body("application/json", r#"{"a":[1]}"#, source);
+    assert_eq!(sent, r#"{"a":[]}"#);
+    let parts = ["one", "two", "three"].map(|value| {
+        format!("--B\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n{value}\r\n")
+    });
+    let form = format!("{}--B--\r\n", parts.concat());
+    let sent = changed_body("multipart/form-data; boundary=B", &form, source);
+    let found = ["one", "two", "three"].map(|value| sent.contains(value));
+    assert_eq!(found, [true, true, false], "{sent}");
+}
+
+#[test]
+fn cjson_only_marks_arrays_if_asked() {
+    let permissions = LuaPermissions {
+        requires: vec!["cjson".to_owned()],
+        ..LuaPermissions::default()
+    };
+    let source = "local function emptied(json) \
+            local list = json.decode('[1]') list[1] = nil return json.encode(list) \
+        end \
+        local own = require('cjson').new() own.decode_array_with_array_mt(true) \
+        kong.response.exit(200, emptied(own) .. emptied(require('cjson')))";
+    let plugin = with(permissions, LuaPhase::Access, source);
+    let reply = run(plugin.run(&mut exchange("GET", "/", &[]), LuaPhase::Access)).unwrap_err();
+    assert_eq!(text(&reply), "[]{}");
+}
+
+#[test]
+fn a_body_that_was_read_is_known_in_later_phases() {
+    let mut x = exchange("POST", "/", &[("Host", "A.test.:80")]);
+    x.request.body = chunks(&["a", "b"]);
+    assert_eq!(response(&mut x, "ngx.req.read_body()").0, 0);
+    // the upstream gets it
+    x.request.body = Body::Empty;
+    let source = "ngx.arg[1] = ngx.req.get_body_data() .. ngx.var.request_body .. ngx.var.host";
+    assert_eq!(filtered(&mut x, source, [""]), ["ababa.test"]);
+}
+
+#[test]
+fn the_sandbox_can_mark_arrays() {
+    let permissions = LuaPermissions {
+        requires: vec!["cjson".to_owned()],
+        ..LuaPermissions::default()
+    };
+    let source = "local cjson = require 'cjson' \
+        kong.response.exit(200, cjson.encode(setmetatable({}, cjson.array_mt)))";
+    let code = with(permissions, LuaPhase::Access, source);
+    let reply = run(code.run(&mut exchange("GET", "/", &[]), LuaPhase::Access)).unwrap_err();
+    assert_eq!(text(&reply), "[]");
+}
