@@ -259,8 +259,12 @@ pub async fn validate_limited<T: Send + 'static>(
     schemas: &Schemas,
     work: impl FnOnce(&Catalog, &ValidationContext) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, WriteError> {
-    let _permit = LIMITED_VALIDATIONS.acquire().await;
-    validate(catalog, schemas, work).await
+    let permit = LIMITED_VALIDATIONS.acquire().await;
+    let validated = validate(catalog, schemas, move |catalog, context| {
+        let _permit = permit;
+        work(catalog, context)
+    });
+    validated.await
 }
 
 /// Validates something on another thread. A panic only affects this call.

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::actors::replication::Replication;
 use crate::admin::alerts::AlertQuery;
+use crate::admin::alerts::callers::CallerQuery;
 use crate::admin::alerts::onset::OnsetQuery;
 use crate::admin::alerts::pause::PauseQuery;
 use crate::admin::alerts::report::ReportQuery;
@@ -44,6 +45,7 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<ReportQuery>(),
     QueryEntry::of::<OnsetQuery>(),
     QueryEntry::of::<PauseQuery>(),
+    QueryEntry::of::<CallerQuery>(),
     QueryEntry::of::<TrafficQuery>(),
     QueryEntry::of::<LimitQuery>(),
     QueryEntry::of::<NearLimitQuery>(),

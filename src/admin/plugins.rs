@@ -38,13 +38,14 @@ async fn respond(
 ) -> AdminResult {
     let call = Rc::new(call);
     let sending = Rc::clone(&call);
+    let mut fields: Object = call.query.clone().form().into_iter().collect();
+    if let DecodedBody::Json(Value::Object(body)) | DecodedBody::Form(body) = &call.body {
+        fields.extend(body.clone());
+    }
     let request = EndpointRequest {
         services: Arc::clone(&call.context.services),
         configuration: Arc::clone(&call.catalog) as Arc<_>,
-        body: match &call.body {
-            DecodedBody::Json(Value::Object(fields)) | DecodedBody::Form(fields) => fields.clone(),
-            _ => Object::new(),
-        },
+        fields,
         params: call.params.clone(),
         sender: Box::new(move |message| Box::pin(send(Rc::clone(&sending), plugin, message))),
     };

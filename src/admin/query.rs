@@ -13,7 +13,7 @@ const MAX_TAGS: usize = 5;
 const DRY_RUN: &str = "dry_run";
 
 /// The parameters of a query string, in order.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct QueryParams(Vec<(String, Option<String>)>);
 
 impl QueryParams {

@@ -14,7 +14,7 @@ use super::{
     is_access_control, row, table,
 };
 use crate::entities;
-use crate::model::remove_enterprise_fields;
+use crate::model::{PluginRow, remove_enterprise_fields};
 
 /// Maximum `ttl`, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -234,6 +234,9 @@ impl CatalogDraft<'_> {
             .for_each(|f| drop(body.remove(f.name)));
         if entity.name == "plugins" {
             self.check_plugin_protocols(&body)?;
+            if let Some(before) = self.catalog.get(entity.name, &id) {
+                PluginRow::set_release_start(&mut body, &before.object());
+            }
         }
         self.check_unique(entity, id, &body)?;
         self.check_parents(entity, &body)?;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::table::parents;
 use super::text::some_fields;
 use crate::clock;
-use crate::model::WORKSPACE_ID;
+use crate::model::{PluginRow, WORKSPACE_ID};
 
 /// Fields that can name an entity, in order of preference. None of them is secret.
 /// The `name` of a vault is its kind, so `prefix` comes first.
@@ -162,6 +162,9 @@ impl Row {
         }
         if let Some(updated_at) = updated_at {
             body.insert("updated_at".to_owned(), updated_at);
+        }
+        if self.schema.name == "plugins" && self.is_automatic("created_at") {
+            PluginRow::set_release_start(&mut body, &before);
         }
         Arc::new(Self::new(self.schema, self.id, &body).expiring(self.expires()))
     }

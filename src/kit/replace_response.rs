@@ -4,15 +4,16 @@ use bytes::Bytes;
 use serde_json::json;
 
 use crate::plugin::exchange::ResponseSource;
-use crate::plugin::reply::ReplyBody;
+use crate::plugin::reply::{ReplyBody, default_message};
 use crate::plugin::{Exchange, Reply};
 
-/// Replaces a response whose headers are complete but not sent yet.
+/// Replaces a response whose headers are complete but not sent yet. As in Kong, headers that
+/// the reply doesn't have are kept, including `Content-Type`.
 pub fn replace_response(x: &mut Exchange, reply: Reply) {
     x.response.status = reply.status;
     x.response.reason = None;
     x.response.tunnel = None;
-    for name in ["content-encoding", "content-length", "content-type"] {
+    for name in ["content-encoding", "content-length"] {
         x.response.headers.remove(name);
     }
     for (name, _) in reply.headers.iter() {
@@ -25,19 +26,23 @@ pub fn replace_response(x: &mut Exchange, reply: Reply) {
     }
     let body = match reply.body {
         ReplyBody::Bytes(bytes) => bytes,
-        ReplyBody::Message(message) => {
-            x.response
-                .headers
-                .set("Content-Type", "application/json; charset=utf-8");
-            let body = json!({"message": message, "request_id": x.request_id.as_str()});
-            body.to_string().into()
-        }
-        ReplyBody::Default | ReplyBody::Empty | ReplyBody::InPlace => Bytes::new(),
+        ReplyBody::Message(message) => error_body(x, &message),
+        ReplyBody::Default => error_body(x, &default_message(reply.status)),
+        ReplyBody::Empty | ReplyBody::InPlace => Bytes::new(),
     };
     x.response
         .headers
         .set("Content-Length", body.len().to_string());
     x.response.body = body.into();
+}
+
+/// The body for an error. Also sets its type.
+fn error_body(x: &mut Exchange, message: &str) -> Bytes {
+    x.response
+        .headers
+        .set("Content-Type", "application/json; charset=utf-8");
+    let body = json!({"message": message, "request_id": x.request_id.as_str()});
+    body.to_string().into()
 }
 
 /// Replaces a response because code has failed that might have removed something from it.

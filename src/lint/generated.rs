@@ -1,6 +1,7 @@
 //! Values that a file leaves to the gateway, so that they differ between nodes that load it.
 
 use super::{FindingLevel, Linter};
+use crate::model::PluginRow;
 
 impl Linter<'_> {
     pub(super) fn generated_secrets(&mut self) {
@@ -22,15 +23,8 @@ impl Linter<'_> {
 
     /// Releases that start when their plugin is created.
     pub(super) fn canaries_without_start(&mut self) {
-        for (row, plugin) in self.enabled_plugins() {
-            if plugin.name != "canary" {
-                continue;
-            }
-            let config = &plugin.config;
-            let grows = config["percentage"].is_null()
-                && !matches!(config["hash"].as_str(), Some("allow" | "deny"));
-            let has_time = config["start"].as_f64().is_some_and(|start| start > 1.0);
-            if grows && !has_time && row.is_automatic("created_at") {
+        for (row, _) in self.enabled_plugins() {
+            if row.is_automatic("created_at") && PluginRow::grows_since_creation(&row.object()) {
                 let reason = "with database = off, the release starts again on each new node";
                 let fix = "set it to a Unix time, such as the output of `date +%s`";
                 self.add(

@@ -47,8 +47,33 @@ impl BodyFunctions {
         }
         let body: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
         let worker = LuaWorker::current().map_err(|error| message(&error))?;
-        let changed = worker.transform(&self.source, &self.owner, x, &body, &self.fields)?;
+        let mut changed = worker.transform(&self.source, &self.owner, x, &body, &self.fields)?;
+        restore_integers(&mut changed, &body);
         Ok(changed.to_string())
+    }
+}
+
+/// Lua rounds integers above 2^53, such as IDs. Restores those that code hasn't changed or moved.
+fn restore_integers(changed: &mut Value, original: &Value) {
+    match (changed, original) {
+        (Value::Number(new), Value::Number(old))
+            if !old.is_f64() && new.as_f64() == old.as_f64() =>
+        {
+            new.clone_from(old);
+        }
+        (Value::Array(new), Value::Array(old)) if new.len() == old.len() => {
+            for (new, old) in new.iter_mut().zip(old) {
+                restore_integers(new, old);
+            }
+        }
+        (Value::Object(new), Value::Object(old)) => {
+            for (name, old) in old {
+                if let Some(new) = new.get_mut(name) {
+                    restore_integers(new, old);
+                }
+            }
+        }
+        _ => {}
     }
 }
 
@@ -92,6 +117,16 @@ mod tests {
             apply(&[function], &[(&nested, None), (&[field("a")], Some("x"))]).as_deref(),
             Ok(r#"{"a":"x","empty":[],"l":[{"a":4},{"a":6}],"none":null}"#)
         );
+    }
+
+    #[test]
+    fn numbers_keep_their_digits() {
+        let code = vec!["return function(data) data.n = data.n + 1 return data end".to_owned()];
+        let functions = BodyFunctions::new("test", code, Vec::new(), &env())
+            .unwrap_or_else(|violations| panic!("{violations}"));
+        let body = |n| format!(r#"{{"ids":[1234567890123456789],"n":{n},"t":1700000000.123456}}"#);
+        let changed = functions.apply(&mut exchange("GET", "/", &[]), &body(1));
+        assert_eq!(changed, Ok(body(2)));
     }
 
     #[test]

@@ -125,6 +125,8 @@ pub struct LuaRequest {
     pub added: Vec<Vec<u8>>,
     /// The request's body, kept for later phases if code has read it or runs in `response`.
     pub request_body: Option<Bytes>,
+    /// The response's headers before code has changed them, kept if code may read them.
+    pub service_headers: Option<Headers>,
     /// The upstream's buffered body, kept for the phases after it was sent on.
     pub service_body: Option<Bytes>,
     /// IDs of the plugin rows whose code has ended the response's body before its last chunk.

@@ -235,14 +235,13 @@ fn object(fields: Vec<(Value, Json)>) -> Result<Json, String> {
     Ok(Json::Object(object))
 }
 
-/// Numbers have 14 significant digits, as in Lua. Integers have no fraction.
+/// Integers have no fraction.
 fn number(n: f64) -> Result<Json, String> {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     if n.fract() == 0.0 && n.abs() <= EXACT {
         return Ok(Json::from(n as i64));
     }
-    let rounded = format!("{n:.13e}").parse().unwrap_or(n);
-    Number::from_f64(rounded)
+    Number::from_f64(n)
         .map(Json::Number)
         .ok_or_else(|| "Cannot serialise number: must not be NaN or Inf".to_owned())
 }

@@ -8,7 +8,7 @@ use schema::Violations;
 
 pub use super::current::LuaPhase;
 use super::current::{LuaEvent, LuaOwner, LuaRequest};
-use super::native::apply_early;
+use super::native::{any_file, apply_early};
 use super::source::{LuaChunk, LuaHandler, LuaScope, LuaSource};
 use super::worker::{LuaCall, LuaProgress, LuaWorker};
 use super::{check_permission, message};
@@ -29,6 +29,8 @@ pub struct PhaseCode {
     source: Arc<LuaSource>,
     /// The phases that have code.
     phases: Phases,
+    /// Whether the code may read the upstream's headers, which then have to be copied.
+    keeps_service_headers: bool,
 }
 
 /// The code in a configuration.
@@ -63,6 +65,8 @@ impl PhaseCode {
             body_filter,
             log,
         ];
+        let mut all_code = phases.iter().flatten();
+        let keeps_service_headers = all_code.any(|code| mentions_service_headers(code.as_bytes()));
         let mut with_code = Phases::NONE;
         let mut groups = Vec::new();
         for (phase, chunks) in LuaPhase::ALL.into_iter().zip(phases) {
@@ -75,6 +79,7 @@ impl PhaseCode {
             owner: LuaOwner::new(plugin, env),
             source: LuaSource::new(LuaScope::Plugin, groups),
             phases: with_code,
+            keeps_service_headers,
         })
     }
 
@@ -84,6 +89,8 @@ impl PhaseCode {
             owner: LuaOwner::new(handler.plugin, env),
             source: LuaSource::of_handler(handler),
             phases,
+            // plugins can share modules
+            keeps_service_headers: any_file(mentions_service_headers),
         }
     }
 
@@ -147,6 +154,7 @@ impl PhaseCode {
 
     /// Runs the code when the whole response of an upstream was received.
     pub async fn response(&self, x: &mut Exchange) -> PhaseResult {
+        self.keep_service_headers(x);
         apply_early(x);
         keep_service_body(x);
         if let Err(reply) = self.run(x, LuaPhase::Response).await {
@@ -157,6 +165,13 @@ impl PhaseCode {
             replace_response(x, reply);
         }
         Ok(())
+    }
+
+    fn keep_service_headers(&self, x: &mut Exchange) {
+        if self.keeps_service_headers && x.shared::<LuaRequest>().service_headers.is_none() {
+            let headers = x.response.headers.clone();
+            x.shared::<LuaRequest>().service_headers = Some(headers);
+        }
     }
 
     async fn run_early(&self, x: &mut Exchange, phase: LuaPhase) -> Result<PhaseResult, String> {
@@ -190,6 +205,7 @@ impl PhaseCode {
     }
 
     pub fn header_filter(&self, x: &mut Exchange) {
+        self.keep_service_headers(x);
         apply_early(x);
         let options = x.upstream.options.as_ref();
         if options.is_some_and(|options| options.buffers_response) {
@@ -244,6 +260,12 @@ impl PhaseCode {
             "Lua code failed"
         );
     }
+}
+
+fn mentions_service_headers(code: &[u8]) -> bool {
+    ["upstream_http_", "service.response"]
+        .iter()
+        .any(|name| memchr::memmem::find(code, name.as_bytes()).is_some())
 }
 
 /// Reads the request's body, as it is gone once the upstream has it.

@@ -12,7 +12,7 @@ use crate::http::Method;
 use crate::kit::form::{self, Form, FormBody, FormKind};
 use crate::kit::transform::arguments::{Arguments, apply_to_multipart};
 use crate::kit::transform::headers;
-use crate::kit::transform::json::{self, JsonPath};
+use crate::kit::transform::json::{self, FalseField, JsonPath};
 use crate::kit::transform::{
     ChangeLists, FieldChange, FieldValue, JsonType, header_and_value, split_pair,
 };
@@ -35,6 +35,7 @@ pub struct RequestChangeOptions {
     pub allowed: Option<Vec<String>>,
     /// Whether names of body fields are paths, as in `a.b[1]`.
     pub nested: bool,
+    pub false_field: FalseField,
 }
 
 /// The changes of a configuration, ready for requests.
@@ -45,6 +46,7 @@ pub struct RequestChanges {
     query: Vec<FieldChange<String, ConfiguredValue>>,
     body: Vec<FieldChange<JsonPath, ConfiguredValue>>,
     allowed: Option<Vec<JsonPath>>,
+    false_field: FalseField,
     owner: LuaOwner,
 }
 
@@ -77,6 +79,7 @@ impl RequestChanges {
             query: options.query.changes(str::to_owned, ConfiguredValue::new),
             body: options.body.changes(path, ConfiguredValue::new),
             allowed: allowed.map(|allowed| allowed.iter().map(|name| path(name)).collect()),
+            false_field: options.false_field,
             owner: LuaOwner::new(plugin, env),
         }
     }
@@ -176,7 +179,7 @@ impl RequestChanges {
             let mut tree = body.json()?;
             let mut changed = false;
             for change in changes {
-                changed |= json::apply(&mut tree, change);
+                changed |= json::apply(&mut tree, change, self.false_field);
             }
             if let Some(allowed) = &self.allowed {
                 let allowed: Vec<_> = allowed.iter().map(|path| &*path.steps).collect();

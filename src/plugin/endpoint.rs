@@ -48,8 +48,8 @@ pub struct EndpointRequest {
     pub services: Arc<Services>,
     /// The configuration. It doesn't change during the request.
     pub configuration: Arc<dyn ConfigView>,
-    /// The fields of the body, which can be a form or a JSON object.
-    pub(crate) body: Object,
+    /// The query's parameters and the fields of the body, which can be a form or a JSON object.
+    pub(crate) fields: Object,
     /// Names and decoded values of the path's variable segments.
     pub(crate) params: Vec<(String, String)>,
     pub(crate) sender: SendToNodes,
@@ -68,9 +68,9 @@ impl EndpointRequest {
             .map_or("", |(_, value)| value)
     }
 
-    /// The field of the body with this name.
+    /// The field of the body with this name, or else the query parameter.
     pub fn field(&self, name: &str) -> Option<&Value> {
-        self.body.get(name)
+        self.fields.get(name)
     }
 
     /// Sends a message to all nodes of the cluster, including this one. There,

@@ -9,9 +9,13 @@
 //! name of an upstream. With `upstream_fallback`, the service gets all requests while the upstream
 //! has no healthy target.
 //!
-//! Without `percentage`, the share grows from 0 to 100% within `duration` seconds. This begins when
-//! you create the plugin, or at `start`, a Unix time. A `start` of 1 or less is the first share
+//! Without `percentage`, the share grows from 0 to 100% within `duration` seconds. This begins at
+//! `start`, a Unix time, or else when you configure it. A `start` of 1 or less is the first share
 //! instead, such as `0.1` for 10%.
+//!
+//! Without a time in `start`, the plugin's `created_at` shows when the share began to grow. It is
+//! set again when you remove `percentage` or the time, or change `hash` from `allow` or `deny`.
+//! Other changes keep it, so the release continues. A file that has a `created_at` overrides this.
 //!
 //! With `database = off`, each node creates the plugin when it first loads the file, so a new node
 //! would start the release again. Set `start` to a Unix time there, such as that of `date +%s`.
@@ -138,7 +142,7 @@ pub struct Canary {
 #[record(important(&["percentage", "upstream_host", "upstream_port", "upstream_uri", "hash"]))]
 pub struct Config {
     /// When the release starts, in seconds since the Unix epoch, or the share that it starts with.
-    /// Unset: when the plugin was created.
+    /// Unset: when the growing share was configured.
     #[field(check("start", check_start))]
     start: Option<f64>,
     /// What determines the version that a client gets.
@@ -357,7 +361,7 @@ impl Canary {
         first + (1.0 - first) * progress
     }
 
-    /// The configured start, or when the plugin was created.
+    /// The configured start, or the one from [`PluginRow::set_release_start`].
     fn find_start(&self, x: &Exchange) -> SystemTime {
         let configured = self.config.start.filter(|start| *start > 1.0);
         let seconds = configured.or_else(|| {

@@ -19,6 +19,9 @@
 //!       max_batch_size: 100
 //! ```
 //!
+//! A node sends one batch at a time. Without batches, a server that responds in 20 ms gets at most
+//! 50 records a second. For more, set `queue.max_batch_size`, or `queue.concurrency_limit: -1`.
+//!
 //! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
 //! tries again for up to `queue.max_retry_time`. Dropped records are counted in
 //! `troop_log_records_dropped_total`. If you change the plugin, records that are already waiting
@@ -45,7 +48,7 @@ use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use crate::services::delivery::Outbox;
-use crate::services::http::HttpRequest;
+use crate::services::http::{HttpRequest, set_headers};
 
 /// Maximum size of a response that is read.
 const MAX_RESPONSE: usize = 64 << 10;
@@ -168,7 +171,7 @@ impl Config {
                 "the query of http_endpoint is not sent, as in Kong; use headers instead"
             );
         }
-        headers.extend(url.authorization);
+        set_headers(&mut headers, url.authorization);
         let millis = self.timeout.unwrap_or(10_000.0).clamp(1.0, 86_400_000.0);
         HttpRequest {
             method: self.method.clone().unwrap_or_else(|| "POST".to_owned()),

@@ -36,7 +36,8 @@
 //! below `base_dn`. Clients send their password as for [`ldap-auth`](ldap-auth.md).
 //!
 //! The consumer has the username or custom ID of the user, as the server writes it. With
-//! `consumer_optional`, there is no consumer.
+//! `consumer_optional`, there is no consumer. If the plugin may not read `attribute`, it uses the
+//! username in lower case.
 //!
 //! # Groups
 //! A user's groups are in its attribute `memberOf`, or another one in `group_member_attribute`.
@@ -44,7 +45,8 @@
 //! `X-Authenticated-Groups`, and the `acl` plugin can use them.
 //!
 //! `groups_required` lists groups of which one is enough. An element with several names, such as
-//! `staff admins`, requires all of these.
+//! `staff admins`, requires all of these. Put a name with spaces in double quotes, which in YAML is
+//! `groups_required: ['"Domain Admins"']`.
 //!
 //! With `anonymous`, `groups_required` doesn't apply to clients that another plugin has
 //! authenticated, or that have a [session](session.md) which another plugin has started.
@@ -173,7 +175,7 @@ pub struct Config {
     #[field(optional, default = false)]
     log_search_results: bool,
     /// Groups that may access the upstream. One is enough. With several names in an element, such
-    /// as `staff admins`, all of these are needed.
+    /// as `staff admins`, all of these are needed. Put a name with spaces in double quotes.
     #[field(comma_separated)]
     groups_required: Option<Vec<String>>,
     /// `realm` in the `WWW-Authenticate` response header.
@@ -226,10 +228,7 @@ impl Plugin for LdapAuthAdvanced {
                     .group_name_attribute
                     .unwrap_or_else(|| config.attribute.clone()),
             },
-            groups_required: required
-                .iter()
-                .map(|names| names.split_whitespace().map(str::to_owned).collect())
-                .collect(),
+            groups_required: required.iter().map(|names| split_names(names)).collect(),
             search: UserSearch {
                 account: config.bind_dn.zip(config.ldap_password),
                 base: config.base_dn,
@@ -276,6 +275,9 @@ impl Plugin for LdapAuthAdvanced {
         x.authenticated.group_source = is_user.then_some(self.group_source);
         if is_user && !groups.is_empty() {
             auth::set_external_groups(x, groups);
+        } else if is_user {
+            // those of a session or another plugin must not count as the user's
+            auth::clear_external_groups(x);
         }
         Ok(())
     }
@@ -294,7 +296,7 @@ impl LdapAuthAdvanced {
             || self
                 .groups_required
                 .iter()
-                .any(|all| all.iter().all(|name| groups.contains(name)))
+                .any(|all| !all.is_empty() && all.iter().all(|name| groups.contains(name)))
     }
 
     fn client(
@@ -320,6 +322,18 @@ impl LdapAuthAdvanced {
             identifier: user.name.clone(),
         })
     }
+}
+
+/// The names in an element of `groups_required`. Spaces separate them, except in double quotes.
+fn split_names(element: &str) -> Vec<String> {
+    let mut names = Vec::new();
+    for (at, part) in element.split('"').enumerate() {
+        match at % 2 {
+            0 => names.extend(part.split_whitespace().map(str::to_owned)),
+            _ => names.push(part.to_owned()),
+        }
+    }
+    names
 }
 
 fn consumer(x: &Exchange, field: &str, name: &str) -> Option<Arc<Consumer>> {
@@ -413,13 +427,16 @@ mod tests {
 
     #[test]
     fn one_element_of_the_required_groups_is_enough() {
-        let required = json!({"groups_required": ["staff admins", "root"]});
-        let plugin: LdapAuthAdvanced = plugin(config(required));
+        let required = ["staff admins", "root", "\"Domain Admins\" staff", " "];
+        let plugin: LdapAuthAdvanced = plugin(config(json!({"groups_required": required})));
         for (groups, allowed) in [
             (&["staff"][..], false),
             (&["admins", "staff"], true),
             (&["root"], true),
             (&["Root"], false),
+            (&["Domain Admins", "staff"], true),
+            (&["Domain Admins"], false),
+            (&["Domain", "Admins", "staff"], false),
             (&[], false),
         ] {
             let groups: Vec<_> = groups.iter().map(|name| (*name).to_owned()).collect();

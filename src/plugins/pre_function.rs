@@ -62,7 +62,7 @@
 //! - Request: `args`, `arg_*`, `content_length`, `content_type`, `cookie_*`, `document_uri`,
 //!   `host`, `http_*`, `http2`, `https`, `is_args`, `kong_request_id`, `query_string`, `request`,
 //!   `request_body`, `request_id`, `request_length`, `request_method`, `request_uri`, `scheme`,
-//! `uri`
+//!   `uri`
 //! - Client: `binary_remote_addr`, `realip_remote_addr`, `realip_remote_port`, `remote_addr`,
 //!   `remote_port`, `remote_user`
 //! - TLS: `ssl_cipher`, `ssl_protocol`, `ssl_server_name`, and `ssl_client_` with `cert`,
@@ -81,7 +81,12 @@
 //!
 //! Calling another function of Kong or OpenResty, such as `ngx.req.set_uri` or `ngx.socket.tcp`,
 //! fails with an error that says so. `troop config lint` finds these calls.
-//! `kong.client.authenticate` also sets the headers that tell the service who the consumer is.
+//!
+//! `kong.client.authenticate` also sets the headers that tell the service who the consumer is. The
+//! consumer doesn't have to be stored: with `{ id = claims.sub }`, each user has their own limits.
+//!
+//! After `ngx.exit`, the request only continues with `ngx.OK` and `ngx.DECLINED`. Other values
+//! below 200, such as `ngx.ERROR`, result in status 500.
 //!
 //! `require` only loads the modules that `untrusted_lua_sandbox_requires` lists, such as `cjson`:
 //! [those that Troop has](../lua-plugins.md#what-plugins-can-use), and others from

@@ -14,7 +14,8 @@
 //! # Stale responses
 //! With `storage_ttl`, responses are kept for longer than they are fresh. With `cache_control`,
 //! clients can ask for them: `Cache-Control: max-stale=600` accepts a response that has been stale
-//! for up to ten minutes.
+//! for up to ten minutes, and `max-stale` without a value accepts any. Other clients only get fresh
+//! responses.
 //!
 //! # Redis
 //! With `strategy: redis`, all nodes share their responses:

@@ -46,7 +46,8 @@
 //! ```
 //!
 //! `[*]` stands for all elements of an array, `[1]` for the first one. The new name of a renamed
-//! field is only its last part. Objects that don't exist aren't created.
+//! field is only its last part. Objects that don't exist aren't created. In an array, the names in
+//! `allow.body` apply to each object.
 //!
 //! Values are strings, unless `json_types` has another type at the same position. Values that
 //! should be numbers but aren't valid ones are ignored.
@@ -78,7 +79,7 @@ use schema::types::Set;
 use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 
-use crate::kit::transform::json::check_paths;
+use crate::kit::transform::json::{FalseField, check_paths};
 use crate::kit::transform::{ChangeLists, JsonType, check_header, check_two_headers};
 use crate::lua::request_changes::{
     RequestChangeOptions, RequestChanges, check_path, header_and_template, name_and_template,
@@ -230,6 +231,7 @@ impl Plugin for RequestTransformerAdvanced {
             },
             allowed: allow.body.map(|allowed| allowed.0),
             nested: !dots_in_keys,
+            false_field: FalseField::Present,
         };
         Ok(Self(RequestChanges::new(&options, Self::NAME, env)))
     }
@@ -279,6 +281,15 @@ mod tests {
     }
 
     #[test]
+    fn false_is_a_value() {
+        let config = json!({"add": {"body": ["a:x"]}, "replace": {"body": ["b:x"]}});
+        assert_eq!(
+            body(config, JSON, r#"{"a":false,"b":false}"#).as_deref(),
+            Ok(r#"{"a":false,"b":"x"}"#)
+        );
+    }
+
+    #[test]
     fn nested_fields_are_changed_and_limited() {
         let config = json!({"dots_in_keys": false,
             "remove": {"body": ["c[*].phone"]}, "rename": {"body": ["o.lang:language"]},
@@ -299,7 +310,7 @@ mod tests {
                 r#"{"a":1,"admin":true,"\u0061dmin":1}"#,
                 Ok(r#"{"a":1}"#),
             ),
-            (JSON, r#"[{"admin":true}]"#, Ok("[]")),
+            (JSON, r#"[{"a":1,"admin":true}]"#, Ok(r#"[{"a":1}]"#)),
             (JSON, r#"{"admin":true,}"#, Err(400)),
             (
                 "application/x-www-form-urlencoded",

@@ -52,7 +52,7 @@ use serde::Deserialize;
 use crate::kit::gzip;
 use crate::kit::json_tree::JsonTree;
 use crate::kit::transform::headers::{self, FRAMING};
-use crate::kit::transform::json::{self, JsonPath};
+use crate::kit::transform::json::{self, FalseField, JsonPath};
 use crate::kit::transform::json_response::{JsonResponses, json_coding};
 use crate::kit::transform::{
     ChangeLists, FieldChange, FieldValue, JsonType, check_two_headers, pair,
@@ -185,7 +185,7 @@ impl ResponseTransformer {
         let mut tree = JsonTree::parse(text).map_err(|error| error.to_string())?;
         let mut changed = false;
         for change in &self.json {
-            changed |= json::apply(&mut tree, change);
+            changed |= json::apply(&mut tree, change, FalseField::Missing);
         }
         Ok(changed.then(|| tree.to_string()))
     }

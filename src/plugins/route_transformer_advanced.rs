@@ -43,7 +43,8 @@
 
 use std::net::IpAddr;
 
-use schema::{Check, Reach, Record, Violations};
+use schema::check::at;
+use schema::{Check, Object, Reach, Record, Violations};
 use serde::Deserialize;
 
 use crate::http::path::{Ambiguity, escape};
@@ -62,7 +63,10 @@ pub struct RouteTransformerAdvanced {
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
-#[record(check(Check::at_least_one_of(&["path", "port", "host"])))]
+#[record(
+    check(Check::at_least_one_of(&["path", "port", "host"])),
+    check(Check::custom(&["path", "escape_path"], check_characters)),
+)]
 pub struct Config {
     /// Path for the upstream, without a query string.
     #[field(check("template", |path| check(path, valid_path)))]
@@ -89,6 +93,21 @@ fn check(value: &schema::Value, is_valid: fn(&str) -> bool) -> Result<(), String
     } else {
         Err(format!("invalid value: {text}"))
     }
+}
+
+/// Rejects a path whose own text would make all requests fail.
+fn check_characters(config: &Object) -> Result<(), Violations> {
+    let text = Template::filled(at(config, "path").as_str().unwrap_or_default(), "");
+    if at(config, "escape_path") == true || is_escaped(&text) {
+        return Ok(());
+    }
+    let error = "must not have a query string; characters such as spaces need escape_path";
+    Err(Violations::field("path", error))
+}
+
+/// Whether all characters are allowed in a path.
+fn is_escaped(path: &str) -> bool {
+    path.bytes().all(|c| is_target(c) && c != b'?')
 }
 
 /// Whether this is a path that leads to the same resource for all servers.
@@ -208,10 +227,7 @@ impl RouteTransformerAdvanced {
         } else {
             path
         };
-        let is_valid = path
-            .bytes()
-            .all(|c| is_target(c) && !matches!(c, b'?' | b'#'));
-        if is_valid && valid_path(&path) {
+        if is_escaped(&path) && valid_path(&path) {
             Ok(path)
         } else {
             Err(invalid("path"))
@@ -316,6 +332,17 @@ mod tests {
                 Err(400)
             );
         }
+    }
+
+    #[test]
+    fn paths_that_would_always_fail_are_rejected() {
+        for path in ["/a?x=1", "/a#b", "/é", "/a b/$(headers.x_in)"] {
+            let error = rejected_config::<RouteTransformerAdvanced>(json!({"path": path}));
+            assert!(error["config"]["path"].is_string(), "{path}: {error}");
+            let escaped = json!({"path": path, "escape_path": true});
+            assert!(sent_to(escaped, "c").is_ok(), "{path}");
+        }
+        assert!(sent_to(json!({"path": "/$(headers.x_in or '?')"}), "c").is_ok());
     }
 
     #[test]

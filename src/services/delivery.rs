@@ -26,6 +26,8 @@ const LAST_PAUSE: Duration = Duration::from_millis(200);
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of an outbox without `max_bytes`.
 const DEFAULT_MAX_BYTES: usize = 64 << 20;
+/// Maximum number of batches that an outbox sends at once. Each can need a connection.
+const MAX_CONCURRENT: usize = 100;
 
 /// How to deliver records. The names are those of the plugins' `queue` settings.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,8 +42,8 @@ pub struct DeliveryOptions {
     /// Doubled after each attempt.
     pub initial_retry_delay: Duration,
     pub max_retry_delay: Duration,
-    /// Whether batches are sent while earlier ones are still being delivered. These have at most
-    /// `max_entries` records.
+    /// Whether batches are sent while earlier ones are still being delivered. At most 100 are sent
+    /// at once, with at most `max_entries` records together.
     pub concurrent: bool,
 }
 
@@ -165,7 +167,8 @@ impl Deliveries {
         });
         let delivery = Arc::new(LogDelivery {
             progress: Arc::clone(&progress),
-            permits: Arc::new(Semaphore::new(options.max_entries)),
+            record_permits: Arc::new(Semaphore::new(options.max_entries)),
+            batch_permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
             queue: Arc::clone(&queue),
             options,
             send,
@@ -230,7 +233,9 @@ struct LogDelivery<S> {
     progress: Arc<DeliveryProgress>,
     stopping: watch::Receiver<Option<Instant>>,
     /// A permit for each record that can be sent concurrently.
-    permits: Arc<Semaphore>,
+    record_permits: Arc<Semaphore>,
+    /// The same for each batch.
+    batch_permits: Arc<Semaphore>,
     /// When a failure was last logged.
     last_logged: Mutex<Option<Instant>>,
 }
@@ -256,7 +261,9 @@ where
                 .fetch_add(batch.len() as u64, Ordering::Relaxed);
             if self.options.concurrent {
                 let records = u32::try_from(batch.len()).unwrap_or(u32::MAX);
-                let permits = Arc::clone(&self.permits).acquire_many_owned(records).await;
+                let for_records = Arc::clone(&self.record_permits).acquire_many_owned(records);
+                let for_batch = Arc::clone(&self.batch_permits).acquire_owned();
+                let permits = (for_records.await, for_batch.await);
                 let delivery = Arc::clone(&self).deliver(batch);
                 actix_rt::spawn(async move {
                     delivery.await;

@@ -49,6 +49,17 @@ pub struct HttpRequest {
     pub max_response: usize,
 }
 
+/// Adds headers to those of a request. They replace any with the same name.
+pub fn set_headers(
+    headers: &mut Vec<(String, String)>,
+    more: impl IntoIterator<Item = (String, String)>,
+) {
+    for (name, value) in more {
+        headers.retain(|(known, _)| !known.eq_ignore_ascii_case(&name));
+        headers.push((name, value));
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
     pub status: u16,
@@ -139,11 +150,15 @@ impl HttpClient {
                 proxy: self.proxy.as_ref().map(Arc::downgrade),
             })
             .rustls_0_23(Arc::clone(tls))
+            // no limit: it would be for all servers together, so a slow one would block the others
+            .limit(0)
+            // `send` has its own timeout, for the whole exchange
+            .timeout(Duration::MAX)
+            .handshake_timeout(Duration::MAX)
             .conn_keep_alive(KEEP_ALIVE)
             .conn_lifetime(LIFETIME);
         Client::builder()
             .connector(connector)
-            // `send` has its own, for the whole exchange
             .disable_timeout()
             .disable_redirects()
             .finish()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -113,12 +113,20 @@ impl Connection {
         }
     }
 
-    /// Whether the server has closed the connection.
-    pub fn is_closed(&self) -> bool {
-        let stream = match self {
-            Self::Plain(stream) => stream,
-            Self::Tls(stream) => stream.get_ref().0,
-        };
-        matches!(stream.peek(&mut [0]).now_or_never(), Some(Ok(0) | Err(_)))
+    /// Whether the server has closed the connection. Discards what it has sent, such as TLS
+    /// session tickets, because the end of the stream comes after that.
+    pub fn is_closed(&mut self) -> bool {
+        let mut discarded = [0; 4096];
+        loop {
+            let read = match self {
+                Self::Plain(stream) => stream.read(&mut discarded).now_or_never(),
+                Self::Tls(stream) => stream.read(&mut discarded).now_or_never(),
+            };
+            match read {
+                None => return false,
+                Some(Ok(0) | Err(_)) => return true,
+                Some(Ok(_)) => {}
+            }
+        }
     }
 }

@@ -396,6 +396,9 @@ pub enum RedisError {
     /// The server's error message.
     #[error("{0}")]
     Rejected(Arc<str>),
+    /// The server's error message if it can't take changes for now, and has made none.
+    #[error("{0}")]
+    NotReady(Arc<str>),
     #[error("unexpected response type")]
     Unexpected,
 }
@@ -412,8 +415,8 @@ impl RedisError {
             .any(|words| text.contains(words))
     }
 
-    /// Whether the server has certainly not received the commands.
+    /// Whether the server has certainly changed nothing, so that the commands can be sent again.
     pub fn unsent(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::Busy)
+        matches!(self, Self::Unavailable(_) | Self::Busy | Self::NotReady(_))
     }
 }

@@ -432,7 +432,7 @@ impl SyncedCounters {
     }
 
     /// Sends the changes and reads the counters that were used. Changes that Redis has certainly
-    /// not received are kept for the next time; others are not, so that nothing is counted twice.
+    /// not applied are kept for the next time; others are not, so that nothing is counted twice.
     pub async fn sync(&self) {
         let due = self.take_used();
         for (n, together) in due.chunks(BATCH_SIZE).enumerate() {
@@ -476,7 +476,7 @@ impl SyncedCounters {
         due
     }
 
-    /// Handles counters whose synchronization failed. Redis may have received the first `sent`.
+    /// Handles counters whose synchronization failed. Redis may have applied the first `sent`.
     fn restore(&self, failed: &[UsedCounter], sent: usize) {
         let mut local = self.local.lock();
         for (n, used) in failed.iter().enumerate() {

@@ -44,6 +44,7 @@ use uuid::Uuid;
 
 use crate::catalog::Catalog;
 use crate::catalog::vault::{Vaults, process_variable};
+use crate::http::path::without_parameters;
 use crate::model::Route;
 use crate::model::pem::PemCertificate;
 use crate::plugin::exchange::Captures;
@@ -162,6 +163,18 @@ impl Snapshot {
             captures: found.captures,
             prefix: found.prefix,
         })
+    }
+
+    /// Whether the path matches the same route without path parameters, which Java servers ignore.
+    /// Otherwise, `/a;x/b` would get around the plugins of `/a/b`.
+    pub fn matches_without_parameters(&self, x: &mut Exchange, entry: &Arc<RouteEntry>) -> bool {
+        let path = std::mem::take(&mut x.path);
+        x.path = without_parameters(&path);
+        let same = self
+            .find_route(x)
+            .is_some_and(|found| Arc::ptr_eq(found.entry, entry));
+        x.path = path;
+        same
     }
 
     /// Selects addresses for a request: those of the service, or of the host that a plugin has

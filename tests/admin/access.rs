@@ -361,6 +361,9 @@ fn a_team_can_not_control_the_node() {
         ("GET", "/changes", Value::Null),
         ("GET", "/config?at=1h", Value::Null),
         ("GET", "/metrics", Value::Null),
+        ("DELETE", "/proxy-cache", Value::Null),
+        ("DELETE", "/canaries/any/rollback", Value::Null),
+        ("PATCH", "/acme", Value::Null),
     ] {
         let refused = member.send(method, path, body).expect(403);
         let hint = refused["hint"].as_str().unwrap_or_default();
@@ -420,6 +423,25 @@ fn two_teams(node: &InMemoryNode) -> (User<'_>, User<'_>) {
     let root = add_user(node, None, "root", "super-admin");
     let member = add_team_member(node, &root);
     (root, member)
+}
+
+#[test]
+fn a_team_can_only_set_the_health_of_its_targets() {
+    let node = InMemoryNode::start();
+    let (root, member) = two_teams(&node);
+    let reads = json!({"entity_id": "*", "actions": "read"});
+    root.send("POST", "/rbac/roles/team/entities", reads)
+        .expect(201);
+    for (upstream, status) in [("mine.up", 204), ("theirs.up", 403)] {
+        let targets = format!("/upstreams/{upstream}/targets");
+        root.send("POST", &targets, json!({"target": "127.0.0.1:9101"}))
+            .expect(201);
+        for end in ["healthy", "127.0.0.1/healthy"] {
+            let path = format!("{targets}/127.0.0.1:9101/{end}");
+            let response = member.send("PUT", &path, Value::Null);
+            assert_eq!(response.status, status, "{path}");
+        }
+    }
 }
 
 #[test]

@@ -449,6 +449,20 @@ fn the_health_of_an_upstream_is_shown() {
 }
 
 #[test]
+fn the_next_page_of_targets_has_the_same_tags() {
+    let node = InMemoryNode::start();
+    node.admin.add("/upstreams", json!({"name": "u"}));
+    for target in ["127.0.0.1:1", "127.0.0.1:2"] {
+        let target = json!({"target": target, "tags": ["a"]});
+        node.admin.add("/upstreams/u/targets", target);
+    }
+    for path in ["/upstreams/u/targets", "/upstreams/u/health"] {
+        let page = node.admin.get(&format!("{path}?tags=a&size=1")).expect(200);
+        assert_eq!(page["next"], format!("{path}?offset=1&tags=a&size=1"));
+    }
+}
+
+#[test]
 fn the_health_of_targets_can_be_set() {
     let node = InMemoryNode::start();
     node.admin.add("/upstreams", json!({"name": "u"}));

@@ -561,6 +561,20 @@ fn an_explanation_names_the_certificate() {
 }
 
 #[test]
+fn path_parameters_are_explained_as_the_proxy_treats_them() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/a/b"]}));
+    for (path, rejection) in [("/a;x/b", Some(400)), ("/c;x/d", None)] {
+        assert_eq!(node.proxy.get(path).status, rejection.unwrap_or(200));
+        let request = json!({"url": path});
+        let explained = node.admin.post("/explain", request).expect(200);
+        assert_eq!(explained["response"]["status"], json!(rejection), "{path}");
+    }
+}
+
+#[test]
 fn plugins_of_all_scopes_have_summaries() {
     let node = shop("http://127.0.0.1:9");
     node.admin.add("/consumer_groups", json!({"name": "gold"}));

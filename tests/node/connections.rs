@@ -1,4 +1,4 @@
-//! Connections after a reload and during the shutdown.
+//! Connections after a reload, during the shutdown, and after upstreams have closed them.
 
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::support::http2::{self, DATA, Frame, Frames, GOAWAY, HEADERS};
-use crate::support::{Client, Connection, HTTP2, Node, Upstream, wait_for};
+use crate::support::{Client, Connection, HTTP2, Node, TlsTestServer, Upstream, wait_for};
 
 const REQUEST: &str = "GET / HTTP/1.1\r\nHost: a.test\r\n\r\n";
 const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: \
@@ -209,4 +209,19 @@ fn a_deleted_consumer_is_rejected_on_connections_from_before_a_reload() {
         let response = frames.until(|frame| frame.kind == HEADERS).await;
         assert_eq!(response.status(), "401");
     });
+}
+
+#[test]
+fn posts_are_not_sent_over_closed_tls_connections() {
+    let upstream = TlsTestServer::start("HTTP/1.1 204 No Content\r\n\r\n");
+    let node = Node::start(&[("nginx_worker_processes", "1")]);
+    let url = format!("https://127.0.0.1:{}", upstream.port);
+    let service = json!({"name": "s", "url": url, "retries": 0, "tls_verify": false});
+    node.admin.add("/services", service);
+    let route = json!({"paths": ["/"]});
+    node.admin.add("/services/s/routes", route);
+    for _ in 0..2 {
+        assert_eq!(node.proxy.send("POST", "/", &[], "").status, 204);
+        upstream.close_next();
+    }
 }

@@ -174,6 +174,7 @@ fn requests_are_counted_for_all_that_they_belong_to() {
         ("node", 6, 3),
         ("service&id=s", 6, 3),
         ("route&id=r", 6, 3),
+        ("route&id=r&id=r", 6, 3),
         ("consumer&id=anna", 3, 0),
         (&format!("target&id={target}"), 3, 0),
     ] {

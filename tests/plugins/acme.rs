@@ -236,6 +236,9 @@ fn certificates_are_ordered_stored_and_renewed() {
     assert_eq!(stored["data"][0]["snis"], json!(["a.test"]));
     let shown = node.admin.get("/acme/certificates").expect(200);
     assert_eq!(shown["data"][0]["issuer_cn"], "ACME CA");
+    assert_eq!(shown["data"][0]["pubkey_type"], "id-ecPublicKey");
+    let invalid = node.admin.get("/acme/certificates?invalid_only=true");
+    assert_eq!(invalid.expect(200)["data"], json!([]));
     let one = node.admin.get("/acme/certificates/a.test").expect(200);
     assert_eq!(one["data"], shown["data"][0]);
     assert_eq!(node.admin.get("/acme/certificates/b.test").status, 404);
@@ -306,6 +309,10 @@ fn nodes_without_a_database_share_certificates_in_redis() {
         certificate(&nodes[1], "a.test")
     );
     assert_eq!(server.orders(), 1);
+
+    redis.run::<()>("FLUSHALL", "SYNC");
+    nodes[0].admin.patch("/acme", json!({})).expect(202);
+    wait_for("the lost certificate is replaced", || server.orders() > 1);
 }
 
 #[test]

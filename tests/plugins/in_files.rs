@@ -74,6 +74,22 @@ fn entities_can_be_in_decks_custom_entities() {
 }
 
 #[test]
+fn a_share_grows_from_when_a_file_configures_it() {
+    for (percentage, continues) in [(json!(5), false), (Value::Null, true)] {
+        let id = "7b1c0d52-6f0e-4c3a-9d55-0a8f3f1e2b44";
+        let mut document = json!({"_format_version": "3.0", "plugins": [{"id": id,
+            "name": "canary", "created_at": 1000,
+            "config": {"upstream_port": 81, "percentage": percentage}}]});
+        let node = start(&document);
+        document["plugins"][0] = json!({"id": id, "name": "canary",
+            "config": {"upstream_port": 81, "duration": 60}});
+        node.admin.post("/config", document).expect(201);
+        let plugin = node.admin.get(&format!("/plugins/{id}")).expect(200);
+        assert_eq!(plugin["created_at"] == 1000, continues, "{plugin}");
+    }
+}
+
+#[test]
 fn lint_finds_plugins_that_will_not_work_as_intended() {
     let folder = Folder::create();
     let rules = json!([{"upstream_name": "beta", "condition": {"a": "b"}}]);

@@ -212,6 +212,29 @@ fn a_session_does_not_replace_the_required_groups() {
 }
 
 #[test]
+fn a_user_without_groups_does_not_get_those_of_a_session() {
+    let server = OpenLdap::with_entries(ENTRIES);
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    for name in ["anna", "bob"] {
+        node.admin.add("/consumers", json!({"username": name}));
+    }
+    node.add_plugin("session", json!({"remember": true}));
+    node.add_plugin("ldap-auth-advanced", config(&server, json!({})));
+    let anna = [("Authorization", "ldap YW5uYTpzZWNyZXQ=")];
+    let response = node.proxy.send("GET", "/", &anna, "");
+    let cookie = response.header_values("Set-Cookie")[1].split(';').next();
+    let bob = [
+        ("Cookie", cookie.expect("a value")),
+        ("Authorization", "ldap Ym9iOnNlY3JldA=="),
+    ];
+    node.proxy.send("GET", "/", &bob, "");
+    let request = upstream.requests().pop().expect("a request");
+    assert_eq!(request.header("X-Consumer-Username"), Some("bob"));
+    assert_eq!(request.header("X-Authenticated-Groups"), None);
+}
+
+#[test]
 fn without_an_account_users_read_their_own_entry() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");

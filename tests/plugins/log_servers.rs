@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Node, PATIENCE, Request, Response, Upstream, wait_for};
+use crate::support::{Node, PATIENCE, Request, Response, TlsTestServer, Upstream, wait_for};
 
 fn record(request: &Request) -> Value {
     serde_json::from_str(&request.text()).expect("JSON")
@@ -169,4 +169,36 @@ fn ssl_verify_rejects_servers_that_are_not_trusted() {
             node.log().contains("invalid peer certificate")
         });
     }
+}
+
+#[test]
+fn tcp_log_connects_again_after_a_tls_server_has_closed_the_connection() {
+    let (upstream, logs) = (Upstream::start("ok"), TlsTestServer::start(""));
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"host": "127.0.0.1", "port": logs.port, "tls": true});
+    node.add_plugin("tcp-log", config);
+    for path in ["/one", "/two"] {
+        assert_eq!(node.proxy.get(path).status, 200);
+        assert!(logs.close_next().contains(path));
+    }
+}
+
+#[test]
+fn a_server_that_hangs_does_not_block_others() {
+    let (upstream, collector) = (Upstream::start("ok"), Upstream::start(""));
+    let (logs, _connections) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[]);
+    // with `ssl_verify`, both plugins use the same HTTP client
+    let config = json!({"http_endpoint": logs.url(), "ssl_verify": true, "timeout": 600_000,
+        "queue": {"concurrency_limit": -1}});
+    node.add_plugin("http-log", config);
+    for _ in 0..105 {
+        assert_eq!(node.proxy.get("/").status, 200);
+    }
+    wait_for("the records arrive", || logs.count() >= 100);
+    let config = json!({"http_endpoint": collector.url(), "sample_ratio": 1});
+    node.add_plugin("zipkin", config);
+    assert_eq!(node.proxy.get("/").status, 200);
+    wait_for("a span arrives", || collector.count() > 0);
+    assert_eq!(logs.count(), 100);
 }

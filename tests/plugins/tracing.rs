@@ -88,6 +88,7 @@ fn opentelemetry_sends_traces_and_log_messages() {
         "traces_endpoint": format!("{}/v1/traces", collector.url()),
         "logs_endpoint": format!("{}/v1/logs", collector.url()),
         "http_response_header_for_traceid": "X-Trace",
+        "headers": {"content-type": "application/x-protobuf"},
         "queue": {"max_batch_size": 100, "max_coalescing_delay": 0.1},
     });
     node.add_plugin("opentelemetry", config);
@@ -104,7 +105,7 @@ fn opentelemetry_sends_traces_and_log_messages() {
         wait_for("the collector receives them", || {
             collector.requests().iter().any(|request| {
                 request.path == path
-                    && request.header("Content-Type") == Some("application/x-protobuf")
+                    && request.header_values("Content-Type") == ["application/x-protobuf"]
                     && contains(&request.body, &id)
                     && contains(&request.body, text.as_bytes())
             })

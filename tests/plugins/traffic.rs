@@ -137,6 +137,29 @@ fn two_services_share_the_requests_of_a_path() {
 }
 
 #[test]
+fn a_share_grows_from_when_it_is_configured() {
+    let (old, new) = (Upstream::start("old"), Upstream::start("new"));
+    let node = Node::with_route_to(&old, &[]);
+    let growing = json!({"upstream_port": new.address.port(), "steps": 2});
+    let mut plugin = json!({"name": "canary", "config": growing, "created_at": 1000});
+    let created = node.admin.add("/plugins", plugin.clone());
+    let path = format!("/plugins/{}", created["id"].as_str().expect("an ID"));
+    // as `config sync` sends it
+    plugin["created_at"] = Value::Null;
+    plugin["tags"] = json!(["a"]);
+    assert_eq!(
+        node.admin.put(&path, plugin).expect(200)["created_at"],
+        1000
+    );
+    assert_eq!(node.proxy.get("/").text(), "new");
+    for percentage in [json!(5), Value::Null] {
+        let patch = json!({"config": {"percentage": percentage}});
+        node.admin.patch(&path, patch).expect(200);
+    }
+    assert_eq!(node.proxy.get("/").text(), "old");
+}
+
+#[test]
 fn a_release_without_healthy_targets_gets_no_requests() {
     let (stable, new) = (Upstream::start("stable"), Upstream::start("new"));
     let node = Node::with_route_to(&stable, &[]);

@@ -12,6 +12,7 @@ mod node;
 mod ports;
 mod postgres;
 pub mod redis;
+mod tls_server;
 mod upstream;
 
 use std::time::{Duration, Instant, SystemTime};
@@ -24,6 +25,7 @@ pub use message::{Request, Response};
 pub use node::{HTTP2, Node, Process};
 pub use ports::free_ports;
 pub use postgres::PostgresServer;
+pub use tls_server::TlsTestServer;
 pub use upstream::Upstream;
 
 /// How long tests wait for something on a busy machine.

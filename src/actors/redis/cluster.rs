@@ -174,7 +174,7 @@ impl RedisBackend for ClusterConnections {
                 });
             }
             if redirected.is_empty() {
-                return self.check(responses);
+                return self.check(commands, responses);
             }
             batches = redirected;
         }
@@ -240,8 +240,8 @@ impl RedisBackend for ClusterConnections {
 }
 
 impl ClusterConnections {
-    fn check(&self, responses: Vec<Value>) -> Result<Vec<Value>, RedisError> {
-        let Some((error, kind)) = rejection(&responses) else {
+    fn check(&self, commands: &Pipeline, responses: Vec<Value>) -> Result<Vec<Value>, RedisError> {
+        let Some((error, kind)) = rejection(commands, &responses) else {
             return Ok(responses);
         };
         if let Some(ServerErrorKind::ClusterDown | ServerErrorKind::ReadOnly) = kind {
@@ -364,7 +364,7 @@ impl ClusterConnections {
             .exchange(&question, Deadline::now() + self.timeout)
             .await;
         let mut response = response.map_err(|error| text(format!("{address}: {error}")))?;
-        if let Some((error, _)) = rejection(&response) {
+        if let Some((error, _)) = rejection(&question, &response) {
             return Err(text(format!("{address}: {error}")));
         }
         let ranges = response.pop().and_then(|slots| parse_slots(slots, asked));

@@ -8,7 +8,7 @@ use actix_rt::ArbiterHandle;
 use parking_lot::Mutex;
 use rand::RngExt;
 use redis::aio::MultiplexedConnection;
-use redis::{Pipeline, ServerErrorKind, Value};
+use redis::{Arg, Pipeline, ServerErrorKind, Value};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
@@ -29,6 +29,17 @@ pub const MAX_PAUSE: Duration = Duration::from_secs(1);
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection that lasted this long is reopened immediately.
 const STABLE_AFTER: Duration = Duration::from_millis(100);
+/// Error codes of a server that can't take changes for now.
+const NOT_READY: [&str; 8] = [
+    "BUSY",
+    "CLUSTERDOWN",
+    "LOADING",
+    "MASTERDOWN",
+    "MISCONF",
+    "NOREPLICAS",
+    "OOM",
+    "READONLY",
+];
 
 /// The connection to a server, which is reopened if necessary.
 pub type RedisConnection = RedisHandle<ServerConnection>;
@@ -95,15 +106,38 @@ impl RedisConnection {
 }
 
 /// The first of the responses that is an error of the server.
-pub fn rejection(responses: &[Value]) -> Option<(RedisError, Option<ServerErrorKind>)> {
-    let mut responses = responses.iter();
-    responses.find_map(|response| match response {
-        Value::ServerError(error) => {
-            let text = format!("{} {}", error.code(), error.details().unwrap_or_default());
-            Some((RedisError::Rejected(text.into()), error.kind()))
-        }
+pub fn rejection(
+    commands: &Pipeline,
+    responses: &[Value],
+) -> Option<(RedisError, Option<ServerErrorKind>)> {
+    let error = responses.iter().find_map(|response| match response {
+        Value::ServerError(error) => Some(error),
         _ => None,
-    })
+    })?;
+    let text = format!("{} {}", error.code(), error.details().unwrap_or_default());
+    // a replica responds to reads, and a server can become ready between two commands
+    let is_unchanged = commands
+        .cmd_iter()
+        .zip(responses)
+        .all(|(command, response)| {
+            is_not_ready(response)
+                || matches!(command.args_iter().next(), Some(Arg::Simple(b"GET")))
+        });
+    let rejected = match is_unchanged && responses.iter().any(is_not_ready) {
+        true => RedisError::NotReady(text.into()),
+        false => RedisError::Rejected(text.into()),
+    };
+    Some((rejected, error.kind()))
+}
+
+fn is_not_ready(response: &Value) -> bool {
+    let Value::ServerError(error) = response else {
+        return false;
+    };
+    // before Redis 7, the code of an error in a script is in the details
+    let details = error.details().unwrap_or_default();
+    let mut codes = NOT_READY.iter();
+    codes.any(|code| error.code() == *code || details.contains(&format!("-{code} ")))
 }
 
 impl RedisBackend for ServerConnection {
@@ -116,7 +150,7 @@ impl RedisBackend for ServerConnection {
     async fn execute(&self, commands: &Pipeline) -> Result<Vec<Value>, RedisError> {
         let deadline = Deadline::now() + self.address.timeout;
         let responses = self.exchange(commands, deadline).await?;
-        match rejection(&responses) {
+        match rejection(commands, &responses) {
             None => Ok(responses),
             Some((error, kind)) => {
                 if kind == Some(ServerErrorKind::ReadOnly)

@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject;
 
 use self::server::RedisServer;
 use super::RedisConnections;
+use super::connection::rejection;
 use crate::actors::resolver;
 use crate::services::counters::{Moment, Period};
 use crate::services::redis::{
@@ -225,6 +226,27 @@ async fn a_server_that_is_gone_is_noticed_at_once_and_found_again() {
     .await;
 }
 
+#[test]
+fn rejected_commands_can_be_sent_again_if_nothing_has_changed() {
+    let mut commands = Pipeline::new();
+    commands.cmd("GET").cmd("EVAL").cmd("EVAL");
+    let (loading, replica) = ("-LOADING wait", "-READONLY a replica");
+    let old_replica = "-ERR Error running script: -READONLY a replica";
+    for (responses, expected) in [
+        ([loading; 3], true),
+        ([":1", replica, replica], true),
+        ([":1", old_replica, old_replica], true),
+        ([loading, loading, ":1"], false),
+        ([":1", replica, "-ERR other"], false),
+    ] {
+        let parsed = responses.map(|text| {
+            redis::parse_redis_value(format!("{text}\r\n").as_bytes()).expect("a response")
+        });
+        let (error, _) = rejection(&commands, &parsed).expect("an error");
+        assert_eq!(error.unsent(), expected, "{responses:?}");
+    }
+}
+
 #[actix_rt::test]
 async fn a_server_that_became_a_replica_is_looked_for_anew() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
@@ -238,7 +260,7 @@ async fn a_server_that_became_a_replica_is_looked_for_anew() {
         .await
         .unwrap_err();
     assert!(
-        matches!(&refused, RedisError::Rejected(words) if words.contains("READONLY")),
+        matches!(&refused, RedisError::NotReady(words) if words.contains("READONLY")),
         "{refused}"
     );
     eventually("there is another connection", async || {

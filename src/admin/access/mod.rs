@@ -100,7 +100,7 @@ pub struct AccessControl {
     pub options: AdminAccessOptions,
     /// By the SHA-256 hash of the token.
     known: Mutex<LruCache<[u8; 32], KnownUser>>,
-    verifiers: Semaphore,
+    verifiers: Arc<Semaphore>,
 }
 
 /// A user whose token was verified.
@@ -147,7 +147,7 @@ impl AccessControl {
         Self {
             options,
             known: Mutex::new(LruCache::new(REMEMBERED)),
-            verifiers: Semaphore::new(VERIFIERS),
+            verifiers: Arc::new(Semaphore::new(VERIFIERS)),
         }
     }
 
@@ -243,7 +243,8 @@ impl AccessControl {
         if candidates.is_empty() {
             return Ok(None);
         }
-        let Ok(Ok(_turn)) = timeout(VERIFIER_TIMEOUT, self.verifiers.acquire()).await else {
+        let turn = Arc::clone(&self.verifiers).acquire_owned();
+        let Ok(Ok(turn)) = timeout(VERIFIER_TIMEOUT, turn).await else {
             return Err(AdminResponse::message(
                 503,
                 "too many tokens to verify; try again",
@@ -255,9 +256,10 @@ impl AccessControl {
         }
         let token = token.to_owned();
         let verified = actix_web::rt::task::spawn_blocking(move || {
-            candidates.into_iter().find(|user| user.has_token(&token))
+            let user = candidates.into_iter().find(|user| user.has_token(&token));
+            (user, turn)
         });
-        let user = verified.await.map_err(|_| AdminResponse::unexpected())?;
+        let (user, _turn) = verified.await.map_err(|_| AdminResponse::unexpected())?;
         Ok(user.map(|user| self.remember(hash, &user, catalog, None)))
     }
 
@@ -335,6 +337,16 @@ impl AdminUser {
         }
         let hint = "this is about the whole node, but your role only includes some entities";
         Err(AdminResponse::message(403, self.denial(action)).hint(hint))
+    }
+
+    /// Fails if entity permissions don't let the user update a row. For endpoints that act on a row
+    /// without writing it. `catalog` must be the whole configuration.
+    pub fn require_update(&self, row: &Row, catalog: &Catalog) -> Result<(), AdminResponse> {
+        let action = AdminAction::Update;
+        if self.includes_all_rows() || self.permissions.covers(action, row, catalog) {
+            return Ok(());
+        }
+        Err(AdminResponse::message(403, self.denial(action)))
     }
 
     /// Whether there are no limits for single entities.

@@ -7,6 +7,7 @@ use schema::{EntitySchema, EntityType};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::callers::ProblemCallers;
 use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
@@ -29,6 +30,8 @@ const LABELS: [&str; 5] = [
     "created_at",
     "updated_at",
 ];
+/// The fields of a service that can make the gateway reject requests.
+const REJECTING: [&str; 2] = ["enabled", "path"];
 
 /// A change and its rows.
 pub struct EarlierChange {
@@ -46,10 +49,43 @@ struct RowEffect {
     upstream: Option<String>,
     /// What a plugin or target belongs to.
     owners: Vec<(&'static str, Uuid)>,
+    caller: Option<CallerEffect>,
+    /// Whether a service has only changed in how it contacts its upstream.
+    is_about_connections: bool,
+}
+
+/// What a row means for a consumer or group on all routes.
+#[derive(Clone, Copy)]
+enum CallerEffect {
+    /// It decides what they may do: a plugin, group or membership.
+    Limits(Uuid),
+    /// It has identified the consumer: a credential, or the consumer itself.
+    Identifies(Uuid),
+}
+
+impl CallerEffect {
+    fn of(row: &Row, changed: &ChangedRow) -> Option<Self> {
+        let parents = row.parents();
+        let parent = |entity: &str| {
+            let found = parents.iter().find(|(name, _)| *name == entity);
+            found.map(|(_, id)| *id)
+        };
+        match row.schema.name {
+            _ if parent("routes").is_some() || parent("services").is_some() => None,
+            "consumer_groups" => Some(Self::Limits(row.id)),
+            "plugins" | "acls" | "consumer_group_consumers" => parent("consumers")
+                .or_else(|| parent("consumer_groups"))
+                .map(Self::Limits),
+            // new consumers and credentials lock nobody out
+            _ if changed.before.is_none() => None,
+            "consumers" => Some(Self::Identifies(row.id)),
+            _ => parent("consumers").map(Self::Identifies),
+        }
+    }
 }
 
 impl RowEffect {
-    fn of(row: &Row) -> Self {
+    fn of(row: &Row, changed: &ChangedRow) -> Self {
         let is = |entity: &EntitySchema| row.schema.name == entity.name;
         let owners = match is(PluginRow::entity()) || is(Target::entity()) {
             true => row.parents(),
@@ -60,6 +96,8 @@ impl RowEffect {
             is_global: is(PluginRow::entity()) && owners.is_empty(),
             upstream: is(Upstream::entity()).then(|| row.name()).flatten(),
             owners,
+            caller: CallerEffect::of(row, changed),
+            is_about_connections: is(Service::entity()) && !can_reject(changed),
         }
     }
 }
@@ -137,7 +175,7 @@ impl EarlierChange {
         for (at, row) in rows.iter().enumerate() {
             let versions = row.versions().filter(|_| affects_requests(row));
             let affected = versions.flat_map(|version| with_dependents(version, catalog));
-            effects.extend(affected.map(|row| (at, RowEffect::of(row))));
+            effects.extend(affected.map(|each| (at, RowEffect::of(each, row))));
         }
         Self {
             change,
@@ -202,12 +240,25 @@ fn affects_requests(changed: &ChangedRow) -> bool {
     before != after
 }
 
-/// What can affect the requests to a route: itself, its service, upstream and targets, and
-/// plugins with their vaults.
+/// Whether the change of a service can make the gateway reject requests.
+fn can_reject(changed: &ChangedRow) -> bool {
+    let (Some(before), Some(after)) = (&changed.before, &changed.after) else {
+        return true;
+    };
+    let (before, after) = (before.object(), after.object());
+    let mut fields = REJECTING.into_iter();
+    fields.any(|field| before.get(field) != after.get(field))
+}
+
+/// What can affect the requests to a route: itself, its service, upstream and targets, plugins with
+/// their vaults, and what belongs to its callers.
 pub struct RouteScope {
     ids: Vec<Uuid>,
     /// The service's host, which can be the name of an upstream.
     host: Option<String>,
+    /// Whether the requests are sent to the upstream.
+    is_proxied: bool,
+    pub callers: ProblemCallers,
 }
 
 impl RouteScope {
@@ -215,6 +266,8 @@ impl RouteScope {
         let mut scope = Self {
             ids: vec![route.id],
             host: None,
+            is_proxied: true,
+            callers: ProblemCallers::default(),
         };
         for (entity, id) in route.parents() {
             scope.ids.push(id);
@@ -240,13 +293,22 @@ impl RouteScope {
 
     /// For requests that the gateway rejects itself, which never reach the upstream.
     pub fn without_upstream(mut self, catalog: &Catalog) -> Self {
-        let upstream = Upstream::entity().name;
-        self.ids.retain(|id| catalog.get(upstream, id).is_none());
+        for entity in [Upstream::entity().name, "certificates"] {
+            self.ids.retain(|id| catalog.get(entity, id).is_none());
+        }
         self.host = None;
+        self.is_proxied = false;
         self
     }
 
     fn is_affected_by(&self, row: &RowEffect) -> bool {
+        if row.is_about_connections && !self.is_proxied {
+            return false;
+        }
+        let is_caller = row.caller.is_some_and(|caller| match caller {
+            CallerEffect::Limits(id) => self.callers.affected.contains(&id),
+            CallerEffect::Identifies(id) => self.callers.unidentified.contains(&id),
+        });
         // deleted upstreams aren't in the catalog
         let is_upstream = row.upstream.is_some() && row.upstream == self.host;
         let is_own = |id| self.ids.contains(id);
@@ -254,7 +316,7 @@ impl RouteScope {
         let is_part = row.owners.iter().any(|(_, id)| is_own(id))
             && (row.owners.iter())
                 .all(|(entity, id)| *entity != Route::entity().name || is_own(id));
-        row.is_global || is_upstream || is_part || is_own(&row.id)
+        row.is_global || is_upstream || is_part || is_caller || is_own(&row.id)
     }
 }
 
@@ -348,9 +410,51 @@ mod tests {
         let mut faster = service.object();
         faster.insert("read_timeout".to_owned(), 3.into());
         let faster = row(Service::entity(), faster.into());
-        let found = change(faster, Some(service), &catalog).affecting(&scope, &catalog, &schemas);
+        let faster = change(faster, Some(service), &catalog);
+        let own = RouteScope::of(&route, &catalog).without_upstream(&catalog);
+        assert_eq!(faster.affecting(&own, &catalog, &schemas), None);
+        let found = faster.affecting(&scope, &catalog, &schemas);
         let found = found.expect("the service is behind the route");
         assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
         assert_eq!(found["entity"]["kind"], "services");
+    }
+
+    #[test]
+    fn only_changes_of_the_callers_of_a_problem_are_found() {
+        let route = row(Route::entity(), json!({"id": id(1), "paths": ["/"]}));
+        let catalog = Catalog::of([Arc::clone(&route)]);
+        let mut scope = RouteScope::of(&route, &catalog);
+        scope.callers.affected.extend([id(2), id(3)]);
+        scope.callers.unidentified.insert(id(4));
+        let [anna, gold, former, other] = [2, 3, 4, 5].map(|number| json!({"id": id(number)}));
+        // the entity, its parents, whether it is new, and whether it can be the cause
+        let cases = json!([
+            ["plugins", {"consumer": anna}, true, true],
+            ["plugins", {"consumer_group": gold}, true, true],
+            ["plugins", {"consumer": other}, true, false],
+            ["plugins", {"consumer": anna, "service": other}, true, false],
+            ["acls", {"consumer": anna}, false, true],
+            ["consumer_group_consumers", {"consumer": anna, "consumer_group": other}, true, true],
+            ["consumer_group_consumers", {"consumer": other, "consumer_group": gold}, true, false],
+            ["keyauth_credentials", {"consumer": former}, false, true],
+            ["keyauth_credentials", {"consumer": former}, true, false],
+            ["keyauth_credentials", {"consumer": other}, false, false],
+        ]);
+        for case in cases.as_array().expect("a list") {
+            let entity = case[0].as_str().and_then(crate::entities::entity);
+            let mut body = case[1].clone();
+            body["id"] = json!(id(9));
+            let row = row(entity.expect("an entity"), body);
+            let is_new = case[2] == true;
+            let changed = ChangedRow {
+                entity: row.schema,
+                id: row.id,
+                before: (!is_new).then(|| Arc::clone(&row)),
+                after: is_new.then(|| Arc::clone(&row)),
+                missed: false,
+            };
+            let is_found = scope.is_affected_by(&RowEffect::of(&row, &changed));
+            assert_eq!(case[3], is_found, "{case}");
+        }
     }
 }

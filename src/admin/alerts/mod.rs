@@ -10,10 +10,12 @@
 //! | [`requests`] | routes with too many failed or rejected requests |
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
+//! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |
 
+pub mod callers;
 mod cause;
 mod expiry;
 mod nodes;

@@ -21,7 +21,7 @@ use crate::snapshot::certificates::CertificateProblem;
 
 /// How much recent traffic failures and rejections are judged by, in seconds.
 pub const WINDOW: u64 = 120;
-/// How many earlier requests are needed to know how many rejections are usual.
+/// How many earlier requests are needed to know how many failures or rejections are usual.
 pub const MIN_USUAL: u64 = 100;
 /// The end of the window, in which a problem must still exist.
 const END: u64 = 30;

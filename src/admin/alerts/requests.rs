@@ -1,6 +1,6 @@
 //! Routes with too many failed or rejected requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -8,6 +8,7 @@ use schema::EntityType;
 use serde_json::json;
 use uuid::Uuid;
 
+use super::callers;
 use super::cause::{self, RouteScope};
 use super::onset::{self, Onset};
 use super::pause::{self, Pause};
@@ -36,6 +37,8 @@ const MAX_CANDIDATES: usize = 100;
 const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
+/// A larger part of failed requests is always a problem.
+const MAX_FAILED_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
 const CLOCK_TOLERANCE: u64 = 100;
 /// Between how many of the last changes of a route pauses are looked for.
@@ -76,14 +79,30 @@ fn share(rule: AlertRule, totals: &RequestTotals) -> f64 {
     }
 }
 
+/// The same for earlier requests. A route with only a few is judged like a new one.
+fn usual_share(rule: AlertRule, totals: &RequestTotals) -> f64 {
+    match relevant(rule, totals.requests, totals.rejected) {
+        0..MIN_USUAL => 0.0,
+        _ => share(rule, totals),
+    }
+}
+
+fn outcome(rule: AlertRule) -> RequestOutcome {
+    match rule {
+        AlertRule::Rejections => RequestOutcome::Rejected,
+        _ => RequestOutcome::Failed,
+    }
+}
+
 /// The part of requests above which there is a problem.
 fn limit(rule: AlertRule, usual: f64) -> f64 {
-    let factor = match rule {
-        AlertRule::Rejections => 2.0,
-        _ => 5.0,
+    let (factor, max) = match rule {
+        AlertRule::Rejections => (2.0, 1.0),
+        _ => (5.0, MAX_FAILED_SHARE),
     };
     // many failures can be usual, but not twice as many as requests
-    (usual * factor).min((1.0 + usual) / 2.0).max(MIN_SHARE)
+    let limit = (usual * factor).min((1.0 + usual) / 2.0);
+    limit.clamp(MIN_SHARE, max)
 }
 
 /// Whether there is a problem. `is_known` is true if there was one already.
@@ -126,8 +145,10 @@ pub async fn alerts(
             let before = known.find(&alert_id(rule, &id.to_string()));
             // the problem itself must not become usual
             let usual = before.and_then(|before| before.extent["usual_percent"].as_f64());
-            let usual =
-                usual.map_or_else(|| share(rule, &traffic.usual), |percent| percent / 100.0);
+            let usual = match usual {
+                Some(percent) => percent / 100.0,
+                None => usual_share(rule, &traffic.usual),
+            };
             if is_unusual(rule, traffic, usual, before.is_some()) && unusual.len() < MAX_ALERTS {
                 unusual.push(UnusualRoute {
                     row,
@@ -166,7 +187,7 @@ async fn find_starts(
         unusual.iter().any(|route| !route.is_new) && cause::has_recent_change(context).await;
     let is_examined = |route: &UnusualRoute<'_>| route.is_new || has_changed;
     let examined = unusual.iter().filter(|route| is_examined(route));
-    let ids: Vec<String> = examined.map(|route| route.row.id.to_string()).collect();
+    let ids: BTreeSet<String> = examined.map(|route| route.row.id.to_string()).collect();
     if ids.is_empty() {
         return;
     }
@@ -193,9 +214,15 @@ async fn find_starts(
         .map(|route| onset_after(route, &[]).period.start);
     let from = earliest.min().unwrap_or_default();
     let changes = cause::changes(context, from.saturating_sub(cause::MAX_DISTANCE), u64::MAX).await;
+    let problems = examined
+        .clone()
+        .map(|route| (route.row.id, outcome(route.rule)));
+    let problems: Vec<_> = problems.collect();
+    let callers = callers::of_problems(context, catalog, problems).await;
     let (mut onsets, mut candidates, mut pauses) = (Vec::new(), Vec::new(), Vec::new());
-    for route in examined {
+    for (route, callers) in examined.zip(callers) {
         let mut scope = RouteScope::of(route.row, catalog);
+        scope.callers = callers;
         if route.rule == AlertRule::Rejections {
             scope = scope.without_upstream(catalog);
         }
@@ -273,10 +300,7 @@ fn onset_of(route: &UnusualRoute<'_>, step: u32, series: Option<&FoundSeries>) -
     let requests = counts.map_or(0, |all| relevant(route.rule, all.requests, all.rejected));
     Onset {
         route: route.row.id,
-        outcome: match route.rule {
-            AlertRule::Rejections => RequestOutcome::Rejected,
-            _ => RequestOutcome::Failed,
-        },
+        outcome: outcome(route.rule),
         period: start.saturating_sub(delay)..start + length,
         // twice the average, as their number varies
         usual: (2.0 * route.usual * requests as f64).ceil() as usize,
@@ -436,6 +460,21 @@ mod tests {
         assert!(!finds(rule, (1000, 9), (250, 3), false), "below 1%");
         assert!(!finds(rule, (1000, 114), (250, 0), true), "it is over");
         assert!(finds(rule, (1000, 15), (250, 2), true), "it goes on");
+    }
+
+    #[test]
+    fn a_total_outage_is_never_usual() {
+        let rule = AlertRule::Failures;
+        for (earlier, expected) in [((1, 1), 0.0), ((1000, 1000), 1.0)] {
+            let traffic = RouteTraffic {
+                recent: totals(rule, (50, 50)),
+                latest: totals(rule, (50, 50)),
+                usual: totals(rule, earlier),
+            };
+            let usual = usual_share(rule, &traffic.usual);
+            assert_eq!(usual, expected);
+            assert!(is_unusual(rule, &traffic, usual, false), "{earlier:?}");
+        }
     }
 
     #[test]

@@ -53,7 +53,10 @@ async fn read<T: Send + 'static>(
     work: impl FnOnce(&dyn ChangeHistory) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, AdminResponse> {
     let history = Arc::clone(&call.context.history);
-    let _permit = READERS.acquire().await;
-    let done = actix_web::rt::task::spawn_blocking(move || work(&*history)).await;
-    Ok(done.map_err(|_| AdminResponse::unexpected())??)
+    let permit = READERS.acquire().await;
+    let done = actix_web::rt::task::spawn_blocking(move || {
+        let _permit = permit;
+        work(&*history)
+    });
+    Ok(done.await.map_err(|_| AdminResponse::unexpected())??)
 }

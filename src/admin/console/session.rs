@@ -208,8 +208,9 @@ impl ConsoleSession {
         };
         let name = session.cookie_name();
         let cookies = headers.get_all(header::COOKIE);
-        let cookies = cookies.filter_map(|cookies| cookies.to_str().ok());
-        let mut cookies = cookies.flat_map(|cookies| cookies.split("; "));
+        // other applications on the host can set cookies with any bytes
+        let cookies = cookies.flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'));
+        let mut cookies = cookies.filter_map(|one| std::str::from_utf8(one.trim_ascii()).ok());
         let sealed = cookies.find_map(|cookie| cookie.strip_prefix(&name)?.strip_prefix('='))?;
         session.sealed_token = sealed.to_owned();
         is_id.then_some(session)
@@ -281,6 +282,18 @@ mod tests {
             ..session
         };
         assert_eq!(mixed.token(stored, 100), None);
+    }
+
+    #[test]
+    fn other_cookies_can_have_any_bytes() {
+        let session = ConsoleSession::new("s3cret", Uuid::nil(), "hash", 100).expect("a session");
+        let mut headers = headers(&session);
+        let mut cookies = b"name=J\xfcrgen; ".to_vec();
+        cookies.extend(headers.get(header::COOKIE).expect("cookies").as_bytes());
+        let cookies = HeaderValue::from_bytes(&cookies).expect("a value");
+        headers.insert(header::COOKIE, cookies);
+        let found = ConsoleSession::of(&headers).expect("a session");
+        assert_eq!(found.sealed_token, session.sealed_token);
     }
 
     #[test]

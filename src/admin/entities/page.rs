@@ -57,14 +57,18 @@ pub fn answer(call: &AdminRequest, path: &str, rows: &RowPage) -> AdminResponse 
 
 /// The offset and link of the next page, with the same options.
 pub fn next(call: &AdminRequest, path: &str, from: Option<Uuid>) -> Option<(String, String)> {
-    let offset = offset(from?);
+    Some(link(call, path, offset(from?)))
+}
+
+/// The same for any kind of offset.
+pub fn link(call: &AdminRequest, path: &str, offset: String) -> (String, String) {
     let mut link = format!("{path}?offset={}", escape(&offset));
     for name in OPTIONS {
         if let Some(value) = call.query.get(name) {
             link.push_str(&format!("&{name}={}", escape(value)));
         }
     }
-    Some((offset, link))
+    (offset, link)
 }
 
 /// The text of a list of rows. `next` is the offset and link of the next page.

@@ -36,10 +36,13 @@ pub async fn with_catalog<T: Send + 'static>(
     call: &AdminRequest,
     work: impl FnOnce(&Catalog) -> T + Send + 'static,
 ) -> Result<T, AdminResponse> {
-    let _permit = SEARCHES.acquire().await;
+    let permit = SEARCHES.acquire().await;
     let catalog = Arc::clone(&call.catalog);
-    let found = actix_web::rt::task::spawn_blocking(move || work(&catalog)).await;
-    found.map_err(|_| AdminResponse::unexpected())
+    let found = actix_web::rt::task::spawn_blocking(move || {
+        let _permit = permit;
+        work(&catalog)
+    });
+    found.await.map_err(|_| AdminResponse::unexpected())
 }
 
 /// A page of the matching rows. `path` is that of the collection.

@@ -118,7 +118,7 @@ async fn post(mut call: AdminRequest) -> AdminResult {
         ));
     };
     let context = &call.context;
-    let Ok(_reading) = timeout(QUEUE_TIMEOUT, PARSERS.acquire()).await else {
+    let Ok(permit) = timeout(QUEUE_TIMEOUT, PARSERS.acquire()).await else {
         return Err(busy());
     };
     let schemas = context.schemas.clone();
@@ -127,8 +127,8 @@ async fn post(mut call: AdminRequest) -> AdminResult {
         .is_on("check_hash")
         .then(|| context.configuration_hash.load_full());
     // a large document takes longer than other requests should wait
-    let read = actix_web::rt::task::spawn_blocking(move || read(sent, &schemas, present));
-    let read = read.await.map_err(|_| AdminResponse::unexpected())?;
+    let read = actix_web::rt::task::spawn_blocking(move || (read(sent, &schemas, present), permit));
+    let (read, _permit) = read.await.map_err(|_| AdminResponse::unexpected())?;
     let flat = call.query.is_on("flatten_errors");
     let Some((hash, document, shown)) = read.map_err(|error| rejected(&error, flat))? else {
         return Ok(AdminResponse::empty(304));

@@ -102,7 +102,7 @@ impl TrafficSubject {
 pub struct TrafficQuery {
     pub of: TrafficSubject,
     /// Only these series.
-    pub ids: Option<Vec<String>>,
+    pub ids: Option<BTreeSet<String>>,
     /// Of targets, only the requests for the upstream with this name.
     pub upstream: Option<String>,
     /// One of the [`RESOLUTIONS`], and the first and last step.
@@ -407,10 +407,10 @@ fn upstream(call: &AdminRequest, of: TrafficSubject) -> Result<Option<String>, A
 }
 
 /// The IDs of the series that the client names.
-fn ids(call: &AdminRequest, of: TrafficSubject) -> Result<Option<Vec<String>>, AdminResponse> {
-    let mut ids = Vec::new();
+fn ids(call: &AdminRequest, of: TrafficSubject) -> Result<Option<BTreeSet<String>>, AdminResponse> {
+    let mut ids = BTreeSet::new();
     for text in call.query.all("id").filter(|text| !text.is_empty()) {
-        ids.push(match of.entity() {
+        ids.insert(match of.entity() {
             Some(entity) => {
                 let key = request::key(entity, text)?;
                 let row = call.catalog.select(entity.name, &key, None);

@@ -79,8 +79,9 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
     let reads_routes = call.may_read(Route::entity().name);
     let catalog = Arc::clone(&call.catalog);
     let mut body = body_of(&inner(call).await?);
-    let _permit = WORKERS.acquire().await;
+    let permit = WORKERS.acquire().await;
     let detailed = actix_web::rt::task::spawn_blocking(move || {
+        let _permit = permit;
         match kind {
             DetailKind::Consumer => add_credentials(&catalog, &mut body),
             DetailKind::Route if explains => add_access(&context, &mut body),

@@ -112,13 +112,7 @@ pub fn newest(
 
 /// The link to the next page.
 pub fn link(call: &AdminRequest, path: &str, next: Option<usize>) -> Option<(String, String)> {
-    let next = next?;
-    let size = call
-        .query
-        .get("size")
-        .map(|size| format!("&size={}", page::escape(size)))
-        .unwrap_or_default();
-    Some((next.to_string(), format!("{path}?offset={next}{size}")))
+    Some(page::link(call, path, next?.to_string()))
 }
 
 async fn list(call: AdminRequest) -> AdminResult {
@@ -192,6 +186,9 @@ async fn delete(call: AdminRequest) -> AdminResult {
 
 async fn set_health(call: AdminRequest, healthy: bool) -> AdminResult {
     let (row, scope) = target(&call)?;
+    if let Some(user) = &call.user {
+        user.require_update(row, &call.context.catalog.load())?;
+    }
     let address = Some(call.param("address"))
         .filter(|a| !a.is_empty())
         .map(str::to_owned);

@@ -7,7 +7,7 @@
 //!
 //! If one credential was verified, others that were not are removed from the request
 //! ([`unverified`]). Identity headers sent by the client never reach the service
-//! after authentication.
+//! after authentication. Those with what an earlier plugin has verified, such as scopes, do.
 
 pub mod access_token;
 pub mod acl_group;
@@ -119,6 +119,12 @@ pub fn set_external_groups(x: &mut Exchange, groups: Vec<String>) {
     x.authenticated.external_groups = Some(groups);
 }
 
+/// Removes these groups and their header.
+pub fn clear_external_groups(x: &mut Exchange) {
+    x.request.headers.remove("x-authenticated-groups");
+    x.authenticated.external_groups = None;
+}
+
 /// Groups for a header. Commas are percent-encoded, so that no name looks like several.
 pub fn group_list(groups: &[String]) -> String {
     let names: Vec<_> = groups.iter().map(|name| name.replace(',', "%2C")).collect();
@@ -183,8 +189,8 @@ pub fn finish_authentication(
             format!("anonymous consumer {name} is configured but doesn't exist"),
         ));
     };
-    set_consumer(x, Some(consumer));
     x.authenticated.credential = None;
+    set_consumer(x, Some(consumer));
     x.authenticated
         .unverified
         .push(Arc::clone(credential_locations));
@@ -251,18 +257,15 @@ pub fn authenticate(x: &mut Exchange, verified: AuthenticatedClient) {
 
 /// Undoes the authentication by a session.
 pub fn forget_client(x: &mut Exchange) {
-    set_consumer(x, None);
-    let is_of_session = |name: &[u8]| {
-        name.get(..8)
-            .is_some_and(|start| same_variable(start, b"session-"))
-    };
-    x.request.headers.retain(|name, _| !is_of_session(name));
+    let headers = &mut x.request.headers;
+    headers.retain(|name, _| !has_prefix(name, b"session-"));
     let client = &mut x.authenticated;
     (
         client.credential,
         client.external_groups,
         client.group_source,
     ) = (None, None, None);
+    set_consumer(x, None);
 }
 
 fn set_consumer(x: &mut Exchange, consumer: Option<Arc<Consumer>>) {
@@ -295,9 +298,23 @@ const IDENTITY: [&[u8]; 4] = [
     b"x-anonymous-consumer",
 ];
 
-/// Removes identity headers sent by the client or set by an earlier plugin.
+/// Removes the identity headers that the client has sent. If an earlier plugin has verified a
+/// credential, it has done that, and only the headers about its consumer and credential ID go.
 fn clear_identity(x: &mut Exchange) {
-    x.request.headers.retain(|name, _| !is_identity(name));
+    let headers = &mut x.request.headers;
+    if x.authenticated.credential.is_none() || x.authenticated.is_provisional {
+        headers.retain(|name, _| !is_identity(name));
+        return;
+    }
+    headers.retain(|name, _| !has_prefix(name, b"x-consumer-"));
+    headers.remove("x-credential-identifier");
+}
+
+/// Whether a service may take the start of this name for the prefix.
+#[inline]
+fn has_prefix(name: &[u8], prefix: &[u8]) -> bool {
+    name.get(..prefix.len())
+        .is_some_and(|start| same_variable(start, prefix))
 }
 
 /// Whether a service may take this header for an identity header of the gateway.
@@ -306,10 +323,7 @@ pub fn is_identity(name: &[u8]) -> bool {
     if !matches!(name, [b'x' | b'X', _, b'a' | b'A' | b'c' | b'C', ..]) {
         return false;
     }
-    IDENTITY.iter().any(|start| {
-        name.get(..start.len())
-            .is_some_and(|name| same_variable(name, start))
-    })
+    IDENTITY.iter().any(|prefix| has_prefix(name, prefix))
 }
 
 /// A challenge for `WWW-Authenticate`, with an optional realm.
@@ -406,6 +420,32 @@ mod tests {
             x.authenticated.credential.as_ref().map(|c| c.id.as_str()),
             Some(CREDENTIAL)
         );
+    }
+
+    #[test]
+    fn a_second_plugin_only_replaces_the_consumer_and_credential() {
+        let mut x = request();
+        let first = verified(&x);
+        authenticate(&mut x, first);
+        x.request.headers.append("X-Authenticated-Scope", "read");
+        x.request.headers.append("X-Credential-Sub", "u1");
+        let second = AuthenticatedClient {
+            consumer: None,
+            identifier: "key-2".to_owned(),
+            ..verified(&x)
+        };
+        authenticate(&mut x, second);
+        let told = [
+            ("X-Authenticated-Scope", "read"),
+            ("X-Credential-Sub", "u1"),
+            ("X-Credential-Identifier", "key-2"),
+        ];
+        assert_eq!(
+            identity(&x),
+            told.map(|(n, v)| (n.to_owned(), v.to_owned()))
+        );
+        forget_client(&mut x);
+        assert_eq!(identity(&x), []);
     }
 
     #[test]

@@ -15,8 +15,7 @@ pub struct Directives {
     /// 9111).
     pub max_age: Option<u64>,
     pub s_maxage: Option<u64>,
-    /// In seconds. Without a value, the client accepts any stale response, which is the same as no
-    /// limit.
+    /// In seconds. Without a value, the client accepts any stale response.
     pub max_stale: Option<u64>,
     pub min_fresh: Option<u64>,
 }
@@ -52,7 +51,7 @@ impl Directives {
             b"no-store" => self.no_store = true,
             b"no-cache" => self.no_cache = true,
             b"s-maxage" => self.s_maxage = Some(seconds.unwrap_or(0)),
-            b"max-stale" => self.max_stale = seconds,
+            b"max-stale" => self.max_stale = Some(seconds.unwrap_or(u64::MAX)),
             b"min-fresh" => self.min_fresh = Some(seconds.unwrap_or(0)),
             b"only-if-cached" => self.only_if_cached = true,
             _ => {}
@@ -169,7 +168,7 @@ mod tests {
             }
         );
         assert_eq!(directives(&["max-age=5", "max-age=6"]).max_age, Some(6));
-        assert_eq!(directives(&["max-stale"]).max_stale, None);
+        assert_eq!(directives(&["max-stale"]).max_stale, Some(u64::MAX));
     }
 
     #[test]

@@ -182,7 +182,7 @@ impl ResponseCaching {
         {
             return Err(self.serve(x, &slot.key(), entry, now));
         }
-        if found.is_none() && request_directives.only_if_cached {
+        if request_directives.only_if_cached {
             let reply = Reply::empty(504);
             return Err(if self.shown(x).key {
                 reply.header("X-Cache-Key", slot.key().hex())
@@ -371,9 +371,7 @@ impl ResponseCaching {
             return age <= self.policy.ttl;
         }
         request_directives.max_age.is_none_or(|most| age <= most)
-            && request_directives
-                .max_stale
-                .is_none_or(|most| age.saturating_sub(entry.ttl) <= most)
+            && age.saturating_sub(entry.ttl) <= request_directives.max_stale.unwrap_or(0)
             && request_directives
                 .min_fresh
                 .is_none_or(|least| entry.ttl.saturating_sub(age) >= least)

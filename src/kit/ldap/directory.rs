@@ -17,9 +17,11 @@ use crate::services::network::Network;
 const MAX_IDLE: usize = 16;
 
 /// Result codes for wrong names and passwords, and for users who may not log in.
-const REJECTED: [usize; 5] = [
+const REJECTED: [usize; 7] = [
+    19, // constraint violation, such as a locked account
     32, // no such object
     34, // invalid name
+    48, // inappropriate authentication, such as an entry without a password
     49, // invalid credentials
     50, // insufficient access rights
     53, // unwilling to perform
@@ -94,7 +96,8 @@ pub struct UserSearch {
 pub struct DirectoryUser {
     /// The name of the entry.
     pub entry: String,
-    /// The username as the server has it. Servers ignore case and some spaces.
+    /// The username as the server has it, or in lower case if that can't be read. Servers ignore
+    /// case and some spaces.
     pub name: String,
     /// The names of the entries of the user's groups.
     pub groups: Vec<String>,
@@ -169,7 +172,7 @@ impl UserSearch {
             .find(|name| name.to_lowercase() == given.trim().to_lowercase())
             .or(names.first());
         DirectoryUser {
-            name: name.cloned().unwrap_or_else(|| given.to_owned()),
+            name: name.cloned().unwrap_or_else(|| comparable(given)),
             groups: values(&entry, &self.groups_attribute),
             entry: entry.name,
         }
@@ -324,7 +327,46 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
     use super::*;
+    use crate::plugin::testing::run;
+
+    /// Logs in as `ANNA` at a server that responds with this code, and shows no entries.
+    async fn log_in(code: u8) -> Result<Option<DirectoryUser>, DirectoryError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let client = TcpStream::connect(listener.local_addr()?).await?;
+        let (mut server, _) = listener.accept().await?;
+        // the results of the bind and of the search
+        for (tag, code) in [(0x61, code), (0x65, 0)] {
+            let result = [0x30, 12, 2, 1, 1, tag, 7, 0x0a, 1, code, 4, 0, 4, 0];
+            server.write_all(&result).await?;
+        }
+        let search = UserSearch {
+            account: None,
+            base: "dc=test".to_owned(),
+            attribute: "uid".to_owned(),
+            groups_attribute: "memberOf".to_owned(),
+            logs_results: false,
+        };
+        let mut connection = LdapConnection::new(client);
+        search.log_in(&mut connection, "ANNA", "secret").await
+    }
+
+    #[test]
+    fn users_who_may_not_log_in_are_not_errors() {
+        for code in [19, 48, 49] {
+            assert!(matches!(run(log_in(code)), Ok(None)), "{code}");
+        }
+        assert!(run(log_in(52)).is_err(), "the server is unavailable");
+    }
+
+    #[test]
+    fn a_name_that_cannot_be_read_is_in_lower_case() {
+        let user = run(log_in(0)).expect("a response").expect("a user");
+        assert_eq!(user.name, "anna");
+    }
 
     #[test]
     fn a_value_cannot_refer_to_an_entry_elsewhere() {

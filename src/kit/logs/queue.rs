@@ -30,7 +30,7 @@ pub struct QueueConfig {
     /// Maximum pause between attempts, in seconds.
     #[field(default = 60, between_numbers(0.001, 1_000_000.0))]
     pub max_retry_delay: Option<f64>,
-    /// `1` sends one batch after the other, `-1` doesn't wait for earlier ones.
+    /// `1` sends one batch after the other, for the whole node. `-1` sends up to 100 at once.
     #[field(default = 1, one_of(&[-1, 1]))]
     pub concurrency_limit: Option<i64>,
 }

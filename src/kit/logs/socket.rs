@@ -13,6 +13,10 @@ use crate::plugin::Services;
 use crate::services::delivery::{DeliveryOptions, Outbox, SentBatch};
 use crate::services::network::{Connection, Network, TlsServer};
 
+/// How long to collect datagrams. They are sent at once, and by default, a server's receive buffer
+/// only holds about 100.
+const DATAGRAM_DELAY: Duration = Duration::from_millis(1);
+
 /// A log server.
 pub struct LogSocket {
     network: Network,
@@ -37,6 +41,18 @@ pub enum LogProtocol {
     Udp,
 }
 
+impl LogProtocol {
+    fn delivery_options(&self) -> DeliveryOptions {
+        match self {
+            Self::Tcp { .. } => DeliveryOptions::default(),
+            Self::Udp => DeliveryOptions {
+                max_coalescing_delay: DATAGRAM_DELAY,
+                ..DeliveryOptions::default()
+            },
+        }
+    }
+}
+
 impl LogSocket {
     pub fn new(
         network: &Network,
@@ -58,11 +74,12 @@ impl LogSocket {
     /// Sends the records of a plugin in the background.
     pub fn outbox(self, plugin: &'static str, services: &Services) -> Outbox {
         let name = format!("{}:{}", self.host, self.port);
+        let options = self.protocol.delivery_options();
         let socket = Arc::new(self);
         services.deliveries.outbox(
             plugin,
             &name,
-            DeliveryOptions::default(),
+            options,
             &services.metrics,
             move |records: Arc<[Bytes]>| {
                 let socket = Arc::clone(&socket);
@@ -96,13 +113,12 @@ impl LogSocket {
         keep_alive: Duration,
     ) -> io::Result<SentBatch> {
         let idle = self.idle.lock().take();
-        let mut connection = match idle {
-            Some((connection, since))
-                if since.elapsed() < keep_alive && !connection.is_closed() =>
-            {
-                connection
-            }
-            _ => self.network.connect(&self.host, self.port, tls).await?,
+        let open = idle.and_then(|(mut connection, since)| {
+            (since.elapsed() < keep_alive && !connection.is_closed()).then_some(connection)
+        });
+        let mut connection = match open {
+            Some(connection) => connection,
+            None => self.network.connect(&self.host, self.port, tls).await?,
         };
         connection.write(&records.concat()).await?;
         *self.idle.lock() = Some((connection, Instant::now()));
@@ -130,4 +146,16 @@ pub async fn send_datagrams(
         }
     }
     Ok(SentBatch { too_large })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn datagrams_of_a_busy_node_fit_into_a_receive_buffer() {
+        let delay = LogProtocol::Udp.delivery_options().max_coalescing_delay;
+        let requests_per_second = 20_000.0;
+        assert!(delay.as_secs_f64() * requests_per_second < 100.0);
+    }
 }

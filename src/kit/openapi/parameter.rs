@@ -175,7 +175,7 @@ impl Parameter {
         }
     }
 
-    /// The decoded texts of all parameters with this name.
+    /// The texts of all parameters with this name. They are decoded, except in the path.
     fn texts<'x>(&'x self, x: &'x Exchange, captures: &'x [(String, String)]) -> Vec<Cow<'x, str>> {
         match self.location {
             ParameterLocation::Query => query::arguments(x.query())
@@ -251,7 +251,8 @@ impl Parameter {
         let [text] = &texts[..] else {
             return Err("must not occur more than once");
         };
-        value.read(&self.name, text).map(Some)
+        let is_encoded = self.location == ParameterLocation::Path;
+        value.read(&self.name, text, is_encoded).map(Some)
     }
 
     /// The texts that some services take for the parameter, although its name is spelled
@@ -357,6 +358,15 @@ fn cookies(x: &Exchange, name: &str) -> Vec<Cow<'static, str>> {
         .collect()
 }
 
+/// A part of a value, without percent-encoding.
+fn decoded(text: &str, is_encoded: bool) -> Cow<'_, str> {
+    if !is_encoded || !text.contains('%') {
+        return text.into();
+    }
+    let bytes = percent::decode(text.as_bytes());
+    String::from_utf8_lossy(&bytes).into_owned().into()
+}
+
 impl ParameterValue {
     /// `text` is the schema that `schema` was compiled from.
     pub fn new(
@@ -377,10 +387,12 @@ impl ParameterValue {
         }
     }
 
-    /// Parses a value that consists of one text.
-    fn read(&self, name: &str, text: &str) -> Result<Value, &'static str> {
+    /// Parses a value that consists of one text. If it is encoded, it is split first: an encoded
+    /// delimiter is part of an element.
+    fn read(&self, name: &str, text: &str, is_encoded: bool) -> Result<Value, &'static str> {
         let prefix = match self.style {
             ParameterStyle::Json => {
+                let text = decoded(text, is_encoded);
                 return unique_json::parse(text.as_bytes()).map_err(|_| "is not valid JSON");
             }
             ParameterStyle::Label => ".",
@@ -410,15 +422,19 @@ impl ParameterValue {
         match &self.shape {
             // a single value may contain the delimiter
             ValueShape::Single(types) if is_named => {
-                Ok(types.read(text.split_once('=').map_or("", |(_, value)| value)))
+                let value = text.split_once('=').map_or("", |(_, value)| value);
+                Ok(types.read(&decoded(value, is_encoded)))
             }
-            ValueShape::Single(types) => Ok(types.read(text)),
+            ValueShape::Single(types) => Ok(types.read(&decoded(text, is_encoded))),
             ValueShape::List(types) => Ok(parts
                 .iter()
-                .map(|part| types.read(part.trim_matches(' ')))
+                .map(|part| types.read(&decoded(part.trim_matches(' '), is_encoded)))
                 .collect()),
             ValueShape::Object(..) if self.explode && self.style != ParameterStyle::Form => {
-                let pairs = parts.iter().map(|part| part.split_once('='));
+                let pairs = parts.iter().map(|part| {
+                    let (name, value) = part.split_once('=')?;
+                    Some((decoded(name, is_encoded), decoded(value, is_encoded)))
+                });
                 let pairs: Option<Vec<_>> = pairs.collect();
                 self.object(pairs.ok_or("is not an object")?)
             }
@@ -427,7 +443,11 @@ impl ParameterValue {
                 if !rest.is_empty() {
                     return Err("is not an object");
                 }
-                self.object(pairs.iter().map(|[name, value]| (*name, *value)))
+                self.object(
+                    pairs.iter().map(|[name, value]| {
+                        (decoded(name, is_encoded), decoded(value, is_encoded))
+                    }),
+                )
             }
         }
     }

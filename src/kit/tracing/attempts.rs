@@ -17,26 +17,29 @@ pub fn ended(x: &FinishedRequest, index: usize) -> Instant {
 }
 
 /// The host name of the server that was contacted: that of the service, or of the upstream's
-/// target.
+/// target. `None` if it can be one of several targets.
 pub fn host_name(x: &FinishedRequest, attempt: &Attempt) -> Option<String> {
     let host = &x.upstream_host;
     let Some(upstream) = x.configuration.find::<Upstream>("name", host) else {
         return Some(host.clone());
     };
     let targets = x.configuration.children::<Target>("upstream", upstream.id);
-    let (mut address, mut name) = (None, None);
+    let (mut same_port, mut other_port) = (Vec::new(), Vec::new());
     for target in &targets {
         let (host, port) = target.target.rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
         match host.parse::<IpAddr>() {
-            Ok(ip) if attempt.ip == ip => address = Some(host.to_owned()),
+            Ok(ip) if attempt.ip == ip => return Some(host.to_owned()),
             Ok(_) => {}
-            Err(_) if port.parse() == Ok(attempt.port) => name = Some(host.to_owned()),
+            Err(_) if port.parse() == Ok(attempt.port) => same_port.push(host),
             // the port may be from an SRV record
-            Err(_) => name = name.or_else(|| Some(host.to_owned())),
+            Err(_) => other_port.push(host),
         }
     }
-    address.or(name)
+    match (&same_port[..], &other_port[..]) {
+        ([name], _) | ([], [name]) => Some((*name).to_owned()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -65,9 +68,13 @@ mod tests {
             .with::<Upstream>(json!({"id": id, "name": "upstream.test"}))
             .with::<Target>(json!({"upstream": {"id": id}, "target": "10.0.0.1:80"}))
             .with::<Target>(json!({"upstream": {"id": id}, "target": "b.test:81"}))
+            .with::<Target>(json!({"upstream": {"id": id}, "target": "c.test:82"}))
+            .with::<Target>(json!({"upstream": {"id": id}, "target": "d.test:82"}))
             .configuration();
         assert_eq!(host_name(&x, &attempt).as_deref(), Some("10.0.0.1"));
         (attempt.ip, attempt.port) = ([10, 0, 0, 2].into(), 81);
         assert_eq!(host_name(&x, &attempt).as_deref(), Some("b.test"));
+        attempt.port = 82;
+        assert_eq!(host_name(&x, &attempt), None);
     }
 }

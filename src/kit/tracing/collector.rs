@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::kit::logs::http::{ServerUrl, deliver};
 use crate::services::Services;
 use crate::services::delivery::{DeliveryOptions, Outbox};
-use crate::services::http::HttpRequest;
+use crate::services::http::{HttpRequest, set_headers};
 
 /// Maximum size of a response that is read.
 const MAX_RESPONSE: usize = 64 << 10;
@@ -32,7 +32,7 @@ impl Collector<'_> {
     ) -> Outbox {
         let url = ServerUrl::parse(self.url);
         let mut headers = self.headers;
-        headers.extend(url.authorization);
+        set_headers(&mut headers, url.authorization);
         let query = url
             .query
             .map_or_else(String::new, |query| format!("?{query}"));

@@ -227,6 +227,13 @@ fn jaeger(headers: &Headers) -> Option<IncomingTrace> {
 
 /// `ot-tracer-*`, from OpenTracing.
 fn ot(headers: &Headers) -> Option<IncomingTrace> {
+    // baggage alone must not hide a trace in another format
+    let has_any = headers.contains("ot-tracer-traceid")
+        || headers.contains("ot-tracer-spanid")
+        || headers.contains("ot-tracer-sampled");
+    if !has_any {
+        return None;
+    }
     let sampled = decision(single(headers, "ot-tracer-sampled"));
     let (trace, span) = (
         single(headers, "ot-tracer-traceid"),
@@ -486,6 +493,11 @@ mod tests {
             let read = (trace.sampled, trace.debug, trace.parent_id);
             assert_eq!(read, (sampled, debug, parent_id), "{value}");
         }
+    }
+
+    #[test]
+    fn baggage_alone_is_not_a_trace() {
+        assert_eq!(found(TraceFormat::Ot, &[("ot-baggage-a", "1")]), None);
     }
 
     #[test]

@@ -111,15 +111,27 @@ pub fn check_paths(config: &Object, part: &str) -> Result<(), Violations> {
     }
 }
 
+/// How `add` and `replace` treat a field whose value is `false`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FalseField {
+    /// As in Kong's open-source transformers.
+    #[default]
+    Missing,
+    Present,
+}
+
 /// Changes a field. Returns whether anything has changed. If a name occurs more than once, the
 /// field counts as present if any of its values does, because other parsers may use any of them.
 pub fn apply<N: AsRef<JsonPath>>(
     tree: &mut JsonTree<'_>,
     change: &FieldChange<N, FieldValue<'_>>,
+    false_field: FalseField,
 ) -> bool {
     let path = change.name().as_ref();
     tree.change_at(&path.steps, &mut |parent, step| match (parent, step) {
-        (JsonTree::Object(fields), PathStep::Field(name)) => change_field(fields, name, change),
+        (JsonTree::Object(fields), PathStep::Field(name)) => {
+            change_field(fields, name, change, false_field)
+        }
         (JsonTree::Array(list), PathStep::Element(at)) if *at < list.len() => {
             change_elements(list, *at..*at + 1, change)
         }
@@ -138,11 +150,12 @@ fn change_field<N>(
     fields: &mut TreeFields<'_>,
     name: &str,
     change: &FieldChange<N, FieldValue<'_>>,
+    false_field: FalseField,
 ) -> bool {
-    // `false` counts as missing
-    let exists = fields
-        .iter()
-        .any(|(found, value)| found == name && !matches!(value, JsonTree::Text(t) if t == "false"));
+    let exists = fields.iter().any(|(found, value)| {
+        let is_false = matches!(value, JsonTree::Text(text) if text == "false");
+        found == name && (!is_false || false_field == FalseField::Present)
+    });
     match change {
         FieldChange::Remove(_) => remove(fields, name).is_some(),
         FieldChange::Rename(_, new) => match remove(fields, name) {
@@ -226,50 +239,46 @@ fn change_elements<N>(
     true
 }
 
-/// Removes everything that these paths don't lead to.
+/// Removes everything that these paths don't lead to. In an array, the name of a field applies to
+/// each object.
 pub fn retain(tree: &mut JsonTree<'_>, paths: &[&[PathStep]]) {
     match tree.open() {
         JsonTree::Object(fields) => fields.retain_mut(|(name, value)| {
-            retain_inside(
-                value,
-                paths,
-                |step| matches!(step, PathStep::Field(field) if *field == **name),
-            )
+            let inside = paths.iter().filter_map(|path| match *path {
+                [PathStep::Field(field), rest @ ..] if *field == **name => Some(rest),
+                _ => None,
+            });
+            retain_inside(value, &inside.collect::<Vec<_>>())
         }),
         JsonTree::Array(list) => {
             let mut next = 0;
             list.retain_mut(|value| {
                 let at = next;
                 next += 1;
-                retain_inside(value, paths, |step| match step {
-                    PathStep::Element(element) => *element == at,
-                    PathStep::Elements => true,
-                    PathStep::Field(_) => false,
-                })
+                // not for arrays in arrays, so that the paths limit the depth of the recursion
+                let is_object = matches!(value.open(), JsonTree::Object(_));
+                let inside = paths.iter().filter_map(|path| match *path {
+                    [PathStep::Element(element), rest @ ..] if *element == at => Some(rest),
+                    [PathStep::Elements, rest @ ..] => Some(rest),
+                    [PathStep::Field(_), ..] if is_object => Some(*path),
+                    _ => None,
+                });
+                retain_inside(value, &inside.collect::<Vec<_>>())
             });
         }
         JsonTree::Text(_) => {}
     }
 }
 
-/// Returns whether to keep a value that the steps for which `leads_here` is true lead to.
-fn retain_inside(
-    value: &mut JsonTree<'_>,
-    paths: &[&[PathStep]],
-    leads_here: impl Fn(&PathStep) -> bool,
-) -> bool {
-    let mut inside = Vec::new();
-    for path in paths {
-        match path {
-            [step] if leads_here(step) => return true,
-            [step, rest @ ..] if leads_here(step) => inside.push(rest),
-            _ => {}
-        }
+/// Returns whether to keep a value. `paths` are what is left of those that lead to it.
+fn retain_inside(value: &mut JsonTree<'_>, paths: &[&[PathStep]]) -> bool {
+    if paths.iter().any(|path| path.is_empty()) {
+        return true;
     }
-    if inside.is_empty() || matches!(value.open(), JsonTree::Text(_)) {
+    if paths.is_empty() || matches!(value.open(), JsonTree::Text(_)) {
         return false;
     }
-    retain(value, &inside);
+    retain(value, paths);
     true
 }
 
@@ -280,7 +289,7 @@ mod tests {
 
     fn changed(text: &str, change: &FieldChange<JsonPath, FieldValue<'_>>) -> String {
         let mut tree = JsonTree::parse(text).expect("valid JSON");
-        apply(&mut tree, change);
+        apply(&mut tree, change, FalseField::Present);
         tree.to_string()
     }
 
@@ -354,6 +363,16 @@ mod tests {
             retain(&mut tree, &paths);
             assert_eq!(tree.to_string(), expected, "{paths:?}");
         }
+    }
+
+    #[test]
+    fn fields_are_retained_in_the_objects_of_arrays() {
+        let text = r#"[{"id":1,"x":2,"l":[{"a":1,"b":2}]},"x",[{"id":3}],{"x":4}]"#;
+        let paths = ["id", "l.a"].map(JsonPath::nested);
+        let paths: Vec<_> = paths.iter().map(|path| &*path.steps).collect();
+        let mut tree = JsonTree::parse(text).expect("valid JSON");
+        retain(&mut tree, &paths);
+        assert_eq!(tree.to_string(), r#"[{"id":1,"l":[{"a":1}]},{}]"#);
     }
 
     #[test]

@@ -148,7 +148,9 @@ impl SchemaReader {
             Some(name) => {
                 let known = typedefs::TYPEDEFS.iter().find(|(known, _)| *known == name);
                 let (_, typedef) = known.ok_or_else(|| format!("unknown type {name}"))?;
-                typedef().nullable()
+                let mut field = typedef().nullable();
+                self.replace_parts(&mut field.kind, attributes)?;
+                field
             }
             None => Field::new(self.kind(attributes)?),
         };
@@ -166,6 +168,35 @@ impl SchemaReader {
     fn part(&self, attributes: &Object, name: &str) -> Result<Box<Field>, String> {
         let part = attributes.get(name).ok_or(format!("{name} is missing"))?;
         self.field(part).map(Box::new)
+    }
+
+    /// Replaces the parts of a typedef that have an attribute, such as `keys`.
+    fn replace_parts(&self, kind: &mut FieldKind, attributes: &Object) -> Result<(), String> {
+        let replace = |name: &str, part: &mut Box<Field>| -> Result<(), String> {
+            if attributes.contains_key(name) {
+                *part = self.part(attributes, name)?;
+            }
+            Ok(())
+        };
+        match kind {
+            FieldKind::Array(elements) | FieldKind::Set(elements) => replace("elements", elements)?,
+            FieldKind::Map { keys, values } => {
+                replace("keys", keys)?;
+                replace("values", values)?;
+            }
+            FieldKind::Record(record) if attributes.contains_key("fields") => {
+                *record = self.record(attributes)?;
+            }
+            FieldKind::Record(record) => {
+                if let Some(checks) = attributes.get("entity_checks") {
+                    let mut changed = RecordSchema::clone(record);
+                    changed.checks = self.checks(checks)?;
+                    *record = Box::leak(Box::new(changed));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     fn kind(&self, attributes: &Object) -> Result<FieldKind, String> {
@@ -220,7 +251,8 @@ impl SchemaReader {
 
     /// The rule for an attribute. `None` if it is turned off.
     fn rule(&self, name: &str, value: &Value) -> Result<Option<Rule>, String> {
-        if *value == false {
+        let is_comparison = matches!(name, "eq" | "ne" | "contains");
+        if *value == false && !is_comparison {
             return Ok(None);
         }
         Ok(Some(match name {

@@ -179,6 +179,27 @@ fn rules_have_the_messages_of_kong() {
             json!("c"),
             "own",
         ),
+        (
+            "type = 'boolean', eq = false",
+            json!(true),
+            "value must be false",
+        ),
+        (
+            "type = 'boolean', ne = false",
+            json!(false),
+            "value must not be false",
+        ),
+        (
+            "typedef = 'headers', keys = { typedef = 'header_name', \
+             match_none = { { pattern = '^Host$', err = 'not Host' } } }",
+            json!({"Host": ["a"]}),
+            "not Host",
+        ),
+        (
+            "typedef = 'headers', values = { type = 'integer' }",
+            json!({"a": "x"}),
+            "expected an integer",
+        ),
     ]
     .into_iter()
     .enumerate()
@@ -194,6 +215,32 @@ fn rules_have_the_messages_of_kong() {
         let expected = json!({"config": {"f": error}});
         assert_eq!(errors, Err(expected), "{attributes}");
     }
+}
+
+#[test]
+fn false_is_a_value_and_parts_of_typedefs_can_be_replaced() {
+    let schema = r#"
+        local typedefs = require "kong.db.schema.typedefs"
+        return { fields = { { config = {
+          type = "record",
+          fields = {
+            { open = { type = "boolean", default = false } },
+            { methods = typedefs.methods { elements = { type = "integer" } } },
+            { queue = typedefs.queue { fields = { { size = { type = "integer" } } } } },
+          },
+          entity_checks = {
+            { conditional = { if_field = "open", if_match = { eq = false },
+                then_field = "methods", then_match = { required = true } } },
+          },
+        } } } }"#;
+    let plugin = loaded("parts", &[("handler.lua", HANDLER), ("schema.lua", schema)]);
+    let plugin = plugin.unwrap_or_else(|error| panic!("{error}"));
+    assert!(validated(plugin, json!({"open": true})).is_ok());
+    assert!(validated(plugin, json!({})).is_err());
+    assert_eq!(
+        validated(plugin, json!({"methods": [1], "queue": {"size": 2}})),
+        Ok(json!({"open": false, "methods": [1], "queue": {"size": 2}}))
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 local native, state, kong, common = ...
 local error, getmetatable, next, rawget, rawset = error, getmetatable, next, rawget, rawset
 local setmetatable, tonumber, tostring, type = setmetatable, tonumber, tostring, type
-local during, EARLY = common.during, common.phases("rewrite", "access")
+local EARLY = common.phases("rewrite", "access")
 
 -- `ngx.ctx.balancer_data`
 
@@ -42,18 +42,10 @@ end
 
 -- `ngx.ctx`
 
-local function authenticate(consumer, credential)
-  during(EARLY)
-  consumer, credential = consumer and consumer.id, credential and credential.id
-  if not native.authenticate(consumer, credential and tostring(credential)) then
-    error("the consumer doesn't exist", 3)
-  end
-end
-
 local read = {
   route = function() return native.entity("route") end,
   service = function() return native.entity("service") end,
-  authenticated_consumer = function() return native.entity("consumer") end,
+  authenticated_consumer = state.consumer,
   authenticated_credential = kong.client.get_credential,
   authenticated_groups = native.groups,
   balancer_data = balancer_data,
@@ -69,10 +61,10 @@ local read = {
 
 local change = {
   authenticated_consumer = function(consumer)
-    return authenticate(consumer, kong.client.get_credential())
+    return state.authenticate(consumer, kong.client.get_credential())
   end,
   authenticated_credential = function(credential)
-    return authenticate(native.entity("consumer"), credential)
+    return state.authenticate(state.consumer(), credential)
   end,
 }
 

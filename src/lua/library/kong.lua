@@ -93,15 +93,21 @@ end
 function request.get_forwarded_host()
   during(ANY)
   local host = state.forwarded("host")
-  return host and (host:lower():gsub(":%d+$", "")) or native.variable("host")
+  return host and (host:lower():gsub("^[^@]*@", ""):gsub(":%d+$", "")) or native.variable("host")
+end
+local function valid_port(text)
+  local port = text and text:find("^%d+$") and tonumber(text)
+  return port and port >= 1 and port <= 65535 and port
 end
 function request.get_forwarded_port()
   during(ANY)
-  return tonumber(state.forwarded("port") or native.variable("server_port"))
+  local host = state.forwarded("host")
+  return valid_port(state.forwarded("port")) or valid_port(host and host:match(":(%d+)$"))
+    or tonumber(native.variable("server_port"))
 end
 function request.get_forwarded_path()
   during(ANY)
-  return state.forwarded("path") or native.variable("uri")
+  return state.forwarded("path") or native.path()
 end
 function request.get_forwarded_prefix()
   during(ANY)
@@ -109,7 +115,7 @@ function request.get_forwarded_prefix()
 end
 function request.get_http_version() during(ANY) return ngx.req.http_version() end
 function request.get_method() during(ANY) return native.variable("request_method") end
-function request.get_path() during(ANY) return native.variable("uri") end
+function request.get_path() during(ANY) return native.path() end
 function request.get_raw_path()
   during(ANY)
   return (native.variable("request_uri"):gsub("%?.*", ""))
@@ -183,25 +189,25 @@ local function media_type(content_type)
   end
 end
 
-function request.get_body(mimetype, limit)
-  during(CAN_WAIT)
-  limit = check_limit(limit)
-  local content_type = mimetype or native.header(REQUEST, "content-type")
+-- The fields of a body, an error, and the media type. `header` is the message's Content-Type.
+local function parsed_body(read, header, mimetype, limit)
+  local content_type = mimetype or header
   if not content_type then
     return nil, "missing content type"
   end
   local known = media_type(content_type)
   if not known then
-    return nil, "unsupported content type '" .. content_type .. "'", content_type
+    local problem = "unsupported content type '" .. content_type .. "'"
+    return nil, problem, lower(content_type):match("^[^;]*")
   end
-  local body, problem = raw_body()
+  local body, problem = read()
   if not body then
     return nil, problem, known
   end
   if known == FORM then
     return native.arguments(body, limit), nil, known
   elseif known == MULTIPART then
-    local fields = native.form(native.header(REQUEST, "content-type") or "", body)
+    local fields = native.form(content_type, body) or header and native.form(header, body)
     return fields, not fields and "invalid multipart body" or nil, known
   end
   local ok, value = native.decode_json(body, true)
@@ -209,6 +215,11 @@ function request.get_body(mimetype, limit)
     return nil, "invalid json body", known
   end
   return value, nil, known
+end
+
+function request.get_body(mimetype, limit)
+  during(CAN_WAIT)
+  return parsed_body(raw_body, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))
 end
 
 -- kong.client
@@ -220,7 +231,20 @@ function client.get_ip() during(ANY) return native.variable("realip_remote_addr"
 function client.get_forwarded_ip() during(ANY) return native.variable("remote_addr") end
 function client.get_port() during(ANY) return tonumber(native.variable("realip_remote_port")) end
 function client.get_forwarded_port() during(ANY) return tonumber(native.variable("remote_port")) end
-function client.get_consumer() during(ANY) return native.entity("consumer") end
+
+-- The tables that code has passed to `authenticate`, unless a plugin has replaced the client since.
+local function own_client()
+  local tables = rawget(state, "request")
+  local own = tables and tables.client
+  return own and own.identity == native.identity() and own
+end
+
+function state.consumer()
+  local own = own_client()
+  return own and own.consumer or native.entity("consumer")
+end
+
+function client.get_consumer() during(ANY) return state.consumer() end
 
 function client.get_consumer_groups() during(ANY) return native.consumer_groups() end
 function client.get_consumer_group()
@@ -228,7 +252,12 @@ function client.get_consumer_group()
   local groups = native.consumer_groups()
   return groups and groups[1]
 end
-function client.get_credential() during(ANY) return native.credential() end
+
+function client.get_credential()
+  during(ANY)
+  local own = own_client()
+  return own and own.credential or native.credential()
+end
 
 function client.tls.get_full_client_certificate_chain()
   during(ANY)
@@ -237,7 +266,14 @@ end
 
 function client.get_protocol(allow_terminated)
   during(ANY)
-  return allow_terminated and state.forwarded("proto") or native.variable("scheme")
+  local route = native.entity("route")
+  if not route then
+    return nil, "No active route found"
+  elseif route.protocols and #route.protocols == 1 then
+    return route.protocols[1]
+  end
+  local is_terminated = allow_terminated and lower(state.forwarded("proto") or "") == "https"
+  return is_terminated and "https" or native.variable("scheme")
 end
 
 function client.load_consumer(consumer, by_username)
@@ -252,14 +288,28 @@ function client.load_consumer(consumer, by_username)
   return found
 end
 
-function client.authenticate(consumer, credential)
+-- Sets the consumer and the credential. As in Kong, any table will do.
+function state.authenticate(consumer, credential)
   during(EARLY)
-  if type(consumer) ~= "table" and type(credential) ~= "table" then
+  if consumer and type(consumer) ~= "table" then
+    error("consumer must be a table or nil", 2)
+  elseif credential and type(credential) ~= "table" then
+    error("credential must be a table or nil", 2)
+  end
+  -- copies, as Rust doesn't use metatables
+  native.authenticate(
+    consumer and { id = consumer.id, username = consumer.username, custom_id = consumer.custom_id }
+      or nil,
+    credential and { id = credential.id } or nil)
+  state.request.client =
+    { consumer = consumer, credential = credential, identity = native.identity() }
+end
+
+function client.authenticate(consumer, credential)
+  if not consumer and not credential then
     error("either credential or consumer must be provided", 2)
   end
-  if not native.authenticate(consumer and consumer.id, credential and tostring(credential.id)) then
-    error("the consumer doesn't exist", 2)
-  end
+  return state.authenticate(consumer, credential)
 end
 
 -- kong.router
@@ -340,10 +390,7 @@ kong.node = {
   end,
 }
 kong.ip = {
-  is_trusted = function(ip)
-    expect(ip, "string", "ip")
-    return native.trusted(ip)
-  end,
+  is_trusted = function(ip) return type(ip) == "string" and native.trusted(ip) end,
 }
 kong.vault = {
   is_reference = function(text)
@@ -392,5 +439,6 @@ kong.ctx = setmetatable({}, {
 
 return kong, {
   phases = phases, during = during, expect = expect, check_limit = check_limit,
-  media_type = media_type, JSON = JSON, FORM = FORM, MULTIPART = MULTIPART,
+  media_type = media_type, parsed_body = parsed_body,
+  JSON = JSON, FORM = FORM, MULTIPART = MULTIPART,
 }

@@ -5,7 +5,9 @@ local concat = table.concat
 local error, ipairs, next, pairs, setmetatable = error, ipairs, next, pairs, setmetatable
 local tonumber, tostring, type, raw_load = tonumber, tostring, type, load
 
-local modules = { bit = bit }
+local modules = {
+  bit = bit, coroutine = coroutine, io = io, math = math, os = os, string = string, table = table,
+}
 
 -- JSON
 
@@ -24,7 +26,12 @@ local function new_cjson(is_safe)
   end
 
   function cjson.decode(text)
-    local ok, value = native.decode_json(text, marks_arrays)
+    local ok, value
+    if type(text) == "string" or type(text) == "number" then
+      ok, value = native.decode_json(text, marks_arrays)
+    else
+      value = "bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")"
+    end
     if ok then
       return value
     end
@@ -65,7 +72,7 @@ function tables.isempty(t)
 end
 
 function tables.isarray(t)
-  return tables.nkeys(t) == #t
+  return type(t) == "table" and tables.nkeys(t) == #t
 end
 
 for name, f in pairs(tables) do
@@ -208,10 +215,20 @@ modules["resty.openssl.hmac"] = {
 
 modules["ngx.base64"] = {
   encode_base64url = function(text)
+    if type(text) ~= "string" then
+      return nil, "must provide a string"
+    end
     return (native.encode_base64(text, true):gsub("[+/]", { ["+"] = "-", ["/"] = "_" }))
   end,
   decode_base64url = function(text)
-    return native.decode_base64((text:gsub("[-_]", { ["-"] = "+", _ = "/" })))
+    if type(text) ~= "string" then
+      return nil, "must provide a string"
+    end
+    local decoded = native.decode_base64((text:gsub("[-_]", { ["-"] = "+", _ = "/" })))
+    if not decoded then
+      return nil, "invalid input"
+    end
+    return decoded
   end,
 }
 modules["ngx.resp"] = ngx.resp
@@ -219,6 +236,7 @@ modules["ngx.errlog"] = { raw_log = ngx.log }
 
 local re = setmetatable({}, { __index = ngx.re })
 function re.split(subject, regex, options, _, limit)
+  subject = tostring(subject)
   local parts, at = {}, 1
   while not limit or limit < 1 or #parts + 1 < limit do
     local from, to, problem = ngx.re.find(subject, regex, options, { pos = at })

@@ -132,25 +132,46 @@ end
 function ngx.flush() return 1 end
 function ngx.eof() return 1 end
 
+-- The status of the response, or 0 if there is none yet.
+local function current_status()
+  local is_early = state.phase == "rewrite" or state.phase == "access"
+  return is_early and state.request.status or native.status(false)
+end
+
+-- Ends the request. As in nginx, `ngx.status` takes precedence over `status`.
+local function respond(status, body)
+  local current = current_status()
+  native.exit(current ~= 0 and current or status, {}, body)
+end
+
 -- Ends the request if the code has printed something.
 function state.finish_output()
   local output = state.request.output
   if output then
-    native.exit(state.request.status or 200, {}, concat(output))
+    respond(200, concat(output))
     wait()
   end
 end
 
+local OK, DECLINED, ERR = ngx.OK, ngx.DECLINED, ngx.ERR
+
 function ngx.exit(status)
   early("ngx.exit")
+  local continues = status == OK or status == DECLINED
+  if not continues and not (type(status) == "number" and status >= 200) then
+    -- not with `error`, which code could catch
+    native.log(ERR, "request failed with ngx.exit(" .. text(status) .. ")")
+    native.exit_with_error(500, {}, nil)
+    return wait()
+  end
   state.finish_output()
-  if status >= 300 then
-    native.exit_with_error(status, {}, nil)
-  elseif status >= 200 then
-    native.exit(status, {}, nil)
-  else
+  if continues then
     state.share_groups()
     native.stop()
+  elseif status >= 300 then
+    native.exit_with_error(status, {}, nil)
+  else
+    respond(status, nil)
   end
   wait()
 end
@@ -199,7 +220,10 @@ ngx.req = {
       native.body(true)
     end
   end,
-  get_body_data = function() return (native.body(true)) end,
+  get_body_data = function()
+    local body = native.body(true)
+    return body ~= "" and body or nil
+  end,
   get_body_file = function() end,
   set_body_data = function(body)
     early("ngx.req.set_body_data")
@@ -417,7 +441,7 @@ end
 return setmetatable(ngx, {
   __index = function(_, name)
     if name == "status" then
-      return state.request.status or native.status(false)
+      return current_status()
     elseif name == "ctx" then
       return state.context()
     end

@@ -44,6 +44,10 @@ local function serve(code, request)
     state.phase = code.phase
     state.plugin = code.plugin
     state.request = request
+    if request then
+      -- what earlier code has printed was sent, or replaced by another response
+      request.output = nil
+    end
     local only = code.only
     if only then
       state.running = 1
@@ -253,6 +257,13 @@ local function add(env, name)
   end
 end
 
+-- An environment with all global variables, and `require`. Modules from files run in one.
+local function unrestricted(paths)
+  local env = {}
+  env.require = requirer(paths, env)
+  return setmetatable(env, { __index = globals })
+end
+
 -- What code in the sandbox can use, by options.
 local sandboxes = {}
 
@@ -271,13 +282,18 @@ local function sandbox(options)
   for _, name in ipairs(options.requires) do
     allowed[name] = true
   end
-  local require = requirer(options.paths, globals)
+  local require = unrestricted(options.paths).require
   function env.require(name)
     if not allowed[name] then
       error("require '" .. tostring(name) .. "' not allowed within sandbox; "
         .. "the setting untrusted_lua_sandbox_requires allows modules", 2)
     end
     local module = require(name)
+    if name == "io" or name == "os" then
+      -- only the part that the sandbox has
+      module = env[name] or error("require '" .. name .. "' not allowed within sandbox; "
+        .. "the setting untrusted_lua_sandbox_environment allows it", 2)
+    end
     return type(module) == "table" and view(module) or module
   end
   env._G = nil
@@ -288,8 +304,7 @@ end
 -- An environment for the code of a plugin.
 local function environment(options)
   if options.unrestricted then
-    local env = { require = requirer(options.paths, globals) }
-    return setmetatable(env, { __index = globals })
+    return unrestricted(options.paths)
   end
   local env = view(sandbox(options))
   env._G = env

@@ -5,6 +5,7 @@ local concat, lower, sort = table.concat, string.lower, table.sort
 local error, ipairs, pairs, tostring, type = error, ipairs, pairs, tostring, type
 local phases, during, expect = common.phases, common.during, common.expect
 local check_limit, media_type = common.check_limit, common.media_type
+local parsed_body = common.parsed_body
 local JSON, FORM, MULTIPART = common.JSON, common.FORM, common.MULTIPART
 local REQUEST, RESPONSE = false, true
 
@@ -134,13 +135,32 @@ function to_service.set_scheme(scheme)
   native.set_scheme(scheme)
 end
 
+-- The arguments of a query, followed by the request's other ones.
+local function with_other_arguments(query)
+  local arguments, known = {}, {}
+  for argument in query:gmatch("[^&]+") do
+    arguments[#arguments + 1], known[argument] = argument, true
+  end
+  for argument in (native.variable("args") or ""):gmatch("[^&]+") do
+    if not known[argument] then
+      arguments[#arguments + 1] = argument
+    end
+  end
+  return concat(arguments, "&")
+end
+
 function to_service.set_path(path)
   during(EARLY)
   expect(path, "string", "path")
   if path:sub(1, 1) ~= "/" then
     error("path must start with /", 2)
   end
-  native.set_path((path:gsub("%?", "%%3F")))
+  local at = path:find("?", 1, true)
+  if at then
+    native.set_query(with_other_arguments(path:sub(at + 1)))
+    path = path:sub(1, at - 1)
+  end
+  native.set_path(path)
 end
 
 function to_service.set_raw_query(query)
@@ -188,7 +208,11 @@ function to_service.set_body(arguments, mimetype)
   during(EARLY)
   expect(arguments, "table", "args")
   local content_type = mimetype or native.header(REQUEST, "content-type")
-  local known = content_type and media_type(content_type)
+  if not content_type then
+    return nil, "content type was neither explicitly given as an argument or received as a header"
+  end
+  expect(content_type, "string", "mime")
+  local known = media_type(content_type)
   local body
   if known == FORM then
     body = ngx.encode_args(arguments)
@@ -208,12 +232,17 @@ function to_service.set_body(arguments, mimetype)
       end
     end
     body = native.encode_form(content_type, fields)
-      or error("missing boundary in the content type, or a value contains it", 2)
+    if not body then
+      -- there is no boundary, or a value contains it
+      content_type = MULTIPART .. "; boundary=" .. ngx.md5(native.random_bytes(16))
+      body = native.encode_form(content_type, fields) or error("cannot encode the form", 2)
+    end
   else
-    error("unsupported content type " .. tostring(content_type), 2)
+    error("unsupported content type " .. content_type, 2)
   end
   native.set_body(body)
   native.set_header(REQUEST, "Content-Type", content_type)
+  return true
 end
 
 function to_service.enable_buffering()
@@ -227,13 +256,13 @@ function from_service.get_status() during(RESPONSES) return native.status(true) 
 
 function from_service.get_headers(limit)
   during(RESPONSES)
-  return state.with_any_case(native.headers(RESPONSE, check_limit(limit)))
+  return state.with_any_case(native.service_headers(check_limit(limit)))
 end
 
 function from_service.get_header(name)
   during(RESPONSES)
   expect(name, "string", "header name")
-  return native.header(RESPONSE, name)
+  return native.service_header(name)
 end
 
 local function service_body()
@@ -252,21 +281,8 @@ end
 
 function from_service.get_body(mimetype, limit)
   during(RESPONSES)
-  local body = service_body()
-  local content_type = mimetype or native.header(RESPONSE, "content-type") or ""
-  local known = media_type(content_type)
-  if known == FORM then
-    return (native.arguments(body, check_limit(limit)))
-  elseif known == MULTIPART then
-    return native.form(content_type, body)
-  elseif known ~= JSON then
-    return nil, "unsupported content type '" .. content_type .. "'"
-  end
-  local ok, value = native.decode_json(body, true)
-  if not ok then
-    return nil, "invalid json body"
-  end
-  return value
+  local body, header = service_body(), native.service_header("content-type")
+  return parsed_body(function() return body end, header, mimetype, check_limit(limit))
 end
 
 -- kong.response

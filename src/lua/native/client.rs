@@ -11,9 +11,11 @@ use uuid::Uuid;
 use super::set;
 use crate::kit::auth::client_certificate::text::pem;
 use crate::kit::auth::{self, AuthenticatedClient};
+use crate::kit::limits;
 use crate::lua::current::with;
 use crate::lua::json::{self, Nulls};
 use crate::model::{Consumer, Route, Service, Upstream};
+use crate::plugin::Exchange;
 use crate::plugin::exchange::Credential;
 
 /// Entities with credentials that code can see, except for [`SECRETS`].
@@ -31,6 +33,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "find_entity", find_entity)?;
     set(lua, native, "client_chain", client_chain)?;
     set(lua, native, "authenticate", authenticate)?;
+    set(lua, native, "identity", identity)?;
     set(lua, native, "credential", credential)?;
     set(lua, native, "consumer_groups", consumer_groups)?;
     set(lua, native, "has_upstream", has_upstream)?;
@@ -138,40 +141,78 @@ fn client_chain(_: &Lua, (): ()) -> mlua::Result<Option<String>> {
     })
 }
 
-/// Sets the consumer and the credential, both by ID. Returns false if there is no such consumer.
+/// Sets the consumer and the credential. A consumer without an `id` is ignored.
 fn authenticate(
     _: &Lua,
-    (consumer, credential): (Option<String>, Option<String>),
-) -> mlua::Result<bool> {
+    (consumer, credential): (Option<Table>, Option<Table>),
+) -> mlua::Result<()> {
+    let consumer_id = field(consumer.as_ref(), "id")?;
+    let credential_id = field(credential.as_ref(), "id")?;
     with(|current| {
         let x = &mut *current.x;
-        let found = match &consumer {
-            Some(id) => match Uuid::from_str(id)
-                .ok()
-                .and_then(|id| x.configuration.get(id))
-            {
-                Some(found) => Some(found),
-                None => return Ok(false),
-            },
+        let found = match &consumer_id {
+            Some(id) => Some(consumer_with_id(x, id, consumer.as_ref())?),
             None => None,
         };
-        let has_credential = credential.is_some();
-        let credential = Credential {
-            id: credential.unwrap_or_default(),
-            consumer: found.as_ref().map(|consumer: &Arc<Consumer>| consumer.id),
-        };
-        auth::authenticate(
-            x,
-            AuthenticatedClient {
-                consumer: found,
-                credential,
-                identifier: String::new(),
+        // clients whose credentials have no ID must not share their limits
+        let id = credential_id.or_else(|| consumer_id.clone());
+        let client = AuthenticatedClient {
+            credential: Credential {
+                id: id.unwrap_or_else(|| limits::address(x).to_string()),
+                consumer: found.as_ref().map(|consumer| consumer.id),
             },
-        );
-        if !has_credential {
+            consumer: found,
+            identifier: String::new(),
+        };
+        auth::authenticate(x, client);
+        if let Some(id) = &consumer_id {
+            x.request.headers.set("X-Consumer-ID", id);
+        }
+        if credential.is_none() {
             x.authenticated.credential = None;
         }
-        Ok(true)
+        Ok(())
+    })
+}
+
+/// The stored consumer with this ID, or else one with these fields that only this request has.
+fn consumer_with_id(x: &Exchange, id: &str, fields: Option<&Table>) -> mlua::Result<Arc<Consumer>> {
+    let id = Uuid::try_parse(id).unwrap_or_else(|_| {
+        let name = format!("troop external consumer {id}");
+        Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes())
+    });
+    if let Some(stored) = x.configuration.get::<Consumer>(id) {
+        return Ok(stored);
+    }
+    Ok(Arc::new(Consumer {
+        id,
+        created_at: 0,
+        updated_at: 0,
+        username: field(fields, "username")?,
+        custom_id: field(fields, "custom_id")?,
+        tags: None,
+    }))
+}
+
+/// A field as text, if it is text or a number.
+fn field(table: Option<&Table>, name: &str) -> mlua::Result<Option<String>> {
+    let Some(table) = table else {
+        return Ok(None);
+    };
+    match table.raw_get::<Value>(name)? {
+        Value::String(_) => table.raw_get(name),
+        Value::Integer(n) => Ok(Some(n.to_string())),
+        Value::Number(n) => Ok(Some(n.to_string())),
+        _ => Ok(None),
+    }
+}
+
+/// A text that changes whenever the consumer or the credential does.
+fn identity(_: &Lua, (): ()) -> mlua::Result<String> {
+    with(|current| {
+        let client = &current.x.authenticated;
+        let consumer = client.consumer.as_ref().map(|consumer| consumer.id);
+        Ok(format!("{consumer:?} {:?}", client.credential))
     })
 }
 

@@ -18,22 +18,30 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "header", header)?;
     set(lua, native, "header_values", header_values)?;
     set(lua, native, "headers", headers)?;
+    set(lua, native, "service_header", service_header)?;
+    set(lua, native, "service_headers", service_headers)?;
     set(lua, native, "set_header", set_header)?;
     set(lua, native, "add_header", add_header)?;
     set(lua, native, "clear_header", clear_header)
 }
 
-/// The first value of a header of the request, or of the response. Underscores also stand for
-/// hyphens.
+/// A header of the request, or of the response.
 fn header(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Option<LuaString>> {
+    with(|current| first_value(lua, chosen(current, of_response), &name))
+}
+
+/// A header as the upstream has sent it.
+fn service_header(lua: &Lua, name: LuaString) -> mlua::Result<Option<LuaString>> {
+    with(|current| first_value(lua, of_service(current.x), &name))
+}
+
+/// The first value of a header. Underscores also stand for hyphens.
+fn first_value(lua: &Lua, headers: &Headers, name: &LuaString) -> mlua::Result<Option<LuaString>> {
     let name = name.to_string_lossy();
-    with(|current| {
-        let headers = chosen(current, of_response);
-        let value = headers
-            .get(&name)
-            .or_else(|| headers.get(&name.replace('_', "-")));
-        value.map(|value| lua.create_string(value)).transpose()
-    })
+    let value = headers
+        .get(&name)
+        .or_else(|| headers.get(&name.replace('_', "-")));
+    value.map(|value| lua.create_string(value)).transpose()
 }
 
 /// The value of a header, or a list if it has several. Underscores stand for hyphens, unless the
@@ -65,6 +73,18 @@ pub fn one_or_list(lua: &Lua, mut values: Vec<Value>) -> mlua::Result<Value> {
 /// values become a list.
 fn headers(lua: &Lua, (of_response, limit): (bool, usize)) -> mlua::Result<(Table, bool)> {
     with(|current| table_of(lua, chosen(current, of_response), limit))
+}
+
+/// Like [`headers`], as the upstream has sent them.
+fn service_headers(lua: &Lua, limit: usize) -> mlua::Result<(Table, bool)> {
+    with(|current| table_of(lua, of_service(current.x), limit))
+}
+
+/// The response's headers before code has changed them, if they were kept.
+pub fn of_service(x: &Exchange) -> &Headers {
+    let request = x.find_shared::<LuaRequest>();
+    let kept = request.and_then(|request| request.service_headers.as_ref());
+    kept.unwrap_or(&x.response.headers)
 }
 
 pub fn table_of(lua: &Lua, headers: &Headers, limit: usize) -> mlua::Result<(Table, bool)> {

@@ -28,7 +28,7 @@ use super::json::{ARRAY, ARRAY_FIELD};
 use super::limits;
 
 pub use headers::apply_early;
-pub use modules::find as find_module;
+pub use modules::{any_file, find as find_module};
 
 /// All functions in a table.
 pub fn table(lua: &Lua) -> mlua::Result<Table> {

@@ -26,6 +26,11 @@ fn module(lua: &Lua, (name, paths): (String, String)) -> mlua::Result<(Option<Lu
     }
 }
 
+/// Whether this is true for the source of any file that was read so far.
+pub fn any_file(check: fn(&[u8]) -> bool) -> bool {
+    FILES.lock().values().any(|source| check(source))
+}
+
 /// The file of a module, such as `kong.plugins.mine.handler`. `paths` is `lua_package_path`. Fails
 /// with the paths where there is none.
 pub fn find(name: &str, paths: &str) -> Result<(String, Arc<[u8]>), String> {

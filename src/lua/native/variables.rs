@@ -10,11 +10,12 @@ use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 
-use super::headers::{chosen, one_or_list};
+use super::headers::{chosen, of_service, one_or_list};
 use super::messages::kept_body;
 use super::set;
+use crate::http::path::normalize;
 use crate::http::query::{decode_bytes, raw_arguments};
-use crate::http::{Headers, Version, cookie};
+use crate::http::{Headers, Version, cookie, percent};
 use crate::kit::auth::client_certificate::text::{CertificateText, pem};
 use crate::kit::auth::header_credentials::user_and_password;
 use crate::kit::logs::record;
@@ -27,7 +28,13 @@ use crate::plugin::forwarded::forwarded_headers;
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "argument", argument)?;
     set(lua, native, "capture", capture)?;
+    set(lua, native, "path", path)?;
     set(lua, native, "variable", variable)
+}
+
+/// The path that routes are matched with. Reserved characters are still encoded.
+fn path(lua: &Lua, (): ()) -> mlua::Result<LuaString> {
+    with(|current| lua.create_string(&current.x.path))
 }
 
 /// An argument of the query: text, `true` if it has no value, or a list if it is repeated.
@@ -83,7 +90,7 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         "bytes_sent" => shown(x.size.response),
         "content_length" => header(&x.request.headers, "content-length")?,
         "content_type" => header(&x.request.headers, "content-type")?,
-        "document_uri" | "uri" => text(&x.path)?,
+        "document_uri" | "uri" => decoded_path(x.request.raw_path()).into(),
         "host" => match request_json::host(&x.request.headers) {
             host if host.is_empty() => value(current, "server_name")?,
             host => shown(host),
@@ -170,6 +177,12 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
     })
 }
 
+/// A path as nginx has it: completely decoded and normalized, with `%2F` as a separator.
+fn decoded_path(path: &str) -> Vec<u8> {
+    let path = path.replace("%2F", "/").replace("%2f", "/");
+    percent::decode(normalize(&path).as_bytes()).into_owned()
+}
+
 /// Variables whose names contain the name of a header, an argument or a cookie.
 fn prefixed<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
     let x = &current.x;
@@ -184,7 +197,7 @@ fn prefixed<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>
     } else if let Some(name) = name.strip_prefix("sent_http_") {
         header(chosen(current, true), &name.replace('_', "-"))
     } else if let Some(name) = name.strip_prefix("upstream_http_") {
-        header(&x.response.headers, &name.replace('_', "-"))
+        header(of_service(x), &name.replace('_', "-"))
     } else if let Some(name) = name.strip_prefix("arg_") {
         let found = raw_arguments(x.query()).find(|(found, _)| found.eq_ignore_ascii_case(name));
         text(found?.1?)

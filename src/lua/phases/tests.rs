@@ -460,7 +460,10 @@ fn permissions_extend_the_sandbox() {
             c = cjson.empty_array }))";
     let listed = with(permissions, LuaPhase::Access, source);
     let reply = run(listed.run(&mut exchange("GET", "/", &[]), LuaPhase::Access)).unwrap_err();
-    assert_eq!(text(&reply), r#"{"a":[1,"x"],"b":0.3,"c":[]}"#);
+    assert_eq!(
+        text(&reply),
+        r#"{"a":[1,"x"],"b":0.30000000000000004,"c":[]}"#
+    );
 
     let permissions = LuaPermissions {
         unrestricted: true,
@@ -472,6 +475,59 @@ fn permissions_extend_the_sandbox() {
     let reply =
         run(unrestricted.run(&mut exchange("GET", "/", &[]), LuaPhase::Access)).unwrap_err();
     assert_eq!(text(&reply), "functionfunctionnilnil");
+}
+
+/// The value of an expression in a sandbox that allows these modules.
+fn with_modules(modules: &[&str], expression: &str) -> String {
+    let permissions = LuaPermissions {
+        requires: modules.iter().map(|name| (*name).to_owned()).collect(),
+        ..LuaPermissions::default()
+    };
+    let source = format!("kong.response.exit(200, tostring({expression}))");
+    let code = with(permissions, LuaPhase::Access, &source);
+    let reply = run(code.run(&mut exchange("GET", "/", &[]), LuaPhase::Access)).unwrap_err();
+    text(&reply).to_owned()
+}
+
+#[test]
+fn standard_modules_do_not_open_the_sandbox() {
+    for (expression, expected) in [
+        ("require('string').upper('a')", "A"),
+        ("type(require('os').time)", "function"),
+        ("require('os').execute", "nil"),
+        ("(pcall(require, 'io'))", "false"),
+    ] {
+        let found = with_modules(&["string", "os", "io"], expression);
+        assert_eq!(found, expected, "{expression}");
+    }
+}
+
+#[test]
+fn functions_take_nil_as_in_openresty() {
+    for (expression, expected) in [
+        ("(require('cjson.safe').decode(nil))", "nil"),
+        ("(require('ngx.base64').decode_base64url(nil))", "nil"),
+        ("#require('ngx.re').split(nil, ',')", "1"),
+        ("kong.ip.is_trusted(nil)", "false"),
+    ] {
+        let found = with_modules(&["cjson.safe", "ngx.base64", "ngx.re"], expression);
+        assert_eq!(found, expected, "{expression}");
+    }
+}
+
+#[test]
+fn only_ok_and_declined_let_a_request_continue() {
+    for (source, status) in [
+        ("ngx.exit(ngx.OK)", 0),
+        ("ngx.exit(ngx.DECLINED)", 0),
+        ("ngx.exit(ngx.ERROR)", 500),
+        ("pcall(ngx.exit, ngx.DONE)", 500),
+        ("ngx.exit(ngx.HTTP_OK)", 200),
+        ("ngx.status = 403 ngx.exit(ngx.HTTP_OK)", 403),
+    ] {
+        let found = response(&mut exchange("GET", "/", &[]), source);
+        assert_eq!(found.0, status, "{source}");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The certificates: ordered when a client asks for a new name, stored, and renewed.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -200,10 +200,13 @@ fn jittered_period() -> Duration {
 
 /// Renews all certificates that expire soon.
 async fn renew(services: &Arc<Services>, settings: &AcmeSettings) {
-    let names = match stored_names(services, settings).await {
-        Ok(names) => names,
+    let mut names = match stored_names(services, settings).await {
+        Ok(names) => BTreeSet::from_iter(names),
         Err(error) => return tracing::error!(error, "cannot look for certificates to renew"),
     };
+    // Redis may have lost certificates that this node still uses
+    let certificates = AcmeCertificates::of(services);
+    names.extend(certificates.in_memory.load().keys().cloned());
     for name in names.into_iter().filter(|name| settings.includes(name)) {
         match obtain(services, settings, &name, false).await {
             Ok(()) | Err(AcmeError::Busy) => {}

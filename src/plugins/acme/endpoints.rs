@@ -6,6 +6,7 @@ use schema::{Value, json};
 use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use x509_parser::parse_x509_certificate;
+use x509_parser::public_key::PublicKey;
 
 use super::CHALLENGES;
 use super::certificates::{AcmeCertificates, AcmeError, obtain, stored, stored_names};
@@ -99,6 +100,9 @@ pub async fn list(request: EndpointRequest) -> EndpointResult {
         let certificate = certificate.map_err(failed)?;
         shown.extend(certificate.and_then(|certificate| describe(&name, &certificate.chain)));
     }
+    if request.field("invalid_only").is_some() {
+        shown.retain(|certificate: &Value| certificate["valid"] == false);
+    }
     Ok(EndpointResponse::json(
         200,
         json!({"data": shown, "next": null}),
@@ -136,6 +140,12 @@ fn describe(name: &str, chain: &str) -> Option<Value> {
     );
     let now = OffsetDateTime::now_utc().unix_timestamp();
     let issuer = certificate.issuer().iter_common_name().next();
+    // the names of OpenSSL
+    let key_type = match certificate.public_key().parsed() {
+        Ok(PublicKey::RSA(_)) => Some("rsaEncryption"),
+        Ok(PublicKey::EC(_)) => Some("id-ecPublicKey"),
+        _ => None,
+    };
     Some(json!({
         "host": name,
         "digest": hex(&Sha256::digest(&der)),
@@ -144,6 +154,7 @@ fn describe(name: &str, chain: &str) -> Option<Value> {
         "not_after": time_text(end),
         "valid": start <= now && now < end,
         "serial_number": hex(certificate.raw_serial()),
+        "pubkey_type": key_type,
     }))
 }
 

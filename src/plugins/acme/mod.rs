@@ -28,7 +28,7 @@
 //! | `POST /acme` with `host` | Gets a certificate |
 //! | The same with `test_http_challenge_flow=true` | Only checks whether this would work |
 //! | `PATCH /acme` | Renews certificates that expire soon. This also happens every hour. |
-//! | `GET /acme/certificates` | Lists the certificates |
+//! | `GET /acme/certificates` | Lists the certificates; with `?invalid_only`, the invalid ones |
 //! | `GET /acme/certificates/{host}` | Shows the certificate for a name |
 //!
 //! The ACME server verifies that you own a name with a request to port 80 at this name, which must

@@ -366,6 +366,8 @@ impl AwsLambda {
         if self.config.is_proxy_integration {
             return match FunctionOutput::parse(&body) {
                 Ok(output) => {
+                    // for HEAD, unless the function sets it; that of AWS is of the whole result
+                    headers.set("Content-Length", output.body.len().to_string());
                     output.merge_headers(&mut headers);
                     functions::respond(x, output.status, headers, output.body)
                 }
@@ -382,6 +384,8 @@ impl AwsLambda {
         } else {
             body
         };
+        // for HEAD: the body may have changed
+        headers.set("Content-Length", body.len().to_string());
         functions::respond(x, unhandled.unwrap_or(status), headers, body)
     }
 

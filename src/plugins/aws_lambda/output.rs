@@ -31,6 +31,8 @@ impl FunctionOutput {
         for name in ["headers", "multiValueHeaders"] {
             match &output[name] {
                 Value::Null => {}
+                // how PHP and Lua can encode an empty map
+                Value::Array(values) if values.is_empty() => {}
                 Value::Object(values) => {
                     for (name, value) in values {
                         headers.retain(|(known, _): &(String, String)| {
@@ -159,7 +161,8 @@ mod tests {
                 "Set-Cookie: b=2"
             ]
         );
-        assert_eq!(parse(json!({"statusCode": 204})).expect("valid").body, "");
+        let empty = json!({"statusCode": 204, "headers": [], "multiValueHeaders": []});
+        assert_eq!(parse(empty).expect("valid").body, "");
     }
 
     #[test]

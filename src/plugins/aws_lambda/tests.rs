@@ -238,6 +238,23 @@ fn response(config: Value, headers: &[(&str, &str)], result: &str) -> (u16, Stri
 }
 
 #[test]
+fn responses_to_head_have_the_length_of_the_body() {
+    let own = r#"{"statusCode":200,"headers":{"content-length":7}}"#;
+    for (is_proxy, result, expected) in [
+        (true, r#"{"statusCode":200,"body":"abc"}"#, "3"),
+        (true, own, "7"),
+        (false, "[ ]", "2"),
+    ] {
+        let lambda = lambda(json!({"is_proxy_integration": is_proxy}));
+        let (mut x, mut headers) = (exchange("HEAD", "/", &[]), Headers::new());
+        headers.append("Content-Length", result.len().to_string());
+        let reply = lambda.respond(&mut x, 200, headers, Bytes::from(result));
+        assert_eq!(reply.status, 200);
+        assert_eq!(values(&x.response.headers, "content-length"), [expected]);
+    }
+}
+
+#[test]
 fn clients_get_the_result() {
     let log = [
         ("X-Amz-Log-Result", "bG9n"),

@@ -101,6 +101,8 @@ pub struct Circuit {
     failures: AtomicU64,
     /// Number of rejected requests.
     pub rejected: AtomicU64,
+    /// Whether a request has joined a trial since the monitor has last read this.
+    pub was_tried: AtomicBool,
     created: Instant,
     /// When the circuit will be half-open, in milliseconds since `created`.
     retry_at: AtomicU64,
@@ -133,6 +135,7 @@ impl Circuit {
             successes: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
+            was_tried: AtomicBool::new(false),
             created: Instant::now(),
             retry_at: AtomicU64::new(0),
             monitor_sleeps: AtomicBool::new(false),
@@ -159,10 +162,14 @@ impl Circuit {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return Err(self.remaining(Instant::now()).as_secs() + 1);
         };
+        let is_trial = gate.state == CircuitState::HalfOpen;
+        if is_trial {
+            self.was_tried.store(true, Ordering::Relaxed);
+        }
         Ok(Permit {
             circuit: Arc::clone(self),
             generation: gate.generation,
-            is_trial: gate.state == CircuitState::HalfOpen,
+            is_trial,
             is_finished: false,
         })
     }

@@ -25,7 +25,9 @@
 //! ```
 //!
 //! Without a percentage, a single failure in the trial opens the circuit again. If the trial's
-//! requests take long, others join it every 10 seconds, one for each missing result.
+//! requests take long, others join it every 10 seconds, one for each missing result. After 5
+//! minutes without a request, for example because the service has another host now, the trial ends
+//! and the circuit closes.
 //!
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
 //! It also fails if the upstream aborts its response. An abort doesn't count in a trial, which only

@@ -12,6 +12,8 @@ use crate::plugin::Services;
 
 /// After this time, further requests join a trial that still waits for results.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A trial without requests ends after this time. Its host may no longer be in use.
+const MAX_IDLE_TRIAL: Duration = Duration::from_secs(300);
 /// Number of parts of the sliding window.
 const PARTS: usize = 10;
 /// Minimum length of a part.
@@ -48,6 +50,8 @@ pub struct Monitor {
     window: [(u64, u64); PARTS],
     /// When the current part has started, or in a trial, when permits were last given out.
     part_started: Instant,
+    /// When the trial has started, or a request has last joined it.
+    last_tried: Instant,
 }
 
 impl Monitor {
@@ -55,6 +59,7 @@ impl Monitor {
         Self {
             window: [(0, 0); PARTS],
             part_started: now,
+            last_tried: now,
         }
     }
 
@@ -83,7 +88,10 @@ impl Monitor {
             self.change(circuit, CircuitState::Open, now);
             return Duration::ZERO;
         }
-        if circuit.missing_results(gate) == 0 {
+        if circuit.was_tried.swap(false, Ordering::Relaxed) {
+            self.last_tried = now;
+        }
+        if circuit.missing_results(gate) == 0 || now >= self.last_tried + MAX_IDLE_TRIAL {
             self.change(circuit, CircuitState::Closed, now);
             return Duration::ZERO;
         }

@@ -168,6 +168,20 @@ fn a_trial_with_rare_requests_ends() {
 }
 
 #[test]
+fn a_trial_without_requests_ends() {
+    let mut service = FailingService::new(guide());
+    service.respond(&[500; 10]);
+    service.wait(30);
+    // a request counts even if its client disconnects
+    drop(service.begin());
+    service.wait(10);
+    service.wait(299);
+    assert_eq!(service.state(), CircuitState::HalfOpen);
+    service.wait(1);
+    assert_eq!(service.state(), CircuitState::Closed);
+}
+
+#[test]
 fn results_of_earlier_requests_do_not_count() {
     let mut service = FailingService::new(guide());
     let late: Vec<_> = (0..10)

@@ -298,6 +298,8 @@ fn variables(
         }
     }
     for (name, value) in sent {
+        // null replaces the default value too
+        numbers.remove(name);
         numbers.extend(json_number(value).map(|number| (name.clone(), number)));
     }
     numbers

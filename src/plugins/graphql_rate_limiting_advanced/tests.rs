@@ -161,6 +161,15 @@ fn the_same_query_has_the_same_cost_however_it_is_written() {
 }
 
 #[test]
+fn a_null_variable_costs_as_much_as_null() {
+    let model = model(CostStrategy::Default, &[("Query.allPeople", 1, 1)]);
+    let mut query = operation("query($n:Int=1){allPeople(first:$n){people{name}}}");
+    query.variables.insert("n".to_owned(), Value::Null);
+    let expected = cost(&model, "{allPeople(first:null){people{name}}}");
+    assert_eq!(model.total(&[query]), expected);
+}
+
+#[test]
 fn the_chosen_operation_counts() {
     let model = model(CostStrategy::Default, &[]);
     let mut chosen = operation("query A{driver{name}}query B{allPeople{people{name}}}");

@@ -69,6 +69,43 @@ pub fn with_json_spaces(text: &[u8]) -> Cow<'_, [u8]> {
     })
 }
 
+/// The decoded texts between the quotes of JSON that strict parsers reject. Includes those between
+/// two strings, because a quote in a comment would hide which is which. Empty for other bodies.
+pub fn json_strings(body: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let quotes: &[u8] = match body.trim_ascii_start() {
+        [b'{' | b'[' | b'"' | b'/', ..] => b"\"'",
+        _ => b"",
+    };
+    quotes.iter().flat_map(move |quote| {
+        let mut rest = body;
+        std::iter::from_fn(move || {
+            let (text, after) = until_quote(rest, *quote)?;
+            rest = after;
+            Some(text)
+        })
+    })
+}
+
+/// The decoded text before the next quote that isn't escaped, and what follows the quote.
+fn until_quote(mut rest: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
+    let mut text = Vec::new();
+    loop {
+        let at = memchr::memchr2(quote, b'\\', rest)?;
+        text.extend_from_slice(&rest[..at]);
+        rest = &rest[at..];
+        let (decoded, length) = match rest {
+            [b'\\', b'n', ..] => ('\n', 2),
+            [b'\\', b'r', ..] => ('\r', 2),
+            [b'\\', b't', ..] => ('\t', 2),
+            [b'\\', b'b' | b'f', ..] => (' ', 2),
+            [b'\\', other, ..] => escape(rest).unwrap_or((char::from(*other), 2)),
+            _ => return Some((text, &rest[1..])),
+        };
+        text.extend_from_slice(decoded.encode_utf8(&mut [0; 4]).as_bytes());
+        rest = &rest[length..];
+    }
+}
+
 fn is_space(byte: u8) -> bool {
     byte < b' ' || byte == 0xa0
 }

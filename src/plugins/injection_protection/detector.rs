@@ -7,6 +7,7 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde_json::Value;
 
 use super::{decode, patterns};
+use crate::http::multipart::{self, FormPart, Multipart};
 use crate::http::query;
 use crate::kit::unique_json;
 use crate::model::pcre;
@@ -86,6 +87,29 @@ impl InjectionDetector {
         self.find_custom(original)
     }
 
+    /// Checks a path and each of its segments, which may be parameters.
+    pub fn find_in_path(&self, path: &str) -> Option<Arc<str>> {
+        // known patterns find nothing in these that they don't find in the whole path
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        let segments = path.split(['/', ';']).filter(|segment| {
+            !segment.is_empty() && (!self.custom.is_empty() || !segment.bytes().all(is_plain))
+        });
+        let mut texts = std::iter::once(path).chain(segments);
+        texts.find_map(|text| self.find(text.as_bytes()))
+    }
+
+    /// Checks each name and value of a multipart form. For files, their name is the value.
+    pub fn find_in_multipart(&self, content_type: &str, body: &[u8]) -> Option<Arc<str>> {
+        let Some(form) = Multipart::parse(content_type, body) else {
+            return Some("malformed form".into());
+        };
+        form.parts.iter().find_map(|part| {
+            let file = file_name(part);
+            let value = file.as_ref().map_or(&part.body[..], String::as_bytes);
+            self.find(part.name.as_bytes()).or_else(|| self.find(value))
+        })
+    }
+
     /// Checks each name and value of a query or a URL-encoded form.
     pub fn find_in_arguments(&self, arguments: &str) -> Option<Arc<str>> {
         let texts = query::raw_arguments(arguments).flat_map(|(name, value)| [Some(name), value]);
@@ -129,7 +153,8 @@ impl InjectionDetector {
                 found = self.find(&text);
             }
         }
-        found
+        // some patterns only match at the start or the end of a value
+        found.or_else(|| decode::json_strings(body).find_map(|text| self.find(&text)))
     }
 
     fn find_in_json(&self, value: &Value) -> Option<Arc<str>> {
@@ -143,6 +168,14 @@ impl InjectionDetector {
             Value::Null | Value::Bool(_) | Value::Number(_) => None,
         }
     }
+}
+
+/// `None` if the part is a field. Many upstreams treat one with an empty file name as a field.
+fn file_name(part: &FormPart) -> Option<String> {
+    let head = String::from_utf8_lossy(&part.head);
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?;
+    multipart::parameter(value, "filename").filter(|name| !name.is_empty())
 }
 
 /// Compiles a regular expression of a configuration.

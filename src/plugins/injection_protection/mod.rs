@@ -36,17 +36,18 @@
 //! A `regex` supports neither look-around nor backreferences, so that clients can't make it slow.
 //!
 //! # Locations
-//! Parameters, headers and the strings in JSON bodies are checked one by one. Other bodies are
-//! checked as text. Percent-encoding, escape sequences, HTML entities and SQL comments are decoded
-//! first, also if they are nested. Bodies in UTF-16 or UTF-32 without a `charset` are decoded too.
-//! Custom patterns see the text both before and after decoding.
+//! Parameters, path segments, headers, the fields of multipart forms and the strings in JSON bodies
+//! are checked one by one. Paths, and bodies that aren't valid JSON, are also checked as one text.
+//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded first, also if
+//! they are nested. Bodies in UTF-16 or UTF-32 without a `charset` are decoded too. Custom patterns
+//! see the text both before and after decoding.
 //!
 //! If the `Content-Type` is missing or that of a URL-encoded form, the body's parameters are also
 //! checked one by one.
 //!
 //! With `body`, these are handled like injections, because they can't be checked: compressed
-//! bodies, parts of multipart bodies in Base64, a `charset` such as UTF-16, and
-//! bodies over 1 MiB. Messages in WebSockets aren't checked.
+//! bodies, multipart forms that are malformed or have more than 1,000 parts, parts in Base64, a
+//! `charset` such as UTF-16, and bodies over 1 MiB. Messages in WebSockets aren't checked.
 //!
 //! # Log messages
 //! `threat detected` has the name of the injection and its location, but not the text, which could
@@ -172,7 +173,11 @@ impl Plugin for InjectionProtection {
         };
         let detector = Arc::clone(&self.detector);
         let is_form = may_be_form(&x.request.headers);
-        let check = move |body: &[u8]| detector.find_in_body(body, is_form);
+        let multipart = multipart_type(&x.request.headers);
+        let check = move |body: &[u8]| {
+            let found = detector.find_in_body(body, is_form);
+            found.or_else(|| detector.find_in_multipart(multipart.as_deref()?, body))
+        };
         match form::check_body(body, LARGE, check).await? {
             Some(threat) => self.response.handle(x, &format!("{threat} in body")),
             None => Ok(()),
@@ -191,11 +196,20 @@ fn may_be_form(headers: &Headers) -> bool {
         })
 }
 
+/// The `Content-Type`, if an upstream may read the body as a multipart form. Several are joined,
+/// so that a form with two boundaries is malformed.
+fn multipart_type(headers: &Headers) -> Option<String> {
+    let types = headers.get_all("content-type").map(String::from_utf8_lossy);
+    let types = types.collect::<Vec<_>>().join(";");
+    let is_multipart = types.to_ascii_lowercase().contains("multipart/form-data");
+    is_multipart.then_some(types)
+}
+
 impl InjectionProtection {
     /// The first injection outside of the body, and its location.
     fn find(&self, x: &Exchange) -> Option<(Arc<str>, &'static str)> {
         if self.path
-            && let Some(threat) = self.detector.find(x.request.raw_path().as_bytes())
+            && let Some(threat) = self.detector.find_in_path(x.request.raw_path())
         {
             return Some((threat, "path"));
         }

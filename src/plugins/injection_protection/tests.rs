@@ -283,6 +283,52 @@ fn the_parameters_of_forms_are_checked_one_by_one() {
 }
 
 #[test]
+fn strings_of_lenient_json_are_checked_one_by_one() {
+    let config = json!({"locations": ["body"]});
+    let json = [("Content-Type", "application/json")];
+    for (body, expected) in [
+        (r#"{"u":"admin' -- ","b":1,"b":2}"#, 400),
+        (r#"{"u":"admin\" --\t","b":1e999}"#, 400),
+        (r#"{/*"*/"b":"\\","u":"select * from users",}"#, 400),
+        (r"{'u':'admin\' -- ','b':1}", 400),
+        (r##"{"u":"O'Reilly","u":"#","b":"--"}"##, 200),
+    ] {
+        assert_eq!(status(&config, "/", &json, body), expected, "{body}");
+    }
+}
+
+#[test]
+fn fields_of_multipart_forms_are_checked_one_by_one() {
+    let config = json!({"locations": ["body"]});
+    let form = [("Content-Type", "multipart/form-data; boundary=b")];
+    for (more, value, expected) in [
+        ("", "admin' -- ", 400),
+        ("; filename=\"\"", "select * from users", 400),
+        ("\r\nX: y; filename=a", "admin' #", 400),
+        ("; filename=\"admin' #\"", "a", 400),
+        ("; name=twice", "a", 400),
+        ("; filename=a.bin", "\u{1}'#", 200),
+        ("", "O'Reilly", 200),
+    ] {
+        let head = format!("Content-Disposition: form-data; name=\"u\"{more}");
+        let body = format!("--b\r\n{head}\r\n\r\n{value}\r\n--b--\r\n");
+        assert_eq!(status(&config, "/", &form, &body), expected, "{body}");
+    }
+}
+
+#[test]
+fn path_segments_are_checked_one_by_one() {
+    for (path, expected) in [
+        ("/users/admin'%20--%20/orders", 400),
+        ("/q/select%20*%20from%20users", 400),
+        ("/users/admin'%23;a=1", 400),
+        ("/select/from/O'Reilly/--/C%23/drop%20me%20a%20line", 200),
+    ] {
+        assert_eq!(status(&json!({}), path, &[], ""), expected, "{path}");
+    }
+}
+
+#[test]
 fn no_body_causes_a_panic() {
     let detector = detector("sql");
     let bodies = [

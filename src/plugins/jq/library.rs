@@ -37,6 +37,8 @@ def in($object): . as $key | $object | has($key);
 def inside($other): . as $value | $other | contains($value);
 def index($part): indices($part) | .[0];
 def rindex($part): indices($part) | .[-1];
+def reverse_array: reverse;
+def reverse: if length == 0 then [] else reverse_array end;
 def ascii: [.] | implode;
 def toarray: if isarray then . else [.] end;
 def leaf_paths: paths(scalars);
@@ -51,18 +53,23 @@ def @tsv: map(if isstring then gsub("\\\\"; "\\\\") | gsub("\t"; "\\t") | gsub("
 
 /// Functions of jaq that reveal the gateway's environment, end its process or write to its log.
 const REPLACED: [&str; 4] = ["env", "halt", "debug_empty", "stderr_empty"];
+/// Definitions of jaq that divide by zero, which is an error in jq.
+const DIVIDE_BY_ZERO: [&str; 2] = ["nan", "infinite"];
 
 #[expect(clippy::map_identity, reason = "the closure shortens the lifetime")]
 pub fn definitions<'s>() -> impl Iterator<Item = Def<&'s str>> {
     let own = load::parse(DEFINITIONS, |parser| parser.defs()).unwrap_or_default();
-    let all = jaq_core::defs().chain(jaq_std::defs()).chain(own);
+    let kept = jaq_std::defs().filter(|definition| !DIVIDE_BY_ZERO.contains(&definition.name));
+    let all = jaq_core::defs().chain(kept).chain(own);
     all.map(|definition| -> Def<&'s str> { definition })
 }
 
 pub fn functions() -> impl Iterator<Item = Fun<MeteredData>> {
     let known = jaq_core::funs().chain(jaq_std::funs());
     let kept = known.filter(|(name, ..)| !REPLACED.contains(name));
-    let own: [(_, _, jaq_core::RunPtr<MeteredData>); 13] = [
+    let own: [(_, _, jaq_core::RunPtr<MeteredData>); 15] = [
+        ("nan", v(0), |_| bome(Ok(JqValue::from(f64::NAN)))),
+        ("infinite", v(0), |_| bome(Ok(JqValue::from(f64::INFINITY)))),
         ("env", v(0), |_| bome(Ok(JqValue::Object(Rc::default())))),
         ("halt", v(1), |_| {
             bome(Err(Error::str("halt is not supported")))
@@ -176,6 +183,7 @@ impl JqValue {
 
     fn has(&self, key: &Self) -> ValR<Self> {
         match (self, key) {
+            (Self::Null, _) => Ok(false.into()),
             (Self::Object(object), Self::Text(_)) => Ok(object
                 .get(key.as_text().unwrap_or_default())
                 .is_some()

@@ -108,11 +108,12 @@ fn exact_quotient(a: i128, b: i128) -> Option<i128> {
     (a.checked_rem(b)? == 0).then(|| a / b)
 }
 
+/// Ignores the decimals of both numbers.
 impl Rem for JqNumber {
     type Output = Self;
 
     fn rem(self, other: Self) -> Self {
-        self.calculate(other, i128::checked_rem, f64::rem)
+        self.calculate(other, i128::checked_rem, |a, b| a.trunc() % b.trunc())
     }
 }
 

@@ -14,6 +14,7 @@ use super::value::{JqObject, JqValue, WrittenValue};
 
 /// Maximum length of a repeated text, in bytes.
 const MAX_REPEATED: usize = 16 << 20;
+const BY_ZERO: &str = "cannot divide by zero";
 
 /// The type. Error messages contain it instead of the value, which may be secret.
 impl fmt::Display for JqValue {
@@ -211,6 +212,7 @@ impl Div for JqValue {
     fn div(self, other: Self) -> ValR<Self> {
         step();
         match (&self, &other) {
+            (Self::Number(_), Self::Number(b)) if b.as_f64() == 0.0 => Err(Error::str(BY_ZERO)),
             (Self::Number(a), Self::Number(b)) => Ok(Self::Number(*a / *b)),
             (Self::Text(_), Self::Text(_)) => {
                 let text = self.as_text().unwrap_or_default();
@@ -232,7 +234,10 @@ impl Rem for JqValue {
     fn rem(self, other: Self) -> ValR<Self> {
         step();
         match (&self, &other) {
-            (Self::Number(a), Self::Number(b)) if b.as_f64() != 0.0 => Ok(Self::Number(*a % *b)),
+            (Self::Number(_), Self::Number(b)) if b.as_f64().trunc() == 0.0 => {
+                Err(Error::str(BY_ZERO))
+            }
+            (Self::Number(a), Self::Number(b)) => Ok(Self::Number(*a % *b)),
             _ => Err(Error::math(self, Math::Rem, other)),
         }
     }

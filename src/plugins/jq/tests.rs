@@ -90,6 +90,10 @@ fn programs_work_like_in_jq() {
             "18446744073709551615\n18446744073709551614",
         ),
         ("7 / 2, 7 % 2, 6 / 2, -(1)", "null", "3.5\n1\n3\n-1"),
+        ("5.5 % 2, -5.5 % 2, 5 % 2.9", "null", "1\n-1\n1"),
+        ("infinite | isinfinite, . > 1e308", "null", "true\ntrue"),
+        ("has(\"a\"), has(0), reverse", "null", "false\nfalse\n[]"),
+        ("reverse", "[1,2]", "[2,1]"),
         (
             "\"ab\" * 2, {a:{b:1}} * {a:{c:2}}",
             "null",
@@ -201,6 +205,8 @@ fn errors_of_programs_contain_no_values() {
     let secret = r#"{"a":"secret"}"#;
     for (code, expected) in [
         (".a + 1", "cannot calculate string + number"),
+        ("1 / 0", "cannot divide by zero"),
+        ("1 % 0.5", "cannot divide by zero"),
         (".a[0]", "cannot index string with number"),
         (".a | tonumber", "cannot parse as number"),
         ("error(\"no name\")", "no name"),

@@ -113,7 +113,7 @@ pub struct Config {
     /// Selects one of several examples at random.
     #[field(optional, default = false)]
     random_examples: bool,
-    /// The only status codes to use.
+    /// The only status codes to use. Unset or empty: all.
     #[field(elements(|status| status.between(100, 599)))]
     included_status_codes: Option<Vec<u16>>,
     /// Selects one of the operation's status codes at random.
@@ -163,6 +163,7 @@ impl Plugin for Mocking {
     }
 
     fn new(mut config: Config, _: &Env) -> Result<Self, Violations> {
+        config.included_status_codes.take_if(|list| list.is_empty());
         let text = config.api_specification.take().unwrap_or_default();
         let specification = Specification::parse(&text)
             .map_err(|error| Violations::field("api_specification", error))?;
@@ -209,7 +210,8 @@ impl Mocking {
                     let offer = offers::select(&offers, accept);
                     let offer = offer.ok_or_else(|| no_example(accept))?;
                     let body = self.select_example(offer, headers.get_str(EXAMPLE))?;
-                    Ok(Reply::bytes(status, offer.media_type, offers::text(body)))
+                    let body = offers::text(offer.media_type, body);
+                    Ok(Reply::bytes(status, offer.media_type, body))
                 }
             },
         }?;

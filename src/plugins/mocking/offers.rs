@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::sample::Sampler;
@@ -106,14 +107,22 @@ fn concrete(media_type: &str) -> &str {
 
 /// Whether a value can be a body of this type. Only JSON can have objects and arrays.
 fn can_contain(media_type: &str, value: &Value) -> bool {
-    !(value.is_object() || value.is_array())
-        || MediaType::parse(media_type).is_some_and(|media_type| media_type.is_json())
+    !(value.is_object() || value.is_array()) || is_json(media_type)
 }
 
-/// The body. Text is sent as it is, since many examples are JSON or XML written as text.
-pub fn text(value: &Value) -> String {
+fn is_json(media_type: &str) -> bool {
+    MediaType::parse(media_type).is_some_and(|media_type| media_type.is_json())
+}
+
+/// The body. Many examples are JSON or XML written as text, which is sent as it is. In JSON, other
+/// text is a string.
+pub fn text(media_type: &str, value: &Value) -> String {
+    let is_document = |text: &str| {
+        text.trim_start().starts_with(['{', '[', '"'])
+            && serde_json::from_str::<IgnoredAny>(text).is_ok()
+    };
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) if !is_json(media_type) || is_document(text) => text.clone(),
         value => value.to_string(),
     }
 }

@@ -228,6 +228,27 @@ fn specifications_of_version_2_are_supported() {
 }
 
 #[test]
+fn strings_are_valid_json() {
+    for (media, expected) in [
+        (json!({"schema": {"type": "string"}}), r#""string""#),
+        (json!({"example": "12"}), r#""12""#),
+        (json!({"example": r#"{"a": 1}"#}), r#"{"a": 1}"#),
+    ] {
+        let responses = json!({"200": {"content": {"application/json": media}}});
+        let paths = json!({"/a": {"get": {"responses": responses}}});
+        let specification = json!({"openapi": "3.0.0", "paths": paths}).to_string();
+        let found = respond(json!({}), &specification, "GET /a", &[]);
+        assert_eq!(found, (200, expected.to_owned()));
+    }
+}
+
+#[test]
+fn an_empty_list_includes_all_status_codes() {
+    let config = json!({"included_status_codes": []});
+    assert_eq!(respond(config, PETS, "GET /pets/1", &[]).0, 200);
+}
+
+#[test]
 fn random_responses_are_those_of_the_operation() {
     let config = json!({"random_examples": true, "random_status_code": true,
         "included_status_codes": [200, 500], "random_delay": true, "max_delay_time": 0.001});

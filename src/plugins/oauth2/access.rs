@@ -52,10 +52,10 @@ impl OAuth2 {
         if let Some(token) = token {
             let headers = &mut x.request.headers;
             if let Some(scope) = &token.scope {
-                headers.append("X-Authenticated-Scope", scope);
+                headers.set("X-Authenticated-Scope", scope);
             }
             if let Some(user) = &token.authenticated_userid {
-                headers.append("X-Authenticated-UserId", user);
+                headers.set("X-Authenticated-UserId", user);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use super::OAuth2;
 use crate::http::Method;
 use crate::http::query::{self, QueryValue};
 use crate::kit::auth;
-use crate::kit::form::FormBody;
+use crate::kit::form::{Form, FormBody};
 use crate::plugin::forwarded::is_forwarded_tls;
 use crate::plugin::{Exchange, Reply};
 
@@ -126,6 +126,8 @@ impl Parameters {
         let mut parameters = Self::default();
         for name in PARAMETERS {
             let mut value = match &form {
+                // many clients send unused parameters as null
+                Some(Form::Json(fields)) if fields.values(name).eq(["null"]) => QueryValue::Nothing,
                 Some(form) => form.find(name),
                 None => QueryValue::Nothing,
             };

@@ -89,13 +89,19 @@ pub async fn is_correct(secret: &str, stored: &str) -> bool {
         return secret.as_bytes().ct_eq(stored.as_bytes()).into();
     };
     let secret = secret.to_owned();
-    let _permit = VERIFICATIONS.acquire().await;
-    let verified = tokio::task::spawn_blocking(move || expected.is_of(&secret));
+    let permit = VERIFICATIONS.acquire().await;
+    let verified = tokio::task::spawn_blocking(move || {
+        // the work continues if the client disconnects
+        let _permit = permit;
+        expected.is_of(&secret)
+    });
     verified.await.unwrap_or(false)
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::plugin::testing::run;
 
@@ -107,6 +113,18 @@ mod tests {
         for (secret, correct) in [("s3cret", true), ("s3cres", false), (&hashed, false)] {
             assert_eq!(run(is_correct(secret, &hashed)), correct, "{secret}");
         }
+    }
+
+    #[test]
+    fn a_cancelled_verification_keeps_its_permit() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.max_blocking_threads(1).build().expect("a runtime");
+        let _entered = runtime.enter();
+        // occupies the only thread until the test ends
+        let (_end, ended) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || ended.recv());
+        assert_eq!(is_correct("a", &hash("a")).now_or_never(), None);
+        assert!(VERIFICATIONS.available_permits() < 2);
     }
 
     #[test]

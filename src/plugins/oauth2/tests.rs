@@ -216,6 +216,17 @@ fn parameters_must_be_single_texts() {
 }
 
 #[test]
+fn parameters_that_are_null_are_absent() {
+    let plugin = oauth2(json!({}), Arc::new(RecordedChanges::default()));
+    let body = r#"{"grant_type": "client_credentials", "client_id": "app",
+        "client_secret": "secret", "refresh_token": null , "scope": null}"#;
+    let headers = [("Content-Type", "application/json")];
+    let mut x = exchange_with_body("POST", "/oauth2/token", &headers, body);
+    let reply = send(&plugin, &mut x).expect_err("endpoints respond");
+    assert_eq!(reply.status, 200);
+}
+
+#[test]
 fn arguments_of_a_redirect_uri_are_kept_unless_they_are_replaced() {
     let plugin = oauth2(json!({}), Arc::new(RecordedChanges::default()));
     let form = "client_id=app&provision_key=pk&authenticated_userid=u1&state=a%26b";

@@ -68,7 +68,7 @@ use crate::model::Consumer;
 use crate::plugin::exchange::{Credential, CredentialLocation};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
-use crate::services::http::HttpRequest;
+use crate::services::http::{HttpRequest, set_headers};
 
 /// Maximum number of tokens that are remembered.
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
@@ -305,16 +305,16 @@ impl OAuth2Introspection {
             headers.push(("X-Request-Path", path));
             headers.push(("X-Request-Http-Method", method));
         }
-        let custom = config.custom_introspection_headers.iter();
-        headers.extend(custom.map(|(name, value)| (name.as_str(), value.as_str())));
-        let headers = headers.into_iter();
+        let mut headers: Vec<_> = headers
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        set_headers(&mut headers, config.custom_introspection_headers.clone());
         let timeout = config.timeout.unwrap_or(10_000).clamp(1, 86_400_000);
         HttpRequest {
             method: "POST".to_owned(),
             url: config.introspection_url.to_string(),
-            headers: headers
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+            headers,
             body: form.into(),
             timeout: Duration::from_millis(timeout.unsigned_abs()),
             keep_alive: config.keepalive.is_none_or(|millis| millis > 0),

@@ -19,7 +19,7 @@ fn introspection(more: Value) -> OAuth2Introspection {
 fn the_server_gets_the_token() {
     let plugin = introspection(json!({
         "token_type_hint": "access_token", "introspect_request": true, "timeout": 5,
-        "custom_introspection_headers": {"X-A": "1"}, "keepalive": 0,
+        "custom_introspection_headers": {"X-A": "1", "Accept": "*/*"}, "keepalive": 0,
     }));
     let request = plugin.request("a+b", "/p", "GET");
     assert_eq!(request.body, "token=a%2Bb&token_type_hint=access_token");
@@ -32,6 +32,7 @@ fn the_server_gets_the_token() {
         ("X-Request-Path", "/p"),
         ("X-Request-Http-Method", "GET"),
         ("X-A", "1"),
+        ("Accept", "*/*"),
     ] {
         let found = request.headers.iter().find(|(found, _)| found == name);
         assert_eq!(

@@ -7,10 +7,10 @@ use schema::json;
 use uuid::Uuid;
 
 use super::client::element;
-use super::config::{AuthMethod, ConsumerField, CredentialOptions, ParamType};
+use super::config::{AuthMethod, ConsumerField, CredentialOptions, LoginToken, ParamType};
 use super::credentials::{ACCESS_TOKEN, FoundCredential, TOKEN_HEADERS, without_bearer};
 use super::identity::{OidcFailure, OidcIdentity, text, values};
-use super::login::{redirect, requested_url};
+use super::login::{LoginAttempt, redirect, requested_url};
 use super::sessions::{OidcSessions, OpenSession};
 use super::{OpenIdConnect, unix_time};
 use crate::http::cookie;
@@ -64,7 +64,7 @@ pub fn credential_locations(
 impl OpenIdConnect {
     /// Authenticates a request, and checks whether the client may use the service.
     pub(super) async fn authenticate(&self, x: &mut Exchange) -> Result<(), OidcFailure> {
-        let mut identity = self.identify(x).await?;
+        let (mut identity, login) = self.identify(x).await?;
         let needs_user_info = self.config.requests.search_user_info
             || self.upstream_headers.need_user_info()
             || self.downstream_headers.need_user_info();
@@ -86,16 +86,61 @@ impl OpenIdConnect {
             }
             identity.user_info = claims;
         }
+        if let Some(login) = &login
+            && self.needs_introspection(x, &identity, login.method)
+            && self.supports(AuthMethod::Introspection).await?
+        {
+            Box::pin(self.add_introspection(x, &mut identity)).await?;
+        }
         self.check_access(x, &identity)?;
-        self.accept(x, identity)
+        let client = self.authenticated_client(x, &identity)?;
+        let groups = self.consumer_groups(x, &identity)?;
+        // only clients that may use the service get a session or tokens
+        if let Some(login) = &login {
+            Box::pin(self.log_in(x, &mut identity, login)).await?;
+        }
+        self.accept(x, identity, client, groups)
     }
 
-    async fn identify(&self, x: &mut Exchange) -> Result<OidcIdentity, OidcFailure> {
+    /// Whether to introspect an access token from a grant or a session. `method` is that of this
+    /// request.
+    fn needs_introspection(&self, x: &Exchange, of: &OidcIdentity, method: AuthMethod) -> bool {
+        if of.method.uses_access_tokens() || self.clients.is_empty() {
+            return false;
+        }
+        let login = &self.config.login;
+        let mut sent = login.login_tokens.iter().flatten();
+        self.config.credentials.introspect_jwt_tokens
+            || self.upstream_headers.need_introspection()
+            || self.downstream_headers.need_introspection()
+            || login.responds_to(method) && sent.any(|token| *token == LoginToken::Introspection)
+            || of.access_token.is_none() && self.lacks_claims(x, of)
+    }
+
+    /// Whether access may depend on claims that aren't known yet.
+    fn lacks_claims(&self, x: &Exchange, identity: &OidcIdentity) -> bool {
+        let options = &self.config.access;
+        let paths = [
+            &options.consumer_claim,
+            &options.consumer_groups_claim,
+            &options.authenticated_groups_claim,
+        ];
+        let mut paths = paths.into_iter().flatten();
+        options.claims_forbidden.is_some()
+            || paths.any(|path| identity.claim(path).is_none())
+            || self.check_access(x, identity).is_err()
+    }
+
+    /// Verifies the credentials. There is no login for most requests with a JSON Web Token.
+    async fn identify(
+        &self,
+        x: &mut Exchange,
+    ) -> Result<(OidcIdentity, Option<LoginAttempt>), OidcFailure> {
         if self.has(AuthMethod::AuthorizationCode)
             && self.may_end_login(x)
             && let Some(outcome) = Box::pin(self.finish_login(x)).await
         {
-            return outcome;
+            return outcome.map(|(identity, login)| (identity, Some(login)));
         }
         if let Some(sessions) = &self.sessions
             && x.request.headers.contains("cookie")
@@ -111,7 +156,11 @@ impl OpenIdConnect {
                         self.change_response(x).cookies.extend(cookies);
                     }
                 }
-                outcome => return outcome,
+                Err(failure) => return Err(failure),
+                Ok(identity) => {
+                    let (method, url) = (AuthMethod::Session, requested_url(x, true));
+                    return Ok((identity, Some(LoginAttempt { method, url })));
+                }
             }
         }
         let (found, place) = self.find_credential(x).await?.unzip();
@@ -142,10 +191,10 @@ impl OpenIdConnect {
         };
         identity.place = place;
         if method == AuthMethod::Bearer && self.config.login.is_upstream() {
-            return Ok(identity);
+            return Ok((identity, None));
         }
         let url = requested_url(x, self.config.login.preserve_query_args);
-        Box::pin(self.log_in(x, identity, method, &url)).await
+        Ok((identity, Some(LoginAttempt { method, url })))
     }
 
     /// Whether another node may just have sent the browser a cookie with new tokens. Deleting the
@@ -210,9 +259,7 @@ impl OpenIdConnect {
                 changes.extended = Some(session.id.clone());
             }
         }
-        let identity = session.identity;
-        let url = requested_url(x, true);
-        self.log_in(x, identity, AuthMethod::Session, &url).await
+        Ok(session.identity)
     }
 
     /// Index of the registered client for a request.
@@ -238,10 +285,14 @@ impl OpenIdConnect {
     }
 
     /// Lets an authenticated request continue.
-    fn accept(&self, x: &mut Exchange, identity: OidcIdentity) -> Result<(), OidcFailure> {
-        let client = self.authenticated_client(x, &identity)?;
+    fn accept(
+        &self,
+        x: &mut Exchange,
+        identity: OidcIdentity,
+        client: AuthenticatedClient,
+        groups: Vec<Uuid>,
+    ) -> Result<(), OidcFailure> {
         let options = &self.config.access;
-        let groups = self.consumer_groups(x, &identity)?;
         self.clear_credentials(x, &identity);
         let locations = &self.credential_locations;
         auth::finish_authentication(x, &self.services, None, locations, Ok(client))

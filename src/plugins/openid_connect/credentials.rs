@@ -353,6 +353,7 @@ impl OpenIdConnect {
         tokens.refresh_token = tokens
             .refresh_token
             .or_else(|| old.tokens.refresh_token.clone());
+        tokens.scope = tokens.scope.or_else(|| old.tokens.scope.clone());
         let mut identity = OidcIdentity::new(old.method, old.client, tokens);
         let [user, new_user] = [&old.id_token, &identity.id_token]
             .map(|claims| claims.as_ref().and_then(|claims| claims.get("sub")));
@@ -361,8 +362,6 @@ impl OpenIdConnect {
                 "the new token is for another user",
             ));
         }
-        identity.introspection.clone_from(&old.introspection);
-        identity.user_info.clone_from(&old.user_info);
         identity.session.clone_from(&old.session);
         identity.login.clone_from(&old.login);
         Ok(identity)

@@ -100,6 +100,12 @@ impl IdentityHeaders {
         headers.any(|header| header.content == HeaderContent::UserInfo)
     }
 
+    /// Whether they contain the response of the introspection endpoint.
+    pub fn need_introspection(&self) -> bool {
+        let mut headers = self.0.iter();
+        headers.any(|header| header.content == HeaderContent::Introspection)
+    }
+
     /// Removes the headers from a request, as only the gateway may set them. `Authorization` can
     /// still contain a verified token.
     pub fn clear(&self, x: &mut Exchange) {

@@ -25,6 +25,9 @@ pub struct OidcTokens {
     /// End of that lifetime, as Unix timestamp in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<f64>,
+    /// The scopes that were granted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Arc<Value>>,
 }
 
 impl OidcTokens {
@@ -35,6 +38,7 @@ impl OidcTokens {
             access_token: decoded(&self.access_token),
             id_token: self.id_token.as_deref().map(decoded),
             refresh_token: self.refresh_token.as_deref().map(decoded),
+            scope: self.scope.clone(),
             ..*self
         }
     }
@@ -45,6 +49,7 @@ impl OidcTokens {
             access_token: encoded(&self.access_token),
             id_token: self.id_token.as_deref().map(encoded),
             refresh_token: self.refresh_token.as_deref().map(encoded),
+            scope: self.scope.clone(),
             ..*self
         }
     }
@@ -96,9 +101,10 @@ pub struct OidcIdentity {
     pub access_token: Option<Arc<Object>>,
     #[serde(skip)]
     pub id_token: Option<Arc<Object>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Nor are the provider's responses, which would get out of date there.
+    #[serde(skip)]
     pub introspection: Option<Arc<Object>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip)]
     pub user_info: Option<Arc<Object>>,
     /// Where the credential was in this request. `None` for sessions and logins in a browser.
     #[serde(skip)]
@@ -147,7 +153,7 @@ impl OidcIdentity {
         self.id_token = self.tokens.id_token.as_deref().and_then(claims);
     }
 
-    /// The claim at a path.
+    /// The claim at a path. The response of the token endpoint is the last source for `scope`.
     pub fn claim(&self, path: &[String]) -> Option<&Value> {
         let sources = [
             &self.introspection,
@@ -156,7 +162,8 @@ impl OidcIdentity {
             &self.user_info,
         ];
         let mut sources = sources.into_iter().flatten();
-        sources.find_map(|claims| find(claims, path))
+        let claim = sources.find_map(|claims| find(claims, path));
+        claim.or_else(|| self.tokens.scope.as_deref().filter(|_| path == ["scope"]))
     }
 }
 

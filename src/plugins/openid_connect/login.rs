@@ -16,6 +16,7 @@ use subtle::ConstantTimeEq;
 use super::config::{AuthMethod, LoginAction, LoginToken, pairs};
 use super::identity::{OidcFailure, OidcIdentity};
 use super::messages::{NamedValues, PassedOn, TokenRequest, no_client, with_arguments};
+use super::tokens::TokenSource;
 use super::{OpenIdConnect, is_https, origin, random_text, unix_time};
 use crate::http::query::{self, QueryValue};
 use crate::http::{Body, Method};
@@ -58,6 +59,14 @@ pub struct PendingLogin {
     /// Unix timestamp in seconds.
     #[serde(rename = "t")]
     started: f64,
+}
+
+/// A login with valid credentials. It only succeeds if the client may use the service.
+pub struct LoginAttempt {
+    /// The method of this request, not the one that has started its session.
+    pub method: AuthMethod,
+    /// The path that the user has requested.
+    pub url: String,
 }
 
 /// The parameters with which a user returns from the provider.
@@ -232,7 +241,7 @@ impl OpenIdConnect {
     pub(super) async fn finish_login(
         &self,
         x: &mut Exchange,
-    ) -> Option<Result<OidcIdentity, OidcFailure>> {
+    ) -> Option<Result<(OidcIdentity, LoginAttempt), OidcFailure>> {
         let response = self.login_response(x).await?;
         let login = &response.login;
         // After a reload, or a login in another tab. Providers revoke the tokens of a code that is
@@ -245,10 +254,8 @@ impl OpenIdConnect {
             let location = format!("{}{}", origin(x), login.url);
             return Some(Err(OidcFailure::Reply(redirect(&location))));
         }
-        Some(match self.exchange_code(x, &response).await {
-            Ok(identity) => self.complete_login(x, login, identity).await,
-            Err(failure) => Err(failure),
-        })
+        let identity = self.exchange_code(x, &response).await;
+        Some(identity.map(|identity| (identity, restore_request(x, login))))
     }
 
     async fn exchange_code(
@@ -276,7 +283,7 @@ impl OpenIdConnect {
             .get("authorization_response_iss_parameter_supported");
         let names_issuer = names_issuer == Some(&Value::Bool(true));
         let is_issuer = match &response.issuer {
-            Some(issuer) => self.is_issuer(&data, issuer),
+            Some(issuer) => self.is_issuer(&data, issuer, TokenSource::Provider),
             None => !names_issuer,
         };
         if !is_issuer {
@@ -324,43 +331,14 @@ impl OpenIdConnect {
         Ok(OidcIdentity::new(method, login.client, tokens))
     }
 
-    /// Starts the session, and responds or lets the request continue.
-    async fn complete_login(
-        &self,
-        x: &mut Exchange,
-        login: &PendingLogin,
-        identity: OidcIdentity,
-    ) -> Result<OidcIdentity, OidcFailure> {
-        let method = identity.method;
-        x.shared::<BoundLogin>();
-        let identity = self.log_in(x, identity, method, &login.url).await?;
-        let mut arguments: Vec<&str> = query::arguments(x.query())
-            .filter(|argument| !RETURNED.contains(&&*argument.name))
-            .map(|argument| argument.raw)
-            .collect();
-        arguments.extend(login.url.split_once('?').map(|(_, query)| query));
-        let arguments = arguments.join("&");
-        x.set_query(&arguments);
-        if x.request.method == Method::Post {
-            // the form is for the gateway
-            x.request.method = Method::Get;
-            x.request.body = Body::Empty;
-            for name in ["content-length", "content-type", "transfer-encoding"] {
-                x.request.headers.remove(name);
-            }
-        }
-        Ok(identity)
-    }
-
-    /// Starts a session, and responds if `login_action` says so. `url` is the path that the user
-    /// has requested.
+    /// Starts a session, and responds if `login_action` says so.
     pub(super) async fn log_in(
         &self,
         x: &mut Exchange,
-        mut identity: OidcIdentity,
-        method: AuthMethod,
-        url: &str,
-    ) -> Result<OidcIdentity, OidcFailure> {
+        identity: &mut OidcIdentity,
+        login: &LoginAttempt,
+    ) -> Result<(), OidcFailure> {
+        let method = login.method;
         let disabled = &self.config.session.disable_session;
         let has_session = matches!(
             method,
@@ -377,20 +355,20 @@ impl OpenIdConnect {
             .as_ref()
             .filter(|_| has_session && may_start(x))
         {
-            let (id, cookies) = sessions.start(x, &identity).await?;
+            let (id, cookies) = sessions.start(x, identity).await?;
             identity.session = Some(id);
             self.change_response(x).cookies.extend(cookies);
         }
-        let options = &self.config.login;
-        if options.is_upstream() || !options.login_methods.contains(&method) {
-            return Ok(identity);
+        if !self.config.login.responds_to(method) {
+            return Ok(());
         }
-        let url = format!("{}{url}", origin(x));
-        Err(OidcFailure::Reply(self.login_reply(&identity, &url)))
+        let url = format!("{}{}", origin(x), login.url);
+        let reply = self.login_reply(identity, &url, unix_time(x));
+        Err(OidcFailure::Reply(reply))
     }
 
     /// The response after a login.
-    fn login_reply(&self, identity: &OidcIdentity, url: &str) -> Reply {
+    fn login_reply(&self, identity: &OidcIdentity, url: &str, now: f64) -> Reply {
         let options = &self.config.login;
         let mut tokens = Object::new();
         for token in options.login_tokens.iter().flatten() {
@@ -414,10 +392,16 @@ impl OpenIdConnect {
                 }
             }
             if all {
-                tokens.extend(
-                    of.expires_in
-                        .map(|end| ("expires_in".to_owned(), end.into())),
-                );
+                // other types are rejected
+                tokens.insert("token_type".to_owned(), "Bearer".into());
+                if let Some(end) = of.expires_at {
+                    // remembered tokens have less time left than when they were issued
+                    let left = (end - now).round() as u64;
+                    tokens.insert("expires_in".to_owned(), left.into());
+                }
+                if let Some(scope) = of.scope.as_deref() {
+                    tokens.insert("scope".to_owned(), scope.clone());
+                }
             }
             if let (LoginToken::Introspection, Some(claims)) = (token, &identity.introspection) {
                 tokens.insert(
@@ -448,6 +432,30 @@ impl OpenIdConnect {
             _ => format!("{url}#{}", &with_arguments("", &arguments)[1..]),
         };
         redirect(&location)
+    }
+}
+
+/// Turns the request that ends a login into the one that has started it.
+fn restore_request(x: &mut Exchange, login: &PendingLogin) -> LoginAttempt {
+    x.shared::<BoundLogin>();
+    let mut arguments: Vec<&str> = query::arguments(x.query())
+        .filter(|argument| !RETURNED.contains(&&*argument.name))
+        .map(|argument| argument.raw)
+        .collect();
+    arguments.extend(login.url.split_once('?').map(|(_, query)| query));
+    let arguments = arguments.join("&");
+    x.set_query(&arguments);
+    if x.request.method == Method::Post {
+        // the form is for the gateway
+        x.request.method = Method::Get;
+        x.request.body = Body::Empty;
+        for name in ["content-length", "content-type", "transfer-encoding"] {
+            x.request.headers.remove(name);
+        }
+    }
+    LoginAttempt {
+        method: AuthMethod::AuthorizationCode,
+        url: login.url.clone(),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Parameters of requests to the identity provider, and what its responses mean.
 
+use std::sync::Arc;
+
 use schema::{Object, Value};
 
 use super::OpenIdConnect;
@@ -165,12 +167,14 @@ pub fn tokens(
     // some providers send a text
     let expires_in = members.get("expires_in");
     let expires_in = expires_in.and_then(|end| end.as_f64().or_else(|| end.as_str()?.parse().ok()));
+    let scope = members.get("scope").filter(|scope| !scope.is_null());
     Ok(OidcTokens {
         access_token,
         id_token: text(&members, "id_token"),
         refresh_token: text(&members, "refresh_token"),
         expires_in,
         expires_at: expires_in.map(|seconds| now + seconds),
+        scope: scope.cloned().map(Arc::new),
     })
 }
 

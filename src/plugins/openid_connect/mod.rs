@@ -67,6 +67,10 @@
 //! other headers. Unverified tokens are removed from headers and the query. The body isn't read if
 //! there is another credential, so upstreams must not trust an `access_token` in it.
 //!
+//! The user info endpoint doesn't say when a token expires. With `userinfo`, a token that isn't a
+//! JSON Web Token is therefore accepted for up to `cache_ttl` seconds after it has expired. The
+//! same applies to `introspection` if the response has no `exp`.
+//!
 //! Tokens whose `token_type` is `refresh_token` are not accepted as access tokens.
 //! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. Those that are bound to a client
 //! certificate (`cnf.x5t#S256`) are accepted without it, as in Kong with
@@ -76,6 +80,15 @@
 //! Providers issue tokens for many services. Set `audience_required` or `scopes_required` so that
 //! only those for yours are accepted. With `consumer_claim`, clients need a consumer. With
 //! `authenticated_groups_claim`, the plugin [acl](acl.md) can use groups of the provider.
+//! Clients that are rejected get neither a session nor tokens.
+//!
+//! Claims are looked for in the introspection response, the access token, the ID token and the user
+//! info, in this order. The last source for `scope` is the response of the token endpoint.
+//!
+//! The access tokens of logins and sessions are introspected with `introspect_jwt_tokens`, and if a
+//! header or `login_tokens` needs the response. Those that aren't JSON Web Tokens are also
+//! introspected if a claim that decides about access is missing, and with `claims_forbidden`. This
+//! requires a `client_id` and a provider with an introspection endpoint.
 //!
 //! # Keys
 //! Each node fetches the provider's discovery document and keys in the background. If a token is

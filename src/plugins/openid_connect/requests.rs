@@ -21,7 +21,7 @@ use crate::kit::auth;
 use crate::kit::durations::seconds;
 use crate::kit::shared_results::{ResultKey, SharedResults, result_key};
 use crate::plugin::Exchange;
-use crate::services::http::{HttpRequest, HttpResponse};
+use crate::services::http::{HttpRequest, HttpResponse, set_headers};
 
 /// Maximum size of a response, in bytes.
 const MAX_RESPONSE: usize = 32 * 1024;
@@ -162,10 +162,10 @@ impl OpenIdConnect {
             form.push((name.to_owned(), value));
         }
         if let Some(authorization) = proof.authorization {
-            headers.push(("Authorization".to_owned(), authorization));
+            set_headers(&mut headers, [("Authorization".to_owned(), authorization)]);
         }
-        let form_type = "application/x-www-form-urlencoded";
-        headers.push(("Content-Type".to_owned(), form_type.to_owned()));
+        let form_type = "application/x-www-form-urlencoded".to_owned();
+        set_headers(&mut headers, [("Content-Type".to_owned(), form_type)]);
         let verify = match certificate {
             true => options.tls_client_auth_ssl_verify,
             false => self.config.provider.ssl_verify,
@@ -321,10 +321,12 @@ impl OpenIdConnect {
         result.await
     }
 
-    /// What the introspection endpoint knows about a token (RFC 7662).
+    /// What the introspection endpoint knows about a token (RFC 7662). `client` is the index of the
+    /// registered client that asks.
     pub(super) async fn introspect(
         &self,
         x: &mut Exchange,
+        client: usize,
         token: &str,
     ) -> Result<Arc<Object>, OidcFailure> {
         let options = &self.config.requests;
@@ -345,8 +347,7 @@ impl OpenIdConnect {
             &options.introspection_headers_values,
         );
         fields.extend(headers(x, &options.introspection_headers_client));
-        let client = self.clients.get(self.selected_client(x));
-        let client = client.ok_or_else(no_client)?;
+        let client = self.clients.get(client).ok_or_else(no_client)?;
         let key = self.key("introspection", &form, &fields);
         let x = &*x;
         self.claims(x, key, options.cache_introspection, async {

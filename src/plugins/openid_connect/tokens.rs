@@ -39,6 +39,14 @@ impl ProviderClaims {
     }
 }
 
+/// From where the plugin has got a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenSource {
+    Client,
+    /// The plugin has requested it.
+    Provider,
+}
+
 impl OpenIdConnect {
     /// Authenticates a client with its access token.
     pub(super) async fn verify_access_token(
@@ -49,16 +57,13 @@ impl OpenIdConnect {
         if self.has(AuthMethod::Bearer)
             && let Some((data, claims)) = self.signed_claims(x, &text).await?
         {
-            self.check_signed(unix_time(x), &data, &claims)?;
+            self.check_signed(unix_time(x), &data, &claims, TokenSource::Client)?;
             self.check_session(x, &claims.all)?;
             claims.bearer.map_err(OidcFailure::unauthorized)?;
             let mut identity = self.identity(x, AuthMethod::Bearer, text);
             identity.access_token = Some(Arc::clone(&claims.all));
             if self.config.credentials.introspect_jwt_tokens {
-                let claims = Box::pin(self.introspect(x, &identity.tokens.access_token)).await?;
-                self.check_times(unix_time(x), TokenTimes::of(&claims))?;
-                check_bearer(&claims)?;
-                identity.introspection = Some(claims);
+                Box::pin(self.add_introspection(x, &mut identity)).await?;
             }
             return Ok(identity);
         }
@@ -67,23 +72,71 @@ impl OpenIdConnect {
         {
             return self.verify_oauth2_token(x, &token);
         }
+        Box::pin(self.verify_at_provider(x, text)).await
+    }
+
+    /// Asks the provider whether an access token is valid.
+    async fn verify_at_provider(
+        &self,
+        x: &mut Exchange,
+        text: String,
+    ) -> Result<OidcIdentity, OidcFailure> {
+        // Responses are remembered, and may not say when the token expires. These claims are not
+        // verified, so they can only reject it.
+        if let Some(claims) = SignedToken::parse(&text).and_then(|token| token.claims()) {
+            self.check_claims(x, &claims, TokenSource::Client).await?;
+        }
         let method = AuthMethod::Introspection;
         if self.has(method) && self.supports(method).await? {
-            let claims = Box::pin(self.introspect(x, &text)).await?;
-            self.check_times(unix_time(x), TokenTimes::of(&claims))?;
-            check_bearer(&claims)?;
             let mut identity = self.identity(x, method, text);
-            identity.introspection = Some(claims);
+            self.add_introspection(x, &mut identity).await?;
             return Ok(identity);
         }
         let method = AuthMethod::Userinfo;
         if self.has(method) && self.supports(method).await? {
-            let claims = Box::pin(self.user_info(x, &text)).await?;
+            let claims = self.user_info(x, &text).await?;
             let mut identity = self.identity(x, method, text);
             identity.user_info = Some(claims);
             return Ok(identity);
         }
         Err(OidcFailure::unauthorized("the access token is invalid"))
+    }
+
+    /// Introspects the access token, and checks the response.
+    pub(super) async fn add_introspection(
+        &self,
+        x: &mut Exchange,
+        identity: &mut OidcIdentity,
+    ) -> Result<(), OidcFailure> {
+        let token = &identity.tokens.access_token;
+        let claims = self.introspect(x, identity.client, token).await?;
+        let source = match identity.method.uses_access_tokens() {
+            true => TokenSource::Client,
+            false => TokenSource::Provider,
+        };
+        self.check_claims(x, &claims, source).await?;
+        identity.introspection = Some(claims);
+        Ok(())
+    }
+
+    /// Checks the claims of an access token that the provider verifies. All are optional.
+    async fn check_claims(
+        &self,
+        x: &Exchange,
+        claims: &Object,
+        source: TokenSource,
+    ) -> Result<(), OidcFailure> {
+        self.check_times(current_time(x), TokenTimes::of(claims))?;
+        auth::access_token::check_bearer(claims).map_err(OidcFailure::unauthorized)?;
+        if self.config.provider.issuers_allowed.is_some()
+            && let Some(issuer) = claims.get("iss").and_then(Value::as_str)
+        {
+            let data = self.provider_data().await?;
+            if !self.is_issuer(&data, issuer, source) {
+                return Err(other_issuer());
+            }
+        }
+        Ok(())
     }
 
     /// An identity without claims: those of the token itself are not verified.
@@ -125,17 +178,16 @@ impl OpenIdConnect {
         now: f64,
         data: &ProviderData,
         claims: &ProviderClaims,
+        source: TokenSource,
     ) -> Result<(), OidcFailure> {
         if !claims.times.has_end() {
             return Err(OidcFailure::unauthorized("the token has no expiration"));
         }
         self.check_times(now, claims.times)?;
         let issuer = claims.issuer.as_deref();
-        match issuer.is_some_and(|issuer| self.is_issuer(data, issuer)) {
+        match issuer.is_some_and(|issuer| self.is_issuer(data, issuer, source)) {
             true => Ok(()),
-            false => Err(OidcFailure::unauthorized(
-                "the token is from another issuer",
-            )),
+            false => Err(other_issuer()),
         }
     }
 
@@ -200,10 +252,14 @@ impl OpenIdConnect {
         times.check(now, leeway).map_err(OidcFailure::unauthorized)
     }
 
-    /// Whether this is the name of the provider.
-    pub(super) fn is_issuer(&self, data: &ProviderData, name: &str) -> bool {
+    /// Whether tokens can be from this issuer. A provider can have other names in access tokens
+    /// than in ID tokens, as Microsoft Entra ID does.
+    pub(super) fn is_issuer(&self, data: &ProviderData, name: &str, source: TokenSource) -> bool {
         match &self.config.provider.issuers_allowed {
-            Some(allowed) => allowed.iter().any(|known| known == name),
+            Some(allowed) => {
+                allowed.iter().any(|known| known == name)
+                    || source == TokenSource::Provider && name == data.issuer
+            }
             None => name == data.issuer,
         }
     }
@@ -221,9 +277,7 @@ impl OpenIdConnect {
         let token = SignedToken::parse(text).ok_or_else(invalid_token)?;
         let data = self.verify_signature(x, &token).await?;
         let claims = ProviderClaims::new(token.claims().ok_or_else(invalid_token)?);
-        // the token is newer than the request
-        let now = unix_time(x) + x.timing.started.elapsed().as_secs_f64();
-        self.check_signed(now, &data, &claims)?;
+        self.check_signed(current_time(x), &data, &claims, TokenSource::Provider)?;
         let claims = Arc::unwrap_or_clone(claims.all);
         let audiences = claims.get("aud").map(|claim| values(&audience_list(claim)));
         let audiences = audiences.unwrap_or_default();
@@ -340,8 +394,13 @@ fn audience_list(claim: &Value) -> Value {
     }
 }
 
-fn check_bearer(claims: &Object) -> Result<(), OidcFailure> {
-    auth::access_token::check_bearer(claims).map_err(OidcFailure::unauthorized)
+/// The current Unix timestamp in seconds, for tokens that can be newer than the request.
+fn current_time(x: &Exchange) -> f64 {
+    unix_time(x) + x.timing.started.elapsed().as_secs_f64()
+}
+
+fn other_issuer() -> OidcFailure {
+    OidcFailure::unauthorized("the token is from another issuer")
 }
 
 fn invalid_token() -> OidcFailure {

@@ -91,6 +91,7 @@ use crate::plugins::opentelemetry::metrics::{MetricsConfig, MetricsExporter};
 use crate::plugins::opentelemetry::resource::ResourceAttributes;
 use crate::services::TracingOptions;
 use crate::services::delivery::Outbox;
+use crate::services::http::set_headers;
 use crate::services::redact::Redactor;
 
 pub struct OpenTelemetry {
@@ -431,12 +432,11 @@ impl Config {
             "Content-Type".to_owned(),
             "application/x-protobuf".to_owned(),
         );
+        let mut headers = vec![content_type];
+        set_headers(&mut headers, self.headers.clone().into_iter().flatten());
         let collector = Collector {
             url,
-            headers: [content_type]
-                .into_iter()
-                .chain(self.headers.clone().into_iter().flatten())
-                .collect(),
+            headers,
             timeouts: [self.connect_timeout, self.send_timeout, self.read_timeout],
         };
         let old = OldQueueSettings {

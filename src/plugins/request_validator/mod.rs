@@ -108,6 +108,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use schema::check::at;
 use schema::types::Set;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
@@ -158,6 +159,7 @@ enum RejectedBody {
 #[record(
     check(Check::at_least_one_of(&["body_schema", "parameter_schema"])),
     check(Check::custom(&["body_schema", "version"], check_body_schema)),
+    check(Check::custom(&["body_schema", "allowed_content_types"], check_content_types)),
 )]
 pub struct Config {
     /// Schema of the body, as JSON.
@@ -369,6 +371,16 @@ fn check_body_schema(config: &Map<String, Value>) -> Result<(), Violations> {
             .map_err(|error| Violations::field("body_schema", error)),
         None => Ok(()),
     }
+}
+
+/// Without an allowed type, all requests would be rejected.
+fn check_content_types(config: &Map<String, Value>) -> Result<(), Violations> {
+    let types = at(config, "allowed_content_types").as_array();
+    if !at(config, "body_schema").is_null() && types.is_some_and(Vec::is_empty) {
+        let error = "must not be empty if there is a body_schema";
+        return Err(Violations::field("allowed_content_types", error));
+    }
+    Ok(())
 }
 
 /// Checks that the style fits the location, and the schema.

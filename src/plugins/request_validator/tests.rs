@@ -154,6 +154,10 @@ fn invalid_configurations() {
     for (config, field) in [
         (json!({"body_schema": "{"}), "body_schema"),
         (
+            json!({"body_schema": "[]", "allowed_content_types": []}),
+            "allowed_content_types",
+        ),
+        (
             json!({"version": "draft4", "body_schema": r#"{"type":"text"}"#}),
             "body_schema",
         ),

@@ -27,7 +27,8 @@
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of JSON fields are paths. `[*]` stands for all elements of an
 //! array, `[1]` for the first one. Objects that don't exist aren't created. A body that is an array
-//! is only changed by paths such as `[*].phone`.
+//! is only changed by paths such as `[*].phone`, and by `allow.json`: its names apply to each
+//! object in an array, and elements that aren't allowed are removed.
 //!
 //! ```yaml
 //! plugins:
@@ -96,7 +97,7 @@ use schema::Violations;
 use crate::kit::gzip;
 use crate::kit::json_tree::JsonTree;
 use crate::kit::transform::headers::{self, FRAMING};
-use crate::kit::transform::json::{self, JsonPath};
+use crate::kit::transform::json::{self, FalseField, JsonPath};
 use crate::kit::transform::json_response::{JsonResponses, json_coding};
 use crate::kit::transform::{ChangeLists, FieldChange, FieldValue, split_pair};
 use crate::lua::body_functions::BodyFunctions;
@@ -341,7 +342,7 @@ impl ResponseTransformerAdvanced {
         let transformed;
         let mut tree = JsonTree::parse(text).map_err(|error| error.to_string())?;
         for change in self.changes_for(status).flat_map(|changes| &changes.json) {
-            json::apply(&mut tree, change);
+            json::apply(&mut tree, change, FalseField::Present);
         }
         if let Some(functions) = self.functions_for(status) {
             transformed = functions.apply(x, &tree.to_string())?;

@@ -133,6 +133,13 @@ fn functions_and_allowed_fields_come_last() {
 }
 
 #[test]
+fn false_is_a_value() {
+    let config = json!({"add": {"json": ["a:x"]}, "replace": {"json": ["b:x"]}});
+    let (_, body) = response(config, 200, &[JSON], r#"{"a":false,"b":false}"#);
+    assert_eq!(body, r#"{"a":false,"b":"x"}"#);
+}
+
+#[test]
 fn upstreams_are_only_offered_gzip() {
     for (config, sent, expected) in [
         (

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
+use futures_util::FutureExt;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -78,32 +79,23 @@ impl UpstreamConnection {
     }
 
     /// Whether an idle connection can be used: it was not closed, and nothing was received.
-    pub fn is_open(&self) -> bool {
-        if let Stream::Tls(_) = &self.stream {
-            // TLS session tickets may have arrived; a closed connection will be noticed when the
-            // next request is sent
-            return self.input.is_empty();
-        }
+    pub fn is_open(&mut self) -> bool {
         let mut byte = [0];
+        if let Stream::Tls(tls) = &mut self.stream {
+            // only TLS can tell session tickets from data and from `close_notify`
+            return self.input.is_empty() && tls.read(&mut byte).now_or_never().is_none();
+        }
         self.input.is_empty()
             && matches!(self.stream.tcp().try_read(&mut byte),
                 Err(e) if e.kind() == std::io::ErrorKind::WouldBlock)
     }
 
     /// Whether the upstream has closed the connection. Asks the system instead of using the last
-    /// known state.
+    /// known state. Unread bytes count as closed: with TLS, they can be `close_notify`.
     pub fn is_closed_now(&self) -> bool {
         let mut byte = [0];
-        match recv(
-            self.stream.tcp().as_raw_fd(),
-            &mut byte,
-            MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT,
-        ) {
-            Err(Errno::EAGAIN) => false,
-            // with TLS, received data may not be part of a response
-            Ok(1..) => matches!(self.stream, Stream::Tcp(_)),
-            Ok(0) | Err(_) => true,
-        }
+        let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT;
+        recv(self.stream.tcp().as_raw_fd(), &mut byte, flags) != Err(Errno::EAGAIN)
     }
 
     /// Returns the connection after protocols were switched.

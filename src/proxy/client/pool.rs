@@ -58,7 +58,7 @@ impl ConnectionPool {
     pub fn take(&self, key: &PoolKey, once: bool) -> Option<Box<UpstreamConnection>> {
         let mut idle = self.idle.borrow_mut();
         let connections = idle.get_mut(key)?;
-        while let Some((until, connection)) = connections.pop() {
+        while let Some((until, mut connection)) = connections.pop() {
             if until.is_none_or(|until| clock::now() < until)
                 && connection.is_open()
                 && !(once && connection.is_closed_now())
@@ -103,7 +103,7 @@ impl ConnectionPool {
     /// Closes connections that were idle for too long or that the upstream has closed.
     pub fn sweep(&self, now: Instant) {
         self.idle.borrow_mut().retain(|_, connections| {
-            connections.retain(|(until, connection)| {
+            connections.retain_mut(|(until, connection)| {
                 until.is_none_or(|until| now < until) && connection.is_open()
             });
             !connections.is_empty()

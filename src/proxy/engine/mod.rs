@@ -44,12 +44,12 @@ use bytes::Bytes;
 
 use crate::clock;
 use crate::http::message::path_of;
-use crate::http::path::{Ambiguity, normalize, without_parameters};
+use crate::http::path::{Ambiguity, normalize};
 use crate::http::{Headers, LineText, Response, date};
 use crate::plugin::exchange::{EntityRef, GatewayError, RequestId, ResponseSource};
 use crate::plugin::forwarded::is_forwarded_tls;
 use crate::plugin::forwarded::without_port;
-use crate::plugin::reply::{ReplyBody, ServiceResponse};
+use crate::plugin::reply::{ReplyBody, ServiceResponse, default_message};
 use crate::plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use crate::proxy::client::UpstreamClient;
 use crate::proxy::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
@@ -223,7 +223,7 @@ impl ProxyEngine {
             return Err(Reply::error(404, "no Route matched with those values").into());
         };
         let entry = found.entry;
-        if has_parameters && !matches_without_parameters(x, snapshot, entry) {
+        if has_parameters && !snapshot.matches_without_parameters(x, entry) {
             snapshot.global_plan().add_remaining_plugins(x, 0);
             return Err(ambiguous_path());
         }
@@ -500,7 +500,7 @@ impl RequestHandler for ProxyEngine {
         } else {
             status
         };
-        let reply = Reply::error(status_sent, error_body::default_message(status));
+        let reply = Reply::error(status_sent, default_message(status));
         error_body::render(reply, form, &id, &self.options.templates, &mut response);
         if matches!(status, 501 | 505) {
             // errors of HTTP itself get nginx's default page
@@ -553,22 +553,6 @@ fn ambiguous_path() -> ErrorReply {
         "ambiguous path: encoded separators, dot segments or path parameters",
     )
     .into()
-}
-
-/// Whether the path matches the same route without path parameters, which Java servers ignore.
-/// Otherwise, `/a;x/b` would get around the plugins of `/a/b`.
-fn matches_without_parameters(
-    x: &mut Exchange,
-    snapshot: &Snapshot,
-    entry: &Arc<RouteEntry>,
-) -> bool {
-    let path = std::mem::take(&mut x.path);
-    x.path = without_parameters(&path);
-    let same = snapshot
-        .find_route(x)
-        .is_some_and(|found| Arc::ptr_eq(found.entry, entry));
-    x.path = path;
-    same
 }
 
 /// Calls a hook of all plugins that have it.

@@ -12,8 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::clock;
 use crate::plugin::Exchange;
 use crate::plugin::exchange::{RequestId, ResponseSource};
-use crate::plugin::reply::ReplyBody;
-use crate::proxy::engine::error_body::default_message;
+use crate::plugin::reply::{ReplyBody, default_message};
 use crate::proxy::handler::{ExchangeEnd, RejectedRequest};
 use crate::services::recent_requests::{
     RecentRequest, RecentRequests, RequestLatency, RequestOutcome, UpstreamAttempt, shortened,

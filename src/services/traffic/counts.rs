@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub const FAILURES: [u16; 4] = [500, 502, 503, 504];
 /// Upper bounds for the time that the gateway and its plugins add, in milliseconds.
 const GATEWAY_BOUNDS: [f64; 7] = [0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 100.0];
+/// What is assumed as the upper bound of longer times.
+const GATEWAY_MAX: f64 = 200.0;
 /// Upper bounds for the time until an upstream's response headers, in milliseconds.
 const UPSTREAM_BOUNDS: [f64; 17] = [
     1.0, 2.0, 5.0, 10.0, 20.0, 35.0, 50.0, 75.0, 100.0, 150.0, 250.0, 400.0, 700.0, 1000.0, 2000.0,
@@ -133,13 +135,14 @@ impl TrafficCounts {
     /// The time until an upstream's response headers that this proportion of requests doesn't
     /// exceed, in milliseconds. `None` if no upstream was contacted.
     pub fn upstream_percentile(&self, proportion: f64) -> Option<f64> {
-        percentile(&self.upstream, &UPSTREAM_BOUNDS, proportion)
-            .map(|value| value.min(self.slowest.max(1) as f64))
+        let slowest = self.slowest.max(1) as f64;
+        percentile(&self.upstream, &UPSTREAM_BOUNDS, slowest, proportion)
+            .map(|value| value.min(slowest))
     }
 
     /// The same for the time that the gateway adds.
     pub fn gateway_percentile(&self, proportion: f64) -> Option<f64> {
-        percentile(&self.gateway, &GATEWAY_BOUNDS, proportion)
+        percentile(&self.gateway, &GATEWAY_BOUNDS, GATEWAY_MAX, proportion)
     }
 }
 
@@ -149,9 +152,8 @@ fn add_all(to: &mut [u64], numbers: &[u64]) {
     }
 }
 
-/// Assumes that values are distributed evenly within a bucket. For those above all bounds, returns
-/// twice the last bound.
-fn percentile(buckets: &[u64], bounds: &[f64], proportion: f64) -> Option<f64> {
+/// Assumes that values are distributed evenly within a bucket. The last one ends at `max`.
+fn percentile(buckets: &[u64], bounds: &[f64], max: f64, proportion: f64) -> Option<f64> {
     let all: f64 = buckets.iter().map(|count| *count as f64).sum();
     if all == 0.0 {
         return None;
@@ -159,7 +161,7 @@ fn percentile(buckets: &[u64], bounds: &[f64], proportion: f64) -> Option<f64> {
     let (mut left, mut lower) = (all * proportion, 0.0);
     for (at, count) in buckets.iter().enumerate() {
         let count = *count as f64;
-        let upper = bounds.get(at).copied().unwrap_or(lower * 2.0);
+        let upper = bounds.get(at).copied().unwrap_or(max);
         if count > 0.0 && left <= count {
             return Some(lower + (upper - lower) * left / count);
         }
@@ -283,6 +285,15 @@ mod tests {
             added.is_some_and(|ms| (0.1..=0.25).contains(&ms)),
             "{added:?}"
         );
+    }
+
+    #[test]
+    fn percentiles_reach_the_slowest_response() {
+        let mut counts = TrafficCounts::default();
+        counts.count_latency(Duration::ZERO, Duration::from_secs(60), 100);
+        let most = counts.upstream_percentile(0.99);
+        assert!(most.is_some_and(|ms| ms > 59_000.0), "{most:?}");
+        assert_eq!(counts.upstream_percentile(1.0), Some(60_000.0));
     }
 
     #[test]

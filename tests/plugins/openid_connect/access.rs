@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use super::provider::{ANNA, IdentityProvider};
-use super::{configure, gateway, location, status};
+use super::{Browser, configure, gateway, location, status};
 use crate::support::Upstream;
 
 #[test]
@@ -137,6 +137,35 @@ fn tokens_can_need_more_than_a_signature() {
             "scopes_required": ["u1@id.test"], "scopes_claim": ["email"]});
         configure(&node, &provider, config);
         assert_eq!(status(&node, "good"), expected);
+    }
+}
+
+#[test]
+fn expired_tokens_are_rejected_whatever_the_provider_has_said() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let [valid, expired] = [json!({}), json!({"exp": 1})].map(|claims| provider.token(claims));
+    let tokens = [valid.clone(), expired.clone()];
+    provider.state().active.extend(tokens);
+    for method in ["userinfo", "introspection"] {
+        let node = gateway(&provider, &upstream, json!({"auth_methods": [method]}));
+        assert_eq!(status(&node, &valid), 200, "{method}");
+        assert_eq!(status(&node, &expired), 401, "{method}");
+    }
+}
+
+#[test]
+fn allowed_issuers_apply_to_introspection_and_do_not_prevent_logins() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().active.insert("good".to_owned());
+    provider.state().issues_opaque = true;
+    let node = gateway(&provider, &upstream, json!({}));
+    for (issuer, expected) in [(provider.url(), 200), ("https://v1.test".to_owned(), 401)] {
+        let config = json!({"issuers_allowed": [issuer], "introspect_jwt_tokens": true});
+        configure(&node, &provider, config);
+        assert_eq!(status(&node, "good"), expected, "{issuer}");
+        let mut browser = Browser::default();
+        let callback = browser.log_in(&node, "/");
+        assert_eq!(browser.get(&node.proxy, &callback).status, 200, "{issuer}");
     }
 }
 

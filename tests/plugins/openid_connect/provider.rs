@@ -37,6 +37,8 @@ pub struct ProviderState {
     pub refresh_tokens: HashSet<String>,
     /// Opaque tokens.
     pub active: HashSet<String>,
+    /// Issues opaque access tokens.
+    pub issues_opaque: bool,
     /// The groups of all users.
     pub groups: Vec<String>,
     issued: usize,
@@ -67,6 +69,7 @@ impl IdentityProvider {
             codes: HashMap::new(),
             refresh_tokens: HashSet::new(),
             active: HashSet::new(),
+            issues_opaque: false,
             groups: Vec::new(),
             issued: 0,
         }));
@@ -155,7 +158,7 @@ impl ProviderState {
             "/introspect" => {
                 let token = value(&request.text(), "token");
                 let active = self.active.contains(&token);
-                ok(json!({"active": active, "sub": "u1", "scope": "read"}))
+                ok(json!({"active": active, "sub": "u1", "scope": "read", "iss": issuer}))
             }
             "/revoke" => {
                 self.active.remove(&value(&request.text(), "token"));
@@ -201,13 +204,18 @@ impl ProviderState {
         self.issued += 1;
         let refresh_token = format!("refresh-{}", self.issued);
         self.refresh_tokens.insert(refresh_token.clone());
-        let access_token = self.sign(issuer, self.lifetime, json!({"n": self.issued}));
+        let mut access_token = self.sign(issuer, self.lifetime, json!({"n": self.issued}));
+        if self.issues_opaque {
+            access_token = format!("opaque-{}", self.issued);
+            self.active.insert(access_token.clone());
+        }
         let client = client_of(request).expect("a client");
         let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs_f64();
         let claims = json!({"aud": client, "nonce": nonce, "nbf": now});
         ok(json!({
             "access_token": access_token,
             "token_type": "Bearer",
+            "scope": "openid mail",
             "expires_in": self.lifetime,
             "refresh_token": refresh_token,
             "id_token": self.sign(issuer, 60, claims),

@@ -236,6 +236,78 @@ fn clients_can_get_their_tokens() {
 }
 
 #[test]
+fn login_responses_are_like_those_of_a_token_endpoint() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().issues_opaque = true;
+    let options = json!({"login_methods": ["password"], "login_action": "response",
+        "login_tokens": ["tokens", "introspection"]});
+    let node = gateway(&provider, &upstream, config(options));
+    let tokens = node.proxy.send("GET", "/", &[ANNA], "").expect(200);
+    assert_eq!(tokens["expires_in"].as_u64(), Some(60));
+    assert_eq!(tokens["token_type"], "Bearer");
+    assert_eq!(tokens["scope"], "openid mail");
+    assert_eq!(tokens["introspection"]["scope"], "read");
+}
+
+#[test]
+fn forbidden_users_get_neither_tokens_nor_a_session() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().issues_opaque = true;
+    let node = gateway(&provider, &upstream, json!({}));
+    let in_user_info = json!({"search_user_info": true, "groups_required": ["u1@id.test"],
+        "groups_claim": ["email"]});
+    for (mut options, expected) in [
+        (json!({"groups_required": ["admins"]}), 403),
+        (json!({"consumer_claim": ["sub"]}), 403),
+        (json!({"consumer_groups_claim": ["sub"]}), 403),
+        (in_user_info, 200),
+    ] {
+        options["auth_methods"] = json!(["password", "authorization_code", "session"]);
+        options["login_methods"] = json!(["password", "authorization_code"]);
+        options["login_action"] = "response".into();
+        configure(&node, &provider, options.clone());
+        let mut browser = Browser::default();
+        let callback = browser.log_in(&node, "/");
+        for response in [
+            browser.get(&node.proxy, &callback),
+            node.proxy.send("GET", "/", &[ANNA], ""),
+        ] {
+            assert_eq!(response.status, expected, "{options}");
+            let has_session = response.header("Set-Cookie").is_some();
+            assert_eq!(has_session, expected == 200, "{options}");
+        }
+    }
+    assert_eq!(upstream.count(), 0);
+}
+
+#[test]
+fn tokens_of_logins_and_sessions_are_introspected_if_necessary() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().issues_opaque = true;
+    let node = gateway(&provider, &upstream, json!({}));
+    for (mut options, is_introspected) in [
+        // the token endpoint knows this scope, and the introspection endpoint the other
+        (json!({"scopes_required": ["mail"]}), false),
+        (json!({"scopes_required": ["read"]}), true),
+        (json!({"introspect_jwt_tokens": true}), true),
+        (json!({"upstream_introspection_header": "x-token"}), true),
+    ] {
+        options["cache_introspection"] = false.into();
+        configure(&node, &provider, config(options.clone()));
+        let cookie = log_in(&node);
+        let headers = [("Cookie", &*cookie)];
+        let response = node.proxy.send("GET", "/", &headers, "");
+        assert_eq!(response.status, 200, "{options}");
+        provider.state().active.clear();
+        let response = node.proxy.send("GET", "/", &headers, "");
+        let expected = if is_introspected { 401 } else { 200 };
+        assert_eq!(response.status, expected, "{options}");
+    }
+    let request = upstream.requests().pop().expect("a request");
+    assert!(request.header("x-token").is_some());
+}
+
+#[test]
 fn how_users_log_out() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let logout = config(

@@ -26,7 +26,7 @@ use crate::catalog::WriteError;
 use crate::http::path::{Ambiguity, normalize};
 use crate::model::{Consumer, Route};
 use crate::plugin::exchange::{Credential, EntityRef, RequestId};
-use crate::plugin::forwarded::is_forwarded;
+use crate::plugin::forwarded::{is_forwarded, is_forwarded_tls};
 use crate::plugin::{ConfigView, Descriptor, Exchange};
 use crate::settings::AmbiguousPaths;
 use crate::settings::value::SettingValue;
@@ -71,8 +71,9 @@ async fn with_snapshot(
 ) -> AdminResult {
     may_explain(call)?;
     let configuration = call.context.services.configuration.load();
-    let _permit = EXPLANATIONS.acquire().await;
+    let permit = EXPLANATIONS.acquire().await;
     let done = actix_web::rt::task::spawn_blocking(move || {
+        let _permit = permit;
         let snapshot = configuration
             .as_ref()
             .and_then(|found| Some((found.as_any().downcast_ref::<Snapshot>()?, found)));
@@ -182,7 +183,7 @@ fn explanation(
         let identity = RouteIdentity::of(snapshot, entry, consumer, user);
         assumptions.push(identify(x, identity));
     }
-    let mut response = early_response(x, entry.as_deref(), ambiguous_paths);
+    let mut response = early_response(snapshot, x, entry.as_ref(), ambiguous_paths);
     let mut trial = PluginTrial::default();
     if let Some(entry) = &entry {
         x.route = Some(EntityRef::new(Arc::clone(entry)));
@@ -297,18 +298,23 @@ fn add_access(
 
 /// The response of the gateway itself, if the request reaches no plugin.
 fn early_response(
-    x: &Exchange,
-    entry: Option<&RouteEntry>,
+    snapshot: &Snapshot,
+    x: &mut Exchange,
+    entry: Option<&Arc<RouteEntry>>,
     ambiguous_paths: AmbiguousPaths,
 ) -> Option<Value> {
-    let response = if !ambiguous_paths.allows(Ambiguity::of(&x.path)) {
+    let ambiguity = Ambiguity::of(&x.path);
+    let evades_route = ambiguity.parameters
+        && ambiguous_paths != AmbiguousPaths::Allow
+        && entry.is_some_and(|entry| !snapshot.matches_without_parameters(x, entry));
+    let response = if evades_route || !ambiguous_paths.allows(ambiguity) {
         Some((
             400,
             "the path is ambiguous; see the setting ambiguous_paths",
         ))
     } else if let Some(entry) = entry {
         let protocols = entry.protocols;
-        let is_plain = x.client.scheme == "http";
+        let is_plain = !is_forwarded_tls(x).unwrap_or(x.client.scheme == "https");
         let status = entry.route.https_redirect_status_code;
         if protocols.grpc || protocols.grpcs {
             let content_type = x

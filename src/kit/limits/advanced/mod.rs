@@ -106,12 +106,18 @@ struct LimitHeaders {
 
 impl AdvancedLimits {
     pub fn new(config: &LimitConfig, env: &Env) -> Result<Self, Violations> {
-        let mut limits = Vec::new();
+        let mut limits: Vec<AdvancedLimit> = Vec::new();
         let mut headers = Vec::new();
         for (limit, seconds) in config.limit.iter().zip(config.window_size) {
+            let length = ((seconds * 1000.0).round() as u64).max(1);
+            // windows of the same length have one counter, so only the lowest limit matters
+            if let Some(same) = limits.iter_mut().find(|other| other.length == length) {
+                same.limit = same.limit.min(*limit);
+                continue;
+            }
             limits.push(AdvancedLimit {
                 limit: *limit,
-                length: ((seconds * 1000.0).round() as u64).max(1),
+                length,
             });
             let mut periods = Period::ALL.into_iter();
             let period = periods.find(|period| period.seconds() as f64 == *seconds);

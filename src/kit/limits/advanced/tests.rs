@@ -11,6 +11,11 @@ use crate::services::quota::Quota;
 
 /// Limits of 10 per minute and 15 per hour.
 fn limits(strategy: &str, disable_penalty: bool) -> AdvancedLimits {
+    with_windows(&[60.0, 3600.0], strategy, disable_penalty)
+}
+
+/// Limits of 10 and 15 in these windows.
+fn with_windows(window_size: &[f64], strategy: &str, disable_penalty: bool) -> AdvancedLimits {
     let services = Services::default();
     let quota: Arc<dyn Quota> = Arc::new(ExactQuota::default());
     assert!(services.quota.set(quota).is_ok());
@@ -20,7 +25,7 @@ fn limits(strategy: &str, disable_penalty: bool) -> AdvancedLimits {
     let config = LimitConfig {
         plugin: "a",
         limit: &[10.0, 15.0],
-        window_size: &[60.0, 3600.0],
+        window_size,
         window_type: Some("sliding"),
         sync_rate: Some(0.0),
         namespace: "b",
@@ -52,6 +57,16 @@ fn a_request_can_count_as_several() {
         // another minute, in which only the second limit is exceeded
         assert_eq!(take(&limits, 6, 180), None, "{strategy}");
         assert_eq!(take(&limits, 5, 180), Some([5.0, 0.0]), "{strategy}");
+    }
+}
+
+#[test]
+fn equal_windows_count_a_request_once() {
+    for strategy in ["local", "cluster"] {
+        let limits = with_windows(&[60.0, 60.0], strategy, true);
+        let now = Moment(1_709_294_400_000);
+        let allowed = (0..20).filter(|_| !is_exceeded(&run(limits.take("c", 1, now))));
+        assert_eq!(allowed.count(), 10, "{strategy}");
     }
 }
 

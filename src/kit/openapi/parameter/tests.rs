@@ -95,6 +95,22 @@ fn styles_of_openapi() {
 }
 
 #[test]
+fn parameters_in_the_path_are_decoded_after_they_are_split() {
+    for (style, explode, schema, text, expected) in [
+        ("simple", false, "string", "a%40b.com", json!("a@b.com")),
+        ("matrix", false, "string", ";p=%2540+", json!("%40+")),
+        ("simple", false, "array", "3%2C4,5", json!(["3,4", 5])),
+        ("simple", false, "object", "%24,%2C", json!({"$": ","})),
+        ("simple", true, "object", "a%3D=%2F", json!({"a=": "/"})),
+        ("JSON", false, "array", "%5B3%2C4%5D", json!([3, 4])),
+    ] {
+        assert_eq!(read("path", style, explode, schema, text), Some(expected));
+    }
+    let query = read("query", "form", true, "string", "p=%2540");
+    assert_eq!(query, Some(json!("%40")));
+}
+
+#[test]
 fn texts_are_only_converted_if_the_schema_expects_it() {
     for (schema, text, expected) in [
         ("string", "5", json!("5")),

@@ -4,6 +4,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 
 use super::*;
 use crate::kit::auth::token::VerifiedToken;
+use crate::kit::limits;
 use crate::model::{Consumer, Service};
 use crate::plugin::exchange::Attempt;
 use crate::plugin::forwarded::forwarded_headers;
@@ -150,6 +151,28 @@ fn consumers_that_code_sets_are_authenticated() {
     assert_eq!(credential.map(|credential| &*credential.id), Some("7"));
     runs(&mut x, "ngx.ctx.authenticated_consumer = nil");
     assert!(x.authenticated.consumer.is_none());
+}
+
+#[test]
+fn consumers_and_credentials_need_not_be_stored() {
+    let counted_as = |arguments: &str| {
+        let mut x = routed();
+        runs(&mut x, &format!("kong.client.authenticate({arguments})"));
+        limits::consumer(&x).to_string()
+    };
+    assert_eq!(counted_as("{ id = 'a' }"), counted_as("{ id = 'a' }, {}"));
+    assert_ne!(counted_as("{ id = 'a' }"), counted_as("{ id = 'b' }"));
+    assert_eq!(counted_as("nil, {}"), "127.0.0.1");
+
+    let mut x = routed();
+    let source = "kong.client.authenticate({ id = 'a', plan = 'gold' }, { scope = 'read' })";
+    runs(&mut x, source);
+    assert_eq!(values(&x.request.headers, "x-consumer-id"), ["a"]);
+    shows(&mut x, "kong.client.get_consumer().plan", "gold");
+    shows(&mut x, "kong.client.get_credential().scope", "read");
+    // another plugin replaces the client
+    x.authenticated.consumer = x.configuration.consumer("bob");
+    shows(&mut x, "ngx.ctx.authenticated_consumer.username", "bob");
 }
 
 #[test]

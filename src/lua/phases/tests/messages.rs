@@ -139,3 +139,75 @@ fn the_sandbox_can_mark_arrays() {
     let reply = run(code.run(&mut exchange("GET", "/", &[]), LuaPhase::Access)).unwrap_err();
     assert_eq!(text(&reply), "[]");
 }
+
+#[test]
+fn set_body_has_kongs_results_and_creates_a_boundary() {
+    returns("(kong.service.request.set_body({}))", "nil");
+    let mut x = exchange("POST", "/", &[]);
+    let source = "assert(kong.service.request.set_body({ a = 'b' }, 'multipart/form-data')) \
+        assert(kong.request.get_body().a == 'b')";
+    assert_eq!(response(&mut x, source), (0, String::new()));
+}
+
+#[test]
+fn a_path_can_have_a_query() {
+    for (path, sent) in [
+        ("'/v2?a=1'", "/v2?a=1&b=2"),
+        ("'/v2' .. kong.request.get_path_with_query()", "/v2/p?b=2"),
+    ] {
+        let mut x = exchange("GET", "/p?b=2", &[]);
+        response(&mut x, &format!("kong.service.request.set_path({path})"));
+        assert_eq!(x.upstream.target, sent);
+    }
+}
+
+#[test]
+fn only_the_variable_uri_is_decoded_completely() {
+    let mut x = exchange("GET", "/a%2F..%2fb%3B%2541", &[]);
+    let source = "kong.response.exit(200, ngx.var.uri .. ' ' .. kong.request.get_path())";
+    assert_eq!(response(&mut x, source).1, "/b;%41 /a%2F..%2fb%3B%2541");
+}
+
+#[test]
+fn responses_that_a_header_filter_replaces_have_a_type_and_a_body() {
+    for (call, content_type, sent) in [
+        ("exit(403, 'no')", "text/csv", "no"),
+        ("error(403)", "application/json; charset=utf-8", "Forbidden"),
+    ] {
+        let mut x = exchange("GET", "/", &[]);
+        x.response.headers.append("Content-Type", "text/csv");
+        code(LuaPhase::HeaderFilter, &format!("kong.response.{call}")).header_filter(&mut x);
+        assert_eq!(values(&x.response.headers, "content-type"), [content_type]);
+        let Body::Bytes(body) = &x.response.body else {
+            panic!("{call} has no body")
+        };
+        assert!(String::from_utf8_lossy(body).contains(sent), "{call}");
+    }
+}
+
+#[test]
+fn output_and_status_do_not_reach_later_phases() {
+    for access in ["ngx.say('a')", "ngx.say('a') kong.response.exit(403)"] {
+        let mut x = exchange("GET", "/", &[]);
+        response(&mut x, &format!("ngx.status = 201 {access}"));
+        x.response.status = 403;
+        code(LuaPhase::HeaderFilter, "assert(ngx.status == 403)").header_filter(&mut x);
+        assert_eq!(x.response.status, 403);
+        assert!(matches!(x.response.body, Body::Empty), "{access}");
+    }
+}
+
+#[test]
+fn the_upstreams_headers_can_be_read_after_they_were_changed() {
+    for read in [
+        "ngx.var.upstream_http_x_a",
+        "kong.service.response.get_header('X-A')",
+        "kong.service.response.get_headers()['x-a']",
+    ] {
+        let mut x = exchange("GET", "/", &[]);
+        x.response.headers.append("X-A", "old");
+        let source = format!("ngx.header['X-A'] = 'new' ngx.header['X-Seen'] = {read}");
+        code(LuaPhase::HeaderFilter, &source).header_filter(&mut x);
+        assert_eq!(values(&x.response.headers, "x-seen"), ["old"], "{read}");
+    }
+}

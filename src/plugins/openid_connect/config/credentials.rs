@@ -60,7 +60,8 @@ pub struct CredentialOptions {
     pub refresh_token_param_type: Vec<ParamType>,
     /// Header or parameter with the refresh token. Without it, clients can't send one.
     pub refresh_token_param_name: Option<String>,
-    /// Also verifies JSON Web Tokens with the introspection endpoint, which knows revoked ones.
+    /// Also verifies JSON Web Tokens, and the access tokens of logins and sessions, with the
+    /// introspection endpoint, which knows revoked ones.
     #[field(optional, default = false)]
     pub introspect_jwt_tokens: bool,
     /// Cookie whose value must be equal to the claim `jwt_session_claim` of access tokens.

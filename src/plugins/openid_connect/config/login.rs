@@ -106,7 +106,7 @@ pub struct LoginOptions {
     #[field(optional, default = "upstream")]
     pub login_action: LoginAction,
     /// Tokens to send after a login, with the `login_action` `response` or with a
-    /// `login_redirect_uri`.
+    /// `login_redirect_uri`. `tokens` is all three, with `token_type`, `expires_in` and `scope`.
     #[field(default = ["id_token"])]
     pub login_tokens: Option<Vec<LoginToken>>,
     /// Where `redirect` puts tokens. Servers don't see the `fragment`.
@@ -137,6 +137,11 @@ impl LoginOptions {
     /// Whether requests always continue after a login.
     pub fn is_upstream(&self) -> bool {
         self.login_action == LoginAction::Upstream
+    }
+
+    /// Whether the plugin itself responds to a login with this method.
+    pub fn responds_to(&self, method: AuthMethod) -> bool {
+        !self.is_upstream() && self.login_methods.contains(&method)
     }
 }
 

@@ -239,6 +239,7 @@ impl Config {
             &mut access.audience_required,
             &mut access.groups_required,
             &mut access.roles_required,
+            &mut access.claims_forbidden,
             &mut access.domains,
             &mut access.consumer_claim,
             &mut access.consumer_groups_claim,

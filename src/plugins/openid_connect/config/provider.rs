@@ -21,7 +21,8 @@ pub struct ProviderOptions {
     /// `extra_jwks_uris`.
     #[field(optional, default = false)]
     pub using_pseudo_issuer: bool,
-    /// Values of the `iss` claim to accept. By default, the one in the discovery document.
+    /// Values of the `iss` claim to accept. By default, the one in the discovery document. That one
+    /// is always accepted for logins and for tokens that the plugin requests.
     #[field(comma_separated)]
     pub issuers_allowed: Option<Vec<String>>,
     /// URLs of additional key sets (JWKS) for verifying tokens.
@@ -83,8 +84,8 @@ pub struct ProviderOptions {
     pub cache_ttl: f64,
     /// Maximum time for which a response is valid, in seconds.
     pub cache_ttl_max: Option<f64>,
-    /// Minimum time for which a response is valid, in seconds. Tokens are never used after they
-    /// have expired.
+    /// Minimum time for which a response is valid, in seconds. Tokens are never used after a known
+    /// expiration time.
     pub cache_ttl_min: Option<f64>,
     /// How long to remember that a token is invalid, in seconds.
     pub cache_ttl_neg: Option<f64>,

@@ -141,12 +141,12 @@ fn requests_and_answers_control_the_cache() {
     );
     for (seconds, asked, fared) in [
         (8, "", "Hit"),
-        // past its time, and the client does not mind
-        (50, "", "Hit"),
+        // stale responses are only for clients that ask for them
+        (50, "", "Refresh"),
         (50, "max-stale", "Hit"),
         (50, "max-stale=90", "Hit"),
         (50, "max-stale=9", "Refresh"),
-        (50, "max-age=60", "Hit"),
+        (50, "max-age=60", "Refresh"),
         (3, "max-age=1", "Refresh"),
         (3, "min-fresh=4", "Hit"),
         (3, "min-fresh=9", "Refresh"),
@@ -164,6 +164,9 @@ fn requests_and_answers_control_the_cache() {
             "{asked}"
         );
     }
+    let mut stale = later(get("/", &[("Cache-Control", "only-if-cached")]), 50);
+    let reply = run(Plugin::access(&plugin, &mut stale)).err();
+    assert_eq!(reply.map(|reply| reply.status), Some(504));
     let got = pass(
         &plugin,
         &mut get("/none", &[("Cache-Control", "only-if-cached")]),
