@@ -15,6 +15,8 @@ export const asked = $state({ question: null as Question | null });
 
 /** How many entities are named. */
 const NAMED = 5;
+/** The plugins with `Purpose::Restriction`, which the Admin API doesn't report. */
+const RESTRICTIONS = ["acl", "ai-prompt-guard", "ip-restriction", "opa"];
 
 function listed(names: string[]): string {
   return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
@@ -57,6 +59,34 @@ async function stopped(rows: Row[]): Promise<string[]> {
   return Promise.all(texts);
 }
 
+/** Says which restrictions are deleted or disabled while what they protect stays. */
+function unrestricted(rows: Row[]): string {
+  const gone = rows.filter(stops);
+  const ids = new Set(gone.map(({ id }) => id));
+  const names = gone
+    .filter(({ entity, before }) => entity === "plugins" && RESTRICTIONS.includes(before.name))
+    .filter(({ before }) => !Object.values<Row | null>(before).some((to) => ids.has(to?.id)))
+    .map(({ before }) => before.name);
+  if (!names.length) return "";
+  return `This can let in requests that are now rejected by ${listed([...new Set(names)])}.`;
+}
+
+/** Says which plugins lose their anonymous consumer. */
+async function withoutAnonymous(rows: Row[]): Promise<string> {
+  const deleted = rows.filter(({ entity, after }) => entity === "consumers" && !after);
+  if (!deleted.length) return "";
+  const keys = new Set(deleted.flatMap(({ id, before }) => [id, before.username]));
+  const plugins: Row[] = await allowed(all("/plugins?where=config.anonymous!=null"), []);
+  const users = plugins.filter(
+    ({ id, enabled, config }) =>
+      enabled && keys.has(config.anonymous) && !rows.some((row) => row.id === id),
+  );
+  if (!users.length) return "";
+  const whose = `${count(users.length, "plugin")} (${listed(users.map(nameOf))})`;
+  const result = "Requests without a valid credential will fail with 500.";
+  return `This deletes the anonymous consumer of ${whose}. ${result}`;
+}
+
 /** Says which upstreams lose their last target that can get requests. */
 async function drained(rows: Row[]): Promise<string[]> {
   const targets = rows.filter(({ entity }) => entity === "targets");
@@ -83,13 +113,13 @@ async function drained(rows: Row[]): Promise<string[]> {
 
 /** What the change of a dry run means for requests. */
 export async function effectsOf(tried: Row): Promise<string[]> {
-  const texts = await Promise.all([stopped(tried.rows), drained(tried.rows)]);
   const { rows, total } = tried;
+  const texts = await Promise.all([stopped(rows), drained(rows), withoutAnonymous(rows)]);
   const isPartial = total > rows.length && rows.some(stops);
   const rest = isPartial
     ? `Only the first ${number(rows.length)} entities were checked for requests.`
     : "";
-  return [madePublic(tried), ...texts.flat(), rest].filter(Boolean);
+  return [madePublic(tried), unrestricted(rows), ...texts.flat(), rest].filter(Boolean);
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */

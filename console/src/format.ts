@@ -58,6 +58,11 @@ export function utc(time: number | string): string {
   return `${new Date(seconds(time) * 1000).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 }
 
+/** `2026-12-26 13:00–13:59 UTC`, for times that are only known to the hour. */
+export function utcHour(time?: number | null): string {
+  return time ? utc(time).replace(/(\d\d):\d\d:\d\d/, "$1:00–$1:59") : "";
+}
+
 export function timeOfDay(time: number | string): string {
   return clock.format(new Date(seconds(time) * 1000));
 }

@@ -78,6 +78,8 @@ export async function loadHealth(): Promise<void> {
   const others = ((alerts.data ?? []) as Row[]).filter(
     (alert) => alert.rule !== "lag" || !lost.some((member) => member.id === alert.entity.id),
   );
+  // affected requests are more urgent than, for example, a certificate that expires
+  others.sort((a, b) => Number(b.entity.kind === "routes") - Number(a.entity.kind === "routes"));
   const found: Problem[] = [
     ...others.map(ofAlert),
     // after failing requests, as the other nodes take over

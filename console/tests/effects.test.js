@@ -244,9 +244,15 @@ test("a drained target gets its former weight back", async (t) => {
 test("an error disappears when one of its fields is edited", async (t) => {
   const page = await open(browser, await gateway(t), "/create/plugins/rate-limiting");
   const invalid = page.locator("[aria-invalid=true]");
-  await page.getByLabel(/minute/i).first().press("Control+Enter");
+  await page
+    .getByLabel(/minute/i)
+    .first()
+    .press("Control+Enter");
   await invalid.first().waitFor();
-  await page.getByLabel(/minute/i).first().fill("20");
+  await page
+    .getByLabel(/minute/i)
+    .first()
+    .fill("20");
   await invalid.first().waitFor({ state: "detached" });
   await close(page);
 });
@@ -266,5 +272,25 @@ test("a service whose targets are all drained is failing, and a new one isn't re
   await page.goto(`${node.console}/create/consumers`);
   await page.getByRole("textbox", { name: "Username" }).fill("bob ");
   await page.getByText("This begins or ends with a space").waitFor();
+  await close(page);
+});
+
+test("disabling a restriction asks first, and so does deleting an anonymous consumer", async (t) => {
+  const node = await gateway(t);
+  const plugins = "/routes/checkout/plugins";
+  const guest = await node.add("/consumers", { username: "guest" });
+  await node.add(plugins, { name: "key-auth" });
+  await node.add(plugins, { name: "basic-auth", config: { anonymous: "guest" } });
+  const { id } = await node.add(plugins, { name: "acl", config: { allow: ["staff"] } });
+  const page = await open(browser, node, "/routes/checkout");
+  await page.getByRole("switch", { name: "acl enabled" }).click();
+  await page.getByText("This can let in requests that are now rejected by acl.").waitFor();
+  assert.ok((await node.get(`/plugins/${id}`)).enabled);
+  await page.getByRole("button", { name: "Disable acl" }).click();
+  await page.getByText("Disabled acl").waitFor();
+
+  await page.goto(`${node.console}/consumers/${guest.id}`);
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByText("This deletes the anonymous consumer of 1 plugin (basic-auth).").waitFor();
   await close(page);
 });

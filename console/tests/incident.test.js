@@ -227,7 +227,9 @@ test("a frozen node isn't called live after 5 seconds", async (t) => {
 });
 
 test("nodes with the same name are told apart, and each has its address", async (t) => {
-  const nodes = await Promise.all((await cluster(t, 2, { KONG_NODE_NAME: "vm" })).map((begin) => begin()));
+  const nodes = await Promise.all(
+    (await cluster(t, 2, { KONG_NODE_NAME: "vm" })).map((begin) => begin()),
+  );
   await Promise.all(nodes.map(ready));
   const [own, other] = await Promise.all(
     nodes.map(async (node) => `vm (${(await node.get("/")).node_id.slice(0, 8)})`),
@@ -314,7 +316,10 @@ test("one node shows the load and the targets of another, and drains it", async 
 
     await page.goto(`${nodes[0].console}/cluster`);
     await page.getByText(/Propagation time\s+· p99/).waitFor();
-    await page.locator(".matrix").getByRole("row", { name: /gw-2 \d/ }).waitFor();
+    await page
+      .locator(".matrix")
+      .getByRole("row", { name: /gw-2 \d/ })
+      .waitFor();
     const row = page.getByRole("table", { name: "Nodes" }).getByRole("row", { name: /gw-2.*\d%/ });
     await row.getByRole("button", { name: "Drain" }).click();
     await page.getByRole("dialog").getByRole("button", { name: "Drain" }).click();
@@ -376,4 +381,30 @@ test("signing out ends a copy of the session on another node", async (t) => {
   await own.getByRole("button", { name: "Sign out" }).click();
   await other.getByText("Your session has ended.").waitFor();
   await Promise.all(pages.map(close));
+});
+
+test("the chart of an alert doesn't highlight the change of another alert", async (t) => {
+  const node = await start();
+  t.after(() => node.stop());
+  const { id } = await node.add("/routes", { name: "checkout", paths: ["/"] });
+  const [change] = (await node.get("/changes?size=1")).data;
+  const alert = (name, change) => ({
+    id: name,
+    rule: "failures",
+    severity: "failing",
+    entity: { kind: "routes", id, name },
+    message: `${name} is failing`,
+    since: change?.at ?? Date.now() / 1000,
+    change,
+  });
+  const page = await open(browser, node, "/");
+  const data = [alert("search", null), alert("checkout", change)];
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { data } }));
+  await page.reload();
+  await page.getByRole("button", { name: "Details of checkout" }).click();
+  const [other, own] = await page.locator(".alert.first").all();
+  await own.locator(".mark.cause span").waitFor();
+  await other.locator(".mark").waitFor({ state: "attached" });
+  assert.equal(await other.locator(".mark.cause, .mark span").count(), 0);
+  await close(page);
 });

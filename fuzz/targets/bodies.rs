@@ -11,7 +11,7 @@ use schema::{ValidationContext, Value, json};
 use troop::http::{Body, Headers, Method, Request};
 use troop::kit;
 use troop::kit::json_tree::{JsonTree, PathStep};
-use troop::kit::transform::json::{self as json_fields, JsonPath};
+use troop::kit::transform::json::{self as json_fields, FalseField, JsonPath};
 use troop::kit::transform::{FieldChange, FieldValue};
 use troop::plugin::exchange::{ClientInfo, RequestId};
 use troop::plugin::{Env, Exchange, Instance, Services};
@@ -138,9 +138,9 @@ fn json_path(bytes: &[u8]) -> bool {
     let path = JsonPath::nested(path);
     let is_field = matches!(path.steps.last(), Some(PathStep::Field(_)));
     let change: FieldChange<_, FieldValue<'_>> = FieldChange::Remove(path);
-    json_fields::apply(&mut tree, &change);
+    json_fields::apply(&mut tree, &change, FalseField::Present);
     let rest = tree.to_string();
     let mut rest = JsonTree::parse(&rest).expect("it is still JSON");
-    assert!(!is_field || !json_fields::apply(&mut rest, &change));
+    assert!(!is_field || !json_fields::apply(&mut rest, &change, FalseField::Present));
     true
 }

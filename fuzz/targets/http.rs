@@ -25,7 +25,7 @@ use troop::kit::media_type::MediaType;
 use troop::kit::tracing::extract::extract;
 use troop::kit::tracing::inject::inject;
 use troop::kit::tracing::{IncomingTrace, OutgoingSpan, TraceFormat};
-use troop::kit::transform::json::{self, JsonPath};
+use troop::kit::transform::json::{self, FalseField, JsonPath};
 use troop::kit::transform::{FieldChange, FieldValue};
 use troop::plugin::Exchange;
 use troop::plugin::exchange::{ClientInfo, RequestId};
@@ -307,7 +307,7 @@ fn http_form(bytes: &[u8]) -> bool {
     );
     if let (FormKind::Json, Ok(mut tree)) = (body.kind, body.json()) {
         let change: FieldChange<_, FieldValue<'_>> = FieldChange::Remove(JsonPath::name("name"));
-        json::apply(&mut tree, &change);
+        json::apply(&mut tree, &change, FalseField::Present);
         let rest = tree.to_string().into();
         let rest = FormBody::new(&headers, rest).expect("the type is the same");
         let rest = rest.parse().ok().flatten().expect("it is still an object");

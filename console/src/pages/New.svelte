@@ -75,6 +75,7 @@
 
   const fullUrl = $derived(/^\s*(\w+:\/\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
   const parsed = $derived(URL.canParse(fullUrl) ? new URL(fullUrl) : null);
+  const hasUrl = $derived(!!parsed);
   const suggested = $derived(
     path
       .split("/")
@@ -248,7 +249,7 @@
     void [ownPath, hosts];
     [taken, isFree] = [null, false];
     const isPlain = !isPattern && hosts.length < 2 && !host.includes("/");
-    if (!(path || host) || created || !isPlain) return;
+    if (!(hasUrl || path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
       const route = await currentRoute();
       if (isCurrent()) [taken, isFree] = [route, !route && connection.includesAllRows];

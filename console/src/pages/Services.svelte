@@ -4,7 +4,7 @@
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, connection, get, post, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, date, hoursAgo, nameOf, number, percent, rate, utc } from "../format";
+  import { count, date, hoursAgo, nameOf, number, percent, rate, utc, utcHour } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
@@ -250,7 +250,8 @@
       route.details ? (route.details.rate_limit ?? "none") : hidden,
       route.details?.plugins ?? hidden,
       route.tags,
-      ...[route.updated_at, usage.last.get(route.id)].map((time) => time && utc(time)),
+      route.updated_at && utc(route.updated_at),
+      utcHour(usage.last.get(route.id)),
       ...figures(loads.get(route.id)),
     ]);
     const others = ["Plugins", "Tags", "Changed", "Last used", "Requests/s", "Failed", "p95 (ms)"];
@@ -340,11 +341,11 @@
               <code>{match(route)}</code>
               <span class="dim small">{(route.hosts ?? []).join(", ")}</span>
             </td>
-            <td class={{ warn: isOpen }}>
+            <td class={{ warn: isOpen }} title={details?.access.summary}>
               {#if !details}<span class="dim">{unknown}</span>
               {:else}{details.access.summary.replace(/^public/, "Public")}{/if}
             </td>
-            <td class={["above-900", { warn: isOpen }]}>
+            <td class={["above-900", { warn: isOpen }]} title={details?.rate_limit}>
               {#if !details}<span class="dim">{unknown}</span>
               {:else if details.rate_limit}{details.rate_limit}
               {:else}<span class={{ dim: !isOpen }}>None</span>{/if}

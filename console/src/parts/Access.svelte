@@ -21,6 +21,9 @@
 
   let routes: Row[] = $state.raw([]);
   let isOpen = $state(false);
+  const shown = $derived(isOpen ? routes : routes.slice(0, few));
+  /** Many routes share one, so they are footnotes. */
+  const assumptions = $derived([...new Set(shown.flatMap((each) => each.assumption ?? []))]);
 
   /** What the consumer's credentials open comes first. */
   function rank({ result, access }: Row): number {
@@ -36,15 +39,16 @@
   });
 
   function exportCsv() {
-    const rows = routes.map(({ route, result, access, rate_limit: limit }) => [
+    const rows = routes.map(({ route, result, access, rate_limit: limit, assumption }) => [
       nameOf(route),
       RESULTS[result],
       access.summary,
       limit,
+      assumption,
     ]);
     download(
       `access-${nameOf(consumer)}.csv`,
-      csv(["Route", "Result", "Access", "Rate limit"], rows),
+      csv(["Route", "Result", "Access", "Rate limit", "Assumption"], rows),
     );
   }
 </script>
@@ -77,7 +81,7 @@
         </tr>
       </thead>
       <tbody>
-        {#each isOpen ? routes : routes.slice(0, few) as each (each.route.id)}
+        {#each shown as each (each.route.id)}
           <tr class={{ dim: each.result === "denied" }} data-row>
             <td class={{ flex: isNarrow }}>
               <a class="m" href={pageOf("routes", each.route)}>{nameOf(each.route)}</a>
@@ -86,10 +90,16 @@
             <td class="above-900">
               {each.result === "denied" ? "–" : (each.rate_limit ?? "None")}
             </td>
-            <td>{each.reason && !isNarrow ? capitalized(each.reason) : RESULTS[each.result]}</td>
+            <td title={each.assumption}>
+              {each.reason && !isNarrow ? capitalized(each.reason) : RESULTS[each.result]}
+              {#if each.assumption}<sup>{assumptions.indexOf(each.assumption) + 1}</sup>{/if}
+            </td>
           </tr>
         {/each}
       </tbody>
     </table>
+    {#each assumptions as assumption, at}
+      <p class="dim small"><sup>{at + 1}</sup> Assumption: {assumption}</p>
+    {/each}
   </section>
 {:else}<Empty {loading} title="Access" />{/if}

@@ -95,10 +95,11 @@
   });
 
   const own = $derived(change ? [markOf(change)] : []);
-  const all = $derived([
-    ...marks.filter(({ ids }) => !own.some((mark) => ids.includes(mark.ids[1]))),
-    ...own,
-  ]);
+  const all = $derived(
+    [...marks.filter(({ ids }) => !own.some((mark) => ids.includes(mark.ids[1]))), ...own].sort(
+      (a, b) => a.at - b.at,
+    ),
+  );
   const now = $derived(drawing ? latest(drawing.lines[1].values) : null);
 </script>
 
@@ -175,7 +176,7 @@
           label="{drawing.lines[0].label} requests of {problem.name}: {now?.toFixed(1) ?? 0}/s now"
           {drawing}
         />
-        <Marks marks={all} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
+        <Marks marks={all} causes={own} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
       </div>
     {/if}
   </div>

@@ -82,7 +82,7 @@
         {/each}
       </ul>
     {/if}
-    {#if edited?.requests && edited.notes.length}
+    {#if edited?.notes.length}
       <p class="dim small">{edited.notes.join(" ")}</p>
     {/if}
   </section>

@@ -4,7 +4,14 @@
   import type { Mark } from "../traffic";
 
   /** Dashed lines for the changes of the configuration, above a chart. */
-  let { marks, from, until }: { marks: Mark[]; from: number; until: number } = $props();
+  interface Props {
+    marks: Mark[];
+    from: number;
+    until: number;
+    /** For the chart of one problem: only these are highlighted and labeled. */
+    causes?: Mark[];
+  }
+  let { marks, from, until, causes }: Props = $props();
 
   /** Closer lines, in percent of the width, can't be told apart. */
   const CLOSE = 0.4;
@@ -14,7 +21,7 @@
     for (const mark of marks) {
       const left = (100 * (mark.at - from)) / (until - from);
       if (left < 0 || left > 100) continue;
-      const isBad = causedBy(mark.ids) !== undefined;
+      const isBad = causes ? causes.includes(mark) : causedBy(mark.ids) !== undefined;
       const isClose = found.length && left - found.at(-1)!.left < CLOSE;
       if (isClose && !isBad) continue;
       if (isClose && !found.at(-1)!.isBad) found.pop();
@@ -23,7 +30,9 @@
     return found;
   });
   /** Several texts would cover each other. */
-  const labeled = $derived(shown.length === 1 ? shown[0] : shown.findLast(({ isBad }) => isBad));
+  const labeled = $derived(
+    shown.length === 1 && !causes ? shown[0] : shown.findLast(({ isBad }) => isBad),
+  );
 </script>
 
 <div class="marks">
