@@ -43,6 +43,8 @@ impl FileTemplate {
     /// Finds the variables and gets their values. Errors are for users.
     pub fn new(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
         let mut template = Self::default();
+        // decK would make several elements of these
+        let mut lists = Vec::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${{") {
             let line = 1 + text[..text.len() - after.len()].matches('\n').count();
@@ -63,7 +65,11 @@ impl FileTemplate {
             let value = variable(name)
                 .ok_or_else(|| format!("line {line}: the variable {name} isn't set"))?;
             let number = template.values.len();
-            template.text += &format!("{before}{PLACEHOLDER}{number}_");
+            let placeholder = format!("{PLACEHOLDER}{number}_");
+            template.text.extend([before, &placeholder]);
+            if value.contains(',') && before.trim_end().ends_with(['[', ',']) {
+                lists.push((placeholder, line, name));
+            }
             template.values.push(value);
             rest = after;
         }
@@ -71,7 +77,14 @@ impl FileTemplate {
         if !template.values.is_empty() {
             template.unquoted = unquoted_placeholders(&template.text);
         }
-        Ok(template)
+        lists.retain(|(placeholder, ..)| template.unquoted.contains(placeholder));
+        match lists.first() {
+            Some((_, line, name)) => Err(format!(
+                "line {line}: {name} has a comma; use one variable for each element of the list, \
+                 or quotes if it is one element"
+            )),
+            None => Ok(template),
+        }
     }
 
     /// Fills in the variables of the parsed text.
@@ -403,7 +416,7 @@ mod tests {
             ("|-\n  <key>", json!(KEY)),
             ("\n- A:Bearer <key>", json!([format!("A:Bearer {KEY}")])),
             ("\"<key>/<key>\"", json!(format!("{KEY}/{KEY}"))),
-            ("[\"it's\", <key>]", json!(["it's", KEY])),
+            ("[\"it's\", '<key>']", json!(["it's", KEY])),
             ("{<key>: 1}", json!({KEY: 1})),
         ] {
             let text = format!("a: {text}\n").replace("<key>", "${{ env \"DECK_KEY\" }}");
@@ -420,6 +433,7 @@ mod tests {
             ("${{ env \"DECK_X\" }}", "the variable DECK_X isn't set"),
             ("${{ readFile \"x\" }}", "other expressions"),
             ("${{ env", "is missing"),
+            ("a: [${{ env \"DECK_KEY\" }}]", "DECK_KEY has a comma"),
         ] {
             let found = FileTemplate::new(text, &variable).expect_err(text);
             assert!(found.contains(error), "{found}");

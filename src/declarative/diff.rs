@@ -369,6 +369,10 @@ mod tests {
         let before = with("anna", json!({"key": "secret"}));
         let found = changes(before, with("bob", json!({})), &[]);
         assert!(found.contains(&"- secret".to_owned()), "{found:?}");
+        let named = json!({"_format_version": "3.0", "consumers": [{"username": "bob"}],
+            "keyauth_credentials": [{"consumer": "bob"}]});
+        let found = changes(with("anna", json!({"key": "secret"})), named, &[]);
+        assert!(found.contains(&"- secret".to_owned()), "{found:?}");
     }
 
     /// Consumers with these credentials.

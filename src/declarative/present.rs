@@ -291,9 +291,8 @@ impl KnownEntities<'_> {
             .endpoint_key
             .is_some_and(|key| input.contains_key(key));
         // a new consumer must not get the generated credentials of another
-        let has_new_parent = item
-            .parent
-            .is_some_and(|(_, field)| !parents.contains_key(field));
+        let mut keys = entity.record.foreign_keys();
+        let has_new_parent = keys.any(|(field, _)| !parents.contains_key(field.name));
         if is_named || has_new_parent {
             return None;
         }

@@ -15,7 +15,7 @@
 //!
 //! Without a time in `start`, the plugin's `created_at` shows when the share began to grow. It is
 //! set again when you remove `percentage` or the time, or change `hash` from `allow` or `deny`.
-//! Other changes keep it, so the release continues. A file that has a `created_at` overrides this.
+//! Other changes keep it, so the release continues. To start it again, set `start`.
 //!
 //! With `database = off`, each node creates the plugin when it first loads the file, so a new node
 //! would start the release again. Set `start` to a Unix time there, such as that of `date +%s`.

@@ -19,10 +19,10 @@ metadata:
     {{- with $values.dblessConfig.config }}
     checksum/dbless.config: {{ sha256sum . }}
     {{- end }}
-    {{- /* Without generated secrets, which can be different each time the chart is rendered. */}}
+    {{- /* Without generated secrets, which can be different each time the chart is rendered. Short, so that it can't confirm a guess. */}}
     {{- $secrets := include "kong.secrets" $ | fromYaml }}
     {{- with list $secrets $values.env.cluster_secret $values.env.pg_password $values.postgresql.auth.password | compact }}
-    checksum/secrets: {{ toJson . | sha256sum }}
+    checksum/secrets: {{ toJson . | sha256sum | trunc 5 | quote }}
     {{- end }}
     {{- range $name, $value := $values.podAnnotations }}
     {{ $name }}: {{ tpl (toString $value) $ | quote }}

@@ -87,10 +87,9 @@ impl OpenIdConnect {
             identity.user_info = claims;
         }
         if let Some(login) = &login
-            && self.needs_introspection(x, &identity, login.method)
-            && self.supports(AuthMethod::Introspection).await?
+            && (self.always_introspects(login.method) || self.lacks_claims(x, &identity))
         {
-            Box::pin(self.add_introspection(x, &mut identity)).await?;
+            Box::pin(self.introspect_granted(x, &mut identity)).await?;
         }
         self.check_access(x, &identity)?;
         let client = self.authenticated_client(x, &identity)?;
@@ -102,23 +101,35 @@ impl OpenIdConnect {
         self.accept(x, identity, client, groups)
     }
 
-    /// Whether to introspect an access token from a grant or a session. `method` is that of this
-    /// request.
-    fn needs_introspection(&self, x: &Exchange, of: &OidcIdentity, method: AuthMethod) -> bool {
-        if of.method.uses_access_tokens() || self.clients.is_empty() {
-            return false;
+    /// Introspects an access token from a grant or a session, if the provider can.
+    async fn introspect_granted(
+        &self,
+        x: &mut Exchange,
+        identity: &mut OidcIdentity,
+    ) -> Result<(), OidcFailure> {
+        let is_known = identity.method.uses_access_tokens() || identity.introspection.is_some();
+        if !is_known && !self.clients.is_empty() && self.supports(AuthMethod::Introspection).await?
+        {
+            self.add_introspection(x, identity).await?;
         }
+        Ok(())
+    }
+
+    /// Whether the configuration asks for introspection. `method` is that of this request.
+    fn always_introspects(&self, method: AuthMethod) -> bool {
         let login = &self.config.login;
         let mut sent = login.login_tokens.iter().flatten();
         self.config.credentials.introspect_jwt_tokens
             || self.upstream_headers.need_introspection()
             || self.downstream_headers.need_introspection()
             || login.responds_to(method) && sent.any(|token| *token == LoginToken::Introspection)
-            || of.access_token.is_none() && self.lacks_claims(x, of)
     }
 
-    /// Whether access may depend on claims that aren't known yet.
+    /// Whether access may depend on claims of an opaque token that introspection could reveal.
     fn lacks_claims(&self, x: &Exchange, identity: &OidcIdentity) -> bool {
+        if identity.access_token.is_some() || !self.has(AuthMethod::Introspection) {
+            return false;
+        }
         let options = &self.config.access;
         let paths = [
             &options.consumer_claim,
@@ -147,7 +158,14 @@ impl OpenIdConnect {
             && let Some(session) = Box::pin(sessions.open(x)).await?
         {
             let keeps_cookie = self.may_be_replaced(x, sessions, &session);
-            match Box::pin(self.resume(x, sessions, session)).await {
+            let resumed = async {
+                let mut identity = self.resume(x, sessions, session).await?;
+                if self.always_introspects(AuthMethod::Session) {
+                    self.introspect_granted(x, &mut identity).await?;
+                }
+                Ok(identity)
+            };
+            match Box::pin(resumed).await {
                 // the client can log in again
                 Err(OidcFailure::Unauthorized(reason)) => {
                     tracing::debug!(reason, "session ended");

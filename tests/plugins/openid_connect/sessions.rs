@@ -293,6 +293,7 @@ fn tokens_of_logins_and_sessions_are_introspected_if_necessary() {
         (json!({"upstream_introspection_header": "x-token"}), true),
     ] {
         options["cache_introspection"] = false.into();
+        options["auth_methods"] = json!(["password", "session", "introspection"]);
         configure(&node, &provider, config(options.clone()));
         let cookie = log_in(&node);
         let headers = [("Cookie", &*cookie)];
@@ -305,6 +306,19 @@ fn tokens_of_logins_and_sessions_are_introspected_if_necessary() {
     }
     let request = upstream.requests().pop().expect("a request");
     assert!(request.header("x-token").is_some());
+}
+
+#[test]
+fn users_log_in_again_if_the_token_of_their_session_was_revoked() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().issues_opaque = true;
+    let options = json!({"auth_methods": ["password", "session", "authorization_code"],
+        "introspect_jwt_tokens": true, "cache_introspection": false});
+    let node = gateway(&provider, &upstream, config(options));
+    let cookie = log_in(&node);
+    provider.state().active.clear();
+    let response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+    assert_eq!(response.status, 302);
 }
 
 #[test]
