@@ -1,7 +1,8 @@
 <script lang="ts">
   import { onMount } from "svelte";
   import { checkSession, connection, signOut, watchConnection, ApiError } from "./api.svelte";
-  import { capitalized, elapsed, number, timeOfDay } from "./format";
+  import { accepted } from "./confirm.svelte";
+  import { capitalized, count, elapsed, number, timeOfDay } from "./format";
   import { kindOf, kinds } from "./kinds";
   import {
     followEvents,
@@ -29,8 +30,9 @@
   import Shortcuts from "./parts/Shortcuts.svelte";
   import Status from "./parts/Status.svelte";
   import Verbatim from "./parts/Verbatim.svelte";
+  import { pending } from "./pending.svelte";
   import { needsAllRows } from "./roles";
-  import { place, startRouter, to } from "./router.svelte";
+  import { isEdited, place, startRouter, to } from "./router.svelte";
   import { keepFresh, loadCounts, loadNode, node, sayError } from "./state.svelte";
 
   startRouter();
@@ -117,7 +119,11 @@
   }
 
   async function leave() {
-    await signOut().then(() => (node.info = null), sayError);
+    const effects = [
+      pending.size ? `This discards ${count(pending.size, "change")} not applied yet.` : "",
+      isEdited() ? "This discards your edits on this page." : "",
+    ];
+    if (await accepted("Sign out", effects.filter(Boolean))) await signOut().catch(sayError);
   }
 
   // the menu of phones closes when another page opens
@@ -170,8 +176,12 @@
       <p role="status">{capitalized(connection.closedFor)}. The console opens as soon as it can.</p>
     {:else}<h1>{problem.message}</h1>{/if}
     {#if problem.hint}<p class="mid"><Verbatim text={capitalized(problem.hint)} /></p>{/if}
-    <p><button type="button" class="btn" onclick={start}>Try again</button></p>
+    <p>
+      <button type="button" class="btn" onclick={start}>Try again</button>
+      {#if connection.user}<button type="button" class="btn" onclick={leave}>Sign out</button>{/if}
+    </p>
   </main>
+  <Messages />
 {:else if isReady && connection.needsToken && !node.info}
   <SignIn {brand} />
 {:else if isReady && node.info}

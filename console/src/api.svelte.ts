@@ -41,6 +41,8 @@ export const connection = $state({
   respondedAt: 0,
   /** Whether the sign-in page is needed. */
   needsToken: false,
+  /** Whether the page is being loaded again for another user, so that edits aren't protected. */
+  isResetting: false,
   user: null as string | null,
   roles: [] as string[],
   /** Where this user may write, and where the built-in roles may. Null without users. */
@@ -235,12 +237,17 @@ export async function checkSession(): Promise<void> {
   connection.needsToken = state.needs_token && !state.user;
 }
 
+/** Drops everything that the previous user has loaded, selected or edited. */
+function reset(): void {
+  connection.isResetting = true;
+  location.reload();
+}
+
 export async function signIn(token: string): Promise<void> {
   const headers = { Authorization: `Bearer ${token}` };
   const [state] = await exchange(`${base}session`, { method: "POST", headers });
   localStorage.setItem(SESSION, state.session);
-  // what another user has opened isn't for this one
-  if (connection.user && connection.user !== state.user) location.reload();
+  if (connection.user && connection.user !== state.user) return reset();
   await checkSession();
   connection.changes++;
 }
@@ -248,6 +255,5 @@ export async function signIn(token: string): Promise<void> {
 export async function signOut(): Promise<void> {
   await exchange(`${base}session`, { method: "DELETE", headers: sessionHeader() });
   localStorage.removeItem(SESSION);
-  connection.user = null;
-  connection.needsToken = true;
+  reset();
 }

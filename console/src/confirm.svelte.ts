@@ -59,12 +59,21 @@ async function stopped(rows: Row[]): Promise<string[]> {
   return Promise.all(texts);
 }
 
-/** Says which restrictions are deleted or disabled while what they protect stays. */
+/** Whether the plugin of a dry run gets another scope that isn't global, or loses a protocol. */
+function narrows({ before, after }: Row): boolean {
+  if (!before?.enabled || !after) return false;
+  return (
+    Object.keys(after).some((field) => after[field]?.id && after[field].id !== before[field]?.id) ||
+    before.protocols.some((protocol: string) => !after.protocols.includes(protocol))
+  );
+}
+
+/** Says which restrictions are deleted, disabled or narrowed while what they protect stays. */
 function unrestricted(rows: Row[]): string {
-  const gone = rows.filter(stops);
-  const ids = new Set(gone.map(({ id }) => id));
-  const names = gone
-    .filter(({ entity, before }) => entity === "plugins" && RESTRICTIONS.includes(before.name))
+  const ids = new Set(rows.filter(stops).map(({ id }) => id));
+  const names = rows
+    .filter(({ entity, before }) => entity === "plugins" && RESTRICTIONS.includes(before?.name))
+    .filter((row) => stops(row) || narrows(row))
     .filter(({ before }) => !Object.values<Row | null>(before).some((to) => ids.has(to?.id)))
     .map(({ before }) => before.name);
   if (!names.length) return "";

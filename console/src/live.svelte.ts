@@ -28,6 +28,8 @@ export interface Problem {
   otherChanges?: Row[];
   /** Whether the user's role doesn't include the last change before it. */
   isChangeHidden?: boolean;
+  /** Whether the entity no longer exists. */
+  isDeleted?: boolean;
 }
 
 class Health {
@@ -100,6 +102,7 @@ function ofAlert(alert: Row): Problem {
   const isOfCluster = kind === "nodes" || alert.rule === "conflict";
   const page = isOfCluster ? undefined : kindOf(kind);
   const section = isOfCluster ? "cluster" : (page?.section ?? "consumers");
+  const isDeleted = !!alert.extent?.deleted;
   return {
     id: alert.id,
     is: alert.severity === "failing" ? "bad" : "warn",
@@ -107,7 +110,8 @@ function ofAlert(alert: Row): Problem {
     kind,
     entity: id,
     name: name ?? id,
-    address: page ? pageOf(kind, { id }) : to(section),
+    address: page && !isDeleted ? pageOf(kind, { id }) : to(section),
+    isDeleted,
     section,
     message: alert.message,
     detail: alert.detail ?? "",

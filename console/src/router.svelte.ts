@@ -1,6 +1,6 @@
 // The path and query of the page. Filters are in the query, so that every view can be shared.
 
-import { base } from "./api.svelte";
+import { base, connection } from "./api.svelte";
 
 /** The time range of pages without one in their address. See range.ts. */
 export const DEFAULT_RANGE = "1h";
@@ -30,8 +30,12 @@ export function release(): void {
   hasEdits = null;
 }
 
+export function isEdited(): boolean {
+  return hasEdits?.() ?? false;
+}
+
 function mayLeave(): boolean {
-  if (hasEdits?.() && !confirm("Discard your changes?")) return false;
+  if (isEdited() && !confirm("Discard your changes?")) return false;
   release();
   return true;
 }
@@ -122,6 +126,6 @@ export function startRouter(): void {
   addEventListener("popstate", revisit);
   addEventListener("click", follow);
   addEventListener("beforeunload", (event) => {
-    if (hasEdits?.()) event.preventDefault();
+    if (isEdited() && !connection.isResetting) event.preventDefault();
   });
 }

@@ -294,3 +294,18 @@ test("disabling a restriction asks first, and so does deleting an anonymous cons
   await page.getByText("This deletes the anonymous consumer of 1 plugin (basic-auth).").waitFor();
   await close(page);
 });
+
+test("narrowing a restriction asks first", async (t) => {
+  const node = await gateway(t);
+  const { id } = await node.add("/plugins", { name: "acl", config: { allow: ["staff"] } });
+  const route = await node.get("/routes/checkout");
+  for (const edit of [{ route: { id: route.id } }, { protocols: ["https"] }]) {
+    const page = await open(browser, node, `/plugins/${id}/edit`);
+    await page.getByRole("button", { name: "YAML" }).click();
+    const text = page.getByRole("textbox", { name: /YAML/ });
+    await text.fill(JSON.stringify({ ...load(await text.inputValue()), ...edit }));
+    await page.getByRole("button", { name: /^Save/ }).click();
+    await page.getByText("This can let in requests that are now rejected by acl.").waitFor();
+    await close(page);
+  }
+});

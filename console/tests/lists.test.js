@@ -221,3 +221,17 @@ test("a long list keeps its headings, its order in exports, and its shortcuts", 
   await page.getByText("1,100 consumers updated", { exact: true }).waitFor();
   await close(page);
 });
+
+test("tagging keeps what others have changed since the preview", async () => {
+  await node.add("/routes", { name: "shared", paths: ["/shared"], tags: ["old"] });
+  const page = await open(browser, node, "/services");
+  await select(page, ["shared"]);
+  await page.getByRole("button", { name: "Tag", exact: true }).click();
+  await page.getByRole("textbox", { name: "Tags" }).fill("mine");
+  await page.getByText("1 route updated").waitFor();
+  await node.send("PATCH", "/routes/shared", { tags: ["theirs"] });
+  await page.keyboard.press("Enter");
+  await page.getByText("Tagged 1 route").waitFor();
+  assert.deepEqual(await tagsOf("shared"), ["theirs", "mine"]);
+  await close(page);
+});

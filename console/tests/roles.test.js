@@ -29,10 +29,11 @@ before(async () => {
     ...user("olga", "operator"),
     ...user("rita", "read-only"),
     ...user("bob", "team-a"),
+    ["/rbac/users", { name: "nora", user_token: "the-token-of-nora-for-tests" }],
   ];
   for (const [path, body] of requests) {
     const headers = { "Content-Type": "application/json" };
-    if (/olga|rita|bob/.test(path + body.name)) {
+    if (/olga|rita|bob|nora/.test(path + body.name)) {
       headers["Kong-Admin-Token"] = "the-token-of-root-for-tests";
     }
     const options = { method: "POST", headers, body: JSON.stringify(body) };
@@ -104,5 +105,13 @@ test("a team isn't told that there is nothing else", async () => {
   await page.getByRole("link", { name: "Consumers" }).click();
   await page.getByText("No consumers that your role includes").waitFor();
   assert.equal(await page.getByRole("link", { name: "Near limit" }).count(), 0);
+  await close(page);
+});
+
+test("a user who may read nothing can sign out", async () => {
+  const page = await openAs("nora", "/");
+  await page.getByRole("button", { name: "Try again" }).waitFor();
+  await page.getByRole("button", { name: "Sign out" }).click();
+  await page.getByLabel("Token").waitFor();
   await close(page);
 });

@@ -19,6 +19,7 @@ use crate::admin::alerts::callers::CallerQuery;
 use crate::admin::alerts::onset::OnsetQuery;
 use crate::admin::alerts::pause::PauseQuery;
 use crate::admin::alerts::report::ReportQuery;
+use crate::admin::alerts::strays::StrayQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
 use crate::admin::node::dry_run::LimitQuery;
@@ -46,6 +47,7 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<OnsetQuery>(),
     QueryEntry::of::<PauseQuery>(),
     QueryEntry::of::<CallerQuery>(),
+    QueryEntry::of::<StrayQuery>(),
     QueryEntry::of::<TrafficQuery>(),
     QueryEntry::of::<LimitQuery>(),
     QueryEntry::of::<NearLimitQuery>(),

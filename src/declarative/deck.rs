@@ -1,7 +1,7 @@
 //! Reads files for decK: variables, defaults, shared plugin configurations, and tags that say which
 //! entities belong to a file.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use schema::{EntitySchema, Object, Value};
@@ -35,7 +35,7 @@ pub struct FileTemplate {
     /// The file, with placeholders for the variables.
     pub text: String,
     values: Vec<String>,
-    /// The scalars that have a placeholder and no quotes.
+    /// The scalars that have a placeholder, and neither quotes nor `toString`.
     unquoted: HashSet<String>,
 }
 
@@ -43,48 +43,60 @@ impl FileTemplate {
     /// Finds the variables and gets their values. Errors are for users.
     pub fn new(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
         let mut template = Self::default();
-        // decK would make several elements of these
-        let mut lists = Vec::new();
-        let mut rest = text;
+        let mut found = Vec::new();
+        let (mut rest, mut line) = (text, 1);
         while let Some((before, after)) = rest.split_once("${{") {
-            let line = 1 + text[..text.len() - after.len()].matches('\n').count();
-            let Some((expression, after)) = after.split_once("}}") else {
-                return Err(format!("line {line}: `}}}}` is missing after `${{{{`"));
-            };
-            let name = variable_name(expression).ok_or_else(|| {
-                format!(
-                    "line {line}: write ${{{{ env \"{PREFIX}NAME\" }}}}; other expressions aren't \
-                     supported"
-                )
-            })?;
-            if !name.starts_with(PREFIX) {
-                return Err(format!(
-                    "line {line}: the variable {name} must begin with {PREFIX}"
-                ));
-            }
-            let value = variable(name)
-                .ok_or_else(|| format!("line {line}: the variable {name} isn't set"))?;
-            let number = template.values.len();
-            let placeholder = format!("{PLACEHOLDER}{number}_");
+            line += before.matches('\n').count();
+            let closed = after.split_once("}}");
+            let closed = closed.filter(|(expression, _)| !expression.contains('\n'));
+            let placeholder = format!("{PLACEHOLDER}{}_", found.len());
             template.text.extend([before, &placeholder]);
-            if value.contains(',') && before.trim_end().ends_with(['[', ',']) {
-                lists.push((placeholder, line, name));
-            }
-            template.values.push(value);
-            rest = after;
+            let expression = closed.map(|(expression, _)| expression);
+            found.push((placeholder, line, before, expression));
+            rest = closed.map_or(after, |(_, after)| after);
         }
         template.text.push_str(rest);
-        if !template.values.is_empty() {
-            template.unquoted = unquoted_placeholders(&template.text);
+        if found.is_empty() {
+            return Ok(template);
         }
-        lists.retain(|(placeholder, ..)| template.unquoted.contains(placeholder));
-        match lists.first() {
-            Some((_, line, name)) => Err(format!(
-                "line {line}: {name} has a comma; use one variable for each element of the list, \
-                 or quotes if it is one element"
-            )),
-            None => Ok(template),
+        let scalars = scalars_by_variable(&template.text);
+        let mut strings = HashSet::new();
+        for (number, (placeholder, line, before, expression)) in found.into_iter().enumerate() {
+            let scalar = scalars.as_ref().and_then(|scalars| scalars.get(&number));
+            if scalars.is_some() && scalar.is_none() {
+                // in a comment
+                template.values.push(String::new());
+                continue;
+            }
+            let (name, conversion, mut value) =
+                evaluate(expression, variable).map_err(|error| format!("line {line}: {error}"))?;
+            match scalar {
+                Some((text, ScalarStyle::Plain)) => {
+                    // decK would make several elements of it
+                    let is_element = before.trim_end().ends_with(['[', ',']);
+                    if is_element && *text == placeholder && value.contains(',') {
+                        return Err(format!(
+                            "line {line}: {name} has a comma; use one variable for each element \
+                             of the list, or quotes if it is one element"
+                        ));
+                    }
+                    if conversion == "toString" {
+                        strings.insert(text);
+                    }
+                    template.unquoted.insert(text.clone());
+                }
+                // as with decK, the block's header says whether it ends with a line break
+                Some((text, ScalarStyle::Literal | ScalarStyle::Folded))
+                    if is_indent(conversion) && text.trim_end().ends_with(&placeholder) =>
+                {
+                    value.truncate(value.trim_end_matches('\n').len());
+                }
+                _ => {}
+            }
+            template.values.push(value);
         }
+        template.unquoted.retain(|text| !strings.contains(text));
+        Ok(template)
     }
 
     /// Fills in the variables of the parsed text.
@@ -124,28 +136,59 @@ impl FileTemplate {
     }
 }
 
-/// The scalars of a YAML text that have a placeholder and no quotes.
-fn unquoted_placeholders(text: &str) -> HashSet<String> {
-    let text = text.trim_start_matches('\u{feff}');
-    let events = Parser::new_from_str(text).map_while(Result::ok);
-    let scalars = events.filter_map(|(event, _)| match event {
-        Event::Scalar(text, ScalarStyle::Plain, _, None) if text.contains(PLACEHOLDER) => {
-            Some(text.into_owned())
+/// The scalars of a YAML text by the numbers of their variables. `None` if it isn't valid.
+fn scalars_by_variable(text: &str) -> Option<HashMap<usize, (String, ScalarStyle)>> {
+    let mut scalars = HashMap::new();
+    for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
+        let (Event::Scalar(text, style, _, tag), _) = event.ok()? else {
+            continue;
+        };
+        // a tag fixes the type, as quotes do
+        let style = match style {
+            ScalarStyle::Plain if tag.is_some() => ScalarStyle::DoubleQuoted,
+            style => style,
+        };
+        let parts = text.split(PLACEHOLDER).skip(1);
+        for number in parts.filter_map(|part| part.split_once('_')?.0.parse::<usize>().ok()) {
+            scalars.insert(number, (text.to_string(), style));
         }
-        _ => None,
-    });
-    scalars.collect()
+    }
+    Some(scalars)
 }
 
-fn variable_name(expression: &str) -> Option<&str> {
+/// The name, conversion and value of an expression's variable. Without an expression, `}}` is
+/// missing.
+fn evaluate<'a>(
+    expression: Option<&'a str>,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<(&'a str, &'a str, String), String> {
+    let expression = expression.ok_or("`}}` is missing after `${{`")?;
+    let (name, conversion) = name_and_conversion(expression).ok_or_else(|| {
+        format!("write ${{{{ env \"{PREFIX}NAME\" }}}}; other expressions aren't supported")
+    })?;
+    if !name.starts_with(PREFIX) {
+        return Err(format!("the variable {name} must begin with {PREFIX}"));
+    }
+    let value = variable(name).ok_or_else(|| format!("the variable {name} isn't set"))?;
+    Ok((name, conversion, value))
+}
+
+fn name_and_conversion(expression: &str) -> Option<(&str, &str)> {
     let (call, conversion) = expression.split_once('|').unwrap_or((expression, ""));
+    let conversion = conversion.trim();
     let known = ["", "toInt", "toBool", "toFloat", "toString"];
     let name = call.trim().strip_prefix("env")?.trim();
     let name = name
         .strip_prefix('"')
         .and_then(|name| name.strip_suffix('"'))
         .or_else(|| name.strip_prefix('`')?.strip_suffix('`'))?;
-    known.contains(&conversion.trim()).then_some(name)
+    (known.contains(&conversion) || is_indent(conversion)).then_some((name, conversion))
+}
+
+/// Whether a conversion is `indent 4`, which decK needs for several lines in a block.
+fn is_indent(conversion: &str) -> bool {
+    let width = conversion.strip_prefix("indent ");
+    width.is_some_and(|width| width.trim().parse::<usize>().is_ok())
 }
 
 impl DeckDocument {
@@ -241,6 +284,7 @@ impl DeckDocument {
     /// Applies decK's own fields to the entities.
     pub fn apply(&mut self) -> Result<(), String> {
         let mut document = std::mem::take(&mut self.document);
+        move_members_with_custom_id(&mut document)?;
         for entity in ENTITIES.iter() {
             self.apply_to_list(entity, document.get_mut(entity.name))?;
         }
@@ -277,13 +321,7 @@ impl DeckDocument {
                 ("consumers", "groups") | ("consumer_groups", _)
             ) && let Some(Value::Array(members)) = item.remove(list)
             {
-                let members = members.into_iter().map(|member| {
-                    let name = match &member {
-                        Value::Object(fields) => fields.get("name").or(fields.get("username")),
-                        name => Some(name),
-                    };
-                    json!({field: name})
-                });
+                let members = members.iter().map(|one| json!({field: member_name(one)}));
                 item.insert(MEMBERSHIPS.to_owned(), members.collect());
             }
         }
@@ -353,6 +391,56 @@ fn has_hashes(document: &Object) -> bool {
     document.get("_transform") == Some(&Value::Bool(false))
 }
 
+/// The name or ID of a group's consumer, or of a consumer's group.
+fn member_name(member: &Value) -> Option<&Value> {
+    if !member.is_object() {
+        return Some(member);
+    }
+    let names = ["name", "username", "id"].map(|field| &member[field]);
+    names.into_iter().find(|name| !name.is_null())
+}
+
+/// Lists a group under those of its consumers that it only names by `custom_id`, as a reference
+/// needs a name or an ID.
+fn move_members_with_custom_id(document: &mut Object) -> Result<(), String> {
+    let mut moved: HashMap<String, Vec<[Value; 2]>> = HashMap::new();
+    let groups = document.get_mut("consumer_groups");
+    for group in groups.and_then(Value::as_array_mut).into_iter().flatten() {
+        let names = ["name", "id"].map(|field| group[field].clone());
+        if let Some(Value::Array(members)) = group.get_mut("consumers") {
+            members.retain(|member| match (member_name(member), &member["custom_id"]) {
+                (None, Value::String(id)) => {
+                    moved.entry(id.clone()).or_default().push(names.clone());
+                    false
+                }
+                _ => true,
+            });
+        }
+    }
+    let all = document.get_mut("consumers").and_then(Value::as_array_mut);
+    for consumer in all.into_iter().flatten() {
+        let id = consumer["custom_id"].as_str();
+        let Some(groups) = id.and_then(|id| moved.remove(id)) else {
+            continue;
+        };
+        let mut own = consumer["groups"].as_array().cloned().unwrap_or_default();
+        for names in groups {
+            let mut listed = own.iter().filter_map(member_name);
+            if !listed.any(|name| names.contains(name)) {
+                own.push(names[0].clone());
+            }
+        }
+        consumer["groups"] = own.into();
+    }
+    match moved.keys().min() {
+        Some(id) => Err(format!(
+            "consumer_groups: no consumer in the files has the custom_id '{id}'; list the group \
+             under the consumer, in its file"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Removes the consumers of groups that list the group too. decK accepts both.
 fn remove_repeated_memberships(document: &mut Object) {
     let mut known = HashSet::new();
@@ -403,6 +491,8 @@ mod tests {
         let variable = |name: &str| match name {
             "DECK_PORT" => Some("8080".to_owned()),
             "DECK_KEY" => Some(KEY.to_owned()),
+            "DECK_PIN" => Some("0123456".to_owned()),
+            "DECK_PEM" => Some("a\nb\n".to_owned()),
             "DECK_EMPTY" => Some(String::new()),
             _ => None,
         };
@@ -411,6 +501,10 @@ mod tests {
             ("'${{ env \"DECK_PORT\" }}'", json!("8080")),
             ("http://a:${{env \"DECK_PORT\"}}/", json!("http://a:8080/")),
             ("${{ env \"DECK_EMPTY\" }}", json!(null)),
+            ("${{ env \"DECK_PIN\" | toString }}", json!("0123456")),
+            ("|\n  ${{ env \"DECK_PEM\" | indent 2 }}", json!("a\nb\n")),
+            ("|-\n  ${{ env \"DECK_PEM\" | indent 2 }}", json!("a\nb")),
+            ("1 # ${{ env \"DECK_OLD\" }} ${{ x }} ${{", json!(1)),
             ("<key> # <key>", json!(KEY)),
             ("'<key>'", json!(KEY)),
             ("|-\n  <key>", json!(KEY)),
@@ -488,6 +582,21 @@ mod tests {
         assert_eq!(consumers, &json!([{"consumer_group": "gold"}]));
         let group = &deck.document["consumer_groups"][0][MEMBERSHIPS];
         assert_eq!(group, &json!([{"consumer": "bob"}]));
+    }
+
+    #[test]
+    fn members_can_be_named_by_id_or_custom_id() {
+        let mut deck = DeckDocument::default();
+        deck.add(json!({
+            "consumers": [{"custom_id": "7", "groups": [{"id": "g"}]}],
+            "consumer_groups": [{"name": "gold", "consumers": [{"custom_id": "7"}, {"id": "c"}]}],
+        }))
+        .expect("a document");
+        deck.apply().expect("valid");
+        let groups = json!([{"consumer_group": "g"}, {"consumer_group": "gold"}]);
+        assert_eq!(deck.document["consumers"][0][MEMBERSHIPS], groups);
+        let members = &deck.document["consumer_groups"][0][MEMBERSHIPS];
+        assert_eq!(members, &json!([{"consumer": "c"}]));
     }
 
     #[test]

@@ -137,6 +137,26 @@ pub fn taken_over<'a>(
         .collect()
 }
 
+/// The new rows that would belong to another file: those without tags whose parent is there.
+pub fn not_owned_afterwards<'a>(
+    present: &Catalog,
+    found: &'a [RowDifference],
+    desired: &[Arc<Row>],
+    owned: Ownership<'_>,
+) -> Vec<&'a Arc<Row>> {
+    if owned.tags.is_empty() {
+        return Vec::new();
+    }
+    let desired = Catalog::of(desired.iter().cloned());
+    let created = found.iter().filter_map(|difference| match difference {
+        RowDifference::Created(row) => Some(row),
+        _ => None,
+    });
+    created
+        .filter(|row| tagged_row(row, present).is_some() && !owned.includes(row, &desired))
+        .collect()
+}
+
 /// The rows of somebody else that refer to a deleted row, and would be deleted with it.
 pub fn taken_along<'a>(
     present: &'a Catalog,

@@ -2,6 +2,7 @@
 //! and generated values.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -58,8 +59,10 @@ fn load_tree_onto(
         ids: HashMap::new(),
         used: written_ids(&tree.items),
         named: named_rows(&tree.items, present),
+        candidates: OnceCell::new(),
     };
     for entity in ENTITIES.iter() {
+        known.candidates = OnceCell::new();
         let mut unknown: Vec<usize> = (0..tree.items.len())
             .filter(|at| tree.items[*at].entity.name == entity.name)
             .collect();
@@ -158,6 +161,58 @@ struct KnownEntities<'a> {
     /// Rows whose name is in the document. They don't become an entity with another name, which
     /// would give a consumer the credentials of another.
     named: HashSet<(&'static str, Uuid)>,
+    /// The rows of the kind of entity that is being recognized, once one has no name.
+    candidates: OnceCell<Candidates>,
+}
+
+/// The rows of an entity, parsed once and indexed by their values.
+#[derive(Default)]
+struct Candidates {
+    rows: Vec<(Arc<Row>, Object)>,
+    /// Places in `rows`.
+    by_value: HashMap<(String, Value), Vec<usize>>,
+}
+
+impl Candidates {
+    fn of(entity: &EntitySchema, present: &Catalog) -> Self {
+        let mut all = Self::default();
+        for (at, row) in present.rows(entity.name).enumerate() {
+            let body = row.object();
+            for key in index_keys(body.iter()) {
+                all.by_value.entry(key).or_default().push(at);
+            }
+            all.rows.push((Arc::clone(row), body));
+        }
+        all
+    }
+
+    /// The rows that have all of these values. Only looks at those with the rarest one.
+    fn containing(&self, input: &Object, parents: &Object) -> impl Iterator<Item = &Arc<Row>> {
+        let rarest = index_keys(compared(input, parents))
+            .map(|key| self.by_value.get(&key).map_or(&[][..], Vec::as_slice))
+            .min_by_key(|places| places.len());
+        let all = 0..rarest.map_or(self.rows.len(), |_| 0);
+        let places = rarest.into_iter().flatten().copied().chain(all);
+        places.filter_map(move |at| {
+            let (row, body) = &self.rows[at];
+            contains(body, input, parents).then_some(row)
+        })
+    }
+}
+
+/// Each field with its value, or with each element of its list. Null equals a missing field, so it
+/// is left out.
+fn index_keys<'a>(
+    fields: impl Iterator<Item = (&'a String, &'a Value)>,
+) -> impl Iterator<Item = (String, Value)> {
+    fields.flat_map(|(name, value)| {
+        let values: &[Value] = match value {
+            Value::Null => &[],
+            Value::Array(list) => list,
+            value => std::slice::from_ref(value),
+        };
+        values.iter().map(move |one| (name.clone(), one.clone()))
+    })
 }
 
 fn named_rows(items: &[DocumentEntity], present: &Catalog) -> HashSet<(&'static str, Uuid)> {
@@ -296,11 +351,11 @@ impl KnownEntities<'_> {
         if is_named || has_new_parent {
             return None;
         }
+        let parse = || Candidates::of(entity, self.present);
+        let candidates = self.candidates.get_or_init(parse);
         let with = |values: &Object| {
-            let rows = self.present.rows(entity.name);
-            let mut rows = rows.filter(|row| !self.is_used(row));
-            rows.find(|row| {
-                contains(&row.object(), values, parents)
+            candidates.containing(values, parents).find(|row| {
+                !self.is_used(row)
                     && (matches!(by, ContentMatch::Subset) || has_only(row, values, parents))
             })
         };
@@ -390,12 +445,20 @@ fn compound(item: &DocumentEntity, parents: &Object) -> Option<Object> {
     Some(key)
 }
 
-/// Whether a row has all of these values.
-fn contains(row: &Object, input: &Object, parents: &Object) -> bool {
+/// The values by which an entity without a name is recognized.
+fn compared<'a>(
+    input: &'a Object,
+    parents: &'a Object,
+) -> impl Iterator<Item = (&'a String, &'a Value)> {
     let own = input
         .iter()
-        .filter(|(name, _)| !parents.contains_key(*name) && *name != "ttl");
-    parents.iter().chain(own).all(|(name, value)| {
+        .filter(move |(name, _)| !parents.contains_key(*name) && *name != "ttl");
+    parents.iter().chain(own)
+}
+
+/// Whether a row has all of these values.
+fn contains(row: &Object, input: &Object, parents: &Object) -> bool {
+    compared(input, parents).all(|(name, value)| {
         let present = row.get(name).unwrap_or(&Value::Null);
         match (present, value) {
             (Value::Array(present), Value::Array(wanted)) => {

@@ -106,8 +106,8 @@ pub enum LuaWait {
 /// What Lua code can wait for.
 #[derive(Debug)]
 pub enum LuaEvent {
-    /// The request's body.
-    Body,
+    /// The request's body, if it has at most this many bytes.
+    Body(usize),
     /// The end of this many seconds.
     Sleep(f64),
     /// The response to this request to another server.

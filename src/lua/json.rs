@@ -124,12 +124,22 @@ impl<'a> ValueBuilder<'a> {
 /// Converts a value, or says why it has no JSON. Tables are arrays if all their keys are positive
 /// integers.
 pub fn of_lua(value: &Value) -> Result<Json, String> {
+    of_lua_with(value, false)
+}
+
+/// Like [`of_lua`], but empty tables can become arrays instead of objects.
+pub fn of_lua_with(value: &Value, empty_is_array: bool) -> Result<Json, String> {
     let mut left = MAX_SIZE;
-    convert(value, 0, &mut left)
+    convert(value, empty_is_array, 0, &mut left)
 }
 
 /// `left` is the size that the whole value may still have.
-fn convert(value: &Value, depth: usize, left: &mut usize) -> Result<Json, String> {
+fn convert(
+    value: &Value,
+    empty_is_array: bool,
+    depth: usize,
+    left: &mut usize,
+) -> Result<Json, String> {
     if limits::is_over() {
         return Err("timed out".to_owned());
     }
@@ -158,17 +168,18 @@ fn convert(value: &Value, depth: usize, left: &mut usize) -> Result<Json, String
                 let mut list = Vec::new();
                 for at in 1..=table.raw_len() {
                     let element = table.raw_get(at).map_err(|error| error.to_string())?;
-                    list.push(convert(&element, depth + 1, left)?);
+                    list.push(convert(&element, empty_is_array, depth + 1, left)?);
                 }
                 return Ok(Json::Array(list));
             }
             let mut fields = Vec::new();
             for pair in table.pairs::<Value, Value>() {
                 let (key, value) = pair.map_err(|error| error.to_string())?;
-                fields.push((key, convert(&value, depth + 1, left)?));
+                fields.push((key, convert(&value, empty_is_array, depth + 1, left)?));
             }
             match length(&fields)? {
                 Some(length) => list(fields, length),
+                None if empty_is_array && fields.is_empty() => Json::Array(Vec::new()),
                 None => object(fields)?,
             }
         }

@@ -313,7 +313,7 @@ pub async fn run_to_end(
 
 async fn wait_for(event: LuaEvent, x: &mut Exchange, owner: &LuaOwner) -> PhaseResult {
     match event {
-        LuaEvent::Body => drop(form::bytes(x, MAX_BODY, Need::Required).await?),
+        LuaEvent::Body(limit) => drop(form::bytes(x, limit, Need::Required).await?),
         LuaEvent::Sleep(seconds) => {
             tokio::time::sleep(durations::seconds(seconds).min(MAX_SLEEP)).await;
         }

@@ -5,9 +5,12 @@
 //!   -d config.upstream_host=new.example.com -d config.upstream_port=80 -d config.percentage=10
 //! ```
 //!
-//! The plugin replaces the host, port or path that the service has. `upstream_host` can also be the
-//! name of an upstream. With `upstream_fallback`, the service gets all requests while the upstream
-//! has no healthy target.
+//! The plugin replaces the host or port that the service has. `upstream_host` can also be the name
+//! of an upstream. With `upstream_fallback`, the service gets all requests while the upstream has
+//! no healthy target.
+//!
+//! `upstream_uri` replaces the whole path, including the part from the client. The query stays. If
+//! the new version only has another prefix, use [two services](#two-services).
 //!
 //! Without `percentage`, the share grows from 0 to 100% within `duration` seconds. This begins at
 //! `start`, a Unix time, or else when you configure it. A `start` of 1 or less is the first share

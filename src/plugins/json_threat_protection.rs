@@ -33,6 +33,8 @@
 //! same applies to bodies over `max_body_size`, or over 16 MiB if it is -1, and to more than 127
 //! levels.
 //!
+//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
+//!
 //! # Scope
 //! Global, service or route.
 //!

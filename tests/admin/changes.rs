@@ -594,6 +594,22 @@ fn summaries_call_entities_as_people_do() {
 }
 
 #[test]
+fn a_summary_begins_with_what_the_other_rows_belong_to() {
+    let (node, _) = node_with_consumer();
+    // more than the list has of each change
+    for _ in 0..6 {
+        node.admin.add("/consumers/anna/key-auth", json!({}));
+    }
+    node.admin.delete("/consumers/anna").expect(204);
+    let deleted = &changes(&node, "")[0];
+    assert_eq!(deleted["summary"], "Consumer anna deleted; 7 more");
+    let revert = format!("/changes/{}/revert", id(deleted));
+    node.admin.post(&revert, json!({})).expect(200);
+    let restored = &changes(&node, "")[0];
+    assert_eq!(restored["summary"], "Consumer anna created; 7 more");
+}
+
+#[test]
 fn a_refused_revert_names_the_author_and_a_dry_run_the_values() {
     let node = Node::start(&[]);
     node.admin

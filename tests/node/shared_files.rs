@@ -53,6 +53,17 @@ fn a_sync_does_not_delete_entities_of_others_with_their_parents() {
     assert_eq!(plugins["data"][0]["name"], "key-auth");
 }
 
+#[test]
+fn a_sync_does_not_create_memberships_that_belong_to_another_file() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let text = format!("{TEAM}consumer_groups:\n- name: gold\n  consumers: [anna]\n");
+    let (success, said) = config(&node, &["sync", &folder.write("shop.yml", &text)]);
+    assert!(!success && said.contains("under the consumer"), "{said}");
+    let text = format!("{text}consumers:\n- username: bob\n").replace("anna", "bob");
+    succeeds(&node, &["sync", &folder.write("shop.yml", &text)]);
+}
+
 fn ttl(node: &Node) -> Option<u64> {
     node.admin.get("/consumers/anna/key-auth").expect(200)["data"][0]["ttl"].as_u64()
 }

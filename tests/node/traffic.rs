@@ -150,6 +150,91 @@ fn an_open_alert_names_the_change_before_the_next_problem() {
     fail_at(2);
 }
 
+#[test]
+fn an_alert_names_the_deletion_of_the_anonymous_consumer() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/consumers", json!({"username": "guest"}));
+    node.add_plugin("key-auth", json!({"anonymous": "guest"}));
+    node.admin.delete("/consumers/guest").expect(204);
+    let mut alert = Value::Null;
+    wait_for("the route is an alert", || {
+        assert_eq!(node.proxy.get("/").status, 500);
+        alert = node.admin.get("/alerts").expect(200)["data"][0].clone();
+        !alert.is_null()
+    });
+    assert_eq!(alert["change"]["summary"], "Consumer guest deleted");
+}
+
+#[test]
+fn alerts_name_the_changes_in_which_routes_have_lost_their_requests() {
+    let upstream = Upstream::start("ok");
+    let node = Node::start(&[]);
+    let names = ["deleted", "disabled", "moved", "shadowed", "typo"];
+    for name in names {
+        let service = json!({"name": name, "url": upstream.url()});
+        node.admin.add("/services", service);
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        node.admin.add(&format!("/services/{name}/routes"), route);
+    }
+    let send = || {
+        for name in names {
+            node.proxy.get(&format!("/{name}/1"));
+        }
+    };
+    // steady requests, in three of the steps in which they are counted
+    for steps in [2, 4] {
+        wait_for("requests are counted", || {
+            send();
+            let path = "/series?of=route&id=typo&measure=requests&from=4m";
+            let series = node.admin.get(path).expect(200);
+            let points = series["data"][0]["points"]["requests"].as_array();
+            points.is_some_and(|all| all.iter().filter(|count| **count != 0).count() >= steps)
+        });
+    }
+    node.admin.delete("/routes/deleted").expect(204);
+    let off = json!({"enabled": false});
+    node.admin.patch("/services/disabled", off).expect(200);
+    for name in ["moved", "shadowed"] {
+        let route = json!({"name": format!("{name}-1"), "paths": [format!("/{name}/1")]});
+        node.admin.add(&format!("/services/{name}/routes"), route);
+    }
+    let plugin = json!({"name": "key-auth"});
+    node.admin.add("/routes/shadowed-1/plugins", plugin);
+    for paths in [json!(["/tpyo"]), json!(["/tpyo", "/harmless"])] {
+        let paths = json!({"paths": paths});
+        node.admin.patch("/routes/typo", paths).expect(200);
+    }
+    let lost = || {
+        send();
+        let alerts = node.admin.get("/alerts").expect(200);
+        let mut alerts = alerts["data"].as_array().expect("a list").clone();
+        alerts.retain(|alert| alert["rule"] == "lost_requests");
+        alerts.sort_by_key(|alert| alert["entity"]["name"].to_string());
+        alerts
+    };
+    wait_for("the routes are alerts", || lost().len() >= 4);
+    let alerts = lost();
+    let expected = [
+        ("deleted", 404, "Route deleted deleted"),
+        ("disabled", 404, "disabled enabled true → false"),
+        ("shadowed", 401, "Route shadowed-1 created"),
+        ("typo", 404, r#"typo paths ["/typo"] → ["/tpyo"]"#),
+    ];
+    assert_eq!(alerts.len(), expected.len(), "{alerts:?}");
+    for (alert, (name, status, summary)) in alerts.iter().zip(expected) {
+        let message = format!("{name} has lost requests, which now get {status}");
+        assert_eq!(alert["message"], message);
+        assert_eq!(alert["change"]["summary"], summary);
+        assert_eq!(alert["since"], alert["change"]["at"]);
+        assert!(alert.get("loss").is_none(), "{alert}");
+    }
+    let change = alerts[0]["change"]["id"].as_str().expect("an ID");
+    let revert = format!("/changes/{change}/revert");
+    node.admin.post(&revert, json!({})).expect(200);
+    assert_eq!(node.proxy.get("/deleted/1").status, 200);
+}
+
 fn requests_to(node: &Node, route: &str) -> u64 {
     let path = format!("/series?of=route&id={route}");
     let series = node.admin.get(&path).expect(200);

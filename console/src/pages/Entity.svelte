@@ -145,7 +145,7 @@
       {:else if isPlugin}<span class="dim">on all routes</span>{/if}
       <Waiting id={row.id} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
-      {#if problem?.rule === "failures"}
+      {#if problem?.rule === "failures" || problem?.rule === "lost_requests"}
         <a class="chip bad" href={to()}>Failing since {timeOfDay(problem.since)}</a>
       {/if}
       {#if row.details?.targets && row.details.available_targets < row.details.targets}

@@ -35,7 +35,7 @@
   let effects: string[] = $state.raw([]);
   let problem: { message: string; hint?: string } | null = $state.raw(null);
   let isReady = $state(false);
-  /** The selected rows as they were when the dialog was opened. */
+  /** The selected rows as they were when they were last read. */
   let current: Promise<Selected[]> = Promise.resolve([]);
   let turn = 0;
   let timer = 0;
@@ -122,6 +122,12 @@
     if (!isReady || !total) return;
     isReady = false;
     try {
+      if (isTagging) {
+        // a request replaces all tags, also those that others have changed since the preview
+        current = refreshed(selected);
+        requests = await planned();
+        if (!requests.length) return await preview();
+      }
       const [, response] = await request("POST", "/batch", { requests, results: false });
       const done = `${VERBS[action][1]} ${text}`;
       dialog.close();

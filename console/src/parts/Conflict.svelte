@@ -13,12 +13,16 @@
   /** An entry of `/cluster/conflicts`, with a button for each way to resolve it. */
   let { conflict }: { conflict: Row } = $props();
 
-  let current = $state.raw<Row | null>(null);
+  /** Null if the cluster has dropped the entity. Undefined until it is loaded. */
+  let current = $state.raw<Row | null>();
   /** The Admin API only has targets below their upstream. */
   const above = $derived(
-    conflict.kind === "targets" ? `/upstreams/${current?.body?.upstream.id}` : "",
+    conflict.kind === "targets"
+      ? `/upstreams/${(current?.body ?? conflict.body)?.upstream.id}`
+      : "",
   );
-  const path = $derived(`${above}/${conflict.kind}/${conflict.id}`);
+  const collection = $derived(`${above}/${conflict.kind}`);
+  const path = $derived(`${collection}/${conflict.id}`);
   $effect(() => {
     allowed(get(`/cluster/history/${conflict.kind}/${conflict.id}`), { versions: [] }).then(
       ({ versions }) => (current = versions.find((version: Row) => version.current) ?? null),
@@ -36,15 +40,15 @@
     ),
   );
   /** The gateway hides secrets, so a version with some can't be restored from here. */
-  const isComplete = $derived(!!conflict.body && !JSON.stringify(conflict.body).includes("******"));
+  const hasSecrets = $derived(JSON.stringify(conflict.body).includes("******"));
 
   function nodeOf({ node }: Row): string {
     return health.nodes.find((member) => member.id === node)?.name ?? node.slice(0, 8);
   }
 
-  async function keep(fields: Row) {
+  async function resolve(method: string, address: string, fields: Row) {
     try {
-      const [, response] = await request("PATCH", path, fields);
+      const [, response] = await request(method, address, fields);
       await saySaved("Resolved", conflict.id, response);
     } catch (failure) {
       sayError(failure);
@@ -61,12 +65,22 @@
   {#if current && isReplaced}
     <p class="dim small">How the version of {nodeOf(conflict)} differs from the active one:</p>
     <Diff before={readableVersion(current.body)} after={readableVersion(conflict.body)} />
+    {#if hasSecrets}
+      <p class="note warn">
+        Secrets are hidden, and may differ too. To keep the version of {nodeOf(conflict)}, edit the
+        {noun(conflict.kind)} and type them again.
+      </p>
+    {/if}
     <div class="row wrap">
-      <button type="button" class="btn" onclick={() => keep({})}>
+      <button type="button" class="btn" onclick={() => resolve("PATCH", path, {})}>
         Keep {nodeOf(current)} version
       </button>
-      {#if isComplete}
-        <button type="button" class="btn" onclick={() => keep(Object.fromEntries(lost))}>
+      {#if conflict.body && !hasSecrets}
+        <button
+          type="button"
+          class="btn"
+          onclick={() => resolve("PATCH", path, Object.fromEntries(lost))}
+        >
           Keep {nodeOf(conflict)} version
         </button>
       {/if}
@@ -78,5 +92,23 @@
       {/if}
       <Delete {path} one={noun(conflict.kind)} row={current.body} done={() => {}} />
     </div>
+  {:else if current !== undefined && conflict.body}
+    <p class="dim small">It no longer exists. This was the version of {nodeOf(conflict)}:</p>
+    <Diff before="" after={readableVersion(conflict.body)} />
+    {#if hasSecrets}
+      <p class="note warn">
+        Secrets are hidden. To restore the {noun(conflict.kind)}, create it and type them again.
+      </p>
+    {:else}
+      <div class="row">
+        <button
+          type="button"
+          class="btn"
+          onclick={() => resolve("POST", collection, { ...conflict.body, id: conflict.id })}
+        >
+          Create again
+        </button>
+      </div>
+    {/if}
   {/if}
 </div>

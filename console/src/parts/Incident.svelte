@@ -113,11 +113,11 @@
     {/if}
   </span>
   <span class="row acts">
-    {#if problem.kind === "routes"}
+    {#if problem.kind === "routes" && !problem.isDeleted}
       <a class="btn" href="{to('explain')}?route={problem.entity}" {@attach needsAllRows}>
         <Icon name="explain" />Explain
       </a>
-    {:else}<a class="btn" href={problem.address}>View</a>{/if}
+    {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
     {#if change && !reverted}<Revert id={change.id} />{/if}
   </span>
   <div class="about">

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { connection } from "../api.svelte";
   import { madePublic } from "../confirm.svelte";
   import { capitalized, count, nameOf } from "../format";
   import { noun } from "../kinds";
@@ -38,7 +39,7 @@
   }
 
   function protect(event: BeforeUnloadEvent) {
-    if (pending.size) event.preventDefault();
+    if (pending.size && !connection.isResetting) event.preventDefault();
   }
 </script>
 

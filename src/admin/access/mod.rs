@@ -18,7 +18,7 @@ pub mod admission;
 pub mod endpoints;
 pub mod known_names;
 pub mod permissions;
-mod reach;
+pub mod reach;
 pub mod roles;
 mod shared_names;
 

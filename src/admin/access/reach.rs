@@ -111,14 +111,21 @@ impl AdminPermissions {
 
 /// Whether a plugin sends requests to this host, which can be an upstream.
 pub fn names_host(plugin: &Row, host: &str) -> bool {
-    reaching_values(plugin).iter().any(|found| {
-        let text = found.value.as_str().unwrap_or_default();
-        let is_host = matches!(
-            found.reach,
-            Some(Reach::Upstream | Reach::Entity("upstreams"))
-        );
-        is_host && text.eq_ignore_ascii_case(host)
-    })
+    let mut named = named_entities(plugin).into_iter();
+    named.any(|(entity, name)| entity == "upstreams" && name.eq_ignore_ascii_case(host))
+}
+
+/// What a plugin's configuration names: the entity, and an ID or name that may not exist.
+pub fn named_entities(plugin: &Row) -> Vec<(&'static str, String)> {
+    let named = reaching_values(plugin).into_iter().filter_map(|found| {
+        let entity = match found.reach? {
+            Reach::Upstream => "upstreams",
+            Reach::Entity(entity) => entity,
+            _ => return None,
+        };
+        Some((entity, found.value.as_str()?.to_owned()))
+    });
+    named.collect()
 }
 
 fn named_rows<'a>(

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::callers::ProblemCallers;
+use super::dependents::DependentPlugins;
 use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
@@ -50,7 +51,7 @@ struct RowEffect {
     /// What a plugin or target belongs to.
     owners: Vec<(&'static str, Uuid)>,
     caller: Option<CallerEffect>,
-    /// Whether a service has only changed in how it contacts its upstream.
+    /// Whether the change only affects how a service or plugin contacts its upstream.
     is_about_connections: bool,
 }
 
@@ -91,29 +92,50 @@ impl RowEffect {
             true => row.parents(),
             false => Vec::new(),
         };
+        let is_balancer =
+            [Upstream::entity().name, Target::entity().name].contains(&changed.entity.name);
         Self {
             id: row.id,
             is_global: is(PluginRow::entity()) && owners.is_empty(),
             upstream: is(Upstream::entity()).then(|| row.name()).flatten(),
             owners,
             caller: CallerEffect::of(row, changed),
-            is_about_connections: is(Service::entity()) && !can_reject(changed),
+            is_about_connections: is_balancer || is(Service::entity()) && !can_reject(changed),
         }
     }
 }
 
 /// The changes in a period, newest first. Times are in milliseconds since the Unix epoch.
 pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<EarlierChange> {
+    let with_effects = |changes: Vec<(PastChange, Vec<ChangedRow>)>, catalog: &Catalog| {
+        let dependents = DependentPlugins::new(catalog);
+        let changes = changes.into_iter();
+        let changes = changes.map(|(change, rows)| EarlierChange::new(change, rows, &dependents));
+        changes.collect::<Vec<_>>()
+    };
+    examine(context, from, until, |_| true, with_effects).await
+}
+
+/// Runs `work` on a blocking thread, with the wanted changes in a period and their rows.
+pub async fn examine<T: Default + Send + 'static>(
+    context: &AdminContext,
+    from: u64,
+    until: u64,
+    is_wanted: fn(&PastChange) -> bool,
+    work: fn(Vec<(PastChange, Vec<ChangedRow>)>, &Catalog) -> T,
+) -> T {
     let history = Arc::clone(&context.history);
     let catalog = context.catalog.load_full();
-    let read = spawn_blocking(move || read(&*history, &catalog, from, until)).await;
-    match read {
-        Ok(Ok(changes)) => changes,
+    let done = spawn_blocking(move || {
+        read(&*history, from, until, is_wanted).map(|changes| work(changes, &catalog))
+    });
+    match done.await {
+        Ok(Ok(found)) => found,
         Ok(Err(error)) => {
             tracing::warn!(%error, "cannot read the history to find the cause of an alert");
-            Vec::new()
+            T::default()
         }
-        Err(_) => Vec::new(),
+        Err(_) => T::default(),
     }
 }
 
@@ -131,7 +153,7 @@ pub async fn last_change_of(
     changes.iter().find_map(|change| {
         let mut rows = change.rows.iter();
         let row = rows.find(|row| row.id == id && row.before.is_some() && affects_requests(row))?;
-        Some(change.shown(row, catalog, &context.schemas))
+        Some(described(&change.change, row, catalog, &context.schemas))
     })
 }
 
@@ -148,34 +170,37 @@ pub async fn has_recent_change(context: &AdminContext) -> bool {
 
 fn read(
     history: &dyn ChangeHistory,
-    catalog: &Catalog,
     from: u64,
     until: u64,
-) -> Result<Vec<EarlierChange>, WriteError> {
+    is_wanted: fn(&PastChange) -> bool,
+) -> Result<Vec<(PastChange, Vec<ChangedRow>)>, WriteError> {
     let filter = HistoryFilter {
         from,
         until,
         ..HistoryFilter::default()
     };
     let (mut changes, mut total) = (Vec::new(), 0);
-    for change in history.page(&filter, None, MAX_CHANGES)?.changes {
+    let page = history.page(&filter, None, MAX_CHANGES)?;
+    for change in page.changes.into_iter().filter(is_wanted) {
         if total >= MAX_TOTAL {
             break;
         }
         let rows = history.rows(&change, MAX_ROWS)?;
         total += rows.len();
-        changes.push(EarlierChange::new(change, rows, catalog));
+        changes.push((change, rows));
     }
     Ok(changes)
 }
 
 impl EarlierChange {
-    fn new(change: PastChange, rows: Vec<ChangedRow>, catalog: &Catalog) -> Self {
+    fn new(change: PastChange, rows: Vec<ChangedRow>, dependents: &DependentPlugins<'_>) -> Self {
         let mut effects = Vec::new();
         for (at, row) in rows.iter().enumerate() {
-            let versions = row.versions().filter(|_| affects_requests(row));
-            let affected = versions.flat_map(|version| with_dependents(version, catalog));
-            effects.extend(affected.map(|each| (at, RowEffect::of(each, row))));
+            for version in row.versions().filter(|_| affects_requests(row)) {
+                effects.push((at, RowEffect::of(version, row)));
+                let plugins = dependents.of(version).into_iter();
+                effects.extend(plugins.map(|plugin| (at, RowEffect::of(plugin, row))));
+            }
         }
         Self {
             change,
@@ -198,31 +223,28 @@ impl EarlierChange {
     ) -> Option<Value> {
         let mut effects = self.effects.iter();
         let (at, _) = effects.find(|(_, effect)| scope.is_affected_by(effect))?;
-        Some(self.shown(&self.rows[*at], catalog, schemas))
-    }
-
-    /// The change, described by one of its rows.
-    fn shown(&self, row: &ChangedRow, catalog: &Catalog, schemas: &Schemas) -> Value {
-        let mut change = shown::change(|_| true, &self.change);
-        if let Some(change) = change.as_object_mut() {
-            change.remove("entities");
-        }
-        let entity = shown::row(row, schemas, false);
-        change["summary"] = summary::of(std::slice::from_ref(row), 1, catalog, schemas).into();
-        change["entity"] = json!({"kind": row.entity.path(), "id": row.id, "name": entity["name"]});
-        change
+        let row = summary::main_row(&self.rows[*at], |_, id| {
+            self.rows.iter().find(|row| row.id == id).cloned()
+        });
+        Some(described(&self.change, &row, catalog, schemas))
     }
 }
 
-/// A row, and for a vault the plugins that have secrets in it.
-fn with_dependents<'a>(row: &'a Row, catalog: &'a Catalog) -> Vec<&'a Row> {
-    let mut rows = vec![row];
-    if row.schema.name == "vaults" {
-        let start = format!("{{vault://{}/", row.name().unwrap_or_default());
-        let plugins = catalog.rows(PluginRow::entity().name).map(Arc::as_ref);
-        rows.extend(plugins.filter(|plugin| plugin.text().contains(&start)));
+/// A change, described by one of its rows.
+pub fn described(
+    change: &PastChange,
+    row: &ChangedRow,
+    catalog: &Catalog,
+    schemas: &Schemas,
+) -> Value {
+    let mut change = shown::change(|_| true, change);
+    if let Some(change) = change.as_object_mut() {
+        change.remove("entities");
     }
-    rows
+    let entity = shown::row(row, schemas, false);
+    change["summary"] = summary::of(std::slice::from_ref(row), 1, catalog, schemas).into();
+    change["entity"] = json!({"kind": row.entity.path(), "id": row.id, "name": entity["name"]});
+    change
 }
 
 /// Whether more has changed than what describes an entity to people.
@@ -251,7 +273,7 @@ fn can_reject(changed: &ChangedRow) -> bool {
 }
 
 /// What can affect the requests to a route: itself, its service, upstream and targets, plugins with
-/// their vaults, and what belongs to its callers.
+/// their vaults and the entities that they name, and what belongs to its callers.
 pub struct RouteScope {
     ids: Vec<Uuid>,
     /// The service's host, which can be the name of an upstream.
@@ -350,7 +372,7 @@ mod tests {
             after: Some(row),
             missed: false,
         };
-        EarlierChange::new(change, vec![row], catalog)
+        EarlierChange::new(change, vec![row], &DependentPlugins::new(catalog))
     }
 
     fn vault(number: u128, prefix: &str) -> Arc<Row> {
@@ -417,6 +439,42 @@ mod tests {
         let found = found.expect("the service is behind the route");
         assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
         assert_eq!(found["entity"]["kind"], "services");
+    }
+
+    #[test]
+    fn changes_of_what_the_plugins_of_a_route_name_are_found() {
+        let route = row(Route::entity(), json!({"id": id(1), "paths": ["/"]}));
+        let plugins = [
+            (2, 1, "key-auth", json!({"anonymous": "guest"})),
+            (3, 1, "jwt", json!({"anonymous": id(20)})),
+            (4, 1, "canary", json!({"upstream_host": "Next"})),
+            (5, 9, "key-auth", json!({"anonymous": "stranger"})),
+        ];
+        let plugins = plugins.map(|(number, route, name, config)| {
+            let body = json!({"id": id(number), "route": {"id": id(route)}, "name": name,
+                "config": config});
+            row(PluginRow::entity(), body)
+        });
+        let upstream = row(Upstream::entity(), json!({"id": id(6), "name": "next"}));
+        let catalog = Catalog::of(plugins.into_iter().chain([Arc::clone(&route), upstream]));
+        let is_found = |row: Arc<Row>, before: Option<Arc<Row>>| {
+            let (scope, schemas) = (RouteScope::of(&route, &catalog), Schemas::bare());
+            let change = change(row, before, &catalog);
+            change.affecting(&scope, &catalog, &schemas).is_some()
+        };
+        for (number, name, expected) in [
+            (10, "guest", true),
+            (20, "anna", true),
+            (30, "stranger", false),
+        ] {
+            let [before, after] = [name, "renamed"].map(|name| {
+                let entity = crate::entities::entity("consumers").expect("an entity");
+                row(entity, json!({"id": id(number), "username": name}))
+            });
+            assert_eq!(is_found(after, Some(before)), expected, "{name}");
+        }
+        let target = json!({"id": id(7), "target": "a:1", "upstream": {"id": id(6)}});
+        assert!(is_found(row(Target::entity(), target), None));
     }
 
     #[test]

@@ -8,21 +8,29 @@
 //! |---|---|
 //! | [`report`] | what each node knows |
 //! | [`requests`] | routes with too many failed or rejected requests |
+//! | [`lost`] | routes that have lost their requests in a change |
+//! | [`routing`] | the changes that affect which requests a route matches |
+//! | [`strays`] | where the requests of a route get errors now |
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
 //! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
+//! | [`dependents`] | the plugins that need an entity |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |
 
 pub mod callers;
 mod cause;
+mod dependents;
 mod expiry;
+mod lost;
 mod nodes;
 pub mod onset;
 pub mod pause;
 pub mod report;
 mod requests;
+mod routing;
+pub mod strays;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -65,12 +73,14 @@ pub fn endpoints(table: &mut EndpointTable) {
     table.set("/alerts", "GET", handler(list));
 }
 
-/// What kind of problem an alert is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What kind of problem an alert is about. The most urgent one first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlertRule {
     /// A route has too many responses with a status of 500 or more.
     Failures,
+    /// Since a change, the requests of a route get errors from another route, or match none.
+    LostRequests,
     /// The gateway rejects more requests to a route than usual.
     Rejections,
     /// An upstream has unhealthy targets.
@@ -95,6 +105,7 @@ impl AlertRule {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Failures => "failures",
+            Self::LostRequests => "lost_requests",
             Self::Rejections => "rejections",
             Self::Targets => "targets",
             Self::Certificate => "certificate",
@@ -177,6 +188,9 @@ pub struct Alert {
     /// Such changes before that one, newest first.
     #[serde(default)]
     pub other_changes: Vec<Value>,
+    /// Only for the next coordinator, not for clients.
+    #[serde(default)]
+    loss: Option<lost::RouteLoss>,
 }
 
 impl Alert {
@@ -195,8 +209,19 @@ impl Alert {
             message: String::new(),
             detail: None,
             extent: json!({}),
+            loss: None,
         }
     }
+}
+
+/// The most urgent alert first. What affects requests now comes before what will.
+fn sort(alerts: &mut [Alert]) {
+    alerts.sort_by_cached_key(|alert| {
+        let can_wait = alert.severity == AlertSeverity::Warning
+            && matches!(alert.rule, AlertRule::Certificate | AlertRule::Credential);
+        let urgency = (alert.severity, can_wait, alert.rule);
+        (urgency, alert.since, alert.id.clone())
+    });
 }
 
 fn alert_id(rule: AlertRule, entity: &str) -> String {
@@ -345,6 +370,7 @@ async fn evaluate(
     let all = all_nodes::ask(context, ReportQuery).await;
     let catalog = context.catalog.load_full();
     let mut alerts = requests::alerts(context, &catalog, &all.responses, known).await;
+    alerts.extend(lost::alerts(context, &catalog, &all.responses, known).await);
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
@@ -361,7 +387,7 @@ async fn evaluate(
     let mut expiring = memory.expiry.alerts(context, known).await;
     expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));
     alerts.extend(unusable.into_iter().chain(expiring));
-    alerts.sort_by(|a, b| (a.severity, a.since, &a.id).cmp(&(b.severity, b.since, &b.id)));
+    sort(&mut alerts);
     alerts.truncate(MAX_ALERTS);
     AlertList {
         at: row::now(),
@@ -397,12 +423,16 @@ fn is_visible(call: &AdminRequest, alert: &Alert) -> bool {
         return call.may_read("routes") || call.may_read("services");
     };
     let row = uuid(&entity.id).and_then(|id| call.catalog.get(schema.name, &id));
-    // entities with conflicts may not be in effect
-    row.is_some() || alert.rule == AlertRule::Conflict && call.may_read(schema.name)
+    // entities with conflicts may not be in effect, and routes may have been deleted
+    let may_be_gone = matches!(alert.rule, AlertRule::Conflict | AlertRule::LostRequests);
+    row.is_some() || may_be_gone && call.may_read(schema.name)
 }
 
 fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let mut shown = json!(alert);
+    if let Some(fields) = shown.as_object_mut() {
+        fields.remove("loss");
+    }
     shown["since"] = times::format(alert.since).into();
     let user = call.user.as_ref();
     let reads_history = user.is_none_or(|user| user.may_get(&["changes"]));
@@ -434,6 +464,31 @@ mod tests {
             };
             assert_eq!(list.is_younger_than(MAX_AGE), expected, "{at}");
         }
+    }
+
+    #[test]
+    fn what_affects_requests_now_comes_first() {
+        let expected = [
+            (AlertRule::Failures, AlertSeverity::Failing),
+            (AlertRule::Certificate, AlertSeverity::Failing),
+            (AlertRule::Rejections, AlertSeverity::Warning),
+            (AlertRule::Lag, AlertSeverity::Warning),
+            (AlertRule::Certificate, AlertSeverity::Warning),
+        ];
+        let mut alerts = Vec::new();
+        for (since, (rule, severity)) in (0..).zip(expected.into_iter().rev()) {
+            let entity = AlertEntity {
+                kind: "routes".to_owned(),
+                id: "7".to_owned(),
+                name: None,
+            };
+            let mut alert = Alert::new(rule, entity, &AlertList::default());
+            (alert.since, alert.severity) = (since, severity);
+            alerts.push(alert);
+        }
+        sort(&mut alerts);
+        let found = alerts.iter().map(|alert| (alert.rule, alert.severity));
+        assert_eq!(Vec::from_iter(found), expected);
     }
 
     #[test]

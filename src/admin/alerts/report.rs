@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::actors::vaults::{FailingSecret, FailingSecrets};
-use crate::admin::all_nodes::NodeQuery;
+use crate::admin::all_nodes::{NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
 use crate::admin::health::TargetState;
 use crate::admin::running_node::Readiness;
@@ -24,7 +24,7 @@ pub const WINDOW: u64 = 120;
 /// How many earlier requests are needed to know how many failures or rejections are usual.
 pub const MIN_USUAL: u64 = 100;
 /// The end of the window, in which a problem must still exist.
-const END: u64 = 30;
+pub const END: u64 = 30;
 
 /// Asks nodes for their reports.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -70,6 +70,15 @@ impl RouteTraffic {
         self.latest.add(other.latest);
         self.usual.add(other.usual);
     }
+}
+
+/// The traffic of each route, on all nodes together.
+pub fn of_routes(reports: &[(NodeLabel, NodeReport)]) -> BTreeMap<Uuid, RouteTraffic> {
+    let mut routes = BTreeMap::<Uuid, RouteTraffic>::new();
+    for (id, traffic) in reports.iter().flat_map(|(_, report)| &report.routes) {
+        routes.entry(*id).or_default().add(*traffic);
+    }
+    routes
 }
 
 /// An upstream with unhealthy targets.

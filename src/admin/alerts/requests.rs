@@ -6,13 +6,12 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use schema::EntityType;
 use serde_json::json;
-use uuid::Uuid;
 
 use super::callers;
 use super::cause::{self, RouteScope};
 use super::onset::{self, Onset};
 use super::pause::{self, Pause};
-use super::report::{MIN_USUAL, NodeReport, RouteTraffic};
+use super::report::{self, MIN_USUAL, NodeReport, RouteTraffic};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, MAX_ALERTS, alert_id};
 use crate::admin::all_nodes::NodeLabel;
 use crate::admin::context::AdminContext;
@@ -129,10 +128,7 @@ pub async fn alerts(
     reports: &[(NodeLabel, NodeReport)],
     known: &AlertList,
 ) -> Vec<Alert> {
-    let mut routes = BTreeMap::<Uuid, RouteTraffic>::new();
-    for (id, traffic) in reports.iter().flat_map(|(_, report)| &report.routes) {
-        routes.entry(*id).or_default().add(*traffic);
-    }
+    let routes = report::of_routes(reports);
     let mut unusual = Vec::new();
     for (id, traffic) in &routes {
         let Some(row) = catalog.get(Route::entity().name, id) else {

@@ -48,6 +48,15 @@ pub async fn list(call: AdminRequest) -> AdminResult {
                 (None, Some(search)) => search.child(history, &filter, &change, &mut bytes)?,
                 (None, None) => None,
             };
+            // or else the one that the others belong to, which is deleted after them
+            let own = own.or_else(|| {
+                let find = |entity: &str, id: Uuid| {
+                    let may_have =
+                        change.rows.contains_key(entity) && change.bytes < MAX_BYTES as u64;
+                    may_have.then(|| history.row(&change, id).ok()?)?
+                };
+                Some(summary::main_row(rows.first()?, find))
+            });
             if let Some(own) = own {
                 rows.retain(|row| (row.entity.name, row.id) != (own.entity.name, own.id));
                 rows.insert(0, own);

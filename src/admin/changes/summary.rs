@@ -1,6 +1,7 @@
 //! Changes in a few words: `payments read_timeout 60,000 → 3,000 ms`.
 
 use schema::{Field, FieldKind, Object, RecordSchema, Value, form, validate};
+use uuid::Uuid;
 
 use super::places::Places;
 use super::shown;
@@ -65,6 +66,27 @@ pub fn of(
         text.push_str(&format!("; {} more", grouped(total - 1)));
     }
     Some(text)
+}
+
+/// The row that another one was created or deleted with, such as the route of a plugin, or else
+/// that row itself. `find` returns the change's row with an entity and ID.
+pub fn main_row(row: &ChangedRow, find: impl Fn(&str, Uuid) -> Option<ChangedRow>) -> ChangedRow {
+    let ((Some(version), None) | (None, Some(version))) = (&row.before, &row.after) else {
+        return row.clone();
+    };
+    let parents = version.parents().into_iter();
+    let owner = parents
+        // services and upstreams only use their certificates
+        .filter(|(entity, _)| *entity != "certificates" || row.entity.name == "snis")
+        .filter_map(|(entity, id)| find(entity, id))
+        .find(|owner| {
+            owner.before.is_some() == row.before.is_some()
+                && owner.after.is_some() == row.after.is_some()
+        });
+    match owner {
+        Some(owner) => main_row(&owner, find),
+        None => row.clone(),
+    }
 }
 
 /// What a search looks at: the row's entity, ID and name, and what has happened to it.
@@ -160,7 +182,6 @@ mod tests {
     use std::sync::Arc;
 
     use schema::{EntityType, json};
-    use uuid::Uuid;
 
     use super::*;
     use crate::catalog::Row;

@@ -20,7 +20,8 @@ use super::{
 };
 use crate::catalog::{Catalog, Row, Schemas, is_access_control};
 use crate::declarative::diff::{
-    Ownership, RowDifference, differences, still_referenced, taken_along, taken_over,
+    Ownership, RowDifference, differences, not_owned_afterwards, still_referenced, taken_along,
+    taken_over,
 };
 use crate::declarative::dump::{DumpOptions, dump};
 use crate::declarative::present::label;
@@ -197,6 +198,16 @@ fn compare(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<Vec<RowDi
             "the files refer to these entities but don't contain them, so a sync would delete \
              them: {}. Add them, or remove what refers to them",
             labels(&missing, &state.catalog)
+        ));
+    }
+    let foreign = not_owned_afterwards(&state.catalog, &found, &file.rows, owned);
+    if !foreign.is_empty() {
+        return fail(format!(
+            "these entities would belong to another file, as their consumer or service doesn't \
+             have the tags {}: {}. Move them to that file. For a member of a group, list the \
+             group under the consumer, in its file",
+            file.tags.join(", "),
+            labels(&foreign, &state.catalog)
         ));
     }
     Ok(found)

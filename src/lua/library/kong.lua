@@ -162,18 +162,18 @@ function request.get_uri_captures()
   return { named = named, unnamed = setmetatable(unnamed, native.array) }
 end
 
-local function raw_body()
-  local body, problem = native.body()
+local function raw_body(max_size)
+  local body, problem = native.body(false, max_size)
   if problem == "wait" then
     wait()
-    body, problem = native.body(true)
+    body, problem = native.body(true, max_size)
   end
   return body, problem
 end
 
-function request.get_raw_body()
+function request.get_raw_body(max_size)
   during(CAN_WAIT)
-  return raw_body()
+  return raw_body(max_size)
 end
 
 local JSON, MULTIPART = "application/json", "multipart/form-data"
@@ -217,9 +217,10 @@ local function parsed_body(read, header, mimetype, limit)
   return value, nil, known
 end
 
-function request.get_body(mimetype, limit)
+function request.get_body(mimetype, limit, max_size)
   during(CAN_WAIT)
-  return parsed_body(raw_body, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))
+  local function read() return raw_body(max_size) end
+  return parsed_body(read, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))
 end
 
 -- kong.client

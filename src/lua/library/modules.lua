@@ -11,14 +11,19 @@ local modules = {
 
 -- JSON
 
+local UNAVAILABLE_SETTINGS = {
+  "decode_invalid_numbers", "decode_max_depth", "encode_invalid_numbers", "encode_max_depth",
+  "encode_number_precision", "encode_skip_unsupported_value_types", "encode_sparse_array",
+}
+
 -- An instance of cjson with its own settings. A safe one returns errors instead of raising them.
 local function new_cjson(is_safe)
   local cjson = { null = native.null, array_mt = native.array, empty_array_mt = native.array }
   cjson.empty_array = setmetatable({}, native.array)
-  local marks_arrays = false
+  local marks_arrays, empty_is_array = false, false
 
   function cjson.encode(value)
-    local text, problem = native.encode_json(value)
+    local text, problem = native.encode_json(value, empty_is_array)
     if text then
       return text
     end
@@ -41,6 +46,16 @@ local function new_cjson(is_safe)
   -- Empty arrays always stay arrays, and slashes are never escaped.
   function cjson.decode_array_with_array_mt(enabled) marks_arrays = enabled end
   function cjson.encode_escape_forward_slash() end
+  function cjson.encode_keep_buffer() end
+  function cjson.encode_empty_table_as_object(enabled)
+    if enabled ~= nil then
+      empty_is_array = not enabled or enabled == "off"
+    end
+    return not empty_is_array
+  end
+  for _, name in ipairs(UNAVAILABLE_SETTINGS) do
+    cjson[name] = function() error("cjson." .. name .. " is not available in Troop", 2) end
+  end
   function cjson.new() return new_cjson(is_safe) end
   return cjson
 end

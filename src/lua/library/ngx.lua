@@ -21,6 +21,7 @@ local ngx = {
   HTTP_REQUEST_TIMEOUT = 408,
   HTTP_CONFLICT = 409, HTTP_GONE = 410, HTTP_UPGRADE_REQUIRED = 426, HTTP_TOO_MANY_REQUESTS = 429,
   HTTP_CLOSE = 444, HTTP_ILLEGAL = 451, HTTP_INTERNAL_SERVER_ERROR = 500,
+  HTTP_NOT_IMPLEMENTED = 501,
   HTTP_METHOD_NOT_IMPLEMENTED = 501, HTTP_BAD_GATEWAY = 502, HTTP_SERVICE_UNAVAILABLE = 503,
   HTTP_GATEWAY_TIMEOUT = 504, HTTP_VERSION_NOT_SUPPORTED = 505, HTTP_INSUFFICIENT_STORAGE = 507,
   now = native.now, decode_base64 = native.decode_base64,
@@ -55,6 +56,20 @@ local function joined(...)
   return concat(parts)
 end
 
+-- The text of a value for a body. Arrays are concatenated, also nested ones.
+local function flattened(value)
+  if type(value) ~= "table" then
+    return text(value)
+  elseif #value == 0 and next(value) ~= nil then
+    error("non-array table found", 0)
+  end
+  local parts = {}
+  for i = 1, #value do
+    parts[i] = flattened(value[i])
+  end
+  return concat(parts)
+end
+
 function ngx.time() return math.floor(native.now()) end
 function ngx.update_time() end
 function ngx.today() return os.date("%Y-%m-%d") end
@@ -66,9 +81,17 @@ end
 function ngx.get_phase() return state.phase end
 function ngx.log(level, ...) native.log(level, joined(...)) end
 
+-- With `kind` 0, the value is a whole URI instead of a part of one.
+local function escape_uri(value, kind)
+  if kind == 0 then
+    return (value:gsub("[%c #%%?\128-\255]", native.escape))
+  end
+  return native.escape(value)
+end
+
 -- As in OpenResty, these take a missing header or argument for an empty text.
 for name, encode in pairs({
-  escape_uri = native.escape, unescape_uri = native.unescape, encode_base64 = native.encode_base64,
+  escape_uri = escape_uri, unescape_uri = native.unescape, encode_base64 = native.encode_base64,
   md5_bin = native.md5, sha1_bin = native.sha1,
 }) do
   ngx[name] = function(value, ...) return encode(value == nil and "" or tostring(value), ...) end
@@ -115,7 +138,10 @@ local function print_to(...)
   early("ngx.print")
   local output = state.request.output or {}
   state.request.output = output
-  output[#output + 1] = joined(...)
+  local values = { ... }
+  for i = 1, select("#", ...) do
+    output[#output + 1] = flattened(values[i])
+  end
 end
 
 function ngx.print(...)
@@ -144,10 +170,10 @@ local function respond(status, body)
   native.exit(current ~= 0 and current or status, {}, body)
 end
 
--- Ends the request if the code has printed something.
+-- Ends the request if the code has printed something. Filters must not send it again.
 function state.finish_output()
   local output = state.request.output
-  if output then
+  if output and CAN_WAIT[state.phase] then
     respond(200, concat(output))
     wait()
   end
@@ -156,7 +182,10 @@ end
 local OK, DECLINED, ERR = ngx.OK, ngx.DECLINED, ngx.ERR
 
 function ngx.exit(status)
-  early("ngx.exit")
+  local is_filter = state.phase == "header_filter"
+  if not is_filter then
+    early("ngx.exit")
+  end
   local continues = status == OK or status == DECLINED
   if not continues and not (type(status) == "number" and status >= 200) then
     -- not with `error`, which code could catch
@@ -170,6 +199,8 @@ function ngx.exit(status)
     native.stop()
   elseif status >= 300 then
     native.exit_with_error(status, {}, nil)
+  elseif is_filter then
+    native.exit(status, {}, nil)
   else
     respond(status, nil)
   end
@@ -285,7 +316,8 @@ ngx.var = setmetatable({}, {
   __index = function(_, name) return native.variable(name) end,
   __newindex = function(_, name, value)
     early("changing ngx.var")
-    local set = variables[name] or error('variable "' .. text(name) .. '" not changeable', 2)
+    name = text(name):lower()
+    local set = variables[name] or error('variable "' .. name .. '" not changeable', 2)
     set(value and text(value))
   end,
 })
@@ -322,7 +354,7 @@ ngx.arg = setmetatable({}, {
     if n ~= 1 and n ~= 2 or state.phase ~= "body_filter" then
       error("only ngx.arg[1] and ngx.arg[2] can be changed, in body_filter", 2)
     elseif n == 1 then
-      state.chunk = type(value) == "table" and concat(value) or value or ""
+      state.chunk = type(value) == "table" and flattened(value) or value or ""
     elseif value then
       state.end_body()
     end

@@ -21,6 +21,9 @@ use crate::plugin::reply::ReplyBody;
 use crate::plugin::{Exchange, Reply};
 use crate::services::http::HttpRequest;
 
+/// Kong keeps bodies up to this size in memory, where `max_allowed_file_size` doesn't apply.
+const SMALL_BODY: usize = 8 << 10;
+
 /// Characters that are escaped in a path. Not `%`, as it may start an escape sequence.
 const PATH: &AsciiSet = &CONTROLS
     .add(b' ')
@@ -66,25 +69,35 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
 }
 
 /// The request's body and `nil`, or `nil` and a reason. With the reason `wait`, it has to be read
-/// first: the code yields and asks again with `read` set.
-fn body(lua: &Lua, read: Option<bool>) -> mlua::Result<(Option<LuaString>, Option<&'static str>)> {
-    const TOO_LARGE: Option<&str> = Some("request body is larger than 1 MiB");
+/// first: the code yields and asks again with `read` set. `max` is Kong's `max_allowed_file_size`.
+fn body(
+    lua: &Lua,
+    (read, max): (Option<bool>, Option<f64>),
+) -> mlua::Result<(Option<LuaString>, Option<String>)> {
+    let limit = match max {
+        Some(max) if max > 0.0 => (max as usize).clamp(SMALL_BODY, MAX_TEXT),
+        Some(0.0) => MAX_TEXT,
+        _ => MAX_BODY,
+    };
+    let too_large = || Some(format!("request body is larger than {limit} bytes"));
     with(|current| match &current.x.request.body {
         _ if !current.phase.is_early() => match kept_body(current.x) {
-            Some(bytes) => Ok((Some(lua.create_string(bytes)?), None)),
-            None => Ok((None, TOO_LARGE)),
+            Some(bytes) if max.is_none() || bytes.len() <= limit => {
+                Ok((Some(lua.create_string(bytes)?), None))
+            }
+            _ => Ok((None, too_large())),
         },
         Body::Empty => Ok((Some(lua.create_string("")?), None)),
-        Body::Bytes(bytes) if bytes.len() <= MAX_BODY => {
+        Body::Bytes(bytes) if bytes.len() <= limit => {
             let (text, kept) = (lua.create_string(bytes)?, bytes.clone());
             current.x.shared::<LuaRequest>().request_body = Some(kept);
             Ok((Some(text), None))
         }
         Body::Stream(_) if read != Some(true) => {
-            *current.wait = Some(LuaWait::For(LuaEvent::Body));
-            Ok((None, Some("wait")))
+            *current.wait = Some(LuaWait::For(LuaEvent::Body(limit)));
+            Ok((None, Some("wait".to_owned())))
         }
-        Body::Bytes(_) | Body::Stream(_) => Ok((None, TOO_LARGE)),
+        Body::Bytes(_) | Body::Stream(_) => Ok((None, too_large())),
     })
 }
 

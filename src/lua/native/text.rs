@@ -23,10 +23,12 @@ use crate::lua::limits::MAX_TEXT;
 use crate::lua::pattern::{Group, LuaPattern};
 use crate::lua::regular_expression::{LuaRegex, LuaRegexError};
 
-/// Accepts base64 with and without padding.
+/// Like nginx, needs no padding and ignores the unused bits of the last character.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
 );
 /// Maximum number of compiled regular expressions per worker.
 const MAX_REGEXES: NonZeroUsize = NonZeroUsize::new(256).expect("it isn't 0");
@@ -217,8 +219,11 @@ fn encode_base64(_: &Lua, (text, no_padding): (LuaString, Option<bool>)) -> mlua
     Ok(encoded)
 }
 
+/// Like nginx, stops at the first `=`.
 fn decode_base64(_: &Lua, text: LuaString) -> mlua::Result<Option<BString>> {
-    Ok(BASE64.decode(text.as_bytes()).ok().map(BString::from))
+    let text = text.as_bytes();
+    let end = memchr::memchr(b'=', &text).unwrap_or(text.len());
+    Ok(BASE64.decode(&text[..end]).ok().map(BString::from))
 }
 
 fn digest<D: Digest>(_: &Lua, text: LuaString) -> mlua::Result<BString> {
@@ -248,8 +253,12 @@ fn random_bytes(_: &Lua, length: u16) -> mlua::Result<BString> {
 }
 
 /// JSON, or `nil` and an error.
-fn encode_json(_: &Lua, value: Value) -> mlua::Result<(Option<String>, Option<String>)> {
-    Ok(match json::of_lua(&value) {
+fn encode_json(
+    _: &Lua,
+    (value, empty_is_array): (Value, Option<bool>),
+) -> mlua::Result<(Option<String>, Option<String>)> {
+    let json = json::of_lua_with(&value, empty_is_array == Some(true));
+    Ok(match json {
         Ok(json) => (Some(json.to_string()), None),
         Err(error) => (None, Some(error)),
     })

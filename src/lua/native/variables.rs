@@ -70,7 +70,8 @@ fn capture(_: &Lua, key: Value) -> mlua::Result<Option<String>> {
 }
 
 fn variable(lua: &Lua, name: LuaString) -> mlua::Result<Option<LuaString>> {
-    let name = name.to_string_lossy();
+    let mut name = name.to_string_lossy();
+    name.make_ascii_lowercase();
     with(|current| {
         let value = value(current, &name);
         value.map(|value| lua.create_string(value)).transpose()
@@ -202,9 +203,12 @@ fn prefixed<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>
         let found = raw_arguments(x.query()).find(|(found, _)| found.eq_ignore_ascii_case(name));
         text(found?.1?)
     } else if let Some(name) = name.strip_prefix("cookie_") {
-        cookie::values(&x.request.headers, name)
-            .next()
-            .map(Cow::Borrowed)
+        cookie::all(&x.request.headers).find_map(|cookie| {
+            let (found, rest) = cookie.split_at_checked(name.len())?;
+            let value = rest.trim_ascii_start().strip_prefix(b"=")?.trim_ascii();
+            let is_named = found.eq_ignore_ascii_case(name.as_bytes());
+            is_named.then_some(Cow::Borrowed(value))
+        })
     } else {
         None
     }
@@ -249,7 +253,7 @@ fn header<'x>(headers: &'x Headers, name: &str) -> Option<Cow<'x, [u8]>> {
     let mut all = Cow::Borrowed(first);
     for value in values {
         let all = all.to_mut();
-        all.extend_from_slice(b", ");
+        all.extend_from_slice(if name == "cookie" { b"; " } else { b", " });
         all.extend_from_slice(value);
     }
     Some(all)

@@ -503,6 +503,24 @@ fn standard_modules_do_not_open_the_sandbox() {
 }
 
 #[test]
+fn cjson_can_encode_empty_tables_as_arrays() {
+    let expression = "(function(json) json.encode_empty_table_as_object(false) \
+        return json.encode({ a = {} }) .. require('cjson').encode({}) \
+        .. select(2, pcall(json.encode_sparse_array, true)) end)(require('cjson').new())";
+    let found = with_modules(&["cjson"], expression);
+    assert!(found.starts_with(r#"{"a":[]}{}"#), "{found}");
+    assert!(found.ends_with("is not available in Troop"), "{found}");
+}
+
+#[test]
+fn encodings_are_those_of_nginx() {
+    returns("ngx.decode_base64('YWJj====')", "abc");
+    returns("ngx.decode_base64('YR==')", "a");
+    returns("ngx.decode_base64('YWJjZ===')", "nil");
+    returns("ngx.escape_uri('/a b?é', 0)", "/a%20b%3F%C3%A9");
+}
+
+#[test]
 fn functions_take_nil_as_in_openresty() {
     for (expression, expected) in [
         ("(require('cjson.safe').decode(nil))", "nil"),

@@ -68,6 +68,11 @@
 //! stored on the server. Use a route without this plugin for them. Requests without a query, for
 //! example for a web page at the same path, cost 1.
 //!
+//! A request refers to a stored document if it has an `id`, `documentId`, `docId`, `doc_id` or
+//! `queryId` that isn't `null`.
+//!
+//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
+//!
 //! Windows, strategies and headers work as in
 //! [rate-limiting-advanced](rate-limiting-advanced.md#windows), but queries over a limit don't
 //! count. Invalid and too expensive ones count 1.

@@ -152,11 +152,12 @@ fn operation(
     mut fields: Map<String, Value>,
     documents: &PersistedDocuments,
 ) -> Result<Option<GraphqlOperation>, Reply> {
-    for name in fields.keys() {
+    for (name, value) in &fields {
         // Some servers ignore the case of names, and then the last one counts.
         let folded = name.to_uppercase();
         let mut known = FIELDS.iter().chain(&STORED);
         match known.find(|known| known.eq_ignore_ascii_case(&folded)) {
+            Some(known) if STORED.contains(known) && value.is_null() => {}
             Some(known) if STORED.contains(known) => {
                 return Err(wrong(
                     "GraphQL documents stored on the server are not supported",

@@ -302,6 +302,7 @@ fn queries_are_found_in_urls_and_bodies() {
             r#"[{"query":"{a}"},{"query":"{b}"}]"#,
             &["{a}", "{b}"],
         ),
+        ("/", &[JSON], r#"{"id":null,"query":"{a}"}"#, &["{a}"]),
         ("/", &[graphql], "{a}", &["{a}"]),
         ("/?query=%7Ba%7D&x=1", &[], "", &["{a}"]),
         ("/?variables={}", &[JSON], r#"{"query":"{a}"}"#, &["{a}"]),

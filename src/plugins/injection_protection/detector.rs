@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use memchr::memmem;
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde_json::Value;
 
@@ -103,6 +104,19 @@ impl InjectionDetector {
         let Some(form) = Multipart::parse(content_type, body) else {
             return Some("malformed form".into());
         };
+        self.find_in_parts(&form)
+    }
+
+    /// Checks a multipart form as a whole and part by part, without the content of binary files.
+    pub fn find_in_upload(&self, content_type: &str, body: &[u8]) -> Option<Arc<str>> {
+        let Some(form) = Multipart::parse(content_type, body) else {
+            return Some("malformed form".into());
+        };
+        let found = self.find_in_body(&without_binary_files(&form, body), false);
+        found.or_else(|| self.find_in_parts(&form))
+    }
+
+    fn find_in_parts(&self, form: &Multipart) -> Option<Arc<str>> {
         form.parts.iter().find_map(|part| {
             let file = file_name(part);
             let value = file.as_ref().map_or(&part.body[..], String::as_bytes);
@@ -168,6 +182,24 @@ impl InjectionDetector {
             Value::Null | Value::Bool(_) | Value::Number(_) => None,
         }
     }
+}
+
+/// The `body` of a form without the content of files that aren't UTF-8. Text before the first part
+/// and after the last one stays.
+fn without_binary_files(form: &Multipart, body: &[u8]) -> Vec<u8> {
+    let boundary = format!("--{}", form.boundary);
+    // a valid form has one boundary before its parts, and one after each part
+    let boundaries = memmem::find_iter(body, boundary.as_bytes()).skip(1);
+    let (mut kept, mut start) = (Vec::new(), 0);
+    for (part, at) in form.parts.iter().zip(boundaries) {
+        if file_name(part).is_some() && std::str::from_utf8(&part.body).is_err() {
+            let end = at - "\r\n".len();
+            kept.extend_from_slice(&body[start..end - part.body.len()]);
+            start = end;
+        }
+    }
+    kept.extend_from_slice(&body[start..]);
+    kept
 }
 
 /// `None` if the part is a field. Many upstreams treat one with an empty file name as a field.

@@ -45,6 +45,10 @@
 //! If the `Content-Type` is missing or that of a URL-encoded form, the body's parameters are also
 //! checked one by one.
 //!
+//! The content of an uploaded file isn't checked unless it is valid UTF-8, because images and other
+//! binary files match patterns by chance. Its name and headers are always checked, and so are
+//! fields without a file name.
+//!
 //! With `body`, these are handled like injections, because they can't be checked: compressed
 //! bodies, multipart forms that are malformed or have more than 1,000 parts, parts in Base64, a
 //! `charset` such as UTF-16, and bodies over 1 MiB. Messages in WebSockets aren't checked.
@@ -174,9 +178,13 @@ impl Plugin for InjectionProtection {
         let detector = Arc::clone(&self.detector);
         let is_form = may_be_form(&x.request.headers);
         let multipart = multipart_type(&x.request.headers);
-        let check = move |body: &[u8]| {
-            let found = detector.find_in_body(body, is_form);
-            found.or_else(|| detector.find_in_multipart(multipart.as_deref()?, body))
+        let is_upload = !is_form && is_only_multipart(&x.request.headers);
+        let check = move |body: &[u8]| match multipart.as_deref() {
+            Some(content_type) if is_upload => detector.find_in_upload(content_type, body),
+            content_type => {
+                let found = detector.find_in_body(body, is_form);
+                found.or_else(|| detector.find_in_multipart(content_type?, body))
+            }
         };
         match form::check_body(body, LARGE, check).await? {
             Some(threat) => self.response.handle(x, &format!("{threat} in body")),
@@ -203,6 +211,14 @@ fn multipart_type(headers: &Headers) -> Option<String> {
     let types = types.collect::<Vec<_>>().join(";");
     let is_multipart = types.to_ascii_lowercase().contains("multipart/form-data");
     is_multipart.then_some(types)
+}
+
+/// Whether all upstreams agree that the body is a multipart form.
+fn is_only_multipart(headers: &Headers) -> bool {
+    headers.get_all("content-type").all(|value| {
+        let value = String::from_utf8_lossy(value).to_ascii_lowercase();
+        value.starts_with("multipart/form-data") && !value.contains(',')
+    })
 }
 
 impl InjectionProtection {

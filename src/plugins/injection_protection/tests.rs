@@ -317,6 +317,25 @@ fn fields_of_multipart_forms_are_checked_one_by_one() {
 }
 
 #[test]
+fn the_content_of_binary_files_is_not_checked() {
+    let detector = detector("sql");
+    let (binary, text) = (&b"\xff 1 union select 2"[..], &b"1 union select 2"[..]);
+    for (more, content, after, is_found) in [
+        ("; filename=a.jpg", binary, "", false),
+        ("; filename=a.jpg", binary, "1 union select 2", true),
+        ("; filename=a\r\nX: 1 union select 2", binary, "", true),
+        ("; filename=a.txt", text, "", true),
+        ("", binary, "", true),
+    ] {
+        let head = format!("--b\r\nContent-Disposition: form-data; name=u{more}\r\n\r\n");
+        let tail = format!("\r\n--b--\r\n{after}");
+        let body = [head.as_bytes(), content, tail.as_bytes()].concat();
+        let found = detector.find_in_upload("multipart/form-data; boundary=b", &body);
+        assert_eq!(found.is_some(), is_found, "{more} {after}");
+    }
+}
+
+#[test]
 fn path_segments_are_checked_one_by_one() {
     for (path, expected) in [
         ("/users/admin'%20--%20/orders", 400),

@@ -58,6 +58,8 @@
 //! Bodies must have one of the operation's media types. Of these, JSON and forms are validated. If
 //! an operation has no `requestBody`, it accepts any body.
 //!
+//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
+//!
 //! In forms, `tags[]` and `tags[0]` are elements of a list, and `user[role]` is a field of an
 //! object. Deeper names such as `items[0][price]` count as additional fields. Other spellings of
 //! the schema's names, such as `Role` or `[role]` for `role`, are invalid.

@@ -44,7 +44,7 @@
 //!
 //! With `include_parsed_json_body_in_opa_input`, all bodies must be JSON and have such a
 //! `Content-Type`. Others are rejected, because a service might understand something that the
-//! policy did not see.
+//! policy did not see. JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! # Decision
 //! `true`, `false`, or an object:

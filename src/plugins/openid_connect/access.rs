@@ -91,7 +91,19 @@ impl OpenIdConnect {
         {
             Box::pin(self.introspect_granted(x, &mut identity)).await?;
         }
-        self.check_access(x, &identity)?;
+        if let Err(failure) = self.check_access(x, &identity) {
+            // The session is older than `max_age`. If the new login is too old as well, it is
+            // rejected, so there is no loop.
+            if matches!(failure, OidcFailure::Unauthorized(_))
+                && login.is_some_and(|login| login.method == AuthMethod::Session)
+                && self.has(AuthMethod::AuthorizationCode)
+                && let Some(sessions) = &self.sessions
+            {
+                Box::pin(self.destroy_session(x, sessions, 401)).await;
+                return Err(OidcFailure::Reply(Box::pin(self.begin_login(x)).await?));
+            }
+            return Err(failure);
+        }
         let client = self.authenticated_client(x, &identity)?;
         let groups = self.consumer_groups(x, &identity)?;
         // only clients that may use the service get a session or tokens
@@ -413,8 +425,9 @@ impl OpenIdConnect {
         for location in self.credential_locations.iter() {
             let is_verified = match location {
                 CredentialLocation::Scheme(name, "bearer") => {
-                    let value = x.request.headers.get(name);
-                    value.and_then(|value| credential(value, "bearer")) == Some(token.as_bytes())
+                    let values = x.request.headers.get_all(name);
+                    let mut found = values.filter_map(|value| credential(value, "bearer"));
+                    found.all(|found| found == token.as_bytes())
                 }
                 CredentialLocation::Scheme(..) => {
                     in_header
@@ -430,8 +443,8 @@ impl OpenIdConnect {
                     !cookie::has_other_value(&x.request.headers, name, token)
                 }
                 CredentialLocation::Header(name) if TOKEN_HEADERS.contains(&name.as_str()) => {
-                    let value = x.request.headers.get_str(name);
-                    value.is_some_and(|value| without_bearer(value) == token)
+                    let mut values = x.request.headers.get_all(name).map(std::str::from_utf8);
+                    values.all(|value| value.is_ok_and(|value| without_bearer(value) == token))
                 }
                 // `refresh_token_param_name`
                 CredentialLocation::Header(_) => {

@@ -341,13 +341,13 @@ impl OpenIdConnect {
         let client = self.clients.get(old.client).ok_or_else(no_client)?;
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         // browsers may send the old cookie with requests that have already started
-        let valid = Some(seconds(60.0));
+        let refresh = Some((old.tokens.access_token.as_str(), seconds(60.0)));
         let request = TokenRequest {
             client,
             grant: &grant,
             passed_on: PassedOn::default(),
         };
-        let mut tokens = self.remembered_tokens(x, request, valid).await?;
+        let mut tokens = self.remembered_tokens(x, request, refresh).await?;
         // what the provider leaves out stays valid (RFC 6749, section 6)
         tokens.id_token = tokens.id_token.or_else(|| old.tokens.id_token.clone());
         tokens.refresh_token = tokens

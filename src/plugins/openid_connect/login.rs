@@ -248,8 +248,10 @@ impl OpenIdConnect {
         // used twice (RFC 6749, section 4.1.2).
         if let Some(sessions) = &self.sessions
             && let Ok(Some(session)) = sessions.open(x).await
-            // a failed refresh of an older session may be the reason for this login
-            && (session.times.created >= login.started || !self.needs_refresh(x, &session.identity))
+            // the age of an older session or its failed refresh may be the reason for this login
+            && (session.times.created >= login.started
+                || self.config.access.max_age.is_none()
+                    && !self.needs_refresh(x, &session.identity))
         {
             let location = format!("{}{}", origin(x), login.url);
             return Some(Err(OidcFailure::Reply(redirect(&location))));

@@ -157,7 +157,7 @@ use config::{AuthMethod, Config, ParamType};
 use headers::IdentityHeaders;
 use provider::Provider;
 use proxies::ProviderClient;
-use requests::ProviderResponses;
+use requests::{ProviderResponses, ResponseScopes};
 use sessions::OidcSessions;
 
 pub struct OpenIdConnect {
@@ -171,6 +171,7 @@ pub struct OpenIdConnect {
     clients: Vec<RegisteredClient>,
     provider: Arc<Provider>,
     responses: Arc<ProviderResponses>,
+    response_scopes: ResponseScopes,
     /// `None` if the method is disabled.
     sessions: Option<OidcSessions>,
     /// Encrypts `state`.
@@ -259,6 +260,7 @@ impl Plugin for OpenIdConnect {
             clients,
             provider: Provider::of(config.provider.source(), &env.services),
             responses: env.services.shared.get(ProviderResponses::default),
+            response_scopes: ResponseScopes::new(&config),
             sessions,
             login_key: SessionKey::new(&config.session.session_secret),
             upstream_headers: IdentityHeaders::upstream(&config.headers),

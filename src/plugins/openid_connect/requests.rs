@@ -1,14 +1,16 @@
 //! Requests to the identity provider's endpoints.
 
+use std::fmt::Debug;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use schema::{Object, Value};
 
 use super::client::{RegisteredClient, with_certificate};
-use super::config::{AuthMethod, ClientAuthentication, pairs};
+use super::config::{AuthMethod, ClientAuthentication, Config, pairs};
 use super::identity::{OidcFailure, OidcTokens};
 use super::messages::{
     NamedValues, ProviderError, TokenRequest, encode, headers, no_client, object, parameters,
@@ -44,6 +46,80 @@ impl Default for ProviderResponses {
             claims: SharedResults::new(REMEMBERED),
         }
     }
+}
+
+/// For each kind of response, a hash of the options that influence it or how long it is remembered.
+/// Configurations only share responses if it is the same.
+pub struct ResponseScopes {
+    grant: String,
+    refresh: String,
+    introspection: String,
+    user_info: String,
+}
+
+impl ResponseScopes {
+    pub fn new(config: &Config) -> Self {
+        let (provider, clients, requests) = (&config.provider, &config.clients, &config.requests);
+        let connection = (
+            &requests.cache_tokens_salt,
+            &provider.issuer.0,
+            provider.using_pseudo_issuer,
+            provider.ssl_verify,
+            clients.tls_client_auth_cert_id,
+            clients.tls_client_auth_ssl_verify,
+        );
+        let times = [
+            Some(provider.cache_ttl),
+            provider.cache_ttl_max,
+            provider.cache_ttl_min,
+            provider.cache_ttl_neg,
+        ];
+        let tokens = (
+            provider.token_endpoint.as_deref(),
+            provider.mtls_token_endpoint.as_deref(),
+            clients.token_endpoint_auth_method,
+            &requests.token_headers_names,
+            &requests.token_headers_values,
+            &requests.token_post_args_names,
+            &requests.token_post_args_values,
+        );
+        let verification = (
+            &provider.issuers_allowed,
+            &provider.extra_jwks_uris,
+            config.credentials.enable_hs_signatures,
+            config.access.leeway,
+        );
+        let introspection = (
+            provider.introspection_endpoint.as_deref(),
+            provider.mtls_introspection_endpoint.as_deref(),
+            clients.introspection_endpoint_auth_method,
+            requests.introspection_check_active,
+            requests.cache_introspection,
+        );
+        let user_info = (
+            provider.userinfo_endpoint.as_deref(),
+            requests.cache_user_info,
+        );
+        let scope = |kind: &str, options: &dyn Debug| {
+            let options = format!("{connection:?} {options:?}");
+            BASE64_URL_SAFE_NO_PAD.encode(result_key(&[kind, &options]))
+        };
+        Self {
+            grant: scope("grant", &(&tokens, &verification, times)),
+            refresh: scope("refresh", &(&tokens, &verification)),
+            introspection: scope("introspection", &(introspection, times)),
+            user_info: scope("user info", &(user_info, times)),
+        }
+    }
+}
+
+/// The key for a request with this form and these headers. `context` starts with its scope.
+fn request_key(context: &[&str], form: &NamedValues, headers: &NamedValues) -> ResultKey {
+    let mut key = context.to_vec();
+    for (place, fields) in [("form", form), ("header", headers)] {
+        key.extend((fields.iter()).flat_map(|(name, value)| [place, &**name, &**value]));
+    }
+    result_key(&key)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -286,13 +362,13 @@ impl OpenIdConnect {
     }
 
     /// Like [`OpenIdConnect::verified_tokens`], but uses the response to an earlier request with
-    /// the same content. `valid` is for a request that can't be repeated: its response is
-    /// remembered for this long, not as long as the tokens are valid.
+    /// the same content. `refresh` is for a session, whose request can't be repeated: the access
+    /// token that is replaced, and how long the response is remembered.
     pub(super) async fn remembered_tokens(
         &self,
         x: &Exchange,
         request: TokenRequest<'_>,
-        valid: Option<Duration>,
+        refresh: Option<(&str, Duration)>,
     ) -> Result<OidcTokens, ProviderError> {
         let TokenRequest {
             client,
@@ -300,13 +376,16 @@ impl OpenIdConnect {
             passed_on,
             ..
         } = &request;
-        let mut key = vec![&*self.config.requests.cache_tokens_salt, &client.id];
+        let (replaced, valid) = refresh.unzip();
+        let mut context: Vec<&str> = match replaced {
+            // the refresh token may stay the same
+            Some(token) => vec![self.response_scopes.refresh.as_str(), token],
+            None => vec![self.response_scopes.grant.as_str()],
+        };
         let secret = client.secret.as_deref().unwrap_or_default();
-        key.extend([&*self.provider.source.issuer, secret]);
-        key.extend(grant.iter().flat_map(|(name, value)| [*name, *value]));
-        let more = passed_on.parameters.iter().chain(&passed_on.headers);
-        key.extend(more.flat_map(|(name, value)| [&**name, &**value]));
-        let key = result_key(&key);
+        context.extend([client.id.as_str(), secret]);
+        context.extend(grant.iter().flat_map(|(name, value)| [*name, *value]));
+        let key = request_key(&context, &passed_on.parameters, &passed_on.headers);
         let result = self.responses.tokens.get(key, || async {
             let kept = valid.map(|valid| (key, valid));
             let tokens = self.verified_tokens(x, request, kept).await;
@@ -348,7 +427,9 @@ impl OpenIdConnect {
         );
         fields.extend(headers(x, &options.introspection_headers_client));
         let client = self.clients.get(client).ok_or_else(no_client)?;
-        let key = self.key("introspection", &form, &fields);
+        let scope = self.response_scopes.introspection.as_str();
+        let secret = client.secret.as_deref().unwrap_or_default();
+        let key = request_key(&[scope, client.id.as_str(), secret], &form, &fields);
         let x = &*x;
         self.claims(x, key, options.cache_introspection, async {
             let endpoint = FormEndpoint::Introspection;
@@ -384,7 +465,8 @@ impl OpenIdConnect {
         );
         fields.extend(headers(x, &options.userinfo_headers_client));
         fields.push(("Authorization".to_owned(), format!("Bearer {token}")));
-        let key = self.key("user info", &arguments, &fields);
+        let scope = self.response_scopes.user_info.as_str();
+        let key = request_key(&[scope], &arguments, &fields);
         self.claims(x, key, options.cache_user_info, async {
             let data = self.provider_data().await?;
             let configured = self.config.provider.userinfo_endpoint.as_deref();
@@ -408,15 +490,6 @@ impl OpenIdConnect {
             Ok(claims)
         })
         .await
-    }
-
-    /// A key for a request with these fields.
-    fn key(&self, kind: &str, form: &NamedValues, headers: &NamedValues) -> ResultKey {
-        let mut key = vec![kind, &*self.config.requests.cache_tokens_salt];
-        key.push(&self.provider.source.issuer);
-        let fields = form.iter().chain(headers);
-        key.extend(fields.flat_map(|(name, value)| [&**name, &**value]));
-        result_key(&key)
     }
 
     /// The remembered response with this key, or that of a request.

@@ -109,7 +109,8 @@
 //! # Throttling
 //! With `throttling.enabled`, a request over the limit waits for `throttling.interval` seconds and
 //! tries again, up to `throttling.retry_times` times. At most `throttling.queue_limit` requests
-//! wait on each node; others are rejected immediately.
+//! wait on each node; others are rejected immediately. A request counts only once: when it passes,
+//! or as a penalty when it is finally rejected.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -191,19 +192,7 @@ impl Plugin for RateLimitingAdvanced {
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let client = self.client(x);
         let now = x.timing.started_at.into();
-        let mut usages = self.limits.take(&client, 1, now).await;
-        if advanced::is_exceeded(&usages)
-            && let Some(queue) = ThrottledRequest::enter(self)
-        {
-            for _ in 0..self.config.throttling.retry_times as u64 {
-                tokio::time::sleep(queue.interval).await;
-                let now = Moment::from(SystemTime::now());
-                usages = self.limits.take(&client, 1, now).await;
-                if !advanced::is_exceeded(&usages) {
-                    break;
-                }
-            }
-        }
+        let usages = self.take(&client, now).await;
         if !advanced::is_exceeded(&usages) {
             self.state.set(x, usages);
             return Ok(());
@@ -225,6 +214,27 @@ impl Plugin for RateLimitingAdvanced {
 }
 
 impl RateLimitingAdvanced {
+    /// Counts a request once. With `throttling`, it first waits for room in the limits.
+    async fn take(&self, client: &str, mut now: Moment) -> Vec<LimitUsage> {
+        let throttling = &self.config.throttling;
+        let mut queued = None;
+        if throttling.enabled {
+            for _ in 0..throttling.retry_times as u64 {
+                let usages = self.limits.try_take(client, 1, now).await;
+                if !advanced::is_exceeded(&usages) {
+                    return usages;
+                }
+                queued = queued.or_else(|| ThrottledRequest::enter(self));
+                let Some(request) = &queued else {
+                    break;
+                };
+                tokio::time::sleep(request.interval).await;
+                now = Moment::from(SystemTime::now());
+            }
+        }
+        self.limits.take(client, 1, now).await
+    }
+
     /// Identifies the client. Each part has its kind, so that a header can't contain the address of
     /// another client.
     fn client(&self, x: &Exchange) -> String {
@@ -291,12 +301,9 @@ struct ThrottledRequest<'a> {
 }
 
 impl<'a> ThrottledRequest<'a> {
-    /// `None` if requests don't wait, or too many do.
+    /// `None` if too many requests wait.
     fn enter(plugin: &'a RateLimitingAdvanced) -> Option<Self> {
         let throttling = &plugin.config.throttling;
-        if !throttling.enabled {
-            return None;
-        }
         let before = plugin.waiting.fetch_add(1, Ordering::Relaxed);
         let request = Self {
             waiting: &plugin.waiting,

@@ -80,6 +80,8 @@
 //! To respond instead of the upstream, call `kong.response.exit`. Cached responses are stored after
 //! `response.by_lua` has run, which doesn't run for them again.
 //!
+//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
+//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!

@@ -52,7 +52,10 @@
 //!
 //! Only JSON bodies are validated: those of type `application/json`, `text/json` or with a type
 //! that ends in `+json`, and those without a `Content-Type`. A missing body counts as `{}`. Bodies
-//! of other types in `allowed_content_types` pass as they are.
+//! of other types in `allowed_content_types` pass as they are. A request with neither a body nor a
+//! `Content-Type` needs no allowed type, but `{}` must match the schema.
+//!
+//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! By default, `Content-Type: application/json; charset=utf-8` is not the same type as
 //! `application/json`. List both, or set `content_type_parameter_validation` to `false`.
@@ -251,7 +254,10 @@ impl Plugin for RequestValidator {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let mut json_schema = None;
-        if let Some(schema) = &self.body {
+        if x.request.body.is_empty() && !x.request.headers.contains("content-type") {
+            // there is no type to check, but the schema may require a body
+            json_schema = self.body.as_ref();
+        } else if let Some(schema) = &self.body {
             let Some(content_type) = self.content_type(&x.request.headers) else {
                 return Err(reply(WRONG_TYPE.into()));
             };

@@ -85,6 +85,19 @@ fn only_allowed_content_types_pass() {
 }
 
 #[test]
+fn requests_without_a_body_need_no_allowed_type() {
+    for (schema, body, expected) in [
+        (r#"{"type":"object"}"#, "", (200, String::new())),
+        (r#"{"type":"object"}"#, "{}", rejected(WRONG_TYPE)),
+        (SCHEMA, "", rejected(WRONG_BODY)),
+    ] {
+        let config = json!({"version": "draft4", "body_schema": schema,
+            "allowed_content_types": ["application/vnd.api+json"]});
+        assert_eq!(answer(config, &[], body), expected, "{schema} {body}");
+    }
+}
+
+#[test]
 fn a_validated_body_is_still_sent() {
     let config = json!({"body_schema": r#"[{"a": {"type": "integer"}}]"#});
     let mut x = exchange("POST", "/", &[("Transfer-Encoding", "chunked")]);

@@ -35,6 +35,8 @@ pub struct ProviderState {
     codes: HashMap<String, String>,
     /// Refresh tokens that were not used yet.
     pub refresh_tokens: HashSet<String>,
+    /// Refresh tokens stay the same, and can be used again.
+    pub keeps_refresh_tokens: bool,
     /// Opaque tokens.
     pub active: HashSet<String>,
     /// Issues opaque access tokens.
@@ -68,6 +70,7 @@ impl IdentityProvider {
             lifetime: 60,
             codes: HashMap::new(),
             refresh_tokens: HashSet::new(),
+            keeps_refresh_tokens: false,
             active: HashSet::new(),
             issues_opaque: false,
             groups: Vec::new(),
@@ -202,7 +205,10 @@ impl ProviderState {
             return response;
         }
         self.issued += 1;
-        let refresh_token = format!("refresh-{}", self.issued);
+        let refresh_token = match self.keeps_refresh_tokens {
+            true => "refresh".to_owned(),
+            false => format!("refresh-{}", self.issued),
+        };
         self.refresh_tokens.insert(refresh_token.clone());
         let mut access_token = self.sign(issuer, self.lifetime, json!({"n": self.issued}));
         if self.issues_opaque {

@@ -131,6 +131,21 @@ fn how_long_responses_are_remembered() {
         (json!({"cache_ttl_neg": 60}), "bad", 1),
         (json!({"cache_tokens_salt": "shared"}), "good", 1),
         (json!({"cache_tokens_salt": "shared"}), "good", 0),
+        (
+            json!({"cache_tokens_salt": "shared", "cache_introspection": false}),
+            "good",
+            2,
+        ),
+        (
+            json!({"cache_tokens_salt": "shared", "cache_ttl_max": 30}),
+            "good",
+            1,
+        ),
+        (
+            json!({"cache_tokens_salt": "shared", "client_id": ["app"]}),
+            "good",
+            1,
+        ),
     ] {
         let before = provider.requests("/introspect").len();
         let mut config = options.clone();

@@ -169,6 +169,62 @@ fn rejected_users_lose_their_session() {
 }
 
 #[test]
+fn repeated_headers_with_a_forged_token_do_not_reach_the_upstream() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().issues_opaque = true;
+    let options = json!({"auth_methods": ["password", "session", "bearer"],
+        "upstream_access_token_header": null});
+    let node = gateway(&provider, &upstream, config(options));
+    let cookie = log_in(&node);
+    let token = provider.state().active.iter().next().cloned();
+    let good = format!("Bearer {}", token.expect("a token"));
+    for name in ["Authorization", "Access-Token", "X-Access-Token"] {
+        let headers = [
+            ("Cookie", &*cookie),
+            (name, &*good),
+            (name, "Bearer forged"),
+        ];
+        let response = node.proxy.send("GET", "/", &headers, "");
+        assert_eq!(response.status, 200, "{name}");
+        let request = upstream.requests().pop().expect("a request");
+        assert_eq!(request.header(name), None, "{name}");
+    }
+}
+
+#[test]
+fn each_refresh_gets_a_new_token_if_the_refresh_token_stays_the_same() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().keeps_refresh_tokens = true;
+    provider.state().lifetime = 4;
+    let methods = json!({"auth_methods": ["authorization_code", "session"]});
+    let node = gateway(&provider, &upstream, config(methods));
+    let mut browser = Browser::default();
+    let callback = browser.log_in(&node, "/");
+    for path in [callback.as_str(), "/", "/"] {
+        assert_eq!(browser.get(&node.proxy, path).status, 200);
+    }
+    assert_eq!(provider.requests("/token").len(), 3);
+}
+
+#[test]
+fn users_log_in_again_once_if_their_login_is_too_old() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let mut options = config(json!({"auth_methods": ["authorization_code", "session"]}));
+    let node = gateway(&provider, &upstream, options.clone());
+    let mut browser = Browser::default();
+    let callback = browser.log_in(&node, "/");
+    assert_eq!(browser.get(&node.proxy, &callback).status, 200);
+    let session = browser.0.last().expect("a session").clone();
+    options["max_age"] = 60.into();
+    configure(&node, &provider, options);
+    let callback = browser.log_in(&node, "/");
+    // another tab has set the old cookie again, and the provider sends no `auth_time`
+    browser.0.push(session);
+    assert_eq!(browser.get(&node.proxy, &callback).status, 401);
+    assert_eq!(provider.requests("/token").len(), 2);
+}
+
+#[test]
 fn attributes_of_cookies() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let session = config(

@@ -50,6 +50,8 @@ struct ClusterRequest<'a> {
     client: &'a str,
     cost: i64,
     now: Moment,
+    /// Whether it counts if it is rejected.
+    has_penalty: bool,
     /// Until when it waits for owners.
     end: Option<Instant>,
     /// The windows in which it has spent its cost.
@@ -95,29 +97,40 @@ impl LimitCounters {
         })
     }
 
-    /// See [`AdvancedLimits::take`](super::AdvancedLimits::take). Rejected requests may count too.
-    pub async fn take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
+    /// See [`AdvancedLimits::take`](super::AdvancedLimits::take). A request over a limit only
+    /// gets a penalty if this attempt `is_last`.
+    pub async fn take(
+        &self,
+        client: &str,
+        cost: i64,
+        now: Moment,
+        is_last: bool,
+    ) -> Vec<LimitUsage> {
+        let has_penalty = self.has_penalty && is_last;
         let counted = match &self.store {
             WindowStore::Local => None,
             WindowStore::Cluster => match self.services.quota.get() {
                 Some(quota) => {
-                    let counted = self.take_from_cluster(&**quota, client, cost, now).await;
-                    counted.or_else(|| {
+                    let counted = self.take_from_cluster(&**quota, client, cost, now, has_penalty);
+                    counted.await.or_else(|| {
                         quota.note_local_count();
-                        Some(self.take_locally(client, cost, now, quota.nodes()))
+                        Some(self.take_locally(client, cost, now, quota.nodes(), has_penalty))
                     })
                 }
                 None => None,
             },
             WindowStore::Redis(redis) => {
-                let counted = self.take_from_redis(&**redis, client, cost, now);
+                let counted = self.take_from_redis(&**redis, client, cost, now, has_penalty);
                 counted.await.ok()
             }
-            WindowStore::Synced(synced) => Some(self.take_synced(synced, client, cost, now).await),
+            WindowStore::Synced(synced) => {
+                let counted = self.take_synced(synced, client, cost, now, has_penalty);
+                Some(counted.await)
+            }
         };
         let (counts, is_allowed) = match counted {
             Some(counted) => counted,
-            None => self.take_locally(client, cost, now, 1),
+            None => self.take_locally(client, cost, now, 1, has_penalty),
         };
         let limits = self.limits.iter().zip(counts);
         limits
@@ -190,6 +203,7 @@ impl LimitCounters {
         cost: i64,
         now: Moment,
         nodes: usize,
+        has_penalty: bool,
     ) -> (Vec<WindowCounts>, bool) {
         let counters = &self.services.counters;
         let mut counts = Vec::with_capacity(self.limits.len());
@@ -220,8 +234,8 @@ impl LimitCounters {
             // all windows count a rejected request, or none
             for (key, period, expiry, counted) in taken {
                 match counted {
-                    true if !self.has_penalty => counters.add_to(key, period, -cost, expiry),
-                    false if self.has_penalty => counters.add_to(key, period, cost, expiry),
+                    true if !has_penalty => counters.add_to(key, period, -cost, expiry),
+                    false if has_penalty => counters.add_to(key, period, cost, expiry),
                     _ => {}
                 }
             }
@@ -249,12 +263,13 @@ impl LimitCounters {
         client: &str,
         cost: i64,
         now: Moment,
+        has_penalty: bool,
     ) -> Result<(Vec<WindowCounts>, bool), RedisError> {
         let [windows, previous] = self.redis_counters(client, now);
         let (current, previous) = count_and_read(redis, &windows, cost, &previous).await?;
         let counts = together(&current, &previous);
         let is_allowed = self.all_have_room(&counts, cost, now);
-        if !is_allowed && !self.has_penalty {
+        if !is_allowed && !has_penalty {
             let mut commands = Pipeline::new();
             for window in &windows {
                 commands.add_command(window.increment_command(-cost));
@@ -270,6 +285,7 @@ impl LimitCounters {
         client: &str,
         cost: i64,
         now: Moment,
+        has_penalty: bool,
     ) -> (Vec<WindowCounts>, bool) {
         let [windows, previous] = self.redis_counters(client, now);
         let previous = synced.read(&previous).await;
@@ -282,7 +298,7 @@ impl LimitCounters {
             limits[at] = Some(self.room(*limit, counts, now));
         }
         let taken = synced.spend(&windows, &limits, cost).await;
-        if !taken.counted && self.has_penalty {
+        if !taken.counted && has_penalty {
             let unlimited = limits.map(|limit| limit.map(|_| f64::INFINITY));
             synced.spend(&windows, &unlimited, cost).await;
         }
@@ -302,12 +318,14 @@ impl LimitCounters {
         client: &str,
         cost: i64,
         now: Moment,
+        has_penalty: bool,
     ) -> Option<(Vec<WindowCounts>, bool)> {
         let mut request = ClusterRequest {
             quota,
             client,
             cost,
             now,
+            has_penalty,
             end: None,
             spent: Vec::new(),
         };
@@ -320,7 +338,7 @@ impl LimitCounters {
             counts.push(found);
         }
         let is_allowed = self.all_have_room(&counts, cost, now);
-        if !is_allowed && !self.has_penalty {
+        if !is_allowed && !has_penalty {
             request.refund();
         }
         Some((counts, is_allowed))
@@ -362,7 +380,7 @@ impl LimitCounters {
         let outcome = decide(quota, key, whole, spend, now, end, shared).await;
         counts.current = used(outcome)?;
         if let QuotaOutcome::UsedUp(left) = outcome {
-            if self.has_penalty && left > 0 {
+            if request.has_penalty && left > 0 {
                 quota.charge(key, cost);
             }
             return Some(counts);

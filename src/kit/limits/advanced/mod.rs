@@ -137,7 +137,12 @@ impl AdvancedLimits {
     /// Counts a request of this client, unless it exceeds a limit. It counts as `cost` requests, at
     /// least one. Returns what is left of each limit.
     pub async fn take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
-        self.counters.take(client, cost, now).await
+        self.counters.take(client, cost, now, true).await
+    }
+
+    /// Like [`AdvancedLimits::take`], for a request that will try again. It never gets a penalty.
+    pub async fn try_take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
+        self.counters.take(client, cost, now, false).await
     }
 
     /// Adds the headers of all limits, and the general ones for the limit with the fewest requests

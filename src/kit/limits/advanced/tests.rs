@@ -102,3 +102,14 @@ fn a_client_that_waits_as_told_can_spend_the_cost() {
     assert_eq!(take(&limits, 4, 20 + wait as u64 - 1), None);
     assert_eq!(take(&limits, 4, 20 + wait.ceil() as u64), Some([0.0, 1.0]));
 }
+
+#[test]
+fn attempts_before_the_last_one_have_no_penalty() {
+    for strategy in ["local", "cluster"] {
+        let limits = limits(strategy, false);
+        assert_eq!(take(&limits, 4, 0), Some([6.0, 11.0]), "{strategy}");
+        let usages = run(limits.try_take("c", 7, Moment(1_709_294_400_000)));
+        assert!(is_exceeded(&usages), "{strategy}");
+        assert_eq!(take(&limits, 6, 0), Some([0.0, 5.0]), "{strategy}");
+    }
+}

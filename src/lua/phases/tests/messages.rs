@@ -211,3 +211,43 @@ fn the_upstreams_headers_can_be_read_after_they_were_changed() {
         assert_eq!(values(&x.response.headers, "x-seen"), ["old"], "{read}");
     }
 }
+
+#[test]
+fn code_can_choose_the_largest_body() {
+    for (size, call, expected) in [
+        (MAX_BODY + 1, "get_raw_body()", "false"),
+        (MAX_BODY + 1, "get_raw_body(0)", "true"),
+        (MAX_BODY + 1, "get_body(nil, nil, 2e6)", "true"),
+        (20_000, "get_raw_body(1e4)", "false"),
+        (9 << 20, "get_raw_body(1e9)", "false"),
+    ] {
+        let mut x = exchange("POST", "/", &[("Content-Type", "application/json")]);
+        x.request.body = chunks(&["{}", &" ".repeat(size)]);
+        let source = format!("kong.response.exit(200, tostring(kong.request.{call} ~= nil))");
+        assert_eq!(response(&mut x, &source).1, expected, "{call}");
+    }
+}
+
+#[test]
+fn header_filters_can_exit() {
+    for (status, expected) in [(403, 403), (204, 204), (0, 200)] {
+        let mut x = exchange("GET", "/", &[]);
+        x.response.status = 200;
+        code(LuaPhase::HeaderFilter, &format!("ngx.exit({status})")).header_filter(&mut x);
+        assert_eq!(x.response.status, expected);
+    }
+}
+
+#[test]
+fn printed_arrays_are_concatenated() {
+    let source = "ngx.print({ 'a', { 1, { true } } }, nil) ngx.exit(200)";
+    let found = response(&mut exchange("GET", "/", &[]), source);
+    assert_eq!(found, (200, "a1truenil".to_owned()));
+}
+
+#[test]
+fn variables_ignore_case_and_join_cookies() {
+    let mut x = exchange("GET", "/", &[("Cookie", "abc=0"), ("Cookie", "AB=1")]);
+    let source = "kong.response.exit(200, ngx.var.cookie_ab .. ' ' .. ngx.var.HTTP_COOKIE)";
+    assert_eq!(response(&mut x, source).1, "1 abc=0; AB=1");
+}

@@ -34,7 +34,8 @@ pub struct RequestOptions {
     /// Remembers tokens for passwords and client credentials until they expire.
     #[field(optional, default = true)]
     pub cache_tokens: bool,
-    /// Plugins with the same value share the tokens that `cache_tokens` remembers.
+    /// Plugins with the same value share remembered tokens and responses, if they also have the
+    /// same options for requesting, verifying and remembering them.
     #[field(derived, shared_name)]
     pub cache_tokens_salt: String,
     /// `token_type_hint` for the introspection endpoint.

@@ -1,0 +1,385 @@
+//! Routes that have lost their requests in a change, so that these get errors somewhere else.
+//!
+//! It is no problem if a route gets fewer requests, nor if another route serves them now.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use schema::EntityType;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use uuid::Uuid;
+
+use super::report::{self, END, NodeReport, WINDOW};
+use super::routing::{self, RoutingChange, RoutingChanges};
+use super::strays::{self, ProbedRequests, RouteProbe, StrayGroup};
+use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, cause};
+use crate::admin::all_nodes::NodeLabel;
+use crate::admin::context::AdminContext;
+use crate::catalog::{Catalog, Row};
+use crate::model::{Route, grouped};
+use crate::services::traffic;
+use crate::services::traffic::series::RESOLUTIONS;
+
+/// Length of a step, in seconds.
+const STEP: u64 = RESOLUTIONS[0].step;
+/// Fewer requests say nothing, neither before a change nor after it.
+const MIN_REQUESTS: f64 = 10.0;
+/// In how many steps before a change the route must have served requests.
+const MIN_STEPS: usize = 3;
+/// For how many seconds requests must have been counted after the step of a change.
+const MIN_SECONDS: f64 = 5.0;
+/// Maximum number of alerts, and of probes for changed routes and for others.
+const MAX_ROUTES: usize = 50;
+
+/// What tells whether an alert continues. The change and the counts before it are soon too old.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RouteLoss {
+    probe: RouteProbe,
+    /// The routes that have taken the requests.
+    takers: BTreeSet<Uuid>,
+    /// With fewer strays per second, the problem is over.
+    min_rate: f64,
+}
+
+/// A route that may have lost requests.
+struct SuspectRoute<'a> {
+    row: &'a Row,
+    probe: RouteProbe,
+    /// `None` if the cause would be the change of another route.
+    change: Option<&'a RoutingChange>,
+}
+
+pub async fn alerts(
+    context: &Arc<AdminContext>,
+    catalog: &Catalog,
+    reports: &[(NodeLabel, NodeReport)],
+    known: &AlertList,
+) -> Vec<Alert> {
+    let open: Vec<(&Alert, &RouteLoss)> = (known.alerts.iter())
+        .filter_map(|alert| Some((alert, alert.loss.as_ref()?)))
+        .collect();
+    let mut routes = by_decline(reports);
+    routes.retain(|id| open.iter().all(|(_, loss)| loss.probe.id != *id));
+    let changes = match routes.is_empty() {
+        true => RoutingChanges::new(),
+        false => routing::changes(context).await,
+    };
+    let suspects = suspects(&routes, &changes, catalog);
+    let mut probes: Vec<RouteProbe> = open.iter().map(|(_, loss)| loss.probe.clone()).collect();
+    probes.extend(suspects.iter().map(|suspect| suspect.probe.clone()));
+    let found = strays::find(context, probes).await;
+    let (of_open, of_suspects) = found.split_at(open.len());
+    let now = traffic::now();
+    let mut alerts = Vec::new();
+    for ((alert, loss), found) in open.into_iter().zip(of_open) {
+        if loss.continues(found, alert.since, now) {
+            alerts.push(describe(alert.clone(), loss.clone(), found, catalog, now));
+        }
+    }
+    for (suspect, found) in suspects.iter().zip(of_suspects) {
+        let mut causes = suspect.causes(found, &changes, catalog).into_iter();
+        let begun = causes.find_map(|(change, taker)| {
+            let at = change.change.position.0;
+            let loss = RouteLoss::of(&suspect.probe, found, at, taker, now)?;
+            Some((change, loss))
+        });
+        let Some((RoutingChange { change, row, .. }, loss)) = begun else {
+            continue;
+        };
+        let mut alert = Alert::new(AlertRule::LostRequests, AlertEntity::of(suspect.row), known);
+        if alerts.len() < MAX_ROUTES && alerts.iter().all(|other| other.id != alert.id) {
+            alert.since = change.position.0;
+            alert.change = Some(cause::described(change, row, catalog, &context.schemas));
+            alerts.push(describe(alert, loss, found, catalog, now));
+        }
+    }
+    alerts
+}
+
+/// The routes with recent requests. Those that have lost the most come first.
+fn by_decline(reports: &[(NodeLabel, NodeReport)]) -> Vec<Uuid> {
+    let mut routes = Vec::from_iter(report::of_routes(reports));
+    routes.sort_by_key(|(_, traffic)| {
+        let latest = i128::from(traffic.latest.requests) * i128::from(WINDOW / END);
+        Reverse(i128::from(traffic.recent.requests) - latest)
+    });
+    routes.into_iter().map(|(id, _)| id).collect()
+}
+
+/// First the routes that were changed, then those from which a changed one may take requests.
+fn suspects<'a>(
+    routes: &[Uuid],
+    changes: &'a RoutingChanges,
+    catalog: &'a Catalog,
+) -> Vec<SuspectRoute<'a>> {
+    let changed: Vec<&Vec<RoutingChange>> =
+        routes.iter().filter_map(|id| changes.get(id)).collect();
+    if changed.is_empty() {
+        return Vec::new();
+    }
+    let probes = changed.into_iter().flat_map(|own| routing::probes(own));
+    let own = probes.filter_map(|(change, probe)| {
+        Some(SuspectRoute {
+            row: change.before.as_deref()?,
+            probe,
+            change: Some(change),
+        })
+    });
+    let others = routes.iter().filter_map(|id| {
+        let row: &Row = catalog.get(Route::entity().name, id)?;
+        let probe = RouteProbe {
+            id: *id,
+            before: row.object(),
+            after: None,
+        };
+        Some(SuspectRoute {
+            row,
+            probe,
+            change: None,
+        })
+    });
+    let all = own.take(MAX_ROUTES).chain(others.take(MAX_ROUTES));
+    all.collect()
+}
+
+impl<'a> SuspectRoute<'a> {
+    /// The changes that can be the cause. Those of another route come with its ID.
+    fn causes(
+        &self,
+        found: &ProbedRequests,
+        changes: &'a RoutingChanges,
+        catalog: &Catalog,
+    ) -> Vec<(&'a RoutingChange, Option<Uuid>)> {
+        if let Some(own) = self.change {
+            return vec![(own, None)];
+        }
+        let mut causes = Vec::new();
+        for id in routes_of(found) {
+            if let Some(all) = changes.get(&id)
+                && catalog.get(Route::entity().name, &id).is_some()
+            {
+                causes.extend(all.iter().map(|change| (change, Some(id))));
+            }
+        }
+        causes
+    }
+}
+
+/// The routes that have strays.
+fn routes_of(found: &ProbedRequests) -> BTreeSet<Uuid> {
+    let routes = found.strays.iter().filter_map(|group| group.route);
+    routes.collect()
+}
+
+impl RouteLoss {
+    /// The loss that began with a change, if there is one. `taker` is the route that was changed,
+    /// if it is another one. `at` is in milliseconds since the Unix epoch, `now` in seconds.
+    fn of(
+        probe: &RouteProbe,
+        found: &ProbedRequests,
+        at: u64,
+        taker: Option<Uuid>,
+        now: u64,
+    ) -> Option<Self> {
+        // the step of the change has requests of both kinds
+        let changed = step(at / 1000);
+        let earliest = step((at / 1000).saturating_sub(WINDOW));
+        let busy = found.served.0.range(earliest..changed);
+        let busy: Vec<u32> = busy.map(|(step, _)| *step).collect();
+        let (first, last) = (*busy.first()?, *busy.last()?);
+        let (before, after) = (first..changed, changed + 1..u32::MAX);
+        let seconds_before = seconds(first, u64::from(changed) * STEP);
+        let seconds_after = seconds(after.start, now);
+        let served = found.served.sum(before.clone());
+        let served_rate = served / seconds_before;
+        let silence = f64::from(changed - last - 1) * STEP as f64;
+        let was_steady = busy.len() >= MIN_STEPS
+            && served >= MIN_REQUESTS
+            && served_rate * silence < MIN_REQUESTS / 2.0;
+        if !was_steady || seconds_after < MIN_SECONDS {
+            return None;
+        }
+        // routes with precedence have always had requests that this one matches
+        let mut takers = routes_of(found);
+        takers.retain(|id| {
+            let (mut rise, mut strays) = (0.0, 0.0);
+            for group in found.strays.iter().filter(|group| group.route == Some(*id)) {
+                rise += group.errors.sum(after.clone()) / seconds_after;
+                rise -= group.errors.sum(before.clone()) / seconds_before;
+                strays += group.count(after.clone()) / seconds_after;
+            }
+            taker.is_none_or(|taker| taker == *id) && rise > strays / 2.0
+        });
+        let error_rate = found.errors.sum(before) / seconds_before;
+        let loss = Self {
+            probe: probe.clone(),
+            takers,
+            min_rate: error_rate + served_rate / 10.0,
+        };
+        let strays = loss.count(found, after.start);
+        let decline = served_rate - found.served.sum(after) / seconds_after;
+        let is_lost = taker.is_none_or(|taker| loss.takers.contains(&taker))
+            && decline >= served_rate / 2.0
+            && strays >= MIN_REQUESTS
+            // the usual errors move with the requests, and their number varies
+            && strays / seconds_after >= error_rate * 1.25 + decline / 2.0;
+        (is_lost && loss.continues(found, at, now)).then_some(loss)
+    }
+
+    /// Whether there are still many strays, and the route doesn't have its requests back.
+    fn continues(&self, found: &ProbedRequests, since: u64, now: u64) -> bool {
+        let [recent, latest] = [WINDOW, END].map(|length| first_step(since, length, now));
+        let is_over = |first: u32| {
+            let (strays, served) = (self.count(found, first), found.served.sum(first..u32::MAX));
+            strays < (self.min_rate * seconds(first, now)).floor()
+                || served >= MIN_REQUESTS && served > 2.0 * strays
+        };
+        self.count(found, recent) > 0.0 && !is_over(recent) && !is_over(latest)
+    }
+
+    fn includes(&self, group: &StrayGroup) -> bool {
+        group.route.is_none_or(|id| self.takers.contains(&id))
+    }
+
+    /// The number of strays since a step began.
+    fn count(&self, found: &ProbedRequests, first: u32) -> f64 {
+        let groups = found.strays.iter().filter(|group| self.includes(group));
+        groups.map(|group| group.count(first..u32::MAX)).sum()
+    }
+}
+
+fn step(seconds: u64) -> u32 {
+    (seconds / STEP) as u32
+}
+
+/// The seconds from the start of a step until a time.
+fn seconds(step: u32, until: u64) -> f64 {
+    until.saturating_sub(u64::from(step) * STEP) as f64
+}
+
+/// The first step of the last `length` seconds that is after a change.
+fn first_step(changed: u64, length: u64, now: u64) -> u32 {
+    step(now.saturating_sub(length)).max(step(changed / 1000).saturating_add(1))
+}
+
+fn describe(
+    mut alert: Alert,
+    loss: RouteLoss,
+    found: &ProbedRequests,
+    catalog: &Catalog,
+    now: u64,
+) -> Alert {
+    let route = catalog.get(Route::entity().name, &loss.probe.id);
+    if let Some(route) = route {
+        alert.entity = AlertEntity::of(route);
+    }
+    let first = first_step(alert.since, WINDOW, now);
+    let size = |group: &StrayGroup| group.count(first..u32::MAX);
+    let groups = found.strays.iter().filter(|group| loss.includes(group));
+    let most = groups.max_by(|a, b| size(a).total_cmp(&size(b)));
+    let (taker, status) = most.map_or((None, 404), |group| (group.route, group.status));
+    let per_minute = (loss.count(found, first) * 60.0 / seconds(first, now).max(1.0)).ceil() as u64;
+    // the client's role may not include the other route
+    let place = match taker {
+        Some(_) => "go to another route",
+        None => "match no route",
+    };
+    let name = alert.entity.label();
+    alert.message = format!("{name} has lost requests, which now get {status}");
+    let rate = grouped(per_minute);
+    alert.detail = Some(format!("About {rate} requests per minute {place}"));
+    alert.severity = AlertSeverity::Failing;
+    alert.extent = json!({"per_minute": per_minute, "status": status, "route": taker,
+        "deleted": route.is_none()});
+    alert.loss = Some(loss);
+    alert
+}
+
+#[cfg(test)]
+mod tests {
+    use schema::Object;
+
+    use super::*;
+    use crate::admin::alerts::strays::StepCounts;
+
+    /// The time of a change in step 100, and the end of step 103.
+    const AT: u64 = 1_005_000;
+    const NOW: u64 = 1_040;
+    const OTHER: Option<Uuid> = Some(Uuid::from_u128(2));
+
+    /// So many requests in each step before the change, and in each one after it.
+    fn counts([before, after]: [u64; 2]) -> StepCounts {
+        let before = (80..100).map(|step| (step, before));
+        let all = before.chain((101..104).map(|step| (step, after)));
+        StepCounts(all.filter(|(_, count)| *count > 0).collect())
+    }
+
+    fn requests(served: [u64; 2], route: Option<Uuid>, errors: [u64; 2]) -> ProbedRequests {
+        let group = StrayGroup {
+            route,
+            status: 404,
+            errors: counts(errors),
+            share: 1.0,
+        };
+        ProbedRequests {
+            served: counts(served),
+            errors: StepCounts::default(),
+            strays: vec![group],
+        }
+    }
+
+    fn loss(found: &ProbedRequests, taker: Option<Uuid>) -> Option<RouteLoss> {
+        let probe = RouteProbe {
+            id: Uuid::from_u128(1),
+            before: Object::new(),
+            after: None,
+        };
+        RouteLoss::of(&probe, found, AT, taker, NOW)
+    }
+
+    #[test]
+    fn requests_are_lost_if_about_as_many_get_errors_somewhere_else() {
+        for (served, route, errors, expected, case) in [
+            ([100, 0], None, [0, 100], true, "no route"),
+            ([100, 0], OTHER, [20, 120], true, "another route"),
+            ([100, 40], None, [0, 60], true, "most of them"),
+            ([100, 0], None, [0, 10], false, "clients have moved on"),
+            ([100, 0], OTHER, [100, 100], false, "errors as before"),
+            ([100, 100], OTHER, [0, 100], false, "other requests"),
+            ([0, 0], None, [0, 100], false, "an unused route"),
+            ([2, 0], None, [0, 2], false, "too few"),
+        ] {
+            let found = loss(&requests(served, route, errors), None);
+            assert_eq!(found.is_some(), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn errors_that_move_with_the_requests_are_no_loss() {
+        let mut found = requests([40, 0], OTHER, [0, 65]);
+        found.errors = counts([60, 0]);
+        assert_eq!(loss(&found, OTHER), None);
+    }
+
+    #[test]
+    fn a_change_is_not_blamed_for_requests_that_had_stopped_or_went_elsewhere() {
+        let mut found = requests([100, 0], OTHER, [0, 100]);
+        assert!(loss(&found, OTHER).is_some());
+        assert_eq!(loss(&requests([100, 0], None, [0, 100]), OTHER), None);
+        found.served.0.remove(&99);
+        assert_eq!(loss(&found, OTHER), None);
+    }
+
+    #[test]
+    fn a_loss_ends_when_the_requests_are_back_or_stop() {
+        let mut found = requests([100, 0], None, [0, 100]);
+        let loss = loss(&found, None).expect("a loss");
+        assert!(!loss.continues(&found, AT, NOW + END), "they have stopped");
+        found.strays[0].errors = StepCounts((500..504).map(|step| (step, 50)).collect());
+        assert!(loss.continues(&found, AT, 5_040), "an hour later");
+        found.served = StepCounts((502..504).map(|step| (step, 200)).collect());
+        assert!(!loss.continues(&found, AT, 5_040), "they are back");
+    }
+}
