@@ -425,9 +425,8 @@ impl OpenIdConnect {
         for location in self.credential_locations.iter() {
             let is_verified = match location {
                 CredentialLocation::Scheme(name, "bearer") => {
-                    let values = x.request.headers.get_all(name);
-                    let mut found = values.filter_map(|value| credential(value, "bearer"));
-                    found.all(|found| found == token.as_bytes())
+                    let value = x.request.headers.get(name);
+                    value.and_then(|value| credential(value, "bearer")) == Some(token.as_bytes())
                 }
                 CredentialLocation::Scheme(..) => {
                     in_header
