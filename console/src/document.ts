@@ -145,16 +145,6 @@ export function curl(method: string, url: string, body: unknown, needsToken: boo
   return lines.join(" \\\n  ");
 }
 
-/** How decK names the credentials of a consumer. */
-const CREDENTIALS: Record<string, string> = {
-  "key-auth": "keyauth_credentials",
-  "basic-auth": "basicauth_credentials",
-  "hmac-auth": "hmacauth_credentials",
-  jwt: "jwt_secrets",
-  oauth2: "oauth2_credentials",
-  "mtls-auth": "mtls_auth_credentials",
-};
-
 const SCOPES = ["service", "route", "consumer", "consumer_group"];
 
 /** Whether decK can only identify an entity by its ID. */
@@ -180,9 +170,12 @@ export interface Parent {
 }
 
 /** A file for `deck gateway apply`, with the entities where decK expects them. */
-export function deck(path: string, entities: Row[], parent?: Parent): string {
-  const list = CREDENTIALS[path] ?? path.replaceAll("-", "_");
-  const own = { [list]: entities.map((entity) => forDeck(path, entity)) };
+export function deck(
+  kind: { path: string; schema: string },
+  entities: Row[],
+  parent?: Parent,
+): string {
+  const own = { [kind.schema]: entities.map((entity) => forDeck(kind.path, entity)) };
   const content = parent ? { [parent.path]: [{ ...parent.entry, ...own }] } : own;
   return yaml({ _format_version: "3.0", ...content });
 }

@@ -54,7 +54,7 @@ export function startClock(): () => void {
   return () => clearInterval(timer);
 }
 
-/** Seconds since the gateway last responded. That time is one of the browser's clock. */
+/** Seconds since the gateway last responded. Measured with the browser's clock. */
 export function pageAge(): number {
   return clock.now - offset - connection.respondedAt / 1000;
 }
@@ -230,7 +230,7 @@ export function followEvents(): () => void {
     if (own.signal.aborted) return;
     // says at once that the gateway doesn't respond any more
     if (pause === SOON) void loadHealth().catch(() => {});
-    // without events, lists would never show the changes of others
+    // without events, lists would never show other users' changes
     else if (isRetry) connection.changes++;
     retry = window.setTimeout(() => connect(true), pause);
   }

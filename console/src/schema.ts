@@ -240,7 +240,7 @@ export function isVaultReference(value: unknown): boolean {
 
 type Replace = (secret: unknown, field: Field) => unknown;
 
-/** A value with something else for each secret, also in its records, lists and maps. */
+/** A value with each secret replaced, including those in its records, lists and maps. */
 function withSecrets(field: Field | undefined, value: any, replace: Replace): unknown {
   if (!field || !value || isVaultReference(value)) return value;
   const { encrypted, fields, elements } = field;

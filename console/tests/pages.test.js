@@ -445,6 +445,15 @@ test("an upstream shows the changes of its targets, also among others", async ()
   await close(page);
 });
 
+test("a consumer shows the changes of all kinds of its credentials", async () => {
+  await gateway.add("/consumers", { username: "hanna" });
+  await gateway.add("/consumers/hanna/hmac-auth", { username: "hanna-signs" });
+  const page = await open("/consumers/hanna");
+  const history = page.locator("section", { hasText: "Recent changes" }).locator(".line a");
+  await history.filter({ hasText: "hanna-signs" }).waitFor();
+  await close(page);
+});
+
 test("users sign in with their token, and see when the gateway is gone", async () => {
   const node = await start({ KONG_PASSWORD: "a-token-for-tests" });
   const page = await open("/cluster", { node });

@@ -197,7 +197,7 @@ pub async fn name(context: &AdminContext, id: &str) -> String {
     }
 }
 
-/// Stands for the nodes that can't be asked, if there may be any: those that share a PostgreSQL
+/// A label for nodes that may exist but can't be queried: nodes that share a PostgreSQL
 /// database without a cluster don't know of each other.
 pub fn unknown_nodes(context: &AdminContext) -> Option<String> {
     let settings = context.node.configuration.load();

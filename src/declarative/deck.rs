@@ -72,7 +72,7 @@ impl FileTemplate {
                 evaluate(expression, variable).map_err(|error| format!("line {line}: {error}"))?;
             match scalar {
                 Some((text, ScalarStyle::Plain)) => {
-                    // decK would make several elements of it
+                    // decK would split it into several elements
                     let is_element = before.trim_end().ends_with(['[', ',']);
                     if is_element && *text == placeholder && value.contains(',') {
                         return Err(format!(

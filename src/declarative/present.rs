@@ -169,7 +169,7 @@ struct KnownEntities<'a> {
 #[derive(Default)]
 struct Candidates {
     rows: Vec<(Arc<Row>, Object)>,
-    /// Places in `rows`.
+    /// Indexes into `rows`.
     by_value: HashMap<(String, Value), Vec<usize>>,
 }
 

@@ -27,7 +27,7 @@ pub fn replace_response(x: &mut Exchange, reply: Reply) {
     let body = match reply.body {
         ReplyBody::Bytes(bytes) => bytes,
         ReplyBody::Message(message) => error_body(x, &message),
-        ReplyBody::Default => error_body(x, &default_message(reply.status)),
+        ReplyBody::Default | ReplyBody::Failure(_) => error_body(x, &default_message(reply.status)),
         ReplyBody::Empty | ReplyBody::InPlace => Bytes::new(),
     };
     x.response

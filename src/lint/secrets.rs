@@ -12,6 +12,11 @@ const SECRETS: &[(&str, &str)] = &[
     ("jwt_secrets", "secret"),
     ("oauth2_credentials", "client_secret"),
 ];
+/// Those that are stored as hashes, so that their length is unknown.
+const HASHED: &[(&str, &str)] = &[
+    ("basicauth_credentials", "password"),
+    ("keyauth_enc_credentials", "key"),
+];
 /// Minimum length. Those that the gateway generates have 32 characters.
 const MIN_LENGTH: usize = 16;
 /// Passwords that attackers try first.
@@ -55,12 +60,14 @@ impl Linter<'_> {
                 }
             }
         }
-        for row in catalog.rows("basicauth_credentials") {
-            let body = row.object();
-            let username = body.get("username").and_then(|name| name.as_str());
-            let mut guesses = COMMON.iter().copied().chain(username);
-            if guesses.any(|guess| hashes_to(row.schema, guess, &body)) {
-                self.weak_secret(row, "has one of the most common passwords");
+        for (entity, field) in HASHED {
+            for row in catalog.rows(entity) {
+                let body = row.object();
+                let username = body.get("username").and_then(|name| name.as_str());
+                let mut guesses = COMMON.iter().copied().chain(username);
+                if guesses.any(|guess| hashes_to(row.schema, field, guess, &body)) {
+                    self.weak_secret(row, &format!("has one of the most common {field}s"));
+                }
             }
         }
     }
@@ -82,14 +89,14 @@ fn readable(field: &str) -> String {
     field.replace('_', " ")
 }
 
-/// Whether a row's password is this one.
-fn hashes_to(schema: &EntitySchema, password: &str, body: &Object) -> bool {
+/// Whether a field of a row is the hash of this secret.
+fn hashes_to(schema: &EntitySchema, field: &str, secret: &str, body: &Object) -> bool {
     let mut guess = body.clone();
-    guess.insert("password".to_owned(), password.into());
+    guess.insert(field.to_owned(), secret.into());
     for transform in &schema.transforms {
         if (transform.apply)(&mut guess).is_err() {
             return false;
         }
     }
-    guess.get("password") == body.get("password")
+    guess.get(field) == body.get(field)
 }

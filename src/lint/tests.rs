@@ -146,10 +146,11 @@ fn unavailable_lua_functions_are_found() {
 fn weak_secrets_are_found() {
     let consumers = json!([{"username": "anna",
         "keyauth_credentials": [{"key": "short"}, {"key": "a-key-that-is-long-enough"}],
+        "keyauth_enc_credentials": [{"key": "secret"}, {"key": "a-key-that-is-long-enough"}],
         "basicauth_credentials": [{"username": "anna", "password": "changeme"},
             {"username": "anna2", "password": "correct horse battery staple"}]}]);
     let found = findings(json!({"consumers": consumers}));
-    assert_eq!(found.len(), 2, "{found:?}");
+    assert_eq!(found.len(), 3, "{found:?}");
     assert!(found.iter().all(|found| found.starts_with("weak-secret ")));
 }
 

@@ -13,6 +13,9 @@ const MAX_SIZE: usize = 16 << 20;
 const MAX_SPARSE: usize = 10;
 /// Number of new tables between two checks of the time.
 const TABLES_PER_CHECK: usize = 256;
+/// Maximum number of objects and arrays in a document. Each takes 3 bytes of text, but 64 or more
+/// in Lua.
+const MAX_TABLES: usize = 100_000;
 
 /// Key in the registry of Lua for the metatable that marks tables as arrays.
 pub const ARRAY: &str = "troop.array";
@@ -50,14 +53,14 @@ pub fn is_beyond_limits(error: &serde_json::Error) -> bool {
 }
 
 pub fn to_lua(lua: &Lua, json: &Json, nulls: Nulls) -> mlua::Result<Value> {
-    ValueBuilder::new(lua, nulls).value(json)
+    ValueBuilder::new(lua, nulls).build(json)
 }
 
 /// Like [`to_lua`], but arrays stay arrays when code removes all their elements.
 pub fn to_lua_with_arrays(lua: &Lua, json: &Json) -> mlua::Result<Value> {
     let mut builder = ValueBuilder::new(lua, Nulls::Kept);
     builder.marks_all_arrays = true;
-    builder.value(json)
+    builder.build(json)
 }
 
 /// Creates the Lua values for one JSON document.
@@ -80,6 +83,18 @@ impl<'a> ValueBuilder<'a> {
             array: None,
             tables: 0,
         }
+    }
+
+    /// With a memory limit, mlua makes each step a protected call, which takes several times as
+    /// long and leaves garbage. So the limit is lifted if there is room for a whole document.
+    fn build(mut self, json: &Json) -> mlua::Result<Value> {
+        if self.lua.used_memory() > limits::MAX_MEMORY / 2 {
+            return self.value(json);
+        }
+        let limit = self.lua.set_memory_limit(0)?;
+        let value = self.value(json);
+        self.lua.set_memory_limit(limit)?;
+        value
     }
 
     fn value(&mut self, json: &Json) -> mlua::Result<Value> {
@@ -114,6 +129,10 @@ impl<'a> ValueBuilder<'a> {
 
     fn table(&mut self, elements: usize, fields: usize) -> mlua::Result<Table> {
         self.tables += 1;
+        if self.tables > MAX_TABLES {
+            let text = format!("cannot decode JSON: more than {MAX_TABLES} objects and arrays");
+            return Err(mlua::Error::runtime(text));
+        }
         if self.tables.is_multiple_of(TABLES_PER_CHECK) {
             limits::check(self.lua)?;
         }

@@ -137,7 +137,7 @@ impl PhaseCode {
             Ok(result) => result,
             Err(error) => {
                 self.report(x, phase, &error);
-                Err(Reply::error(500, "An unexpected error occurred"))
+                Err(Reply::unexpected(error))
             }
         }
     }
@@ -212,7 +212,7 @@ impl PhaseCode {
             keep_service_body(x);
         }
         if self.has(LuaPhase::HeaderFilter) && !self.run_now(x, LuaPhase::HeaderFilter) {
-            fail(x, Reply::error(500, "An unexpected error occurred"));
+            fail(x, Reply::status(500));
         }
         if self.has(LuaPhase::BodyFilter) {
             x.response.body_will_change();

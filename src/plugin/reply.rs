@@ -1,5 +1,7 @@
 //! The gateway's own responses.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 
 use crate::http::Headers;
@@ -26,6 +28,8 @@ pub enum ReplyBody {
     Message(String),
     /// Like `Message`, with Kong's default message for the status.
     Default,
+    /// Like `Default`, with a cause that only operators see.
+    Failure(String),
     /// Like Kong's `exit`: sent unchanged. The headers contain the Content-Type.
     Bytes(Bytes),
     Empty,
@@ -49,6 +53,15 @@ impl Reply {
             status,
             headers: Headers::new(),
             body: ReplyBody::Default,
+        }
+    }
+
+    /// Status 500. `/requests` and alerts show the cause, but the client doesn't get it.
+    pub fn unexpected(cause: impl Display) -> Self {
+        Self {
+            status: 500,
+            headers: Headers::new(),
+            body: ReplyBody::Failure(cause.to_string()),
         }
     }
 

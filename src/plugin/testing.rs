@@ -322,6 +322,7 @@ pub fn message(reply: &Reply) -> &str {
     match &reply.body {
         ReplyBody::Message(text) => text,
         ReplyBody::Bytes(bytes) => std::str::from_utf8(bytes).expect("answers are UTF-8"),
+        ReplyBody::Failure(_) => "An unexpected error occurred",
         ReplyBody::Default | ReplyBody::Empty | ReplyBody::InPlace => "",
     }
 }

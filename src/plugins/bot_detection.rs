@@ -95,7 +95,8 @@ pub struct BotDetection {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
-    /// Regular expressions for `User-Agent` values to allow. Case-sensitive.
+    /// Regular expressions for `User-Agent` values to allow. Case-sensitive, unless they start with
+    /// `(?i)`.
     #[field(optional, default = [], elements(|e| e.check("is_regex", pattern::check)),
         cost(pattern::check_cost), separated_before(is_pattern))]
     allow: Vec<String>,

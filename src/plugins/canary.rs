@@ -92,8 +92,9 @@
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
 //!
 //! `GET /canaries` lists the releases that can be rolled back and their numbers, and
-//! `troop_canary_rolled_back` in the [metrics](../metrics.md) is 1 after a rollback. Each node
-//! decides by itself, and forgets its decision when it restarts.
+//! `troop_canary_rolled_back` in the [metrics](../metrics.md) is 1 after a rollback, which is
+//! also an [alert](../operations.md#alerts). Each node decides by itself, and forgets its decision
+//! when it restarts.
 //!
 //! # Scope
 //! Global, service or route.
@@ -122,6 +123,7 @@ use crate::plugin::{
 };
 use crate::services::counters::Moment;
 use rollback::CanaryRelease;
+pub use rollback::rolled_back_canaries;
 
 const UPSTREAM: &[&str] = &[
     "config.upstream_uri",

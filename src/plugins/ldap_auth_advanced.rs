@@ -276,7 +276,7 @@ impl Plugin for LdapAuthAdvanced {
         if is_user && !groups.is_empty() {
             auth::set_external_groups(x, groups);
         } else if is_user {
-            // those of a session or another plugin must not count as the user's
+            // groups from a session or another plugin must not count as the user's
             auth::clear_external_groups(x);
         }
         Ok(())

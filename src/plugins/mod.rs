@@ -80,6 +80,8 @@ mod upstream_timeout;
 mod xml_threat_protection;
 mod zipkin;
 
+pub use canary::rolled_back_canaries;
+
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;

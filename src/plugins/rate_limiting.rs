@@ -264,7 +264,7 @@ impl Plugin for RateLimiting {
         let taken = match self.take(&self.identifier(x), now).await {
             Ok(taken) => taken,
             Err(_) if self.config.fault_tolerant => return Ok(()),
-            Err(_) => return Err(Reply::error(500, "An unexpected error occurred")),
+            Err(_) => return Err(Reply::unexpected("the counters are unavailable")),
         };
         let usage = Usage::new(&self.limits, taken, now);
         if !usage.exceeded {

@@ -193,7 +193,7 @@ impl Plugin for ResponseRateLimiting {
         let usage = match self.usage(&self.identifier(x), now).await {
             Ok(usage) => usage,
             Err(_) if self.config.fault_tolerant => return Ok(()),
-            Err(_) => return Err(Reply::error(500, "An unexpected error occurred")),
+            Err(_) => return Err(Reply::unexpected("the counters are unavailable")),
         };
         for (limit, counted) in self.limits.iter().zip(&usage.counted) {
             let remaining = limit

@@ -95,7 +95,7 @@ fn check(value: &schema::Value, is_valid: fn(&str) -> bool) -> Result<(), String
     }
 }
 
-/// Rejects a path whose own text would make all requests fail.
+/// Rejects a path whose literal text would make all requests fail.
 fn check_characters(config: &Object) -> Result<(), Violations> {
     let text = Template::filled(at(config, "path").as_str().unwrap_or_default(), "");
     if at(config, "escape_path") == true || is_escaped(&text) {
@@ -214,7 +214,7 @@ impl RouteTransformerAdvanced {
         rendered.map(Some).map_err(|error| {
             let request_id = x.request_id.as_str();
             tracing::warn!(plugin = Self::NAME, request_id, %error, "template failed");
-            Reply::error(500, "An unexpected error occurred")
+            Reply::unexpected(error)
         })
     }
 

@@ -47,7 +47,7 @@ impl QuotaAction {
 pub enum QuotaOutcome {
     /// The known remaining quota, after the request. At least 1 for `Check`.
     Left(i64),
-    /// What is left, which is not enough. Negative if the limit was exceeded.
+    /// The remaining quota, which is too small. Negative if the limit was exceeded.
     UsedUp(i64),
     /// The owner must be asked, or has not responded.
     Unknown,

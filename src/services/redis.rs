@@ -396,7 +396,7 @@ pub enum RedisError {
     /// The server's error message.
     #[error("{0}")]
     Rejected(Arc<str>),
-    /// The server's error message if it can't take changes for now, and has made none.
+    /// The server's error message if it temporarily rejects writes and has applied none.
     #[error("{0}")]
     NotReady(Arc<str>),
     #[error("unexpected response type")]

@@ -97,6 +97,13 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     for _ in 0..20 {
         assert_fails(&node.proxy.get("/"));
     }
+    wait_for("an alert about Redis, and the cause of failures", || {
+        let alerts = node.admin.get("/alerts").expect(200);
+        let mut alerts = alerts["data"].as_array().into_iter().flatten();
+        let failed = node.admin.get("/requests?outcome=failed").expect(200);
+        alerts.any(|alert| alert["rule"] == "redis")
+            && failed["data"][0]["reason"] == "rate-limiting: the counters are unavailable"
+    });
     server.restart();
     wait_for("the limit applies again", || {
         limit(&node.proxy.get("/")) == (200, Some("998"))

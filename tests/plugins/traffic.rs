@@ -228,6 +228,11 @@ fn a_failing_release_is_rolled_back_until_an_operator_continues_it() {
             assert_eq!(node.admin.delete(&path).status, 204);
         }
     }
+    wait_for("an alert about the rollback", || {
+        let alerts = node.admin.get("/alerts").expect(200);
+        let mut alerts = alerts["data"].as_array().into_iter().flatten();
+        alerts.any(|alert| alert["rule"] == "canary" && alert["entity"]["id"] == id)
+    });
     assert_eq!(node.admin.delete("/canaries/x/rollback").status, 404);
     assert!(node.log().contains("canary rolled back"));
 }

@@ -93,13 +93,8 @@
   const hasTraffic = $derived(COUNTED.includes(kind.path) && !action && !pending.creates(row?.id));
   /** A route is also affected by the changes of its service. */
   const ids = $derived([row?.id, row?.service?.id].filter(Boolean));
-  const OWNED: Record<string, string[]> = {
-    services: ["routes", "plugins"],
-    routes: ["plugins"],
-    upstreams: ["targets"],
-    consumers: ["keyauth_credentials", "basicauth_credentials", "jwt_secrets", "acls", "plugins"],
-  };
-  const owned = $derived(OWNED[kind.path]);
+  /** The other routes of the service have nothing to do with a route. */
+  const owned = $derived(kind.path === "routes" ? "plugins" : undefined);
   const problem = $derived(row ? problemOf(row.id) : undefined);
 
   function saved(changed: Row, response: Response) {

@@ -16,7 +16,9 @@
   const loading = keepFresh(async () => {
     if (pending.creates(id)) return;
     const found: Row[] = (await get(`/requests?${scope}=${id}&size=1000`)).data;
-    const known = found.filter((each) => each.consumer).sort((a, b) => b.at.localeCompare(a.at));
+    const known = found
+      .filter((each) => each.consumer)
+      .sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
     callers = [...Map.groupBy(known, (each) => each.consumer.id).values()];
   }, 15);
 </script>

@@ -104,7 +104,7 @@
   let hasDryRun = $state(false);
   let root: HTMLElement | undefined = $state();
   let version = "";
-  /** Whether people have left the form, for example while it was saving. */
+  /** Whether the user has left the form, for example while it was saving. */
   let isGone = false;
   /** The name of the plugin or saved vault, which can't be changed. */
   let fixedName: string | undefined;
@@ -444,7 +444,7 @@
       ...entity,
       [path.slice(0, -1)]: { name: keyOf(path, row) },
     }));
-    return deck(kind.path, copies.length ? copies : [entity], parent);
+    return deck(kind, copies.length ? copies : [entity], parent);
   }
 
   function forCurl(): string {

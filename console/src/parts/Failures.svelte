@@ -19,7 +19,9 @@
     );
     isHidden = !failed;
     const found: Row[] = [...(failed?.data ?? []), ...(rejected?.data ?? [])];
-    requests = found.sort((a, b) => b.at.localeCompare(a.at)).slice(0, isNarrow ? SIZE / 2 : SIZE);
+    requests = found
+      .sort((a, b) => Date.parse(b.at) - Date.parse(a.at))
+      .slice(0, isNarrow ? SIZE / 2 : SIZE);
   }, 5);
 </script>
 

@@ -11,27 +11,28 @@
   /** The latest changes, of some entities or of all. */
   interface Props {
     ids?: string[];
-    /** Entities that belong to these, and whose changes are listed too. */
-    owned?: string[];
+    /** The changes of what belongs to these are listed too: of all kinds, or only of this one. */
+    owned?: string;
     size?: number;
     /** Whether the page has nothing else, so that it says if there are none. */
     isAlone?: boolean;
   }
-  let { ids = [], owned = [], size = 5, isAlone = false }: Props = $props();
+  let { ids = [], owned, size = 5, isAlone = false }: Props = $props();
   /** Why there are no changes. */
   let none = $state("");
   let changes: Row[] = $state.raw([]);
 
   const loading = keepFresh(async () => {
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
-    for (const id of ids)
-      filters.unshift(...owned.map((entity) => `&entity=${entity}&parent=${id}`));
+    for (const id of ids) filters.unshift(`&parent=${id}${owned ? `&entity=${owned}` : ""}`);
     const pages = await Promise.all(
       filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
     );
     const own = pages.flatMap((page) => (page?.data ?? []) as Row[]);
     const found = new Map(own.map((each) => [each.id, each]));
-    changes = [...found.values()].sort((a, b) => b.at.localeCompare(a.at)).slice(0, size);
+    changes = [...found.values()]
+      .sort((a, b) => Date.parse(b.at) - Date.parse(a.at))
+      .slice(0, size);
     none = pages.at(-1) === null ? "Your role doesn't include the history" : "No recent changes";
   }, 15);
 </script>

@@ -40,7 +40,7 @@
     if (isBusy || isAdded) return dialog.close();
     isBusy = true;
     try {
-      // a key that expires earlier isn't prolonged, however long the page has been open
+      // a key that expires earlier isn't extended, however long the page has been open
       const remaining = Math.min(ttl, (await get(`${path}/${row.id}`)).ttl ?? Infinity);
       const requests = [
         { method: "POST", path, body: { key, ...(row.tags && { tags: row.tags }) } },

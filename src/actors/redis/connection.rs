@@ -29,7 +29,7 @@ pub const MAX_PAUSE: Duration = Duration::from_secs(1);
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection that lasted this long is reopened immediately.
 const STABLE_AFTER: Duration = Duration::from_millis(100);
-/// Error codes of a server that can't take changes for now.
+/// Error codes of a server that temporarily rejects writes.
 const NOT_READY: [&str; 8] = [
     "BUSY",
     "CLUSTERDOWN",

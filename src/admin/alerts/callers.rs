@@ -1,4 +1,4 @@
-//! Finds the consumers that a problem is about, so that changes of all others aren't blamed for it.
+//! Finds the consumers that a problem is about, so that changes to others aren't blamed for it.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -16,7 +16,7 @@ use crate::plugin::ConfigView;
 use crate::services::recent_requests::RequestOutcome;
 use crate::services::traffic;
 
-/// A problem is about those who have sent at least one in this many of its requests.
+/// A problem concerns the callers that sent at least one in this many of its requests.
 const ONE_IN: usize = 10;
 /// Maximum number of accepted consumers per route and node: those with the most requests.
 const MAX_ACCEPTED: usize = 100;

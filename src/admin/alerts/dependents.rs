@@ -70,7 +70,7 @@ fn by_name(catalog: &Catalog) -> HashMap<(&'static str, String), Vec<&Row>> {
     found
 }
 
-/// The same for all ways to write an ID or host name.
+/// A normalized form of an ID or host name, for lookups.
 fn key(entity: &'static str, name: &str) -> (&'static str, String) {
     let name = match Uuid::try_parse(name) {
         Ok(id) => id.to_string(),

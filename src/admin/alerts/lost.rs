@@ -1,6 +1,6 @@
-//! Routes that have lost their requests in a change, so that these get errors somewhere else.
+//! Finds routes that lost their requests after a change, where those requests now fail elsewhere.
 //!
-//! It is no problem if a route gets fewer requests, nor if another route serves them now.
+//! There is no alert if traffic just drops, or if another route serves the requests.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -24,16 +24,16 @@ use crate::services::traffic::series::RESOLUTIONS;
 
 /// Length of a step, in seconds.
 const STEP: u64 = RESOLUTIONS[0].step;
-/// Fewer requests say nothing, neither before a change nor after it.
+/// Minimum number of requests needed to judge, both before and after a change.
 const MIN_REQUESTS: f64 = 10.0;
-/// In how many steps before a change the route must have served requests.
+/// Minimum number of steps before a change in which the route served requests.
 const MIN_STEPS: usize = 3;
 /// For how many seconds requests must have been counted after the step of a change.
 const MIN_SECONDS: f64 = 5.0;
 /// Maximum number of alerts, and of probes for changed routes and for others.
 const MAX_ROUTES: usize = 50;
 
-/// What tells whether an alert continues. The change and the counts before it are soon too old.
+/// State for deciding whether an alert continues after the change and earlier counts age out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RouteLoss {
     probe: RouteProbe,
@@ -309,7 +309,7 @@ mod tests {
     const NOW: u64 = 1_040;
     const OTHER: Option<Uuid> = Some(Uuid::from_u128(2));
 
-    /// So many requests in each step before the change, and in each one after it.
+    /// Steps with the given request counts before and after the change.
     fn counts([before, after]: [u64; 2]) -> StepCounts {
         let before = (80..100).map(|step| (step, before));
         let all = before.chain((101..104).map(|step| (step, after)));

@@ -83,6 +83,8 @@ pub enum AlertRule {
     LostRequests,
     /// The gateway rejects more requests to a route than usual.
     Rejections,
+    /// A canary release was rolled back.
+    Canary,
     /// An upstream has unhealthy targets.
     Targets,
     Certificate,
@@ -93,6 +95,8 @@ pub enum AlertRule {
     Lag,
     /// A node tells load balancers to send it no requests.
     Draining,
+    /// A node isn't connected to a Redis server that plugins use.
+    Redis,
     /// A vault doesn't return secrets.
     Vault,
     /// A node has lost log records.
@@ -107,12 +111,14 @@ impl AlertRule {
             Self::Failures => "failures",
             Self::LostRequests => "lost_requests",
             Self::Rejections => "rejections",
+            Self::Canary => "canary",
             Self::Targets => "targets",
             Self::Certificate => "certificate",
             Self::Credential => "credential",
             Self::Store => "store",
             Self::Lag => "lag",
             Self::Draining => "draining",
+            Self::Redis => "redis",
             Self::Vault => "vault",
             Self::Logs => "logs",
             Self::Conflict => "conflict",
@@ -372,8 +378,10 @@ async fn evaluate(
     let mut alerts = requests::alerts(context, &catalog, &all.responses, known).await;
     alerts.extend(lost::alerts(context, &catalog, &all.responses, known).await);
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
+    alerts.extend(nodes::canaries(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
+    alerts.extend(nodes::redis(&all.responses, known));
     for (mut alert, worked) in nodes::vaults(&catalog, &all.responses, known) {
         if known.find(&alert.id).is_none() {
             alert.change = cause::last_change_of(context, &catalog, &alert.entity.id, worked).await;
@@ -432,6 +440,10 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let mut shown = json!(alert);
     if let Some(fields) = shown.as_object_mut() {
         fields.remove("loss");
+    }
+    let other = alert.extent["route"].as_str().and_then(uuid);
+    if other.is_some_and(|id| call.catalog.get("routes", &id).is_none()) {
+        shown["extent"]["route"] = Value::Null;
     }
     shown["since"] = times::format(alert.since).into();
     let user = call.user.as_ref();

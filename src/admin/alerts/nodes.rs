@@ -16,6 +16,7 @@ use crate::admin::all_nodes::{self, NodeLabel};
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, row};
+use crate::declarative::present::label;
 use crate::entities;
 use crate::model::{Certificate, Upstream};
 use crate::snapshot::certificates::CertificateProblem;
@@ -103,6 +104,50 @@ pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<A
             alert.severity = AlertSeverity::Failing;
             alert.detail = Some("no node is ready for requests".to_owned());
         }
+        alert
+    });
+    alerts.collect()
+}
+
+/// Canary releases that nodes have rolled back.
+pub fn canaries(
+    catalog: &Catalog,
+    reports: &[(NodeLabel, NodeReport)],
+    known: &AlertList,
+) -> Vec<Alert> {
+    let mut plugins = BTreeMap::<Uuid, Vec<&str>>::new();
+    for (node, report) in reports {
+        for id in &report.rolled_back {
+            plugins.entry(*id).or_default().push(&node.name);
+        }
+    }
+    let alerts = plugins.into_iter().filter_map(|(id, nodes)| {
+        let row = catalog.get("plugins", &id)?;
+        let mut alert = Alert::new(AlertRule::Canary, AlertEntity::of(row), known);
+        alert.message = format!("{} was rolled back", label(row, catalog));
+        alert.detail = Some(format!(
+            "too many requests of the new version failed on {}; to continue the release, change \
+             the plugin's configuration",
+            nodes.join(", ")
+        ));
+        alert.extent = json!({"nodes": nodes});
+        Some(alert)
+    });
+    alerts.collect()
+}
+
+/// Nodes that aren't connected to a Redis server.
+pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+    let affected = reports
+        .iter()
+        .filter(|(_, report)| !report.missing_redis.is_empty());
+    let alerts = affected.map(|(node, report)| {
+        let mut alert = Alert::new(AlertRule::Redis, AlertEntity::node(node), known);
+        let servers = report.missing_redis.join(", ");
+        alert.message = format!("{} isn't connected to Redis at {servers}", node.name);
+        let effect = "rate limits that use it may not be enforced, and other plugins may fail";
+        alert.detail = Some(effect.to_owned());
+        alert.extent = json!({"servers": report.missing_redis});
         alert
     });
     alerts.collect()

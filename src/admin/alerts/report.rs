@@ -15,6 +15,7 @@ use crate::admin::health::TargetState;
 use crate::admin::running_node::Readiness;
 use crate::catalog::{Catalog, Row};
 use crate::model::{Service, Upstream};
+use crate::plugins::rolled_back_canaries;
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 use crate::services::traffic::{self, TrafficKey};
 use crate::snapshot::certificates::CertificateProblem;
@@ -47,6 +48,12 @@ pub struct NodeReport {
     pub upstreams: Vec<UnhealthyUpstream>,
     /// Log records lost since the node's start, by plugin.
     pub lost_log_records: BTreeMap<String, u64>,
+    /// IDs of `canary` plugins.
+    #[serde(default)]
+    pub rolled_back: Vec<Uuid>,
+    /// Addresses of Redis servers that the node isn't connected to.
+    #[serde(default)]
+    pub missing_redis: Vec<String>,
     #[serde(default)]
     pub failing_secrets: Vec<FailingSecret>,
     #[serde(default)]
@@ -104,10 +111,19 @@ impl NodeQuery for ReportQuery {
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),
+            rolled_back: rolled_back_canaries(&context.services),
+            missing_redis: missing_redis(context),
             failing_secrets: FailingSecrets::of(&context.services).all(),
             unusable_certificates: context.running.certificate_problems(),
         }
     }
+}
+
+fn missing_redis(context: &AdminContext) -> Vec<String> {
+    let clients = context.services.redis.iter();
+    let servers = clients.flat_map(|clients| clients.connected());
+    let missing = servers.filter(|(_, is_connected)| !is_connected);
+    missing.map(|(address, _)| address).collect()
 }
 
 fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {

@@ -36,7 +36,7 @@ const MAX_CANDIDATES: usize = 100;
 const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
-/// A larger part of failed requests is always a problem.
+/// A failure rate above this is always a problem.
 const MAX_FAILED_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
 const CLOCK_TOLERANCE: u64 = 100;

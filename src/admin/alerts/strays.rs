@@ -1,6 +1,6 @@
 //! Finds stray requests: those that match a version of a route, but get an error somewhere else.
 //!
-//! Nodes only record some requests. These say which part of the counted errors are strays.
+//! Nodes only record a sample of requests, which gives the share of strays among counted errors.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -68,7 +68,7 @@ pub struct StrayGroup {
     /// The status of the last stray.
     pub status: u16,
     pub errors: StepCounts,
-    /// Which part of them are strays.
+    /// The share of these errors that are strays.
     pub share: f64,
 }
 

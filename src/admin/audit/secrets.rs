@@ -47,7 +47,7 @@ fn add_record(record: &RecordSchema, names: &mut HashSet<&'static str>) {
     }
 }
 
-/// The elements of lists and maps have the `name` of the whole.
+/// Elements of a list or map inherit its `name`.
 fn add_field(name: &'static str, field: &Field, names: &mut HashSet<&'static str>) {
     if field.encrypted || field.sensitive {
         names.insert(name);

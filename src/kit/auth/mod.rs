@@ -56,7 +56,7 @@ impl AuthenticatedClient {
         let found = x
             .configuration
             .get(consumer)
-            .ok_or_else(|| Reply::error(500, "An unexpected error occurred"))?;
+            .ok_or_else(|| Reply::unexpected("the credential's consumer doesn't exist"))?;
         let credential = Credential {
             id: id_text(credential),
             consumer: Some(consumer),
@@ -299,7 +299,7 @@ const IDENTITY: [&[u8]; 4] = [
 ];
 
 /// Removes the identity headers that the client has sent. If an earlier plugin has verified a
-/// credential, it has done that, and only the headers about its consumer and credential ID go.
+/// credential, it has already done so, and only its consumer and credential ID headers are removed.
 fn clear_identity(x: &mut Exchange) {
     let headers = &mut x.request.headers;
     if x.authenticated.credential.is_none() || x.authenticated.is_provisional {

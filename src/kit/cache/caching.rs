@@ -239,7 +239,7 @@ impl ResponseCaching {
     /// Handles a request while Redis is away.
     fn access_without_cache(&self, x: &mut Exchange) -> PhaseResult {
         if !self.policy.bypass_on_error {
-            return Err(Reply::error(500, "An unexpected error occurred"));
+            return Err(Reply::unexpected("Redis is unavailable"));
         }
         self.bypass(x);
         Ok(())

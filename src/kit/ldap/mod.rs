@@ -38,7 +38,7 @@ pub struct LdapLogin {
     challenge: String,
     directory: Directory,
     /// `None` for wrong credentials. `Err` if the server can't be asked.
-    results: SharedResults<Result<Option<Arc<DirectoryUser>>, ()>>,
+    results: SharedResults<Result<Option<Arc<DirectoryUser>>, String>>,
     /// Part of the keys of `results`.
     salt: String,
     pub credential_locations: Arc<[CredentialLocation]>,
@@ -98,12 +98,12 @@ impl LdapLogin {
                     Err(error) => {
                         let server = &self.options.server.host;
                         tracing::error!(%error, server, "cannot check password with LDAP server");
-                        (Err(()), Duration::ZERO)
+                        (Err(format!("{server}: {error}")), Duration::ZERO)
                     }
                 }
             });
             let result = result.await;
-            verified = result.map_err(|()| Reply::error(500, "An unexpected error occurred"))?;
+            verified = result.map_err(Reply::unexpected)?;
             if verified.is_some() {
                 // only the verified password may reach the upstream
                 for other in HEADERS.into_iter().filter(|other| *other != name) {

@@ -17,7 +17,7 @@ pub fn ended(x: &FinishedRequest, index: usize) -> Instant {
 }
 
 /// The host name of the server that was contacted: that of the service, or of the upstream's
-/// target. `None` if it can be one of several targets.
+/// target. `None` if the target is ambiguous.
 pub fn host_name(x: &FinishedRequest, attempt: &Attempt) -> Option<String> {
     let host = &x.upstream_host;
     let Some(upstream) = x.configuration.find::<Upstream>("name", host) else {

@@ -207,7 +207,7 @@ fn field(table: Option<&Table>, name: &str) -> mlua::Result<Option<String>> {
     }
 }
 
-/// A text that changes whenever the consumer or the credential does.
+/// A string that changes whenever the consumer or the credential does.
 fn identity(_: &Lua, (): ()) -> mlua::Result<String> {
     with(|current| {
         let client = &current.x.authenticated;

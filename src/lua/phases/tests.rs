@@ -203,7 +203,8 @@ fn json_that_upstreams_accept_is_never_called_invalid() {
         "[".repeat(200),
         "]".repeat(200)
     );
-    for text in [r#"{"admin":1,"x":1e999}"#, &deep] {
+    let many = format!(r#"{{"admin":1,"x":[{}1]}}"#, "{},".repeat(100_000));
+    for text in [r#"{"admin":1,"x":1e999}"#, &deep, &many] {
         assert!(body(text.as_bytes()).is_some_and(|error| error.contains("cannot decode JSON")));
     }
 }

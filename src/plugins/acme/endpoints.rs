@@ -140,7 +140,7 @@ fn describe(name: &str, chain: &str) -> Option<Value> {
     );
     let now = OffsetDateTime::now_utc().unix_timestamp();
     let issuer = certificate.issuer().iter_common_name().next();
-    // the names of OpenSSL
+    // OpenSSL's names
     let key_type = match certificate.public_key().parsed() {
         Ok(PublicKey::RSA(_)) => Some("rsaEncryption"),
         Ok(PublicKey::EC(_)) => Some("id-ecPublicKey"),

@@ -162,7 +162,7 @@ impl Plugin for Acme {
             Ok(None) => Reply::bytes(404, "text/plain", "Not found\n"),
             Err(error) => {
                 tracing::error!(error, "cannot read the response to an ACME challenge");
-                Reply::error(500, "An unexpected error occurred")
+                Reply::unexpected(error)
             }
         })
     }

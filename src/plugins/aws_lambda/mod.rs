@@ -366,7 +366,7 @@ impl AwsLambda {
         if self.config.is_proxy_integration {
             return match FunctionOutput::parse(&body) {
                 Ok(output) => {
-                    // for HEAD, unless the function sets it; that of AWS is of the whole result
+                    // for HEAD, unless the function sets it; AWS's value covers the whole result
                     headers.set("Content-Length", output.body.len().to_string());
                     output.merge_headers(&mut headers);
                     functions::respond(x, output.status, headers, output.body)

@@ -2,6 +2,7 @@
 //!
 //! Each node counts the requests of the new version in a sliding window, and decides by itself.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
@@ -148,6 +149,21 @@ impl CanaryReleases {
     fn all(&self) -> Vec<Arc<CanaryRelease>> {
         self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
+
+    /// Whether each plugin is rolled back. Its previous configuration can still be in use, so the
+    /// latest release counts.
+    fn states(&self) -> BTreeMap<Uuid, bool> {
+        let (now, releases) = (SystemTime::now(), self.all().into_iter());
+        let states = releases.map(|release| (release.plugin, release.is_rolled_back(now)));
+        states.collect()
+    }
+}
+
+/// IDs of the plugins whose release this node has rolled back.
+pub fn rolled_back_canaries(services: &Services) -> Vec<Uuid> {
+    let mut states = CanaryReleases::of(services).states();
+    states.retain(|_, is_rolled_back| *is_rolled_back);
+    states.into_keys().collect()
 }
 
 /// Continues the release of the plugin with this ID, or all releases.
@@ -202,12 +218,8 @@ impl Collector for CanaryMetrics {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let (now, releases) = (SystemTime::now(), self.0.all());
-        // the previous configuration of a plugin can still be in use
-        let plugins: std::collections::BTreeMap<_, _> = releases
-            .iter()
-            .map(|release| (release.plugin.to_string(), release.is_rolled_back(now)))
-            .collect();
+        let states = self.0.states().into_iter();
+        let plugins: Vec<_> = states.map(|(id, state)| (id.to_string(), state)).collect();
         let samples = plugins.iter().map(|(plugin, is_rolled_back)| {
             let value = f64::from(u8::from(*is_rolled_back));
             (vec![("plugin", plugin.as_str())], value)

@@ -1,7 +1,7 @@
 //! Finds injections in texts.
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use memchr::memmem;
 use regex::bytes::{RegexSet, RegexSetBuilder};
@@ -118,9 +118,14 @@ impl InjectionDetector {
 
     fn find_in_parts(&self, form: &Multipart) -> Option<Arc<str>> {
         form.parts.iter().find_map(|part| {
-            let file = file_name(part);
-            let value = file.as_ref().map_or(&part.body[..], String::as_bytes);
-            self.find(part.name.as_bytes()).or_else(|| self.find(value))
+            let file = multipart::parameter(&disposition(part), "filename");
+            let value = Some(&part.body[..]).filter(|_| !is_file(part));
+            let texts = [
+                Some(part.name.as_bytes()),
+                file.as_deref().map(str::as_bytes),
+                value,
+            ];
+            texts.into_iter().flatten().find_map(|text| self.find(text))
         })
     }
 
@@ -192,7 +197,7 @@ fn without_binary_files(form: &Multipart, body: &[u8]) -> Vec<u8> {
     let boundaries = memmem::find_iter(body, boundary.as_bytes()).skip(1);
     let (mut kept, mut start) = (Vec::new(), 0);
     for (part, at) in form.parts.iter().zip(boundaries) {
-        if file_name(part).is_some() && std::str::from_utf8(&part.body).is_err() {
+        if is_file(part) && std::str::from_utf8(&part.body).is_err() {
             let end = at - "\r\n".len();
             kept.extend_from_slice(&body[start..end - part.body.len()]);
             start = end;
@@ -202,12 +207,24 @@ fn without_binary_files(form: &Multipart, body: &[u8]) -> Vec<u8> {
     kept
 }
 
-/// `None` if the part is a field. Many upstreams treat one with an empty file name as a field.
-fn file_name(part: &FormPart) -> Option<String> {
+/// Whether all upstreams take a part for a file. Some treat it as a field if its file name is empty
+/// or written in an unusual way.
+fn is_file(part: &FormPart) -> bool {
+    static USUAL: LazyLock<regex::Regex> = LazyLock::new(|| {
+        let value = r#"("[^"\\]+"|[\w.-]+)"#;
+        // .NET also sends `filename*`
+        let pattern = format!(r"^form-data; name={value}; filename={value}(; filename\*=[^;]+)?$");
+        regex::Regex::new(&pattern).expect("a valid pattern")
+    });
+    USUAL.is_match(&disposition(part))
+}
+
+/// The `Content-Disposition` of a part.
+fn disposition(part: &FormPart) -> String {
     let head = String::from_utf8_lossy(&part.head);
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?;
-    multipart::parameter(value, "filename").filter(|name| !name.is_empty())
+    let found = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"));
+    found.unwrap_or_default().1.trim().to_owned()
 }
 
 /// Compiles a regular expression of a configuration.

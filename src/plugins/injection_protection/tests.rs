@@ -324,6 +324,13 @@ fn the_content_of_binary_files_is_not_checked() {
         ("; filename=a.jpg", binary, "", false),
         ("; filename=a.jpg", binary, "1 union select 2", true),
         ("; filename=a\r\nX: 1 union select 2", binary, "", true),
+        (
+            "; filename=a.jpg; filename*=utf-8''a.jpg",
+            binary,
+            "",
+            false,
+        ),
+        ("; filename =\"a.jpg\"", binary, "", true),
         ("; filename=a.txt", text, "", true),
         ("", binary, "", true),
     ] {

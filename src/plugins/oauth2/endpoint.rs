@@ -252,7 +252,7 @@ impl OAuth2 {
         match &x.service {
             Some(service) => Ok(Some(service.id)),
             // a token without a service would be valid for all
-            None => Err(Reply::error(500, "An unexpected error occurred")),
+            None => Err(Reply::unexpected("the route has no service")),
         }
     }
 }

@@ -247,7 +247,7 @@ impl OAuth2Introspection {
                     %error,
                     "cannot check an access token"
                 );
-                Err(Reply::status(500))
+                Err(Reply::unexpected(error))
             }
         }
     }

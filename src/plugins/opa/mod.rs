@@ -188,7 +188,7 @@ impl Plugin for Opa {
                     error,
                     "no decision about a request, so it is rejected"
                 );
-                Err(Reply::status(500))
+                Err(Reply::unexpected(error))
             }
         }
     }

@@ -517,6 +517,7 @@ impl OpenIdConnect {
             None if options.display_errors => {
                 Reply::json(status, &json!({"message": format!("{message} ({reason})")}))
             }
+            None if status == 500 => Reply::unexpected(reason),
             None => Reply::json(status, &json!({"message": message})),
         };
         if status != 500 {

@@ -437,7 +437,7 @@ impl OpenIdConnect {
     }
 }
 
-/// Turns the request that ends a login into the one that has started it.
+/// Rewrites the login callback into the request that started the login.
 fn restore_request(x: &mut Exchange, login: &PendingLogin) -> LoginAttempt {
     x.shared::<BoundLogin>();
     let mut arguments: Vec<&str> = query::arguments(x.query())

@@ -39,7 +39,7 @@ impl ProviderClaims {
     }
 }
 
-/// From where the plugin has got a token.
+/// Where a token came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenSource {
     Client,

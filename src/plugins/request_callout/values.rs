@@ -73,7 +73,7 @@ impl TemplateFields {
 pub fn failed(x: &Exchange, plugin: &'static str, error: &str) -> Reply {
     let request_id = x.request_id.as_str();
     tracing::error!(plugin, request_id, error, "callout failed");
-    Reply::error(500, "An unexpected error occurred")
+    Reply::unexpected(error)
 }
 
 /// Sets fields of an object. The values are strings.

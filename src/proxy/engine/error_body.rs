@@ -155,7 +155,7 @@ pub fn render(
         ReplyBody::Bytes(bytes) => return put_body(response, bytes),
         ReplyBody::Empty | ReplyBody::InPlace => return put_body(response, Bytes::new()),
         ReplyBody::Message(message) => message,
-        ReplyBody::Default => default_message(status),
+        ReplyBody::Default | ReplyBody::Failure(_) => default_message(status),
     };
     response.headers.set("Content-Type", form.content_type());
     if form == ErrorFormat::Grpc {

@@ -25,6 +25,7 @@ const LIMITS: usize = 64;
 const MAX_ERRORS: u32 = 20;
 /// Minimum time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const CLIENT_ERROR_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum length of a method, host or path, in bytes.
 const MAX_TEXT: usize = 256;
 /// Maximum length of a reason, in bytes.
@@ -42,6 +43,8 @@ pub struct RequestRecorder {
 /// Limits how many requests are recorded.
 struct RecordLimit {
     next_sample: Cell<Instant>,
+    /// Upstreams' 4xx responses have their own samples, as they can be rare among the others.
+    next_client_error: Cell<Instant>,
     /// When the counts start again at 0.
     next_second: Cell<Instant>,
     /// Counted separately, so that clients can't hide them with a flood of other errors.
@@ -50,10 +53,14 @@ struct RecordLimit {
 }
 
 impl RecordLimit {
-    fn takes_sample(&self, now: Instant) -> bool {
-        let is_due = self.next_sample.get() <= now;
+    fn takes_sample(&self, status: u16, now: Instant) -> bool {
+        let (next, interval) = match status {
+            400.. => (&self.next_client_error, CLIENT_ERROR_INTERVAL),
+            _ => (&self.next_sample, SAMPLE_INTERVAL),
+        };
+        let is_due = next.get() <= now;
         if is_due {
-            self.next_sample.set(now + SAMPLE_INTERVAL);
+            next.set(now + interval);
         }
         is_due
     }
@@ -81,6 +88,7 @@ impl RequestRecorder {
             redactor,
             limits: std::array::from_fn(|_| RecordLimit {
                 next_sample: Cell::new(now),
+                next_client_error: Cell::new(now),
                 next_second: Cell::new(now),
                 failures: Cell::new(0),
                 other_errors: Cell::new(0),
@@ -94,7 +102,7 @@ impl RequestRecorder {
         let limit = self.limit(x.route.as_ref().map_or(0, |route| route.address()));
         let outcome = outcome(x, end);
         let is_due = match outcome {
-            RequestOutcome::Ok => limit.takes_sample(now),
+            RequestOutcome::Ok => limit.takes_sample(x.response.status, now),
             _ => limit.takes_error(outcome, now),
         };
         if is_due {
@@ -191,6 +199,9 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
         }
         let message = match &error.message {
             ReplyBody::Message(message) => Some(message.clone()),
+            ReplyBody::Failure(cause) => {
+                Some(format!("{}: {cause}", error.plugin.unwrap_or("Troop")))
+            }
             ReplyBody::Bytes(body) => json_message(body),
             _ => None,
         };
@@ -263,6 +274,7 @@ fn millis(from: Instant, to: Instant) -> u64 {
 mod tests {
     use super::*;
     use crate::http::{HttpError, Request};
+    use crate::plugin::Reply;
     use crate::plugin::exchange::{Attempt, GatewayError};
     use crate::plugin::testing::exchange;
     use crate::services::recent_requests::RequestFilter;
@@ -310,6 +322,7 @@ mod tests {
             (ReplyBody::Bytes(json.into()), "Unauthorized here"),
             (ReplyBody::Bytes("[1]".into()), "Unauthorized"),
             (ReplyBody::Default, "Unauthorized"),
+            (Reply::unexpected("no server").body, "key-auth: no server"),
         ] {
             let x = rejected_by("key-auth", message);
             let summary = recorder.summary(&x, ExchangeEnd::Complete, RequestOutcome::Rejected);

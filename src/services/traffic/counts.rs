@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub const FAILURES: [u16; 4] = [500, 502, 503, 504];
 /// Upper bounds for the time that the gateway and its plugins add, in milliseconds.
 const GATEWAY_BOUNDS: [f64; 7] = [0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 100.0];
-/// What is assumed as the upper bound of longer times.
+/// The assumed upper bound for longer durations.
 const GATEWAY_MAX: f64 = 200.0;
 /// Upper bounds for the time until an upstream's response headers, in milliseconds.
 const UPSTREAM_BOUNDS: [f64; 17] = [

@@ -202,7 +202,7 @@ fn members_of_consumer_groups_are_copied() {
     assert!(failed.stderr.contains("does not exist"), "{failed:?}");
 }
 
-/// In Danish, "aa" comes after "z", so IDs have another order as texts.
+/// In Danish, "aa" comes after "z", so IDs sort differently as text.
 #[test]
 fn no_rows_are_lost_between_pages_with_another_collation() {
     let (server, folder) = (PostgresServer::start(), Folder::create());

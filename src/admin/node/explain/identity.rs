@@ -1,4 +1,4 @@
-//! Whether a route can identify a consumer, and whose requests they are otherwise.
+//! Whether a route can identify a consumer, and which consumer it sees if it can't.
 
 use std::sync::Arc;
 

@@ -133,7 +133,7 @@ fn consumer(
     )))
 }
 
-/// Sets the consumer that the route's plugins see. Returns what this takes for granted.
+/// Sets the consumer that the route's plugins see. Returns the assumption made.
 fn identify(x: &mut Exchange, identity: RouteIdentity) -> String {
     if let Some(consumer) = identity.consumer {
         x.authenticated.credential = identity.is_identified.then(|| Credential {

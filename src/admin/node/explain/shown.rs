@@ -40,7 +40,7 @@ pub fn consumer(x: &Exchange) -> Value {
 /// The response of a plugin, with its message.
 pub fn reply(found: &PluginReply) -> Value {
     let reason = match &found.reply.body {
-        ReplyBody::Message(message) => message.as_str().into(),
+        ReplyBody::Message(message) | ReplyBody::Failure(message) => message.as_str().into(),
         ReplyBody::Bytes(body) => {
             let body: Value = serde_json::from_slice(body).unwrap_or_default();
             body["message"].clone()

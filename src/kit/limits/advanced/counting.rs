@@ -50,7 +50,7 @@ struct ClusterRequest<'a> {
     client: &'a str,
     cost: i64,
     now: Moment,
-    /// Whether it counts if it is rejected.
+    /// Whether the request counts even if it is rejected.
     has_penalty: bool,
     /// Until when it waits for owners.
     end: Option<Instant>,
