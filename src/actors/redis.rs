@@ -24,7 +24,7 @@ mod queue;
 mod sentinel;
 mod slots;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -199,6 +199,12 @@ impl RedisClients for RedisConnections {
                 .or_insert(true) &= connection.is_open();
         }
         servers
+    }
+
+    fn unavailable(&self) -> BTreeSet<String> {
+        let connections = in_use(&self.shared.connections).into_iter();
+        let failed = connections.filter(|connection| connection.has_failed());
+        failed.map(|failed| failed.address().to_string()).collect()
     }
 }
 

@@ -63,6 +63,14 @@ pub fn to_lua_with_arrays(lua: &Lua, json: &Json) -> mlua::Result<Value> {
     builder.build(json)
 }
 
+fn count_tables(json: &Json) -> usize {
+    match json {
+        Json::Array(list) => 1 + list.iter().map(count_tables).sum::<usize>(),
+        Json::Object(fields) => 1 + fields.values().map(count_tables).sum::<usize>(),
+        _ => 0,
+    }
+}
+
 /// Creates the Lua values for one JSON document.
 struct ValueBuilder<'a> {
     lua: &'a Lua,
@@ -86,14 +94,21 @@ impl<'a> ValueBuilder<'a> {
     }
 
     /// With a memory limit, mlua makes each step a protected call, which takes several times as
-    /// long and leaves garbage. So the limit is lifted if there is room for a whole document.
+    /// long and leaves garbage. So unless memory is short, the limit is only checked at the end.
     fn build(mut self, json: &Json) -> mlua::Result<Value> {
+        if count_tables(json) > MAX_TABLES {
+            let text = format!("cannot decode JSON: more than {MAX_TABLES} objects and arrays");
+            return Err(mlua::Error::runtime(text));
+        }
         if self.lua.used_memory() > limits::MAX_MEMORY / 2 {
             return self.value(json);
         }
         let limit = self.lua.set_memory_limit(0)?;
         let value = self.value(json);
         self.lua.set_memory_limit(limit)?;
+        if self.lua.used_memory() > limits::MAX_MEMORY {
+            return Err(mlua::Error::MemoryError("not enough memory".to_owned()));
+        }
         value
     }
 
@@ -129,10 +144,6 @@ impl<'a> ValueBuilder<'a> {
 
     fn table(&mut self, elements: usize, fields: usize) -> mlua::Result<Table> {
         self.tables += 1;
-        if self.tables > MAX_TABLES {
-            let text = format!("cannot decode JSON: more than {MAX_TABLES} objects and arrays");
-            return Err(mlua::Error::runtime(text));
-        }
         if self.tables.is_multiple_of(TABLES_PER_CHECK) {
             limits::check(self.lua)?;
         }

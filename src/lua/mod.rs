@@ -48,7 +48,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
 use schema::Violations;
 
-use crate::plugin::Env;
+use crate::plugin::{Env, Reply};
 pub use current::LuaOwner;
 
 thread_local! {
@@ -134,6 +134,18 @@ fn message(error: &mlua::Error) -> String {
     }
 }
 
+/// The response after an error. Its cause only has the line, as the message can contain secrets.
+fn failure(error: &str) -> Reply {
+    let place = error.split(": ").next().filter(|place| {
+        let parts = place.rsplit_once(':');
+        parts.is_some_and(|(name, line)| !name.contains(' ') && line.parse::<u32>().is_ok())
+    });
+    Reply::unexpected(match place {
+        Some(place) => format!("Lua code failed at {place}; see the log"),
+        None => "Lua code failed; see the log".to_owned(),
+    })
+}
+
 /// The innermost line of the user's code in a stack trace: `access[1]:3: `.
 fn calling_line(traceback: &str) -> Option<String> {
     let mut places = traceback
@@ -159,7 +171,21 @@ pub fn is_unavailable(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::check_function;
+    use super::{check_function, failure};
+    use crate::plugin::Reply;
+
+    #[test]
+    fn causes_have_no_messages() {
+        for (error, cause) in [
+            (
+                "log[1]:3: s3cret",
+                "Lua code failed at log[1]:3; see the log",
+            ),
+            ("s3cret: a", "Lua code failed; see the log"),
+        ] {
+            assert_eq!(failure(error).body, Reply::unexpected(cause).body);
+        }
+    }
 
     #[test]
     fn code_that_returns_no_function() {

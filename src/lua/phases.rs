@@ -11,7 +11,7 @@ use super::current::{LuaEvent, LuaOwner, LuaRequest};
 use super::native::{any_file, apply_early};
 use super::source::{LuaChunk, LuaHandler, LuaScope, LuaSource};
 use super::worker::{LuaCall, LuaProgress, LuaWorker};
-use super::{check_permission, message};
+use super::{check_permission, failure, message};
 use crate::http::{Body, Need};
 use crate::kit::durations;
 use crate::kit::form::{self, MAX_BODY};
@@ -137,7 +137,7 @@ impl PhaseCode {
             Ok(result) => result,
             Err(error) => {
                 self.report(x, phase, &error);
-                Err(Reply::unexpected(error))
+                Err(failure(&error))
             }
         }
     }

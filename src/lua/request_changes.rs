@@ -166,7 +166,7 @@ impl RequestChanges {
     fn failed(&self, x: &Exchange, error: &RenderError) -> Reply {
         let request_id = x.request_id.as_str();
         tracing::warn!(plugin = self.owner.plugin, request_id, %error, "template failed");
-        Reply::unexpected(error)
+        Reply::unexpected("a template failed; see the log")
     }
 
     /// The new body; `None` if nothing has changed.

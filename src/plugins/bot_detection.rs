@@ -100,7 +100,8 @@ pub struct Config {
     #[field(optional, default = [], elements(|e| e.check("is_regex", pattern::check)),
         cost(pattern::check_cost), separated_before(is_pattern))]
     allow: Vec<String>,
-    /// Regular expressions for `User-Agent` values to block. Case-sensitive.
+    /// Regular expressions for `User-Agent` values to block. Case-sensitive, unless they start with
+    /// `(?i)`.
     #[field(optional, default = [], elements(|e| e.check("is_regex", pattern::check)),
         cost(pattern::check_cost), separated_before(is_pattern))]
     deny: Vec<String>,

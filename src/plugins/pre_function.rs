@@ -101,7 +101,7 @@
 //!
 //! JSON with more than 100,000 objects and arrays is an error. Clients can make `get_body` slow
 //! with many of them, so limit untrusted bodies with `request-size-limiting` and read them in
-//! `post-function`, which runs after it and after authentication.
+//! `post-function`, which runs after the size limit and authentication.
 //!
 //! A search with a Lua pattern fails with `pattern too complex` after 30 million steps. Patterns
 //! such as `%w+@` can need that many for words of 5 KiB. For such texts, use `ngx.re`.

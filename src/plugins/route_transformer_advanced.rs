@@ -214,7 +214,7 @@ impl RouteTransformerAdvanced {
         rendered.map(Some).map_err(|error| {
             let request_id = x.request_id.as_str();
             tracing::warn!(plugin = Self::NAME, request_id, %error, "template failed");
-            Reply::unexpected(error)
+            Reply::unexpected("a template failed; see the log")
         })
     }
 

@@ -4,7 +4,7 @@
 //! [`RedisClient::execute`] waits for a response, [`RedisClient::enqueue`] does not, and
 //! [`SyncedCounters`] synchronizes counters periodically. `actors::redis` manages the connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -261,6 +261,9 @@ pub trait RedisClients: Send + Sync {
 
     /// The servers that are in use, and whether there is a connection.
     fn connected(&self) -> BTreeMap<String, bool>;
+
+    /// The servers in use to which the last attempt to connect has failed.
+    fn unavailable(&self) -> BTreeSet<String>;
 }
 
 /// Connects to no server, for checks of a configuration.
@@ -281,6 +284,10 @@ impl RedisClients for NoRedis {
 
     fn connected(&self) -> BTreeMap<String, bool> {
         BTreeMap::new()
+    }
+
+    fn unavailable(&self) -> BTreeSet<String> {
+        BTreeSet::new()
     }
 }
 

@@ -246,6 +246,10 @@ impl ServerConnection {
         matches!(&*self.state.borrow(), RedisConnectionState::Open(_))
     }
 
+    pub fn has_failed(&self) -> bool {
+        matches!(&*self.state.borrow(), RedisConnectionState::Failed(_))
+    }
+
     /// Sends commands and returns the responses in order, which can be errors of the server.
     pub async fn exchange(
         &self,

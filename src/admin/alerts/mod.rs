@@ -95,7 +95,7 @@ pub enum AlertRule {
     Lag,
     /// A node tells load balancers to send it no requests.
     Draining,
-    /// A node isn't connected to a Redis server that plugins use.
+    /// A node can't connect to a Redis server that plugins use.
     Redis,
     /// A vault doesn't return secrets.
     Vault,

@@ -136,7 +136,7 @@ pub fn canaries(
     alerts.collect()
 }
 
-/// Nodes that aren't connected to a Redis server.
+/// Nodes that can't connect to a Redis server.
 pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
     let affected = reports
         .iter()
@@ -144,7 +144,7 @@ pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Aler
     let alerts = affected.map(|(node, report)| {
         let mut alert = Alert::new(AlertRule::Redis, AlertEntity::node(node), known);
         let servers = report.missing_redis.join(", ");
-        alert.message = format!("{} isn't connected to Redis at {servers}", node.name);
+        alert.message = format!("{} can't connect to Redis ({servers})", node.name);
         let effect = "rate limits that use it may not be enforced, and other plugins may fail";
         alert.detail = Some(effect.to_owned());
         alert.extent = json!({"servers": report.missing_redis});

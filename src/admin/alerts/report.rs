@@ -51,7 +51,7 @@ pub struct NodeReport {
     /// IDs of `canary` plugins.
     #[serde(default)]
     pub rolled_back: Vec<Uuid>,
-    /// Addresses of Redis servers that the node isn't connected to.
+    /// Redis servers that the node can't connect to.
     #[serde(default)]
     pub missing_redis: Vec<String>,
     #[serde(default)]
@@ -121,9 +121,7 @@ impl NodeQuery for ReportQuery {
 
 fn missing_redis(context: &AdminContext) -> Vec<String> {
     let clients = context.services.redis.iter();
-    let servers = clients.flat_map(|clients| clients.connected());
-    let missing = servers.filter(|(_, is_connected)| !is_connected);
-    missing.map(|(address, _)| address).collect()
+    clients.flat_map(|clients| clients.unavailable()).collect()
 }
 
 fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {

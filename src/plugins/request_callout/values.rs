@@ -73,7 +73,7 @@ impl TemplateFields {
 pub fn failed(x: &Exchange, plugin: &'static str, error: &str) -> Reply {
     let request_id = x.request_id.as_str();
     tracing::error!(plugin, request_id, error, "callout failed");
-    Reply::unexpected(error)
+    Reply::unexpected("a callout failed; see the log")
 }
 
 /// Sets fields of an object. The values are strings.
