@@ -19,13 +19,15 @@ mod routes;
 mod secrets;
 mod vaults;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::catalog::Row;
 use crate::declarative::present::label;
 use crate::model::PluginRow;
-use crate::snapshot::Snapshot;
+use crate::snapshot::effective::{ClientScope, EffectivePlugins};
+use crate::snapshot::{RouteEntry, Snapshot};
 
 /// How bad a mistake is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +129,24 @@ impl<'a> Linter<'a> {
         let rows = self.snapshot.catalog.rows("plugins");
         let plugins = rows.filter_map(|row| Some((&**row, row.typed::<PluginRow>()?)));
         plugins.filter(|(_, plugin)| plugin.enabled)
+    }
+
+    /// The served routes whose plugins meet a condition. Routes with the same plugins are checked
+    /// only once.
+    fn routes_where(
+        &self,
+        condition: impl Fn(&RouteEntry, &EffectivePlugins) -> bool,
+    ) -> Vec<&'a Row> {
+        let snapshot = self.snapshot;
+        let mut known = HashMap::new();
+        let entries = snapshot.served_routes().filter(|entry| {
+            *known.entry(Arc::as_ptr(&entry.plan)).or_insert_with(|| {
+                let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
+                condition(entry, &plugins)
+            })
+        });
+        let rows = entries.filter_map(|entry| snapshot.catalog.get("routes", &entry.route.id));
+        rows.map(Arc::as_ref).collect()
     }
 
     fn add(

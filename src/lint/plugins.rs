@@ -1,6 +1,6 @@
 //! Plugins that can't run, and those that never do.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use schema::Reach;
@@ -12,7 +12,6 @@ use crate::entities;
 use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins;
-use crate::snapshot::effective::ClientScope;
 
 impl Linter<'_> {
     pub(super) fn unusable_plugins(&mut self) {
@@ -70,28 +69,21 @@ impl Linter<'_> {
 
     /// `acl` on routes where no plugin identifies the client.
     pub(super) fn acls_without_authentication(&mut self) {
-        let snapshot = self.snapshot;
-        let mut known = HashMap::new();
-        for entry in snapshot.served_routes() {
-            let rejects_all = *known.entry(Arc::as_ptr(&entry.plan)).or_insert_with(|| {
-                let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
-                let mut running = plugins.descriptors().map(|(_, plugin)| plugin);
-                plugins.descriptors().any(|(row, _)| row.name == "acl")
-                    && !running.any(may_authenticate)
-            });
-            if let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
-                && rejects_all
-            {
-                self.add(
-                    (FindingLevel::Warning, "acl-without-authentication"),
-                    row,
-                    [
-                        "has acl, but no authentication plugin",
-                        "acl rejects all requests with 401, because they have no consumer",
-                        "add an authentication plugin such as key-auth",
-                    ],
-                );
-            }
+        let closed = self.routes_where(|_, plugins| {
+            let mut running = plugins.descriptors().map(|(_, plugin)| plugin);
+            plugins.descriptors().any(|(row, _)| row.name == "acl")
+                && !running.any(may_authenticate)
+        });
+        for row in closed {
+            self.add(
+                (FindingLevel::Warning, "acl-without-authentication"),
+                row,
+                [
+                    "has acl, but no authentication plugin",
+                    "acl rejects all requests with 401, because they have no consumer",
+                    "add an authentication plugin such as key-auth",
+                ],
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Routes that never get a request, because others come first; routes that everybody can use
 //! without limits; upstreams without targets; services whose protocol is not supported.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use uuid::Uuid;
@@ -15,7 +15,6 @@ use crate::plugin::Exchange;
 use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
 use crate::plugins::plugin;
 use crate::services::config_view::EmptyConfig;
-use crate::snapshot::effective::ClientScope;
 
 /// Stands for any text that no other route names.
 const ANY: &str = "lint-q7x";
@@ -91,25 +90,19 @@ impl Linter<'_> {
 
     pub(super) fn open_routes(&mut self) {
         let snapshot = self.snapshot;
-        let mut known = HashMap::new();
-        for entry in snapshot.served_routes() {
-            let is_open = *known.entry(Arc::as_ptr(&entry.plan)).or_insert_with(|| {
-                let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
-                snapshot.access(Some(entry), &plugins).is_public && plugins.rate_limit().is_none()
-            });
-            if let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
-                && is_open
-            {
-                self.add(
-                    (FindingLevel::Warning, "open-route"),
-                    row,
-                    [
-                        "is open to everybody, without a limit",
-                        "a single client can use up the capacity of its service",
-                        "add an authentication plugin such as key-auth, or rate-limiting",
-                    ],
-                );
-            }
+        let open = self.routes_where(|entry, plugins| {
+            snapshot.access(Some(entry), plugins).is_public && plugins.rate_limit().is_none()
+        });
+        for row in open {
+            self.add(
+                (FindingLevel::Warning, "open-route"),
+                row,
+                [
+                    "is open to everybody, without a limit",
+                    "a single client can use up the capacity of its service",
+                    "add an authentication plugin such as key-auth, or rate-limiting",
+                ],
+            );
         }
     }
 

@@ -75,7 +75,7 @@ fn count_tables(json: &Json) -> usize {
 struct ValueBuilder<'a> {
     lua: &'a Lua,
     nulls: Nulls,
-    /// Otherwise only empty ones get the metatable.
+    /// Whether all arrays get the metatable, not only empty ones.
     marks_all_arrays: bool,
     /// The metatable for arrays, once it was needed.
     array: Option<Table>,

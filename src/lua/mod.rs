@@ -134,12 +134,10 @@ fn message(error: &mlua::Error) -> String {
     }
 }
 
-/// The response after an error. Its cause only has the line, as the message can contain secrets.
+/// The response after an error. It only names the line, as the message can contain secrets.
 fn failure(error: &str) -> Reply {
-    let place = error.split(": ").next().filter(|place| {
-        let parts = place.rsplit_once(':');
-        parts.is_some_and(|(name, line)| !name.contains(' ') && line.parse::<u32>().is_ok())
-    });
+    let place = error.split(": ").next();
+    let place = place.filter(|place| source_name(place).is_some());
     Reply::unexpected(match place {
         Some(place) => format!("Lua code failed at {place}; see the log"),
         None => "Lua code failed; see the log".to_owned(),
@@ -157,10 +155,13 @@ fn calling_line(traceback: &str) -> Option<String> {
 
 /// Whether a place such as `[service]:340` is in Troop's own Lua code.
 fn is_in_library(place: &str) -> bool {
-    let parts = place
-        .strip_prefix('[')
-        .and_then(|rest| rest.split_once("]:"));
-    parts.is_some_and(|(name, line)| !name.contains(' ') && line.parse::<u32>().is_ok())
+    source_name(place).is_some_and(|name| name.starts_with('[') && name.ends_with(']'))
+}
+
+/// The name in a place such as `access[1]:3`. `None` for other text.
+fn source_name(place: &str) -> Option<&str> {
+    let (name, line) = place.rsplit_once(':')?;
+    (!name.contains(' ') && line.parse::<u32>().is_ok()).then_some(name)
 }
 
 /// Whether this is a function of Kong or OpenResty that Troop doesn't have, such as `ngx.exec`.

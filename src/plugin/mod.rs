@@ -80,8 +80,8 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// For a plugin that limits the number of requests: the limits of a valid configuration, for
     /// `POST /plugins/dry-run`.
     const LIMITS: Option<fn(&Object) -> RequestLimits> = None;
-    /// For a plugin whose configuration says which consumers get past it: the result for one of
-    /// them. For `GET /consumers/{consumer}/access`, and to know whether routes are public.
+    /// Whether the plugin lets a consumer through, if its configuration alone decides that. Used
+    /// for `GET /consumers/{consumer}/access`, and to know whether routes are public.
     const ADMISSION: Option<AdmissionCheck> = None;
     /// Whether the plugin can set the consumer, although it requires no credential.
     const MAY_IDENTIFY: bool = false;

@@ -1,4 +1,5 @@
 //! Background tasks. They run on the actors' thread and are restarted after panics.
+//! [`run_limited`] is for blocking work of requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,6 +8,8 @@ use std::time::{Duration, Instant};
 use actix_rt::ArbiterHandle;
 use parking_lot::Mutex;
 use rand::RngExt;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, spawn_blocking};
 
 /// Pause before the first restart. Doubled after each further panic.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -19,6 +22,20 @@ static RESTARTS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new()
 /// Number of restarts since the start, by name.
 pub fn restarts() -> BTreeMap<&'static str, u64> {
     RESTARTS.lock().clone()
+}
+
+/// Runs `work` on a blocking thread once it has a permit. The work keeps the permit, as it
+/// continues if the client disconnects.
+pub async fn run_limited<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let permit = permits.acquire().await;
+    let done = spawn_blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    done.await
 }
 
 /// Starts background tasks. The default starts none, for tests.

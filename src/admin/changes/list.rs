@@ -48,7 +48,7 @@ pub async fn list(call: AdminRequest) -> AdminResult {
                 (None, Some(search)) => search.child(history, &filter, &change, &mut bytes)?,
                 (None, None) => None,
             };
-            // or else the one that the others belong to, which is deleted after them
+            // otherwise their parent, which a deletion lists last
             let own = own.or_else(|| {
                 let find = |entity: &str, id: Uuid| {
                     let may_have =

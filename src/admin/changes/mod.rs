@@ -36,6 +36,7 @@ use crate::admin::response::AdminResponse;
 use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::WriteError;
 use crate::catalog::history::ChangeHistory;
+use crate::services::tasks::run_limited;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/changes", "GET", handler(list::list));
@@ -53,10 +54,6 @@ async fn read<T: Send + 'static>(
     work: impl FnOnce(&dyn ChangeHistory) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, AdminResponse> {
     let history = Arc::clone(&call.context.history);
-    let permit = READERS.acquire().await;
-    let done = actix_web::rt::task::spawn_blocking(move || {
-        let _permit = permit;
-        work(&*history)
-    });
+    let done = run_limited(&READERS, move || work(&*history));
     Ok(done.await.map_err(|_| AdminResponse::unexpected())??)
 }

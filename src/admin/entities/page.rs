@@ -60,7 +60,7 @@ pub fn next(call: &AdminRequest, path: &str, from: Option<Uuid>) -> Option<(Stri
     Some(link(call, path, offset(from?)))
 }
 
-/// The same for any kind of offset.
+/// Like [`next`], for an offset that isn't an ID.
 pub fn link(call: &AdminRequest, path: &str, offset: String) -> (String, String) {
     let mut link = format!("{path}?offset={}", escape(&offset));
     for name in OPTIONS {

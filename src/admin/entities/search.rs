@@ -14,6 +14,7 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::search::RowSearch;
 use crate::catalog::{Catalog, ParentScope, Row, WriteError, similar};
+use crate::services::tasks::run_limited;
 
 const PARAMETERS: [&str; 4] = ["q", "where", "sort", "total"];
 /// How many lists are searched at the same time, as a large one keeps a core busy.
@@ -36,12 +37,8 @@ pub async fn with_catalog<T: Send + 'static>(
     call: &AdminRequest,
     work: impl FnOnce(&Catalog) -> T + Send + 'static,
 ) -> Result<T, AdminResponse> {
-    let permit = SEARCHES.acquire().await;
     let catalog = Arc::clone(&call.catalog);
-    let found = actix_web::rt::task::spawn_blocking(move || {
-        let _permit = permit;
-        work(&catalog)
-    });
+    let found = run_limited(&SEARCHES, move || work(&catalog));
     found.await.map_err(|_| AdminResponse::unexpected())
 }
 

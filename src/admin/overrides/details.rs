@@ -25,6 +25,7 @@ use crate::catalog::vault::{Vaults, process_variable};
 use crate::model::{Route, Sni, pem};
 use crate::plugin::summary;
 use crate::plugins;
+use crate::services::tasks::run_limited;
 use crate::snapshot::certificates::find_by_server_name;
 use crate::snapshot::{RouteEntry, Snapshot};
 
@@ -79,9 +80,7 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
     let reads_routes = call.may_read(Route::entity().name);
     let catalog = Arc::clone(&call.catalog);
     let mut body = body_of(&inner(call).await?);
-    let permit = WORKERS.acquire().await;
-    let detailed = actix_web::rt::task::spawn_blocking(move || {
-        let _permit = permit;
+    let detailed = run_limited(&WORKERS, move || {
         match kind {
             DetailKind::Consumer => add_credentials(&catalog, &mut body),
             DetailKind::Route if explains => add_access(&context, &mut body),

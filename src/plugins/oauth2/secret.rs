@@ -7,6 +7,8 @@ use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use subtle::ConstantTimeEq;
 use tokio::sync::Semaphore;
 
+use crate::services::tasks::run_limited;
+
 const PREFIX: &str = "$pbkdf2-sha512$";
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(10_000).expect("not zero");
 const MAX_ITERATIONS: u32 = 1_000_000;
@@ -89,12 +91,7 @@ pub async fn is_correct(secret: &str, stored: &str) -> bool {
         return secret.as_bytes().ct_eq(stored.as_bytes()).into();
     };
     let secret = secret.to_owned();
-    let permit = VERIFICATIONS.acquire().await;
-    let verified = tokio::task::spawn_blocking(move || {
-        // the work continues if the client disconnects
-        let _permit = permit;
-        expected.is_of(&secret)
-    });
+    let verified = run_limited(&VERIFICATIONS, move || expected.is_of(&secret));
     verified.await.unwrap_or(false)
 }
 

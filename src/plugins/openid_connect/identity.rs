@@ -101,7 +101,7 @@ pub struct OidcIdentity {
     pub access_token: Option<Arc<Object>>,
     #[serde(skip)]
     pub id_token: Option<Arc<Object>>,
-    /// Nor are the provider's responses, which would get out of date there.
+    /// The provider's responses aren't stored in sessions either, as they would become stale.
     #[serde(skip)]
     pub introspection: Option<Arc<Object>>,
     #[serde(skip)]

@@ -87,7 +87,7 @@
 //!
 //! The access tokens of logins and sessions are introspected with `introspect_jwt_tokens`, and if a
 //! header or `login_tokens` needs the response. Those that aren't JSON Web Tokens are also
-//! introspected if a claim that decides about access is missing, and with `claims_forbidden`, if
+//! introspected if a claim needed for authorization is missing, and with `claims_forbidden`, if
 //! `auth_methods` has `introspection`. Both require a `client_id` and a provider with an
 //! introspection endpoint.
 //!

@@ -28,6 +28,7 @@ use crate::model::{Consumer, Route};
 use crate::plugin::exchange::{Credential, EntityRef, RequestId};
 use crate::plugin::forwarded::{is_forwarded, is_forwarded_tls};
 use crate::plugin::{ConfigView, Descriptor, Exchange};
+use crate::services::tasks::run_limited;
 use crate::settings::AmbiguousPaths;
 use crate::settings::value::SettingValue;
 use crate::snapshot::effective::{ClientScope, EffectivePlugins};
@@ -71,9 +72,7 @@ async fn with_snapshot(
 ) -> AdminResult {
     may_explain(call)?;
     let configuration = call.context.services.configuration.load();
-    let permit = EXPLANATIONS.acquire().await;
-    let done = actix_web::rt::task::spawn_blocking(move || {
-        let _permit = permit;
+    let done = run_limited(&EXPLANATIONS, move || {
         let snapshot = configuration
             .as_ref()
             .and_then(|found| Some((found.as_any().downcast_ref::<Snapshot>()?, found)));
