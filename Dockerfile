@@ -16,15 +16,19 @@ RUN apt-get update \
     # `kong` is another name of the same user, for `user: kong` in existing Compose files.
     && for name in troop kong; do \
         groupadd --system --non-unique --gid 10001 $name \
-        && useradd --system --non-unique --uid 10001 --gid $name --home-dir /var/lib/troop --shell /usr/sbin/nologin $name \
+        && useradd --system --non-unique --uid 10001 --gid $name --home-dir /home/kong --shell /usr/sbin/nologin $name \
         || exit 1; \
     done \
-    && install -d -m 700 -o troop -g troop /var/lib/troop
+    && install -d -m 700 -o troop -g troop /var/lib/troop \
+    # Scripts for Kong's image write files there.
+    && install -d -o troop -g troop /home/kong /usr/local/kong
 COPY --from=build /troop/target/release/troop /usr/local/bin/troop
 # For commands such as `kong migrations bootstrap` in existing Compose files.
 RUN ln -s troop /usr/local/bin/kong
-# The last place where Troop looks for settings, so that files of yours replace it. TROOP_* variables here would hide your KONG_* ones.
-COPY deploy/troop.conf /etc/kong.conf
+# For scripts that end with `/docker-entrypoint.sh kong docker-start`. Troop itself reads variables such as KONG_*_FILE.
+RUN printf '#!/bin/sh\nexec "$@"\n' > /docker-entrypoint.sh && chmod 755 /docker-entrypoint.sh
+# Only defaults. TROOP_* variables here would hide your KONG_* ones.
+COPY deploy/troop.conf /usr/share/troop/defaults.conf
 # Makes /var/lib/troop the default data directory.
 ENV XDG_DATA_HOME=/var/lib
 # In containers, `kong start` stays in the foreground.

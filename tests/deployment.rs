@@ -142,7 +142,7 @@ fn containers_have_valid_settings() {
     for (name, mut own) in all {
         own.insert("TROOP_CLUSTER_SECRET".to_owned(), "s".repeat(64));
         let sources = Sources {
-            file: Some(image.clone()),
+            defaults: Some(image.clone()),
             environment: own,
             ..Sources::default()
         };
@@ -173,19 +173,34 @@ fn containers_have_valid_settings() {
 fn variables_of_either_prefix_override_the_image() {
     let dockerfile = text("Dockerfile");
     assert!(
-        dockerfile.contains("COPY deploy/troop.conf /etc/kong.conf\n")
+        dockerfile.contains("COPY deploy/troop.conf /usr/share/troop/defaults.conf\n")
             && dockerfile.contains("ENV XDG_DATA_HOME=/var/lib\n")
     );
     assert!(!dockerfile.contains("ENV TROOP_") && !dockerfile.contains("    TROOP_"));
     for variable in ["TROOP_STATUS_LISTEN", "KONG_STATUS_LISTEN"] {
         let environment = BTreeMap::from([(variable.to_owned(), "127.0.0.1:9000".to_owned())]);
         let sources = Sources {
-            file: Some(root().join("deploy/troop.conf")),
+            defaults: Some(root().join("deploy/troop.conf")),
             environment,
             ..Sources::default()
         };
         let settings = Settings::load(&sources).expect("good settings");
         assert_eq!(settings.status_listen[0].address.port(), 9000);
+    }
+}
+
+#[test]
+fn the_console_of_the_image_is_as_closed_as_the_admin_api() {
+    for (admin, expected) in [("127.0.0.1:8001", Some("0.0.0.0:8002")), ("off", None)] {
+        let sources = Sources {
+            defaults: Some(root().join("deploy/troop.conf")),
+            environment: BTreeMap::from([("KONG_ADMIN_LISTEN".to_owned(), admin.to_owned())]),
+            ..Sources::default()
+        };
+        let settings = Settings::load(&sources).expect("good settings");
+        let console = settings.console_listen().first();
+        let console = console.map(|listen| listen.address.to_string());
+        assert_eq!(console.as_deref(), expected);
     }
 }
 

@@ -431,6 +431,7 @@ Check a file with `troop check FILE`. To see the current values, run `troop star
 | Time | `500ms`, `60s`, `5m`, `1h` |
 | Size | `8k`, `10m` |
 | Secret from another environment variable | `{vault://env/my-secret}` for `MY_SECRET` |
+| Secret from a [vault](vaults.md#in-settings) | `{vault://hcv/gateway/key}` |
 
 In files, `#` starts a comment. Write `\\#` for the character itself, and end a line with `\\` to
 continue it on the next.

@@ -32,6 +32,14 @@ jobs:
         run: |
           docker run --rm --volume "$PWD:/troop" --workdir /troop rust:1.95-bookworm \
             sh -c 'rustup component add llvm-tools && ./release'
+      - name: Send requests through the program and its image
+        run: |
+          tar -C "$RUNNER_TEMP" -xzf target/packages/troop-*.tar.gz bin/troop
+          tests/compose/run.sh "$RUNNER_TEMP/bin/troop"
+      - name: Install the Debian package
+        run: |
+          docker run --rm --volume "$PWD/target/packages:/packages:ro" debian:12-slim \
+            sh -c 'apt-get update && apt-get install -y /packages/*.deb && kong start && kong health && kong stop'
       - name: Log in to the registry
         run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
         env:

@@ -150,6 +150,7 @@ pub enum LeaseMessage {
     /// Confirms `ReplicateTotals`.
     TotalsAck { number: u64, id: WindowId },
     /// Totals of many windows, sent to owners and successors after nodes have changed.
+    /// Also tells owners what was counted above their limits.
     BulkTotals(Vec<WindowTotals>),
     /// Sent by a stopping node to the next owners: what it received and returned, and for windows
     /// that it owned, the totals of all nodes.
@@ -241,6 +242,8 @@ pub struct Leases {
     /// Windows with a pending request, and with a pending recall.
     requested: HashSet<WindowId>,
     recalled: HashSet<WindowId>,
+    /// Windows that were charged above their limit since the last tick.
+    overspent: HashSet<WindowId>,
     /// Windows whose totals must be sent.
     unsent_totals: VecDeque<WindowId>,
     waiting: usize,
@@ -318,6 +321,7 @@ impl Leases {
             ledgers: HashMap::new(),
             requested: HashSet::new(),
             recalled: HashSet::new(),
+            overspent: HashSet::new(),
             unsent_totals: VecDeque::new(),
             waiting: 0,
             silent_owners: BTreeMap::new(),
@@ -516,6 +520,7 @@ impl Leases {
             self.recalled.remove(&id);
             self.grant_requests(id, now);
         }
+        self.report_all_overspent(now);
         self.send_pending_totals();
         if has_passed(self.swept_at, SWEEP, now) {
             self.swept_at = now;

@@ -15,8 +15,6 @@ export const asked = $state({ question: null as Question | null });
 
 /** How many entities are named. */
 const NAMED = 5;
-/** The plugins with `Purpose::Restriction`, which the Admin API doesn't report. */
-const RESTRICTIONS = ["acl", "ai-prompt-guard", "ip-restriction", "opa"];
 
 function listed(names: string[]): string {
   return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
@@ -69,15 +67,21 @@ function narrows({ before, after }: Row): boolean {
 }
 
 /** Says which restrictions are deleted, disabled or narrowed while what they protect stays. */
-function unrestricted(rows: Row[]): string {
+async function unrestricted(rows: Row[]): Promise<string> {
   const ids = new Set(rows.filter(stops).map(({ id }) => id));
-  const names = rows
-    .filter(({ entity, before }) => entity === "plugins" && RESTRICTIONS.includes(before?.name))
+  const lifted = rows
+    .filter(({ entity }) => entity === "plugins")
     .filter((row) => stops(row) || narrows(row))
     .filter(({ before }) => !Object.values<Row | null>(before).some((to) => ids.has(to?.id)))
     .map(({ before }) => before.name);
+  const kinds = [...new Set(lifted)];
+  // a plugin that the node lacks has no schema, and can still be deleted
+  const schemas = await Promise.all(
+    kinds.map((name) => get(`/schemas/plugins/${name}?details=1`).catch(() => null)),
+  );
+  const names = kinds.filter((_, at) => schemas[at]?.restricts);
   if (!names.length) return "";
-  return `This can let in requests that are now rejected by ${listed([...new Set(names)])}.`;
+  return `This can let in requests that are now rejected by ${listed(names)}.`;
 }
 
 /** Says which plugins lose their anonymous consumer. */
@@ -123,12 +127,17 @@ async function drained(rows: Row[]): Promise<string[]> {
 /** What the change of a dry run means for requests. */
 export async function effectsOf(tried: Row): Promise<string[]> {
   const { rows, total } = tried;
-  const texts = await Promise.all([stopped(rows), drained(rows), withoutAnonymous(rows)]);
+  const texts = await Promise.all([
+    unrestricted(rows),
+    stopped(rows),
+    drained(rows),
+    withoutAnonymous(rows),
+  ]);
   const isPartial = total > rows.length && rows.some(stops);
   const rest = isPartial
     ? `Only the first ${number(rows.length)} entities were checked for requests.`
     : "";
-  return [madePublic(tried), unrestricted(rows), ...texts.flat(), rest].filter(Boolean);
+  return [madePublic(tried), ...texts.flat(), rest].filter(Boolean);
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */

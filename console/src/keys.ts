@@ -21,6 +21,20 @@ export function shareable(request: string): string {
   return request.replace(/[?#][^]*/, "").replace(/^(\w+:\/\/)?[^/]*@/, "$1");
 }
 
+const SECRET_NAME = /key|token|secret|pass|pw|pin|otp|auth|sig|jwt|code|sess|cred/i;
+/** A word, a small number or a version. */
+const PLAIN_VALUE = /^([a-z]{0,12}|v?\d{1,4})$/i;
+
+/** The query of a URL, with only those parameters that look like no secret. */
+export function plainQuery(request: string): string {
+  const query = request.match(/^[^?#\s]*\?([^#]*)/)?.[1] ?? "";
+  const plain = query.split("&").filter((parameter) => {
+    const [, name, value] = parameter.match(/^([a-z_.-]{1,24})=(.*)$/i) ?? [];
+    return name && !SECRET_NAME.test(name) && PLAIN_VALUE.test(value);
+  });
+  return plain.length ? `?${plain.join("&")}` : "";
+}
+
 /** The whole request that the search hands over to Explain. */
 export const handedOver = { request: "" };
 

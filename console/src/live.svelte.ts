@@ -30,6 +30,8 @@ export interface Problem {
   isChangeHidden?: boolean;
   /** Whether the entity no longer exists. */
   isDeleted?: boolean;
+  /** Whether the latest requests are fine again. */
+  hasEnded?: boolean;
 }
 
 class Health {
@@ -76,10 +78,11 @@ export async function loadHealth(): Promise<void> {
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
   node.lost = lost.map((member) => member.name ?? member.id);
-  // for lost nodes, there is an alert only later
-  const others = ((alerts.data ?? []) as Row[]).filter(
-    (alert) => alert.rule !== "lag" || !lost.some((member) => member.id === alert.entity.id),
-  );
+  // the alert for a lost node begins and ends later than the cluster knows it
+  const others = ((alerts.data ?? []) as Row[]).filter(({ rule, entity, extent }) => {
+    const member = rule === "lag" && nodes.find(({ id }) => id === entity.id);
+    return !member || (member.alive && extent?.reachable !== false);
+  });
   // affected requests are more urgent than, for example, a certificate that expires
   others.sort((a, b) => Number(b.entity.kind === "routes") - Number(a.entity.kind === "routes"));
   const found: Problem[] = [
@@ -88,7 +91,9 @@ export async function loadHealth(): Promise<void> {
     ...lost.map(ofNode),
     ...(status.unusable_plugins ?? []).map(ofPlugin),
   ];
-  health.problems = found.sort(failuresFirst);
+  found.sort(failuresFirst);
+  // a new list draws all charts again
+  if (JSON.stringify(found) !== JSON.stringify(health.problems)) health.problems = found;
   // without the alerts, nobody knows that all is well
   if (alerts.data) health.at = clock.now = Date.now() / 1000 + offset;
 }
@@ -98,7 +103,7 @@ export function failuresFirst(a: Problem, b: Problem): number {
 }
 
 function ofAlert(alert: Row): Problem {
-  const { kind, id, name } = alert.entity;
+  const { kind, id, name, address } = alert.entity;
   const isOfCluster = kind === "nodes" || alert.rule === "conflict";
   const page = isOfCluster ? undefined : kindOf(kind);
   const section = isOfCluster ? "cluster" : (page?.section ?? "consumers");
@@ -109,9 +114,10 @@ function ofAlert(alert: Row): Problem {
     rule: alert.rule,
     kind,
     entity: id,
-    name: name ?? id,
+    name: name ?? address ?? id.slice(0, 8),
     address: page && !isDeleted ? pageOf(kind, { id }) : to(section),
     isDeleted,
+    hasEnded: alert.extent?.ongoing === false,
     section,
     message: alert.message,
     detail: alert.detail ?? "",

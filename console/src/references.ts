@@ -27,13 +27,28 @@ export async function lookUp(reference: string, name: string): Promise<{ id: str
   throw new Error(`There is no ${noun(reference)} called ${name}`);
 }
 
+/** The fields that aren't named after the entities they refer to. */
+const REFERENCES: Record<string, string> = {
+  set: "key_sets",
+  client_certificate: "certificates",
+  ca_certificates: "ca_certificates",
+};
+
+/** The value of a field, with names in place of references. Deleted entities are in `rows`. */
+export function withNames(field: string, value: any, rows: Row[] = []): unknown {
+  const kind = kindOf(REFERENCES[field] ?? `${field}s`);
+  if (!kind) return value;
+  const name = (id: string) =>
+    rows.find((row) => row.id === id)?.name ?? (nameBy(kind.path, id, kind.key) || id);
+  if (Array.isArray(value)) return value.map(name);
+  return value?.id ? name(value.id) : value;
+}
+
 /** A version of an entity with the names of those it refers to. Deleted ones are in `rows`. */
 export function readableVersion(version: Row | null, rows: Row[] = []): string {
-  const fields = Object.entries(version ?? {}).map(([field, value]) => {
-    const kind = value?.id && kindOf(field === "set" ? "key_sets" : `${field}s`);
-    if (!kind?.key) return [field, value];
-    const name = rows.find(({ id }) => id === value.id)?.name;
-    return [field, name ?? (nameBy(kind.path, value.id, kind.key) || value.id)];
-  });
+  const fields = Object.entries(version ?? {}).map(([field, value]) => [
+    field,
+    withNames(field, value, rows),
+  ]);
   return plain(Object.fromEntries(fields));
 }

@@ -51,7 +51,8 @@ function decoded(segment: string): string {
 
 function read(): void {
   shown = location.href;
-  const path = location.pathname.slice(base.length);
+  // `groups` is short for `consumer_groups`
+  const path = location.pathname.slice(base.length).replace(/^groups(?=\/|$)/, "consumer_groups");
   place.segments = path.split("/").filter(Boolean).map(decoded);
   // value by value, so that a filter doesn't reload what depends on the time range
   const query = Object.fromEntries(new URLSearchParams(location.search));

@@ -12,6 +12,7 @@ export interface Field {
   one_of?: (string | number | boolean)[];
   between?: [number, number];
   len_min?: number;
+  /** Whether it has a secret. Also set for those that the gateway calls `sensitive`. */
   encrypted?: boolean;
   /** Whether the gateway makes up a value if there is none. */
   auto?: boolean;
@@ -54,11 +55,13 @@ function read(name: string, definition: Row, checked: Checked, path: string): Fi
   const own = path + name;
   const below = `${own}.`;
   const { elements = definition.values, multiline, unit } = definition;
+  const isSecret = definition.encrypted || definition.sensitive;
   // maps whose values can come from a vault have headers such as Authorization
-  const encrypted = definition.encrypted || definition.values?.referenceable;
+  const encrypted = isSecret || definition.values?.referenceable;
   return {
     title: name,
     ...definition,
+    ...(isSecret && { encrypted: true }),
     name,
     type: definition.type ?? "any",
     fields: definition.fields && fieldsOf(definition, checked, below),

@@ -3,6 +3,8 @@
 import { onDestroy } from "svelte";
 import { allowed, connection, get, post, writes, type ApiError, type Row } from "./api.svelte";
 import { accepted, effectsOfRevert } from "./confirm.svelte";
+import { nameOf } from "./format";
+import { summary } from "./parts/changes";
 
 export const node = $state({
   info: null as Row | null,
@@ -34,8 +36,8 @@ export async function loadCounts(): Promise<void> {
 export interface Message {
   text: string;
   isError?: boolean;
-  /** The ID of the change that can be undone. */
-  undo?: string;
+  /** Whether it is about a change that can be undone. */
+  undo?: boolean;
 }
 
 /** How long a message is shown, in milliseconds. */
@@ -55,6 +57,9 @@ export function sayError(error: unknown): void {
   say({ text: error instanceof Error ? error.message : String(error), isError: true });
 }
 
+/** The last change that was saved in this tab, and by whom. */
+let last: { change?: Row; user?: string | null } = {};
+
 /** `Saved on 3 of 3 nodes` in a cluster, and a button that reverts the last change of the row. */
 export async function saySaved(what: string, id: string, response?: Response): Promise<void> {
   if (writes.divert) return say({ text: `${what}, but not applied yet` });
@@ -62,18 +67,22 @@ export async function saySaved(what: string, id: string, response?: Response): P
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   const changes = await allowed(get(`/changes?size=1&id=${id}`), { data: [] });
-  say({ text, undo: changes.data[0]?.id });
+  last = { change: changes.data[0], user: connection.user };
+  say({ text, undo: !!last.change });
 }
 
+/** Once its message has gone, the change is named in a question first. */
 export async function undoLast(): Promise<void> {
-  const undo = messages.list.at(-1)?.undo;
-  if (!undo) return;
+  const { change, user } = last;
+  if (!change || user !== connection.user) return say({ text: "Nothing to undo" });
+  const named = messages.list.at(-1)?.undo ? [] : [`This reverts: ${summary(change)}`];
   messages.list = [];
   try {
-    const path = `/changes/${undo}/revert`;
+    const path = `/changes/${change.id}/revert`;
     const effects = await effectsOfRevert(await post(`${path}?dry_run=1`, {}));
-    if (!(await accepted("Undo the change", effects))) return;
+    if (!(await accepted("Undo the change", [...named, ...effects]))) return;
     await post(path, {});
+    last = {};
     say({ text: "Reverted" });
   } catch (error) {
     sayError(error);
@@ -93,7 +102,7 @@ export function nameBy(path: string, id: string, field = "name"): string {
       .catch((): Row => ({}))
       .then((row) => {
         if (names[id] && asked.get(id) !== changes) return;
-        names[id] = { key: row[field], name: row[field] ?? row.custom_id ?? id.slice(0, 8) };
+        names[id] = { key: row[field], name: row[field] ?? nameOf({ id, ...row }) };
       });
   }
   return names[id]?.name ?? "";

@@ -152,6 +152,14 @@ export async function loadMarks(entities: string[] = []): Promise<Mark[]> {
   return [...marks.values()].sort((a, b) => a.at - b.at);
 }
 
+/** The marks with that of a problem's change, which takes the place of its group. */
+export function withCause(marks: Mark[], change: Row | null): { marks: Mark[]; causes: Mark[] } {
+  if (!change) return { marks, causes: [] };
+  const cause = markOf(change);
+  const others = marks.filter(({ address }) => address !== cause.address);
+  return { marks: [...others, cause].sort((a, b) => a.at - b.at), causes: [cause] };
+}
+
 export function markOf(change: Row): Mark {
   const id = change.group ?? change.id;
   return {

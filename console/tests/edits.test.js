@@ -281,3 +281,18 @@ test("a late response doesn't stay in place of a newer one", async () => {
   assert.equal(await page.getByText("older", { exact: true }).count(), 0);
   await close(page);
 });
+
+test("the secrets of credentials are hidden until they are asked for", async () => {
+  await node.add("/consumers", { username: "signer" });
+  for (const [path, schema, field, rest] of [
+    ["jwt", "jwt_secrets", "secret"],
+    ["hmac-auth", "hmacauth_credentials", "secret", { username: "signer" }],
+    ["key-auth", "keyauth_credentials", "key"],
+  ]) {
+    const { id } = await node.add(`/consumers/signer/${path}`, { [field]: "hush", ...rest });
+    const page = await open(browser, node, `/edit/${path}/${id}?consumers=signer&schema=${schema}`);
+    await page.locator(`#${field}[type=password]`).waitFor();
+    assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
+    await close(page);
+  }
+});

@@ -1,13 +1,19 @@
 // Forms in a real browser that do more than save fields.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { close, freePort, launch, open, problems, start, upstream } from "./support.js";
+import {
+  certificate,
+  close,
+  freePort,
+  launch,
+  open,
+  problems,
+  start,
+  upstream,
+} from "./support.js";
 
 let browser;
 let node;
@@ -135,25 +141,6 @@ test("both keys work after a rotation, and the old one expires", async () => {
   await page.getByText(/^in (59 min|1 h)$/).waitFor();
   await close(page);
 });
-
-/** A self-signed certificate with its private key. */
-function certificate(names, days) {
-  const folder = mkdtempSync(join(tmpdir(), "certificate-"));
-  const [key, cert] = ["key.pem", "cert.pem"].map((name) => join(folder, name));
-  const alternatives = names.map((name) => `DNS:${name}`).join(",");
-  execFileSync(
-    "openssl",
-    [
-      ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", `/CN=${names[0]}`],
-      ...["-days", String(days), "-keyout", key, "-out", cert],
-      ...["-addext", `subjectAltName=${alternatives}`],
-    ],
-    { stdio: "ignore" },
-  );
-  const made = { key: readFileSync(key, "utf8"), cert: readFileSync(cert, "utf8") };
-  rmSync(folder, { recursive: true });
-  return made;
-}
 
 test("a certificate is replaced after showing what differs", async () => {
   const snis = ["shop.test", "img.test"];
@@ -355,5 +342,30 @@ test("a team sees what it may not set or read", async () => {
   await page.getByRole("textbox", { name: "Username" }).fill("of-the-team");
   await page.getByRole("button", { name: "Create consumer" }).click();
   await page.getByText("Created consumer of-the-team").waitFor();
+  await close(page);
+});
+
+test("a user's own plugin in Lua has a form", async (t) => {
+  const files = {
+    "kong/plugins/greeting/handler.lua": `return { PRIORITY = 1000, VERSION = "1.0.0" }`,
+    "kong/plugins/greeting/schema.lua": `return { name = "greeting", fields = {
+      { config = { type = "record", fields = {
+        { text = { type = "string", required = true, len_max = 5 } },
+      } } },
+    } }`,
+  };
+  const own = await start({ KONG_PLUGINS: "bundled,greeting" }, files);
+  t.after(() => own.stop());
+  const page = await open(browser, own, "/plugins");
+  await page.getByRole("link", { name: /^greeting/ }).click();
+  const text = page.locator("[id='config.text']");
+  await text.fill("good morning");
+  await page.keyboard.press("Control+Enter");
+  await page.getByText("length must be at most 5").waitFor();
+  assert.equal(await text.getAttribute("aria-invalid"), "true");
+  await text.fill("hello");
+  await page.keyboard.press("Control+Enter");
+  await page.locator(".toast").waitFor();
+  assert.equal((await own.get("/plugins")).data[0].config.text, "hello");
   await close(page);
 });

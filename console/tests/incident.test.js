@@ -94,7 +94,8 @@ test("on call: the overview names the change that broke one of 500 routes, and r
     await node.send("PATCH", `/services/${name}`, { read_timeout: TIMEOUT });
     await node.send("PATCH", `/routes/${name}-api`, { tags: ["shop"] });
 
-    const incident = page.locator(".alert.first", { hasText: `${name}-api is returning 504` });
+    const hasText = new RegExp(`${name}-api\\s+(is|was) returning 504`);
+    const incident = page.locator(".alert.first", { hasText });
     const cause = incident.getByText(`read_timeout 60 s → ${TIMEOUT} ms`).first();
     await cause.waitFor({ timeout: GOAL });
     assert.ok(Date.now() - traffic.failedAt < GOAL, "the cause is visible in time");
@@ -210,6 +211,20 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   await page.getByRole("link", { name: "Switch to gw-2" }).click();
   await page.getByText("Connected to gw-2").waitFor();
   assert.equal(page.url(), `${nodes[1].console}/changes`);
+  await close(page);
+});
+
+test("a node that is back isn't called unreachable while its alert lasts", async (t) => {
+  const node = await (await cluster(t, 1))[0]();
+  await ready(node);
+  const [{ id }] = (await node.get("/cluster/status")).nodes;
+  const at = new Date().toISOString();
+  const entity = { kind: "nodes", id };
+  const data = [{ id, rule: "lag", entity, since: at, message: "", extent: { reachable: false } }];
+  const page = await open(browser, node, "/");
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { at, data } }));
+  await page.reload();
+  await page.getByRole("heading", { name: "All healthy" }).waitFor();
   await close(page);
 });
 

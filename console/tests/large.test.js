@@ -152,3 +152,28 @@ test("a security reviewer exports open routes, access and certificates with 2 cl
   }
   await close(page);
 });
+
+/** How long the gateway has worked, in milliseconds of processor time. Needs Linux. */
+function nodeTime() {
+  const fields = readFileSync(`/proc/${node.child.pid}/stat`, "utf8").split(") ")[1].split(" ");
+  return 10 * (Number(fields[11]) + Number(fields[12]));
+}
+
+test("an open console takes less than 1 % of a core", async (t) => {
+  const page = await open(browser, node, "/");
+  await page.locator(".lanes .plot canvas").first().waitFor();
+  await settle(page);
+  // other programs only make it worse, so one good measurement is enough
+  for (let attempt = 1; ; attempt++) {
+    const [worked, before, begin] = [await stopwatch(page), nodeTime(), performance.now()];
+    // the slowest part of the overview is refreshed this often
+    await page.waitForTimeout(15_000);
+    const times = [await worked(), nodeTime() - before];
+    const [ofPage, ofNode] = times.map((time) => (100 * time) / (performance.now() - begin));
+    const result = `page ${ofPage.toFixed(2)} %, gateway ${ofNode.toFixed(2)} %`;
+    t.diagnostic(result);
+    if (ofPage < 1 && ofNode < (isSlow ? 10 : 1)) break;
+    assert.ok(attempt < 4, result);
+  }
+  await close(page);
+});

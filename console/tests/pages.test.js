@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
-import { close, launch, open as openAt, problems, start, upstream } from "./support.js";
+import { certificate, close, launch, open as openAt } from "./support.js";
+import { problems, start, upstream } from "./support.js";
 
 const CONSUMERS = 1_500;
 
@@ -38,6 +39,11 @@ before(async () => {
     names.map((username) => ({ username })),
   );
   await gateway.add("/consumers/client-7/key-auth", { key: "a-long-secret-key" });
+  const { id, key } = await gateway.add("/certificates", certificate(["pay.test"], 90));
+  await gateway.add("/vaults", { name: "env", prefix: "secrets" });
+  await gateway.add("/keys", { name: "signing", kid: "1", pem: { private_key: key } });
+  const request = (await fetch(`${gateway.proxy}/checkout`)).headers.get("X-Kong-Request-Id");
+  PAGES.push(`/certificates/${id}`, `/requests/${request}`, `/plugins/${limit.id}`);
 });
 
 after(async () => {
@@ -65,6 +71,8 @@ const PAGES = [
   "/create/upstreams",
   "/create/key-auth?consumers=client-7&schema=keyauth_credentials",
   "/certificates",
+  "/vaults",
+  "/keys",
   "/changes",
   "/cluster",
   "/explain?url=http%3A%2F%2Flocalhost%2Fcheckout",
@@ -333,7 +341,7 @@ test("targets and keys are edited where they belong", async () => {
   assert.equal(targets.data[0].weight, 7);
   await page.goto(`${gateway.console}/consumers/client-8`);
   await page.getByRole("combobox", { name: "Add credential" }).selectOption("key-auth");
-  await page.getByRole("textbox", { name: "Key" }).fill("a-key-from-elsewhere");
+  await page.locator("#key[type=password]").fill("a-key-from-elsewhere");
   await page.getByRole("button", { name: "Add API key" }).click();
   await page.getByText("Added API key").waitFor();
   const keys = await (await fetch(`${gateway.admin}/consumers/client-8/key-auth`)).json();

@@ -4,11 +4,11 @@
 // from this folder (`npx vite build --outDir $DIST`), so that the program need not be compiled.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { execFileSync, spawn } from "node:child_process";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { chromium } from "playwright-core";
 
 const program = process.env.TROOP ?? new URL("../../target/debug/troop", import.meta.url).pathname;
@@ -35,11 +35,33 @@ export async function freePort() {
   return port;
 }
 
+/** A self-signed certificate with its private key. */
+export function certificate(names, days) {
+  const folder = mkdtempSync(join(tmpdir(), "certificate-"));
+  const [key, cert] = ["key.pem", "cert.pem"].map((name) => join(folder, name));
+  const alternatives = names.map((name) => `DNS:${name}`).join(",");
+  execFileSync(
+    "openssl",
+    [
+      ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", `/CN=${names[0]}`],
+      ...["-days", String(days), "-keyout", key, "-out", cert],
+      ...["-addext", `subjectAltName=${alternatives}`],
+    ],
+    { stdio: "ignore" },
+  );
+  const made = { key: readFileSync(key, "utf8"), cert: readFileSync(cert, "utf8") };
+  rmSync(folder, { recursive: true });
+  return made;
+}
+
 /** Starts a gateway. `files` are written to its folder first. */
 export async function start(settings = {}, files = {}) {
   const [admin, proxy, own] = [await freePort(), await freePort(), await freePort()];
   const prefix = mkdtempSync(join(tmpdir(), "console-"));
-  for (const [name, text] of Object.entries(files)) writeFileSync(join(prefix, name), text);
+  for (const [name, text] of Object.entries(files)) {
+    mkdirSync(dirname(join(prefix, name)), { recursive: true });
+    writeFileSync(join(prefix, name), text);
+  }
   const env = {
     PATH: process.env.PATH,
     KONG_ADMIN_LISTEN: `127.0.0.1:${admin}`,

@@ -227,10 +227,12 @@ containerSecurityContext:
   capabilities:
     drop: [ALL]
 
+# Whether the console listens on all addresses of a pod. Otherwise, use kubectl port-forward with port 8002.
+manager:
+  enabled: false
+
 # Kong's values for what Troop doesn't have or need. Those that would change how requests are handled can't be enabled.
 ingressController:
-  enabled: false
-manager:
   enabled: false
 certificates:
   enabled: false

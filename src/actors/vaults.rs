@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use schema::RecordType;
 use serde::de::DeserializeOwned;
@@ -206,11 +207,7 @@ impl SecretCache {
         let (cache, secret) = (Arc::clone(self), secret.clone());
         self.services.tasks.start("secrets", move || {
             let (cache, secret) = (Arc::clone(&cache), secret.clone());
-            async move {
-                let fetched = timeout(TIMEOUT, cache.fetch(&secret)).await;
-                let late = Err("the vault does not respond in time".into());
-                cache.put(&secret, fetched.unwrap_or(late));
-            }
+            async move { cache.put(&secret, cache.fetch_in_time(&secret).await) }
         });
     }
 
@@ -236,6 +233,20 @@ impl SecretCache {
         next.insert(secret.clone(), value);
         self.known.store(Arc::new(next));
         self.changes.send_replace(());
+    }
+
+    /// Fetches secrets without remembering them.
+    pub async fn fetch_once(&self, wanted: &HashSet<RemoteSecret>) -> RemoteSecrets {
+        let fetches = wanted.iter().map(|secret| async move {
+            let value = self.fetch_in_time(secret).await.map(Arc::<str>::from);
+            (secret.clone(), value.map_err(|failure| failure.reason))
+        });
+        join_all(fetches).await.into_iter().collect()
+    }
+
+    async fn fetch_in_time(&self, secret: &RemoteSecret) -> Result<String, VaultFailure> {
+        let fetched = timeout(TIMEOUT, self.fetch(secret)).await;
+        fetched.unwrap_or_else(|_| Err("the vault does not respond in time".into()))
     }
 
     async fn fetch(&self, secret: &RemoteSecret) -> Result<String, VaultFailure> {

@@ -26,6 +26,8 @@ const MAX_FILTERED_REQUESTS: usize = 1_000;
 const MAX_ATTEMPTS: usize = 5;
 /// nginx's status for requests whose client has closed the connection.
 const CLIENT_CLOSED: u16 = 499;
+/// The fields of a batch. A dry run can also have `assume`.
+const FIELDS: [&str; 3] = ["requests", "results", "transform"];
 
 pub fn endpoints(table: &mut EndpointTable) {
     let mut available = EndpointTable::default();
@@ -82,6 +84,11 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
         return Err(AdminResponse::message(400, message));
     }
     let requests = take_requests(&mut call)?;
+    if let Some(name) = call.body_fields().find(|name| !FIELDS.contains(name)) {
+        let known = FIELDS.join(", ");
+        let message = format!("{name}: unknown field; expected one of {known}");
+        return Err(AdminResponse::message(400, message));
+    }
     // responses to changes are hardly larger than the requests
     let max_bytes = call.context.options.max_body.saturating_mul(2);
     for _ in 0..MAX_ATTEMPTS {
@@ -245,6 +252,7 @@ async fn respond(
         body @ Value::Object(_) => DecodedBody::Json(body),
         _ => return Err(AdminResponse::message(400, "body: expected an object")),
     };
+    body.reject_dry_run()?;
     handler(AdminRequest {
         context: Arc::clone(&draft.context),
         catalog,

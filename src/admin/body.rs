@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use crate::admin::args;
+use crate::admin::query::DRY_RUN;
 use crate::admin::response::AdminResponse;
 use crate::declarative::limits::{MAX_OBJECTS, MAX_VALUES, has_more_values};
 use crate::http::multipart::Multipart;
@@ -107,6 +108,27 @@ impl DecodedBody {
             };
         }
         Err(AdminResponse::page(415, "Unsupported Media Type"))
+    }
+
+    /// The names of the fields, whatever the format.
+    pub fn fields(&self) -> impl Iterator<Item = &str> {
+        let body = match self {
+            Self::Json(body) => body.as_object(),
+            Self::Form(body) => Some(body),
+            Self::Absent | Self::Yaml(_) => None,
+        };
+        body.into_iter()
+            .flat_map(|body| body.keys().map(String::as_str))
+    }
+
+    /// Rejects a field such as `dry_run`. If it were ignored, the change would be made.
+    pub fn reject_dry_run(&self) -> Result<(), AdminResponse> {
+        let mut names = self.fields();
+        if names.any(|name| schema::closest(name, [DRY_RUN]).is_some()) {
+            let message = "dry_run belongs in the URL, not in the body: use ?dry_run=1";
+            return Err(AdminResponse::message(400, message));
+        }
+        Ok(())
     }
 }
 

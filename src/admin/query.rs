@@ -10,7 +10,7 @@ use crate::catalog::{TagFilter, WriteError};
 pub const DEFAULT_SIZE: usize = 100;
 const MAX_SIZE: usize = 1000;
 const MAX_TAGS: usize = 5;
-const DRY_RUN: &str = "dry_run";
+pub const DRY_RUN: &str = "dry_run";
 
 /// The parameters of a query string, in order.
 #[derive(Clone, Debug, Default)]
@@ -81,6 +81,16 @@ impl QueryParams {
             };
         }
         Ok(is_on)
+    }
+
+    /// Rejects all other parameters, where an ignored filter would mislead.
+    pub fn allow_only(&self, known: &[&str]) -> Result<(), WriteError> {
+        let mut names = self.0.iter().map(|(name, _)| name.as_str());
+        let Some(name) = names.find(|name| !name.is_empty() && !known.contains(name)) else {
+            return Ok(());
+        };
+        let text = format!("unknown parameter; expected one of {}", known.join(", "));
+        Err(WriteError::invalid_option(name, &text))
     }
 
     /// `size`: 1 to 1000, by default 100.

@@ -181,13 +181,7 @@ impl AdminRequest {
 
     /// The names of the body's fields, whatever its format.
     pub fn body_fields(&self) -> impl Iterator<Item = &str> {
-        let body = match &self.body {
-            DecodedBody::Json(body) => body.as_object(),
-            DecodedBody::Form(body) => Some(body),
-            DecodedBody::Absent | DecodedBody::Yaml(_) => None,
-        };
-        body.into_iter()
-            .flat_map(|body| body.keys().map(String::as_str))
+        self.body.fields()
     }
 
     /// The row that the segment `{entity}` refers to, by ID or endpoint key.

@@ -1,6 +1,6 @@
 //! Handles requests: reads the body within its limit, finds the endpoint, and adds common headers.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -12,13 +12,13 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::header::HeaderName;
 use actix_web::http::{Method, StatusCode, Version, header};
 use actix_web::rt::time::timeout;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt};
 
 use crate::actors::authority::{ChangeTool, WriteConcern};
-use crate::admin::access::AdminUser;
 use crate::admin::access::admission::{Admission, require_current_users};
+use crate::admin::access::{AdminUser, TokenSource};
 use crate::admin::access_log::{self, AccessLog, AccessLogEntry};
 use crate::admin::audit::AuditedRequest;
 use crate::admin::body::DecodedBody;
@@ -208,9 +208,11 @@ async fn authenticate(
     }
     let token = request.headers().get(access.options.header.as_str());
     let token = token.and_then(|token| token.to_str().ok());
-    let client = request.peer_addr().map(|client| client.ip());
+    let client = TokenSource::Client(request.peer_addr().map(|client| client.ip()));
+    // set by the console
+    let session = request.extensions().get::<TokenSource>().copied();
     let counters = &context.services.counters;
-    let user = access.authenticate(token, client, &catalog, counters);
+    let user = access.authenticate(token, session.unwrap_or(client), &catalog, counters);
     Ok((Some(user.await?), catalog))
 }
 
@@ -252,15 +254,16 @@ async fn api_response(
     };
     let size = bytes.len();
     let looks_like_json = bytes.trim_ascii_start().starts_with(b"{");
+    let media_type = request
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|v| v.to_str().ok());
     let body = if has_body {
-        let media_type = request
-            .headers()
-            .get(header::CONTENT_TYPE)
-            .and_then(|v| v.to_str().ok());
         if bytes.len() <= LARGE_BODY {
             DecodedBody::decode(media_type, &bytes, endpoint.accepts)?
         } else {
             let (media_type, accepts) = (media_type.map(str::to_owned), endpoint.accepts);
+            let bytes = bytes.clone();
             let decoded = actix_web::rt::task::spawn_blocking(move || {
                 DecodedBody::decode(media_type.as_deref(), &bytes, accepts)
             });
@@ -318,6 +321,13 @@ async fn api_response(
         Some(user) => user.visible(&before).await?,
         None => Arc::clone(&before),
     };
+    body.reject_dry_run()?;
+    if !reads && (!has_body || is_json_as_form) && size <= LARGE_BODY {
+        // also in a body that the endpoint ignores, and in JSON that was sent as a form
+        let media_type = looks_like_json.then_some("application/json").or(media_type);
+        let meant = DecodedBody::decode(media_type, &bytes, endpoint.accepts);
+        meant.unwrap_or_default().reject_dry_run()?;
+    }
     let is_dry_run = !reads && query.dry_run()?;
     let precondition = Precondition {
         if_match: entity_tags(request, header::IF_MATCH).filter(|_| !reads),
@@ -412,11 +422,13 @@ fn is_forwarded(request: &HttpRequest) -> bool {
         .any(|name| request.headers().contains_key(*name))
 }
 
-/// Whether a client is on this machine: it uses a loopback address, or the same address as the
-/// server.
+/// Whether a client is on this machine: it uses 127.0.0.1, ::1, or the same address as the server.
+/// Other loopback addresses don't count: Istio forwards connections of other pods from 127.0.0.6.
 fn is_local(client: Option<SocketAddr>, called: Option<SocketAddr>) -> bool {
     let [client, called] = [client, called].map(|address| Some(address?.ip().to_canonical()));
-    client.is_some_and(|client| client.is_loopback() || called == Some(client))
+    client.is_some_and(|client| {
+        client == Ipv4Addr::LOCALHOST || client == Ipv6Addr::LOCALHOST || called == Some(client)
+    })
 }
 
 /// The value of a header, if it is text.
@@ -527,7 +539,6 @@ mod tests {
         let listener = "192.0.2.7:8007".parse().ok();
         for client in [
             "127.0.0.1:1",
-            "127.0.0.9:1",
             "[::1]:1",
             "[::ffff:127.0.0.1]:1",
             "192.0.2.7:1",
@@ -536,6 +547,7 @@ mod tests {
             assert!(is_local(client.parse().ok(), listener), "{client}");
         }
         for client in [
+            "127.0.0.6:1",
             "192.0.2.1:1",
             "[::ffff:192.0.2.1]:1",
             "[2001:db8::1]:1",

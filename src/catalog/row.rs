@@ -206,6 +206,11 @@ impl Row {
         serde_json::from_str(self.text()).expect("a row's body was written by this program")
     }
 
+    /// Whether the row has `enabled: false`. Also works if its other fields are invalid.
+    pub fn is_disabled(&self) -> bool {
+        self.object().get("enabled") == Some(&Value::Bool(false))
+    }
+
     /// The body, with the remaining time for entities with `ttl`. As in Kong, the current second
     /// doesn't count. But it is never 0, which would mean "forever" if a client sent it back.
     pub fn shown(&self) -> Object {

@@ -261,8 +261,8 @@ mod tests {
                 Err("a reference cannot have the option host"),
             ),
             (
-                "{vault://v/p?ttl=a/b}",
-                Err("a reference cannot have the option ttl"),
+                "{vault://v/p?ttl=60s}",
+                Err("the option ttl of a reference must be a number of seconds"),
             ),
         ] {
             let value = Vaults::of(&resolved, &environment).resolve(reference);

@@ -38,6 +38,8 @@ pub enum VaultError {
     NoRemoteValue(Arc<str>),
     #[error("a reference cannot have the option {0}")]
     Option(String),
+    #[error("the option {0} of a reference must be {1}")]
+    OptionValue(String, &'static str),
 }
 
 /// Looks up an environment variable.
@@ -95,12 +97,18 @@ struct ConfiguredVault {
 
 /// What a reference can set for vaults on other servers. Other options, such as the host, would
 /// send the vault's credentials to a server that the author of the reference chooses.
-fn is_option(kind: VaultKind, name: &str) -> bool {
-    match name {
-        "ttl" | "neg_ttl" | "resurrect_ttl" => true,
-        "region" => kind == VaultKind::Aws,
-        "project_id" => kind == VaultKind::Gcp,
-        _ => false,
+fn option(kind: VaultKind, name: &str, value: &str) -> Result<Value, VaultError> {
+    let invalid = |expected| VaultError::OptionValue(name.to_owned(), expected);
+    match (name, kind) {
+        ("ttl" | "neg_ttl" | "resurrect_ttl", _) => {
+            let seconds = value.parse::<u64>().map(Value::from);
+            seconds.map_err(|_| invalid("a number of seconds"))
+        }
+        ("region", VaultKind::Aws) | ("project_id", VaultKind::Gcp) => {
+            let is_valid = value.chars().all(is_word);
+            is_valid.then(|| value.into()).ok_or_else(|| invalid("a name"))
+        }
+        _ => Err(VaultError::Option(name.to_owned())),
     }
 }
 
@@ -138,6 +146,27 @@ impl<'a> Vaults<'a> {
         vaults.configured = configured;
         vaults.secrets = Arc::clone(catalog.secrets());
         vaults
+    }
+
+    /// Adds a vault whose prefix is the name of its kind.
+    pub fn add(&mut self, kind: VaultKind, config: Result<Object, VaultError>) {
+        let vault = ConfiguredVault {
+            kind: Some(kind),
+            config,
+        };
+        self.configured.insert(kind.name().to_owned(), vault);
+    }
+
+    /// The same vaults with these values.
+    pub fn with_secrets(self, secrets: Arc<RemoteSecrets>) -> Self {
+        Self { secrets, ..self }
+    }
+
+    /// The prefixes of the configured vaults, sorted.
+    pub fn prefixes(&self) -> Vec<String> {
+        let mut prefixes: Vec<_> = self.configured.keys().cloned().collect();
+        prefixes.sort_unstable();
+        prefixes
     }
 
     /// The configuration of a vault, which can refer to the environment.
@@ -181,12 +210,7 @@ impl<'a> Vaults<'a> {
         };
         let mut config = vault.config.clone()?;
         for (name, value) in &reference.options {
-            if !is_option(kind, name) || !value.chars().all(is_word) {
-                return Err(VaultError::Option((*name).to_owned()));
-            }
-            let number = value.parse::<u64>().map(Value::from);
-            let value = number.unwrap_or_else(|_| value.as_str().into());
-            config.insert((*name).to_owned(), value);
+            config.insert((*name).to_owned(), option(kind, name, value)?);
         }
         let lifetimes = SecretLifetimes::take(&mut config);
         Ok(Some(RemoteSecret {
@@ -343,6 +367,12 @@ fn is_word(c: char) -> bool {
 /// Whether a text looks like a reference.
 pub fn is_reference(text: &str) -> bool {
     text.starts_with("{vault://") && text.ends_with('}')
+}
+
+/// The kind of vault on another server that a reference names, as in `{vault://hcv/a/b}`.
+pub fn remote_kind(reference: &str) -> Option<VaultKind> {
+    let kind = VaultKind::find(VaultReference::parse(reference).ok()?.vault);
+    kind.filter(|kind| *kind != VaultKind::Env)
 }
 
 fn text<'a>(body: &'a Object, field: &str) -> Option<&'a str> {

@@ -87,14 +87,15 @@ pub fn with_help_option(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// What to do about an unknown argument. `similar`: whether the command has an option with a
-/// similar name.
+/// What to do about an unknown argument after `commands`. `similar`: whether the command has an
+/// option with a similar name.
 pub fn on_argument(
     unknown: &str,
-    command: Option<&str>,
+    commands: &[String],
     similar: bool,
     name: Program,
 ) -> Option<String> {
+    let command = commands.first().map(String::as_str);
     if unknown.starts_with('-') {
         if matches!(command, Some("stop" | "restart"))
             && ["-t", "--timeout", "-w", "--wait"].contains(&unknown)
@@ -125,6 +126,7 @@ pub fn on_argument(
     let path = Path::new(unknown);
     match (path.is_dir(), path.is_file()) {
         (true, _) => Some(format!("to set the data directory, use -p {unknown}")),
+        _ if commands == ["config", "dump"] => Some(format!("to write a file, use -o {unknown}")),
         (_, true) => Some(format!("to set the settings file, use -c {unknown}")),
         _ => None,
     }
@@ -187,7 +189,14 @@ mod tests {
     }
 
     fn advice(option: &str, command: &str, similar: bool) -> String {
-        on_argument(option, Some(command), similar, Program::of(None)).unwrap_or_default()
+        let commands: Vec<_> = command.split(' ').map(str::to_owned).collect();
+        on_argument(option, &commands, similar, Program::of(None)).unwrap_or_default()
+    }
+
+    #[test]
+    fn the_file_of_a_dump_is_its_output() {
+        let said = advice("a.yml", "config dump", false);
+        assert_eq!(said, "to write a file, use -o a.yml");
     }
 
     #[test]

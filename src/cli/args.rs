@@ -1,8 +1,9 @@
 //! The commands and their options.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
 
 /// A Kong-compatible API gateway that clusters without a database.
 #[derive(Debug, Parser)]
@@ -10,6 +11,28 @@ use clap::{Args as ClapArgs, Parser, Subcommand};
 pub struct Args {
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// Rewrites what only Kong's parser accepts: `-vv`, and options before a subcommand, as in
+/// `kong config -c kong.conf parse kong.yml`.
+pub fn with_kong_syntax(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let own = arguments.iter_mut().take_while(|word| **word != "--");
+    for word in own.filter(|word| **word == "-vv") {
+        *word = "--vv".into();
+    }
+    let program = Args::command();
+    if let [_, group, rest @ ..] = &mut arguments[..]
+        && let Some(group) = program.find_subcommand(&*group)
+        && group.is_subcommand_required_set()
+        && let Some(first) = rest.first()
+        && first.as_encoded_bytes().starts_with(b"-")
+        && let Some(position) = rest
+            .iter()
+            .position(|word| group.find_subcommand(word).is_some())
+    {
+        rest[..=position].rotate_right(1);
+    }
+    arguments
 }
 
 /// Where a node's settings are.
@@ -52,7 +75,7 @@ pub struct NodeAccess {
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub struct Verbosity {
     /// Print which settings file and data directory are used.
-    #[arg(long = "v")]
+    #[arg(short = 'v', long = "v")]
     pub verbose: bool,
     /// Also print all settings, without secrets.
     #[arg(long = "vv")]
@@ -73,9 +96,19 @@ pub struct StartOptions {
     /// How long to wait for other nodes that run migrations, in seconds.
     #[arg(long)]
     pub lock_timeout: Option<u64>,
+    #[command(flatten)]
+    pub nginx: NginxOptions,
+}
+
+/// Kong's options for nginx.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct NginxOptions {
     /// Has no effect; for compatibility with Kong.
     #[arg(long)]
     pub nginx_conf: Option<PathBuf>,
+    /// Has no effect; for compatibility with Kong.
+    #[arg(long)]
+    pub nginx_conf_flags: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -106,9 +139,8 @@ pub enum Command {
     Reload {
         #[command(flatten)]
         location: NodeLocation,
-        /// Has no effect; for compatibility with Kong.
-        #[arg(long)]
-        nginx_conf: Option<PathBuf>,
+        #[command(flatten)]
+        nginx: NginxOptions,
     },
     /// Stop the gateway if it is running, and start it again.
     Restart(StartOptions),
@@ -129,6 +161,8 @@ pub enum Command {
     Prepare {
         #[command(flatten)]
         location: NodeLocation,
+        #[command(flatten)]
+        nginx: NginxOptions,
     },
     /// Check a settings file.
     Check {
@@ -149,6 +183,8 @@ pub enum Command {
         /// Also print the compatible Kong version.
         #[arg(short, long)]
         all: bool,
+        #[command(flatten)]
+        verbosity: Verbosity,
     },
     /// Print a script that completes commands: `source <(troop completion bash)`.
     Completion { shell: clap_complete::Shell },
@@ -293,6 +329,9 @@ pub struct MigrationOptions {
     /// How long to wait for other nodes that run migrations, in seconds. Default: 60
     #[arg(long)]
     pub lock_timeout: Option<u64>,
+    /// Don't ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
     /// Only print errors.
     #[arg(short, long)]
     pub quiet: bool,
@@ -315,13 +354,7 @@ pub enum MigrationsCommand {
     /// List completed migrations as JSON.
     Status(MigrationOptions),
     /// Delete the whole configuration.
-    Reset {
-        #[command(flatten)]
-        migrating: MigrationOptions,
-        /// Don't ask for confirmation.
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Reset(MigrationOptions),
 }
 
 /// The option of all commands that load declarative configuration.
@@ -391,8 +424,11 @@ pub enum ConfigCommand {
         #[command(flatten)]
         location: NodeLocation,
     },
-    /// Show how the configuration of a running node differs from files.
+    /// Show how the configuration of a running node, or that in other files, differs from files.
     Diff {
+        /// Compare with this file or folder instead of a node. Can be repeated.
+        #[arg(long, value_name = "FILE", conflicts_with = "address")]
+        against: Vec<PathBuf>,
         /// Exit with 2 if there are differences.
         #[arg(long)]
         non_zero_exit_code: bool,

@@ -17,7 +17,7 @@ use super::missing_plugins::{LEAVE_OUT, print_kept};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, fail, lint, print_error, print_line, process, running_rows,
-    running_settings, settings, sync,
+    running_settings, settings, settings_without_secrets, sync,
 };
 use crate::actors::authority::{ChangeOrigin, ChangeSource};
 use crate::actors::catalog::{change_stored, load};
@@ -52,9 +52,10 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
         } => import(file, missing, location, name),
         ConfigCommand::DbExport { file, location } => export(file, location, name),
         ConfigCommand::Diff {
+            against,
             non_zero_exit_code,
             options,
-        } => sync::diff(options, *non_zero_exit_code, name),
+        } => sync::diff(options, against, *non_zero_exit_code, name),
         ConfigCommand::Sync {
             dry_run,
             in_parts,
@@ -77,7 +78,7 @@ fn init(file: &Path) -> CommandResult {
 }
 
 fn parse(file: &Path, left_out: &WithoutPlugins, location: &NodeLocation) -> CommandResult {
-    let schemas = all_schemas(&settings(location)?);
+    let schemas = all_schemas(&settings_without_secrets(location)?);
     let missing = MissingPlugins {
         left_out: left_out.clone(),
         keep_missing_plugins: false,

@@ -130,7 +130,8 @@ fn settings_file(pid: i32, cmdline: &[u8]) -> Option<PathBuf> {
         .strip_suffix(&[0])
         .unwrap_or(cmdline)
         .split(|byte| *byte == 0)
-        .map(OsStr::from_bytes);
+        .map(|word| OsStr::from_bytes(word).to_owned());
+    let words = super::args::with_kong_syntax(words.collect());
     let (Command::Start(start) | Command::DockerStart(start) | Command::Restart(start)) =
         Args::try_parse_from(words).ok()?.command
     else {

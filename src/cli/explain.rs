@@ -138,13 +138,12 @@ fn text(explanation: &Value) -> String {
         .map(|plugin| vec![text_of(&plugin["name"]).to_owned(), scope(plugin)]);
     section(&mut out, "Disabled plugins", disabled.collect());
     let limit = explanation["rate_limit"].as_str().unwrap_or("none");
-    let mut facts = vec![
-        vec![
-            "Access".to_owned(),
-            text_of(&explanation["access"]["summary"]).to_owned(),
-        ],
-        vec!["Rate limit".to_owned(), limit.to_owned()],
-    ];
+    let mut facts = Vec::new();
+    if !route.is_null() {
+        let access = text_of(&explanation["access"]["summary"]);
+        facts.push(vec!["Access".to_owned(), access.to_owned()]);
+        facts.push(vec!["Rate limit".to_owned(), limit.to_owned()]);
+    }
     let service = &explanation["service"];
     if !service.is_null() {
         let url = text_of(&service["url"]);
@@ -166,7 +165,9 @@ fn text(explanation: &Value) -> String {
         }
         facts.push(vec!["Next target".to_owned(), target]);
     }
-    out.push_str(&format!("\n{}\n", columns(&facts)));
+    if !facts.is_empty() {
+        out.push_str(&format!("\n{}\n", columns(&facts)));
+    }
     let changed = list(&explanation["headers"]["list"]).filter_map(|header| {
         let [name, value, change] = ["name", "value", "change"].map(|key| text_of(&header[key]));
         (change != "kept").then(|| vec![change.to_owned(), format!("{name}: {value}")])
@@ -262,6 +263,12 @@ mod tests {
     fn columns_are_aligned() {
         let rows = [["a", "b"], ["long", "c"]].map(|row| row.map(str::to_owned).to_vec());
         assert_eq!(columns(&rows), "a     b\nlong  c");
+    }
+
+    #[test]
+    fn without_a_route_nothing_is_called_public() {
+        let explanation = json!({"summary": "No route matches", "access": {"summary": "public"}});
+        assert_eq!(text(&explanation), "No route matches\n");
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         }
         // unknown fields and other errors end here, all of them with their lines
         let document = StateDocument::read(&options.files, &[])?;
-        let file = document.load_alone(&schemas)?;
+        let file = document.load_alone(&Catalog::default(), &schemas)?;
         file.print_warnings();
         let coverage = LintCoverage {
             has_all_routes: file.tags.is_empty(),

@@ -24,9 +24,7 @@ impl MigrationsCommand {
             | Self::Finish(options)
             | Self::List(options)
             | Self::Status(options)
-            | Self::Reset {
-                migrating: options, ..
-            } => options,
+            | Self::Reset(options) => options,
         }
     }
 }
@@ -34,7 +32,7 @@ impl MigrationsCommand {
 pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
     let settings = settings(&command.options().location)?;
     if settings.database == Database::Postgres {
-        let yes = matches!(command, MigrationsCommand::Reset { yes: true, .. });
+        let yes = command.options().yes;
         return postgres::run(command, settings, name, || confirm(yes));
     }
     match command {
@@ -70,7 +68,7 @@ pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
             print_line(&status(is_bootstrapped(&settings)));
             Ok(ExitCode::SUCCESS)
         }
-        MigrationsCommand::Reset { migrating, yes } => reset(&with_store(migrating)?, *yes),
+        MigrationsCommand::Reset(migrating) => reset(&with_store(migrating)?, migrating.yes),
     }
 }
 

@@ -40,7 +40,7 @@ pub fn print_kept(document: &Document) {
     let catalog = Catalog::of(document.rows.clone());
     for row in &document.rows {
         if let Some(name) = plugin_name(row).filter(|name| is_missing(name))
-            && row.object().get("enabled") != Some(&Value::Bool(false))
+            && !row.is_disabled()
         {
             print_error(&format!(
                 "{}: missing; requests to which it applies are rejected until you delete it. If \

@@ -58,7 +58,7 @@ use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use nix::sys::stat::{Mode, umask};
 
-use args::{Args, Command, NodeLocation, Verbosity};
+use args::{Args, Command, NginxOptions, NodeLocation, Verbosity};
 
 use crate::node;
 use crate::settings::{Overrides, Settings, SettingsError, Sources};
@@ -99,6 +99,7 @@ pub fn run() -> ExitCode {
     let present = umask(NOT_WRITABLE);
     umask(present | NOT_WRITABLE);
     let arguments = explain::with_curl_options(std::env::args_os().collect());
+    let arguments = args::with_kong_syntax(arguments);
     let arguments = advice::with_help_option(arguments);
     let name = Program::of(arguments.first());
     let args = match Args::try_parse_from(&arguments) {
@@ -117,11 +118,11 @@ pub fn run() -> ExitCode {
 fn execute(command: Command, name: Program) -> CommandResult {
     match command {
         Command::Start(start) => {
-            without_nginx(start.nginx_conf.as_deref());
+            without_nginx(&start.nginx);
             process::start(&start, name)
         }
         Command::DockerStart(start) => {
-            without_nginx(start.nginx_conf.as_deref());
+            without_nginx(&start.nginx);
             process::run(&start, name)
         }
         Command::Stop { location } => process::stop(&running_settings(&location)?, name),
@@ -130,22 +131,22 @@ fn execute(command: Command, name: Program) -> CommandResult {
             timeout,
             wait,
         } => process::quit(&running_settings(&location)?, timeout, wait, name),
-        Command::Reload {
-            location,
-            nginx_conf,
-        } => {
-            without_nginx(nginx_conf.as_deref());
+        Command::Reload { location, nginx } => {
+            without_nginx(&nginx);
             process::reload(&location, name)
         }
         Command::Restart(start) => {
-            without_nginx(start.nginx_conf.as_deref());
+            without_nginx(&start.nginx);
             process::restart(&start, name)
         }
         Command::Health { location } => process::health(&running_settings(&location)?, name),
         Command::Drain { location, undo } => {
             process::drain(&running_settings(&location)?, undo, name)
         }
-        Command::Prepare { location } => process::prepare(&settings(&location)?, name),
+        Command::Prepare { location, nginx } => {
+            without_nginx(&nginx);
+            process::prepare(&settings(&location)?, name)
+        }
         Command::Check {
             conf,
             file,
@@ -155,7 +156,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
             verbosity,
             ..NodeLocation::default()
         }),
-        Command::Version { all } => {
+        Command::Version { all, .. } => {
             print_line(&version(all, name));
             Ok(ExitCode::SUCCESS)
         }
@@ -176,8 +177,8 @@ fn execute(command: Command, name: Program) -> CommandResult {
 }
 
 /// Warns that an nginx template is not used.
-fn without_nginx(template: Option<&Path>) {
-    if template.is_some() {
+fn without_nginx(options: &NginxOptions) {
+    if options.nginx_conf.is_some() {
         print_error("--nginx-conf has no effect: Troop does not use nginx");
     }
 }
@@ -223,15 +224,25 @@ fn version(all: bool, name: Program) -> String {
 /// The settings of a command, which must be valid. Prints their source with `--v`, and the settings
 /// without secrets with `--vv`.
 fn settings(location: &NodeLocation) -> anyhow::Result<Settings> {
-    let sources = sources(location);
-    print_settings_file(location, &sources);
+    valid_settings(location, &sources(location))
+}
+
+/// The same without asking vaults on other servers.
+fn settings_without_secrets(location: &NodeLocation) -> anyhow::Result<Settings> {
+    let mut sources = sources(location);
+    sources.fetch_secrets = None;
+    valid_settings(location, &sources)
+}
+
+fn valid_settings(location: &NodeLocation, sources: &Sources) -> anyhow::Result<Settings> {
+    print_settings_file(location, sources);
     let settings =
-        Settings::load(&sources).map_err(|errors| explain_settings_error(location, errors))?;
+        Settings::load(sources).map_err(|errors| explain_settings_error(location, errors))?;
     print_settings(location, &settings);
     Ok(settings)
 }
 
-/// The same with everything that is wrong with them.
+/// The settings with everything that is wrong with them.
 fn settings_with_errors(location: &NodeLocation) -> anyhow::Result<(Settings, SettingsError)> {
     let sources = sources(location);
     print_settings_file(location, &sources);
@@ -275,7 +286,10 @@ fn sources(location: &NodeLocation) -> Sources {
     if let Some(prefix) = &location.prefix {
         overrides.insert("prefix".into(), prefix.display().to_string());
     }
-    Sources::of_process(location.conf.clone(), overrides)
+    Sources {
+        fetch_secrets: Some(node::fetch_secrets),
+        ..Sources::of_process(location.conf.clone(), overrides)
+    }
 }
 
 fn print_settings_file(location: &NodeLocation, sources: &Sources) {
@@ -340,10 +354,9 @@ fn usage_error(mut error: clap::Error, arguments: &[OsString], name: Program) ->
                 Some(ContextValue::String(argument))
                     if error.kind() == ErrorKind::UnknownArgument =>
                 {
-                    let command = arguments.get(1).and_then(|command| command.to_str());
                     advice::on_argument(
                         argument,
-                        command,
+                        &advice::commands(&arguments[1..]),
                         error.get(ContextKind::SuggestedArg).is_some(),
                         name,
                     )

@@ -2,7 +2,7 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 
-use super::args::{Args, Command, ConfigCommand, MissingPlugins};
+use super::args::{Args, Command, ConfigCommand, MissingPlugins, with_kong_syntax};
 use super::{CommandResult, Program, config, version};
 use crate::cli::args::{NodeLocation, Verbosity};
 
@@ -28,6 +28,12 @@ fn commands_are_kongs() {
         "migrations bootstrap -f",
         "migrations up",
         "migrations finish",
+        "migrations bootstrap -y -v",
+        "migrations -c a.conf up --yes -vv",
+        "config -c a.conf parse a.yml",
+        "prepare --nginx-conf a.template",
+        "reload --nginx-conf-flags a",
+        "version --vv",
         "migrations list",
         "migrations status",
         "migrations reset -y",
@@ -39,6 +45,7 @@ fn commands_are_kongs() {
         "vault get env/x",
     ] {
         let words = std::iter::once("troop").chain(line.split(' '));
+        let words = with_kong_syntax(words.map(OsString::from).collect());
         if let Err(e) = Args::try_parse_from(words) {
             panic!("{line}: {e}");
         }

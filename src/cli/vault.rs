@@ -6,7 +6,11 @@ use serde_json::{Value, json};
 
 use super::args::{NodeLocation, VaultCommand};
 use super::{CommandResult, api, fail, print_line, running_settings, sources};
-use crate::catalog::vault::{VaultError, Vaults, hide_variables, process_variable, set_env_prefix};
+use crate::catalog::vault::{
+    VaultError, Vaults, hide_variables, process_variable, remote_kind, set_env_prefix,
+};
+use crate::model::VaultKind;
+use crate::node::fetch_secrets;
 use crate::settings::Settings;
 
 pub fn run(command: &VaultCommand) -> CommandResult {
@@ -29,23 +33,39 @@ pub fn run(command: &VaultCommand) -> CommandResult {
     }
     let value = match Vaults::new(&process_variable).resolve(&reference) {
         // it may be configured on the node
-        Err(VaultError::NoVault(name)) => ask_node(&reference, location, name)?,
+        Err(VaultError::NoVault(name)) => ask_others(&reference, location, name)?,
         value => value?,
     };
     print_line(&value);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks the node that runs in the data directory.
-fn ask_node(reference: &str, location: &NodeLocation, name: String) -> anyhow::Result<String> {
+/// Asks the node that runs in the data directory, then the vaults that settings configure.
+fn ask_others(reference: &str, location: &NodeLocation, name: String) -> anyhow::Result<String> {
     let settings = running_settings(location)?;
     let body = json!({"reference": reference}).to_string();
-    let Ok(response) = api::call(&settings, "POST", "/secret", &body) else {
-        return Err(VaultError::NoVault(name).into());
+    let entities = match api::call(&settings, "POST", "/secret", &body) {
+        Ok(response) => {
+            let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
+            if let Some(value) = body["value"].as_str() {
+                return Ok(value.to_owned());
+            }
+            let Some(prefixes) = body["vaults"].as_array() else {
+                return fail(body["message"].as_str().unwrap_or("the node can't read it"));
+            };
+            let prefixes: Vec<_> = prefixes.iter().filter_map(Value::as_str).collect();
+            match prefixes.is_empty() {
+                true => "the node has no others".to_owned(),
+                false => format!("the node also has {}", prefixes.join(", ")),
+            }
+        }
+        Err(_) => "others need a running node".to_owned(),
     };
-    let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
-    match body["value"].as_str() {
-        Some(value) => Ok(value.to_owned()),
-        None => fail(body["message"].as_str().unwrap_or("the node can't read it")),
+    if remote_kind(reference).is_some() {
+        let vaults = settings.vaults_with(&[reference], fetch_secrets);
+        return Ok(vaults.resolve(reference)?);
     }
+    let kinds = VaultKind::ALL.map(VaultKind::name).join(", ");
+    let error = VaultError::NoVault(name);
+    fail(format!("{error}: the settings have {kinds}; {entities}"))
 }

@@ -35,11 +35,12 @@ pub fn load_onto(
 pub fn load_part(
     document: Value,
     text: Option<&str>,
+    present: &Catalog,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
     let mut tree = Tree::read(document_of(document)?);
     tree.is_part = true;
-    load_tree_onto(tree, text, &Catalog::default(), context)
+    load_tree_onto(tree, text, present, context)
 }
 
 fn load_tree_onto(

@@ -134,7 +134,7 @@ impl Linter<'_> {
             let catalog = &snapshot.catalog;
             let is_disabled = |id| {
                 let service = catalog.get("services", &id);
-                service.is_some_and(|row| row.object().get("enabled") == Some(&false.into()))
+                service.is_some_and(|row| row.is_disabled())
             };
             let has_routes = |id| catalog.children("routes", "service", id).next().is_some();
             let reason = match (plugin.route, plugin.service) {

@@ -1,12 +1,13 @@
-//! Routes that never get a request, because others come first; routes that everybody can use
+//! Routes that lose some or all requests, because others come first; routes that everybody can use
 //! without limits; upstreams without targets; services whose protocol is not supported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
+use crate::catalog::Row;
 use crate::declarative::present::label;
 use crate::http::path::normalize;
 use crate::http::{Method, Request};
@@ -20,6 +21,13 @@ use crate::services::config_view::EmptyConfig;
 const ANY: &str = "lint-q7x";
 /// Maximum number of requests to try for each route. Routes that need more aren't checked.
 const MAX_PROBES: usize = 256;
+
+/// A request that a route matches.
+struct RouteProbe {
+    exchange: Exchange,
+    /// Which of the route's paths, methods and hosts it uses: `the path '/a'`.
+    conditions: Vec<String>,
+}
 
 impl Linter<'_> {
     pub(super) fn unreachable_routes(&mut self) {
@@ -35,25 +43,27 @@ impl Linter<'_> {
             let Some(probes) = probes(&entry.route).filter(|_| !shares) else {
                 continue;
             };
-            let mut others = BTreeSet::<Uuid>::new();
-            let is_reached = probes.iter().any(|probe| {
-                let found = snapshot.find_route(probe).map(|found| found.entry.route.id);
-                others.extend(found.filter(|id| *id != entry.route.id));
-                found == Some(entry.route.id)
-            });
             let Some(row) = snapshot.catalog.get("routes", &entry.route.id) else {
                 continue;
             };
-            if is_reached {
+            // the routes that get the requests: all of them, and those of each condition
+            let mut winners = BTreeSet::<Uuid>::new();
+            let mut by_condition = BTreeMap::<String, BTreeSet<Uuid>>::new();
+            for probe in probes {
+                let found = snapshot.find_route(&probe.exchange);
+                let found = found.map(|found| found.entry.route.id);
+                winners.extend(found);
+                for condition in probe.conditions {
+                    by_condition.entry(condition).or_default().extend(found);
+                }
+            }
+            if winners.contains(&row.id) {
+                self.shadowed_conditions(row, &by_condition);
                 continue;
             }
-            let others = others
-                .iter()
-                .filter_map(|id| snapshot.catalog.get("routes", id));
-            let others: Vec<_> = others.map(|row| label(row, &snapshot.catalog)).collect();
-            let reason = match others.is_empty() {
+            let reason = match winners.is_empty() {
                 true => "no request can match its conditions".to_owned(),
-                false => format!("its requests go to {}", others.join(" and ")),
+                false => format!("its requests go to {}", self.route_labels(&winners)),
             };
             let fix = "delete it, or make its conditions more specific than those of the others";
             self.add(
@@ -62,6 +72,32 @@ impl Linter<'_> {
                 ["never gets a request", &reason, fix],
             );
         }
+    }
+
+    /// Reports the paths, methods and hosts of a route whose requests all go to other routes.
+    fn shadowed_conditions(&mut self, row: &Row, by_condition: &BTreeMap<String, BTreeSet<Uuid>>) {
+        for (condition, winners) in by_condition {
+            if winners.is_empty() || winners.contains(&row.id) {
+                continue;
+            }
+            let problem = format!("never gets a request with {condition}");
+            let others = self.route_labels(winners);
+            let reason = format!("they go to {others}, so this route's plugins don't run for them");
+            let fix = "narrow the other route, make this one more specific, or remove that value";
+            self.add(
+                (FindingLevel::Warning, "shadowed-route"),
+                row,
+                [&problem, &reason, fix],
+            );
+        }
+    }
+
+    /// `route 'a' and route 'b'`
+    fn route_labels(&self, ids: &BTreeSet<Uuid>) -> String {
+        let catalog = &self.snapshot.catalog;
+        let rows = ids.iter().filter_map(|id| catalog.get("routes", id));
+        let labels: Vec<_> = rows.map(|row| label(row, catalog)).collect();
+        labels.join(" and ")
     }
 
     pub(super) fn unmarked_patterns(&mut self) {
@@ -156,7 +192,7 @@ fn unmarked_pattern(route: &Route) -> Option<&String> {
 
 /// Requests that represent everything that a route matches. `None` if this isn't known, because it
 /// has regular expressions, an expression, or too many combinations.
-fn probes(route: &Route) -> Option<Vec<Exchange>> {
+fn probes(route: &Route) -> Option<Vec<RouteProbe>> {
     if route.expression.is_some() {
         return None;
     }
@@ -176,28 +212,24 @@ fn probes(route: &Route) -> Option<Vec<Exchange>> {
     let mut targets = Vec::new();
     for path in paths {
         let separator = if path.ends_with('/') { "" } else { "/" };
-        targets.extend([path.clone(), format!("{path}{separator}{ANY}")]);
+        let below = format!("{path}{separator}{ANY}");
+        targets.extend([(path.clone(), Some(path)), (below, Some(path))]);
     }
     if targets.is_empty() {
-        targets.push(format!("/{ANY}"));
+        targets.push((format!("/{ANY}"), None));
     }
-    let mut hosts: Vec<String> = route
-        .hosts
-        .iter()
-        .flatten()
-        .map(|h| h.replace('*', ANY))
-        .collect();
+    let mut hosts: Vec<_> = route.hosts.iter().flatten().map(Some).collect();
     if hosts.is_empty() {
-        hosts.push(format!("{ANY}.invalid"));
+        hosts.push(None);
     }
-    let mut methods: Vec<&str> = route
+    let mut methods: Vec<Option<&str>> = route
         .methods
         .iter()
         .flat_map(|m| m.iter())
-        .map(|m| &**m)
+        .map(|m| Some(&**m))
         .collect();
     if methods.is_empty() {
-        methods.push("LINT");
+        methods.push(None);
     }
     let snis = route.snis.iter().flat_map(|names| names.iter());
     let mut names: Vec<_> = snis.map(Some).collect();
@@ -213,12 +245,20 @@ fn probes(route: &Route) -> Option<Vec<Exchange>> {
     }
     let mut probes = Vec::new();
     for mut combination in 0..combinations {
+        let method = *choose(&methods, &mut combination)?;
+        let (target, path) = choose(&targets, &mut combination)?.clone();
+        let host = *choose(&hosts, &mut combination)?;
+        let conditions = [
+            path.map(|path| format!("the path '{path}'")),
+            method.map(|method| format!("the method {method}")),
+            host.map(|host| format!("the host '{host}'")),
+        ];
         let mut request = Request {
-            method: Method::parse(choose(&methods, &mut combination)?),
-            target: choose(&targets, &mut combination)?.clone(),
+            method: Method::parse(method.unwrap_or("LINT")),
+            target,
             ..Request::default()
         };
-        let host = choose(&hosts, &mut combination)?;
+        let host = host.map_or_else(|| format!("{ANY}.invalid"), |host| host.replace('*', ANY));
         request.headers.append("Host", host);
         for (name, values) in &headers {
             let value = choose(values, &mut combination);
@@ -237,7 +277,10 @@ fn probes(route: &Route) -> Option<Vec<Exchange>> {
         let id = RequestId([b'0'; 32]);
         let mut x = Exchange::new(request, client, Arc::new(EmptyConfig), id);
         x.path = normalize(x.request.raw_path()).into_owned();
-        probes.push(x);
+        probes.push(RouteProbe {
+            exchange: x,
+            conditions: conditions.into_iter().flatten().collect(),
+        });
     }
     Some(probes)
 }

@@ -69,6 +69,33 @@ fn routes_that_only_share_some_values_with_others_are_reached() {
 }
 
 #[test]
+fn paths_and_methods_behind_other_routes_are_found() {
+    let routes = json!([
+        {"name": "read", "paths": ["~/e/.*"], "methods": ["GET"]},
+        {"name": "admin", "paths": ["/e/admin"], "methods": ["GET", "POST"]},
+        {"name": "pattern", "paths": ["~/b/.*"]},
+        {"name": "two", "paths": ["/b/d", "/zz"]},
+        // intended overlaps
+        {"name": "shop", "paths": ["/shop", "/store"]},
+        {"name": "cart", "paths": ["/shop/cart"]},
+        {"name": "orders", "paths": ["/shop"], "methods": ["POST"]},
+    ]);
+    let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
+    let mut found: Vec<_> = linted(limited(document))
+        .iter()
+        .map(|found| format!("{} {} {}", found.rule, found.entity, found.problem))
+        .collect();
+    found.sort();
+    assert_eq!(
+        found,
+        [
+            "shadowed-route route 'admin' never gets a request with the method GET",
+            "shadowed-route route 'two' never gets a request with the path '/b/d'",
+        ]
+    );
+}
+
+#[test]
 fn acls_need_authentication() {
     let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
     let service = json!({"name": "s", "host": "s.test", "plugins": [acl], "routes": [

@@ -36,6 +36,8 @@ pub struct RequestChangeOptions {
     /// Whether names of body fields are paths, as in `a.b[1]`.
     pub nested: bool,
     pub false_field: FalseField,
+    /// Whether `append` has an effect on multipart forms.
+    pub appends_parts: bool,
 }
 
 /// The changes of a configuration, ready for requests.
@@ -47,6 +49,7 @@ pub struct RequestChanges {
     body: Vec<FieldChange<JsonPath, ConfiguredValue>>,
     allowed: Option<Vec<JsonPath>>,
     false_field: FalseField,
+    appends_parts: bool,
     owner: LuaOwner,
 }
 
@@ -80,6 +83,7 @@ impl RequestChanges {
             body: options.body.changes(path, ConfiguredValue::new),
             allowed: allowed.map(|allowed| allowed.iter().map(|name| path(name)).collect()),
             false_field: options.false_field,
+            appends_parts: options.appends_parts,
             owner: LuaOwner::new(plugin, env),
         }
     }
@@ -200,7 +204,7 @@ impl RequestChanges {
             }
             Some(Form::Multipart(mut form)) => {
                 let before = form.parts.clone();
-                apply_to_multipart(&mut form, changes);
+                apply_to_multipart(&mut form, changes, self.appends_parts);
                 form.parts.retain(|part| self.allows(&part.name));
                 if form.parts == before {
                     return Ok(None);
@@ -251,6 +255,7 @@ impl ConfiguredText {
 }
 
 fn change_headers(x: &mut Exchange, changes: &RenderedChanges<'_, String>) {
+    headers::remove_spellings_of_changed(&mut x.request.headers, changes);
     for change in changes {
         let change: Result<_, std::convert::Infallible> = change.with_value(|value| {
             Ok(FieldValue {
@@ -265,11 +270,6 @@ fn change_headers(x: &mut Exchange, changes: &RenderedChanges<'_, String>) {
             x.upstream.set_host_header(&value.text);
         }
         headers::apply(&mut x.request.headers, &change, PROTECTED_HEADERS);
-    }
-    for change in changes {
-        if !matches!(change, FieldChange::Rename(..)) {
-            headers::remove_other_spellings(&mut x.request.headers, change.name());
-        }
     }
 }
 

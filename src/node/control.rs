@@ -19,6 +19,7 @@ use crate::actors::vaults::SecretCache;
 use crate::admin::AdminContext;
 use crate::admin::server::admin_table;
 use crate::admin::transport::{self, AdminService};
+use crate::catalog::vault::{VaultError, Vaults, process_variable};
 use crate::node::pid_file::identity;
 use crate::node::reload::Reloaded;
 use crate::settings::{Overrides, Settings};
@@ -132,7 +133,8 @@ fn within<T>(path: &Path, call: impl FnOnce(&Path) -> io::Result<T>) -> io::Resu
     }
 }
 
-/// Takes `{"reference": "{vault://my-vault/name}"}`. Responds with `{"value": "..."}`.
+/// Takes `{"reference": "{vault://my-vault/name}"}`. Responds with `{"value": "..."}`, or with
+/// `{"vaults": [...]}` if the node only has other vaults.
 async fn secret(
     body: web::Bytes,
     surface: web::Data<AdminService>,
@@ -143,6 +145,10 @@ async fn secret(
     let catalog = surface.context.catalog.load_full();
     match Arc::clone(&secrets).get(&catalog, reference).await {
         Ok(value) => HttpResponse::Ok().json(json!({ "value": value })),
+        Err(VaultError::NoVault(_)) => {
+            let prefixes = Vaults::of(&catalog, &process_variable).prefixes();
+            HttpResponse::NotFound().json(json!({ "vaults": prefixes }))
+        }
         Err(error) => HttpResponse::BadRequest().json(json!({"message": error.to_string()})),
     }
 }

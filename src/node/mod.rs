@@ -10,7 +10,8 @@
 //! | [`expiry`] | deletes expired changes and audit log entries |
 //! | [`first_user`] | creates the first user of the Admin API |
 //! | [`options`] | converts settings to the options of each module |
-//! | [`start`] | starts and stops a node |
+//! | [`start`] | starts a node |
+//! | [`serve`] | runs a node until it is told to stop, and shuts it down |
 //! | [`listeners`] | sockets and their TLS configuration |
 //! | [`check`] | finds errors that would prevent a start |
 //! | [`certificates`] | the node's certificates |
@@ -23,6 +24,7 @@
 //! | [`signals`] | signals: stop, quit, reload |
 //! | [`reload`] | reloads settings, certificates and declarative configuration |
 //! | [`saved_usage`] | keeps when credentials were last used |
+//! | [`setting_secrets`] | fetches the secrets that settings refer to |
 //! | [`pid_file`] | the file with the process ID |
 //! | [`crash`] | detects whether the program crashed |
 
@@ -46,6 +48,8 @@ pub mod pid_file;
 mod proxy;
 mod reload;
 mod saved_usage;
+mod serve;
+mod setting_secrets;
 mod signals;
 mod start;
 mod workers;
@@ -57,6 +61,7 @@ use crate::settings::Settings;
 
 pub use database::{connect, has_copy};
 pub use options::encryption;
+pub use setting_secrets::fetch_secrets;
 pub use start::{enabled_plugins, schemas};
 
 /// Where a prefix can contain a node's store, depending on `database`.

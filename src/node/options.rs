@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::actors::resolver::{DnsOptions, DnsOrder};
+use crate::balancer::Resolver;
 use crate::http::request_head::HeadLimits;
 use crate::model::pem;
 use crate::node::StartError;
@@ -18,6 +19,7 @@ use crate::proxy::engine::response_headers::AddedHeaders;
 use crate::proxy::server::{ClientLimits, tls};
 use crate::services::files::LogFile;
 use crate::services::files::own_files::OwnFiles;
+use crate::services::network::{Network, NetworkOptions};
 use crate::services::{LuaPermissions, TracingOptions};
 use crate::settings::value::{LogTarget, UntrustedLua};
 use crate::settings::{Settings, files};
@@ -191,6 +193,15 @@ pub fn dns(settings: &Settings) -> DnsOptions {
         cache_size: usize::try_from(dns.cache_size).unwrap_or(usize::MAX),
         ..DnsOptions::default()
     }
+}
+
+pub fn network(resolver: Resolver, defaults: &ServiceDefaults) -> Network {
+    let authorities = defaults.authorities.clone();
+    Network::new(NetworkOptions {
+        resolver,
+        verified: UpstreamTls::trusting(authorities, defaults.tls_verify_depth).config(),
+        unverified: UpstreamTls::unverified().config(),
+    })
 }
 
 fn seconds(seconds: f64) -> Duration {

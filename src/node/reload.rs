@@ -33,9 +33,11 @@ impl Node {
         file: Option<PathBuf>,
         environment: &Overrides,
     ) -> Result<Reloaded, StartError> {
-        let again = self
-            .settings
-            .reload(file, environment)
+        let (settings, environment) = (self.settings.clone(), environment.clone());
+        // may wait for a vault
+        let again = tokio::task::spawn_blocking(move || settings.reload(file, &environment))
+            .await
+            .map_err(|error| StartError::Settings(format!("cannot read the settings: {error}")))?
             .map_err(|error| StartError::Settings(error.to_string()))?;
         let ReloadedSettings {
             settings: next,

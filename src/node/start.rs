@@ -1,20 +1,16 @@
-//! Starts and stops a node.
+//! Starts a node.
 
-use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use ::cluster::mesh::tls::Tls;
 use actix_rt::Arbiter;
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
 use nix::unistd::geteuid;
 use parking_lot::Mutex;
 use schema::validate::UnknownName;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, interval_at};
 
 use crate::actors::authority::{Authority, Dbless};
 use crate::actors::catalog::{Configuration, PublishSnapshot, load};
@@ -40,7 +36,7 @@ use crate::catalog::{Catalog, Schemas};
 use crate::declarative::EMPTY_HASH;
 use crate::node::certificates::{self, ReplaceableCertificate};
 use crate::node::check::store_directory;
-use crate::node::cluster::{self, ClusterIdentity, RENEW_EVERY};
+use crate::node::cluster::ClusterIdentity;
 use crate::node::control::{self, ControlSocket, ReloadRequest};
 use crate::node::crash::Crash;
 use crate::node::database;
@@ -51,7 +47,7 @@ use crate::node::local_node::{LocalNode, watch};
 use crate::node::metrics::NodeMetrics;
 use crate::node::pid_file::PidFile;
 use crate::node::proxy::Proxy;
-use crate::node::signals::{SignalAction, Signals};
+use crate::node::signals::Signals;
 use crate::node::{StartError, descriptors, expiry, listeners, log, options, saved_usage};
 use crate::plugin::{Descriptor, Services};
 use crate::plugins::{self, PLUGINS, UnavailablePlugin};
@@ -62,14 +58,13 @@ use crate::services::delivery::Deliveries;
 use crate::services::disk_cache::DiskCache;
 use crate::services::files::LogFiles;
 use crate::services::http::HttpClient;
-use crate::services::network::{Network, NetworkOptions};
 use crate::services::tasks::Tasks;
 use crate::services::traffic::TrafficHistory;
 use crate::settings::Settings;
 use crate::settings::files::create_directory;
 use crate::settings::value::Database;
 use crate::snapshot::instance::check_global;
-use crate::snapshot::{ServiceDefaults, SnapshotBuilder, UpstreamTls};
+use crate::snapshot::{ServiceDefaults, SnapshotBuilder};
 use crate::store::postgres::PostgresStore;
 use crate::store::{Embedded, Store};
 
@@ -77,9 +72,6 @@ use crate::store::{Embedded, Store};
 const APPLY_BUCKETS: &[f64] = &[
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 ];
-
-/// How long to wait for requests to the Admin API and status API when the node stops.
-const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running node.
 pub struct Node {
@@ -96,25 +88,25 @@ pub struct Node {
     /// For connections to other nodes of the cluster.
     pub(super) tls: Option<Arc<Tls>>,
     /// The servers of the Admin API, the console and the status API.
-    apis: Vec<server::AdminServer>,
-    signals: Signals,
+    pub(super) apis: Vec<server::AdminServer>,
+    pub(super) signals: Signals,
     pub(super) log: Arc<log::Log>,
-    services: Arc<Services>,
-    save_usage: Arc<SaveUsage>,
-    redis: RedisConnections,
-    replication: Option<Arc<Replication>>,
+    pub(super) services: Arc<Services>,
+    pub(super) save_usage: Arc<SaveUsage>,
+    pub(super) redis: RedisConnections,
+    pub(super) replication: Option<Arc<Replication>>,
     first_user: FirstUser,
     /// Detects crashes.
     _crash: Crash,
     /// The actors' thread. Runs as long as the node.
-    actors: Arbiter,
+    pub(super) actors: Arbiter,
     pub(super) admin: Arc<AdminContext>,
     pub(super) upstreams: Arc<Upstreams>,
     /// Defaults from files that the settings name, as read at the start.
     pub(super) defaults: ServiceDefaults,
     /// Reloads requested by commands.
-    orders: Option<mpsc::Receiver<ReloadRequest>>,
-    control: Option<(ControlSocket, actix_web::dev::Server)>,
+    pub(super) orders: Option<mpsc::Receiver<ReloadRequest>>,
+    pub(super) control: Option<(ControlSocket, actix_web::dev::Server)>,
     _pid: PidFile,
 }
 
@@ -208,15 +200,7 @@ impl Node {
             defaults.authorities.clone(),
             defaults.tls_verify_depth,
         );
-        let network = Network::new(NetworkOptions {
-            resolver: resolver.clone(),
-            verified: UpstreamTls::trusting(
-                defaults.authorities.clone(),
-                defaults.tls_verify_depth,
-            )
-            .config(),
-            unverified: UpstreamTls::unverified().config(),
-        });
+        let network = options::network(resolver.clone(), &defaults);
         let tasks = Tasks::on(arbiter.clone());
         let files = LogFiles::new(tasks.clone());
         files.protect(options::own_files(&settings));
@@ -523,128 +507,6 @@ impl Node {
             }
         }
     }
-
-    /// Runs until the node is told to stop, then finishes in-flight requests. Returns whether no
-    /// blocking work of the Admin API is left.
-    pub async fn serve(mut self) -> bool {
-        let control = self.control.take().map(|(control, server)| {
-            let handle = server.handle();
-            actix_rt::spawn(server);
-            (control, handle)
-        });
-        let apis: Vec<_> = self
-            .apis
-            .drain(..)
-            .map(server::AdminServer::start)
-            .collect();
-        let mut renewal = interval_at(Instant::now() + RENEW_EVERY, RENEW_EVERY);
-        let limit = loop {
-            let order = tokio::select! {
-                action = self.signals.next() => match action {
-                    SignalAction::Stop => break Some(self.settings.stop_timeout()),
-                    SignalAction::Quit => break self.settings.shutdown_timeout(),
-                    SignalAction::Reload => None,
-                    SignalAction::ReopenLogs | SignalAction::Ignored { .. } => {
-                        minor(action, &self.services);
-                        continue;
-                    }
-                },
-                Some(order) = next(&mut self.orders) => Some(order),
-                _ = renewal.tick() => {
-                    self.renew_cluster_certificate();
-                    continue;
-                }
-            };
-            let (file, environment, done) = order.map_or_else(Default::default, |order| {
-                (order.file, order.environment, Some(order.done))
-            });
-            reopen_logs(&self.services);
-            let outcome = self.reload(file, &environment).await;
-            match &outcome {
-                Ok(_) => tracing::info!("reloaded settings and certificates"),
-                Err(error) => {
-                    tracing::error!(%error, "reload failed")
-                }
-            }
-            if let Some(done) = done {
-                // the command may have been interrupted
-                let _ = done.send(outcome.map_err(|error| error.to_string()));
-            }
-        };
-        let stop_started = std::time::Instant::now();
-        let seconds = limit.map_or("none".to_owned(), |limit| limit.as_secs_f64().to_string());
-        tracing::info!(
-            limit_seconds = seconds,
-            "shutting down; waiting for in-flight requests"
-        );
-        // New connections are not accepted from here on: load balancers should know.
-        self.admin.running.drain(true);
-        let (signals, services, mut limit_of_apis) =
-            (&mut self.signals, &self.services, API_SHUTDOWN_TIMEOUT);
-        let force = async {
-            next_stop(signals, services).await;
-            limit_of_apis = Duration::ZERO;
-        };
-        self.proxy.stop(limit, force).await;
-        self.redis.flush().await;
-        let stopping = join_all(apis.into_iter().map(|api| api.stop(limit_of_apis)));
-        let ended = tokio::select! {
-            ended = stopping => ended.into_iter().all(|ended| ended),
-            () = next_stop(&mut self.signals, &self.services) => false,
-        };
-        if !ended {
-            tracing::warn!("requests to the Admin API that have not finished are canceled");
-        }
-        if let Some((_control, server)) = control {
-            server.stop(true).await;
-        }
-        self.admin.audit.flush().await;
-        usage::save_now(&self.admin, &self.save_usage).await;
-        let left = match limit {
-            _ if limit_of_apis.is_zero() => Duration::ZERO,
-            Some(limit) => limit.saturating_sub(stop_started.elapsed()),
-            None => Duration::MAX,
-        };
-        tokio::select! {
-            () = self.services.flush_logs(left) => {}
-            () = next_stop(&mut self.signals, &self.services) => {
-                tracing::warn!("stopping immediately; log records may be lost");
-            }
-        }
-        if let Some(replication) = self.replication {
-            if self.settings.cluster_ephemeral
-                && let Err(error) = replication.leave().await
-            {
-                tracing::warn!(%error, "cannot leave the cluster; the other nodes will remove this \
-                    one after cluster_forget_after");
-            }
-            replication.stop().await;
-        }
-        self.actors.stop();
-        ended
-    }
-}
-
-impl Node {
-    /// Issues a new certificate if this node has the cluster's secret.
-    fn renew_cluster_certificate(&self) {
-        let Some(tls) = self
-            .tls
-            .as_ref()
-            .filter(|_| !self.settings.cluster_secret.is_empty())
-        else {
-            return;
-        };
-        let renewed = cluster::next(tls, &self.settings)
-            .and_then(|[certificate, key, ca]| cluster::replace(tls, &certificate, &key, &ca));
-        match renewed {
-            Ok(()) => tracing::info!("renewed the certificate for connections to other nodes"),
-            Err(error) => {
-                tracing::error!(%error, "cannot renew the certificate for connections to other \
-                    nodes; will retry tomorrow");
-            }
-        }
-    }
 }
 
 /// Loads the configuration from a database, without blocking the node's thread.
@@ -652,50 +514,6 @@ async fn load_shared(postgres: &Arc<PostgresStore>) -> Result<Catalog, StartErro
     let postgres = Arc::clone(postgres);
     let loaded = tokio::task::spawn_blocking(move || load(&*postgres)).await;
     Ok(loaded.map_err(|error| StartError::Settings(error.to_string()))??)
-}
-
-/// Waits until a node that is stopping is told to stop again.
-async fn next_stop(signals: &mut Signals, services: &Services) {
-    loop {
-        match signals.next().await {
-            SignalAction::Stop => return,
-            SignalAction::Quit | SignalAction::Reload => {
-                tracing::info!("signal ignored: the gateway is stopping")
-            }
-            action => minor(action, services),
-        }
-    }
-}
-
-/// Handles signals that neither stop nor reload the node, also during a graceful shutdown, which
-/// can take hours.
-fn minor(action: SignalAction, services: &Services) {
-    match action {
-        // a terminal sends it when its size changes
-        SignalAction::Ignored {
-            signal: "SIGWINCH", ..
-        } if std::io::stderr().is_terminal() => {}
-        SignalAction::Ignored { signal, instead } => {
-            tracing::info!(signal, instead, "signal ignored")
-        }
-        _ => {
-            reopen_logs(services);
-            tracing::info!("reopening log files");
-        }
-    }
-}
-
-fn reopen_logs(services: &Services) {
-    services.files.reopen();
-    log::reopen();
-}
-
-/// The next reload requested by a command.
-async fn next(orders: &mut Option<mpsc::Receiver<ReloadRequest>>) -> Option<ReloadRequest> {
-    match orders {
-        Some(orders) => orders.recv().await,
-        None => std::future::pending().await,
-    }
 }
 
 /// An error and its causes.

@@ -33,6 +33,7 @@ use schema::{Object, Record, Value, Violations};
 use serde::Deserialize;
 use uuid::Uuid;
 
+use crate::kit::transform::headers::remove_other_spellings;
 use crate::plugin::listing::Listing;
 use crate::plugin::{AccessPreview, Env, Exchange, GENERATED, PhaseResult, Phases, Plugin};
 
@@ -126,6 +127,7 @@ impl Plugin for CorrelationId {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let name: &str = &self.config.header_name;
+        remove_other_spellings(&mut x.request.headers, name);
         let sent = x
             .request
             .headers

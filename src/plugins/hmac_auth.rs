@@ -140,7 +140,7 @@ pub struct HmacAuthCredential {
     pub consumer: ForeignKey,
     #[field(unique)]
     pub username: String,
-    #[field(optional, auto)]
+    #[field(optional, auto, sensitive)]
     pub secret: String,
     pub tags: Option<Tags>,
 }

@@ -165,7 +165,7 @@ pub struct JwtSecret {
     pub consumer: ForeignKey,
     #[field(optional, auto, unique)]
     pub key: String,
-    #[field(optional, auto)]
+    #[field(optional, auto, sensitive)]
     pub secret: String,
     #[field(multiline)]
     pub rsa_public_key: Option<String>,

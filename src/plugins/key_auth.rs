@@ -68,7 +68,7 @@ pub struct KeyAuthCredential {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
-    #[field(optional, auto, unique)]
+    #[field(optional, auto, unique, sensitive)]
     pub key: String,
     pub tags: Option<Tags>,
 }

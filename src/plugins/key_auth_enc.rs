@@ -88,7 +88,7 @@ impl RecordType for Config {
     admin_name = "key-auths-enc",
     nested_name = "key-auth-enc",
     ttl,
-    transform(&["key"], hash_key),
+    always_transform(&["key"], hash_key),
 )]
 #[entity(noun = "API key")]
 pub struct KeyAuthEncCredential {
@@ -216,6 +216,15 @@ mod tests {
         ] {
             assert_eq!(status(stored, sent), expected, "{stored} {sent}");
         }
+    }
+
+    #[test]
+    fn keys_in_an_export_of_kong_are_hashed() {
+        let context = schema::ValidationContext { transform: false, ..schema::ValidationContext::bare() };
+        let row = json!({"consumer": {"id": BOB}, "key": "s3cret"});
+        let row = row.as_object().expect("an object").clone();
+        let row = schema::validate::insert(KeyAuthEncCredential::entity(), row, &context);
+        assert_eq!(row.expect("a valid row")["key"], hash("s3cret"));
     }
 
     #[test]

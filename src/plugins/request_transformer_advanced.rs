@@ -232,6 +232,7 @@ impl Plugin for RequestTransformerAdvanced {
             allowed: allow.body.map(|allowed| allowed.0),
             nested: !dots_in_keys,
             false_field: FalseField::Present,
+            appends_parts: true,
         };
         Ok(Self(RequestChanges::new(&options, Self::NAME, env)))
     }
@@ -265,6 +266,17 @@ mod tests {
             Body::Empty => String::new(),
             Body::Stream(_) => panic!("the body is a stream"),
         })
+    }
+
+    #[test]
+    fn values_are_appended_to_multipart_forms() {
+        let part = "--B\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n";
+        let config = json!({"append": {"body": ["a:2"]}});
+        let sent = format!("{part}1\r\n--B--\r\n");
+        assert_eq!(
+            body(config, "multipart/form-data; boundary=B", &sent),
+            Ok(format!("{part}1\r\n{part}2\r\n--B--\r\n"))
+        );
     }
 
     #[test]

@@ -64,6 +64,7 @@ use serde_json::Value;
 use crate::http::Body;
 use crate::kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use crate::kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
+use crate::kit::transform::headers;
 use crate::plugin::exchange::ResponseSource;
 use crate::plugin::listing::Listing;
 use crate::plugin::{
@@ -207,9 +208,8 @@ impl Plugin for ResponseRateLimiting {
                     format!("API rate limit exceeded for '{}'", limit.name),
                 ));
             }
-            x.request
-                .headers
-                .set(&limit.upstream, remaining.to_string());
+            let remaining = remaining.to_string();
+            headers::set(&mut x.request.headers, &limit.upstream, remaining);
         }
         self.state.set(x, usage);
         Ok(())

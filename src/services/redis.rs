@@ -292,8 +292,9 @@ impl RedisClients for NoRedis {
 }
 
 impl RedisClient for NoRedis {
-    fn execute(&self, _: Pipeline) -> RedisFuture<'_> {
-        Box::pin(async { Err(RedisError::Unavailable("there are no connections".into())) })
+    fn execute_each(&self, commands: Pipeline) -> RedisFuture<'_, Vec<RedisResult>> {
+        let error = RedisError::Unavailable("there are no connections".into());
+        Box::pin(async move { vec![Err(error); commands.len()] })
     }
 
     fn enqueue(&self, _: Pipeline) {}
@@ -305,19 +306,27 @@ impl RedisClient for NoRedis {
 /// With a cluster, each command must have one key, or several with the same hash tag: the first
 /// argument, or the first key of `EVAL`.
 pub trait RedisClient: Send + Sync {
-    /// Sends commands together and returns the responses in order, or an error if one of them
-    /// failed. Waits at most for the server's timeout, and fails immediately if there is no
-    /// connection. Failures are already counted and logged.
-    fn execute(&self, commands: Pipeline) -> RedisFuture<'_>;
+    /// Sends commands together and returns the result of each, in order. Some can fail while others
+    /// succeed, for example if a node of a cluster is down. Waits at most for the server's timeout,
+    /// and fails immediately if there is no connection. Failures are already counted and logged.
+    fn execute_each(&self, commands: Pipeline) -> RedisFuture<'_, Vec<RedisResult>>;
+
+    /// Like [`RedisClient::execute_each`], but returns all responses or the first error. The other
+    /// commands may have been applied.
+    fn execute(&self, commands: Pipeline) -> RedisFuture<'_, Result<Vec<Value>, RedisError>> {
+        Box::pin(async move { self.execute_each(commands).await.into_iter().collect() })
+    }
 
     /// Sends commands without waiting. They are lost if there are too many pending ones or no
     /// connection. This is counted and logged.
     fn enqueue(&self, commands: Pipeline);
 }
 
-/// The result of [`RedisClient::execute`].
-pub type RedisFuture<'a> =
-    Pin<Box<dyn Future<Output = Result<Vec<Value>, RedisError>> + Send + 'a>>;
+/// The result of one command.
+pub type RedisResult = Result<Value, RedisError>;
+
+/// The future that a [`RedisClient`] returns.
+pub type RedisFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 fn milliseconds(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
@@ -403,7 +412,7 @@ pub enum RedisError {
     /// The server's error message.
     #[error("{0}")]
     Rejected(Arc<str>),
-    /// The server's error message if it temporarily rejects writes and has applied none.
+    /// The command was rejected for a temporary reason, and not applied.
     #[error("{0}")]
     NotReady(Arc<str>),
     #[error("unexpected response type")]
@@ -422,7 +431,7 @@ impl RedisError {
             .any(|words| text.contains(words))
     }
 
-    /// Whether the server has certainly changed nothing, so that the commands can be sent again.
+    /// Whether the server has certainly not applied the command, so that it can be sent again.
     pub fn unsent(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::Busy | Self::NotReady(_))
     }

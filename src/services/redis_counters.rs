@@ -131,17 +131,18 @@ pub async fn count_and_read(
     Ok((counts, others))
 }
 
-/// Converts `wanted` responses to numbers, including numbers in text; 0 for missing keys.
+/// Converts `wanted` responses to numbers.
 fn numbers(wanted: usize, responses: Vec<Value>) -> Result<Vec<i64>, RedisError> {
     if responses.len() != wanted {
         return Err(RedisError::Unexpected);
     }
-    let mut numbers = Vec::with_capacity(wanted);
-    for response in responses {
-        let number: Option<i64> = from_redis_value(response).map_err(|_| RedisError::Unexpected)?;
-        numbers.push(number.unwrap_or_default());
-    }
-    Ok(numbers)
+    responses.into_iter().map(number).collect()
+}
+
+/// Converts a response to a number, including a number in text; 0 for a missing key.
+fn number(response: Value) -> Result<i64, RedisError> {
+    let number: Option<i64> = from_redis_value(response).map_err(|_| RedisError::Unexpected)?;
+    Ok(number.unwrap_or_default())
 }
 
 /// Whether the request is counted, or a limit is reached. `before` has the counts in the order of
@@ -444,18 +445,22 @@ impl SyncedCounters {
                     commands.add_command(counter.increment_command(*unsent));
                 }
             }
-            let responses = self.client.execute(commands).await;
-            match responses.and_then(|responses| numbers(together.len(), responses)) {
-                Ok(before) => {
-                    let mut local = self.local.lock();
-                    for (used, before) in together.iter().zip(before) {
-                        local.update(&used.counter.key, Some(before + used.unsent));
+            let results = self.client.execute_each(commands).await;
+            let is_down = results.iter().all(Result::is_err);
+            for (used, result) in together.iter().zip(results) {
+                match result.and_then(number) {
+                    Ok(before) => {
+                        let count = Some(before + used.unsent);
+                        self.local.lock().update(&used.counter.key, count);
                     }
+                    Err(error) => self.restore(used, error.unsent()),
                 }
-                Err(error) => {
-                    let sent = if error.unsent() { 0 } else { together.len() };
-                    return self.restore(&due[n * BATCH_SIZE..], sent);
+            }
+            if is_down {
+                for used in due.iter().skip((n + 1) * BATCH_SIZE) {
+                    self.restore(used, true);
                 }
+                return;
             }
         }
     }
@@ -476,15 +481,14 @@ impl SyncedCounters {
         due
     }
 
-    /// Handles counters whose synchronization failed. Redis may have applied the first `sent`.
-    fn restore(&self, failed: &[UsedCounter], sent: usize) {
+    /// Handles a counter whose synchronization failed. Keeps its change if Redis has certainly not
+    /// applied it.
+    fn restore(&self, used: &UsedCounter, is_unsent: bool) {
         let mut local = self.local.lock();
-        for (n, used) in failed.iter().enumerate() {
-            if n >= sent && used.unsent != 0 {
-                local.schedule(&used.counter, used.unsent);
-            }
-            local.update(&used.counter.key, None);
+        if is_unsent && used.unsent != 0 {
+            local.schedule(&used.counter, used.unsent);
         }
+        local.update(&used.counter.key, None);
         drop(local);
         self.changed.notify_one();
     }
@@ -507,7 +511,7 @@ mod tests {
 
     use super::*;
     use crate::plugin::testing::run;
-    use crate::services::redis::RedisFuture;
+    use crate::services::redis::{RedisFuture, RedisResult};
 
     const PERIOD: Duration = Duration::from_secs(1000);
 
@@ -517,19 +521,22 @@ mod tests {
         values: Mutex<HashMap<String, i64>>,
         asked: AtomicUsize,
         away: AtomicBool,
+        /// Keys whose commands fail, as if their node of a cluster were down.
+        failing: Mutex<HashMap<String, RedisError>>,
     }
 
     impl RedisClient for FakeRedis {
-        fn execute(&self, commands: Pipeline) -> RedisFuture<'_> {
+        fn execute_each(&self, commands: Pipeline) -> RedisFuture<'_, Vec<RedisResult>> {
             Box::pin(async move {
                 self.asked.fetch_add(1, Ordering::Relaxed);
                 if self.away.load(Ordering::Relaxed) {
-                    return Err(RedisError::Unavailable("a test says so".into()));
+                    let error = RedisError::Unavailable("a test says so".into());
+                    return vec![Err(error); commands.len()];
                 }
-                Ok(commands
+                commands
                     .cmd_iter()
                     .map(|command| self.run(command))
-                    .collect())
+                    .collect()
             })
         }
 
@@ -541,15 +548,19 @@ mod tests {
     }
 
     impl FakeRedis {
-        fn run(&self, command: &Cmd) -> Value {
+        fn run(&self, command: &Cmd) -> RedisResult {
             let mut words = Vec::new();
             for arg in command.args_iter() {
                 if let Arg::Simple(bytes) = arg {
                     words.push(String::from_utf8_lossy(bytes).into_owned());
                 }
             }
+            let failing = self.failing.lock();
+            if let Some(error) = words.iter().find_map(|word| failing.get(word)) {
+                return Err(error.clone());
+            }
             let mut values = self.values.lock();
-            match &*words[0] {
+            Ok(match &*words[0] {
                 "GET" => values.get(&words[1]).map_or(Value::Nil, |value| {
                     Value::BulkString(value.to_string().into())
                 }),
@@ -558,7 +569,7 @@ mod tests {
                     *value += words[4].parse::<i64>().unwrap();
                     Value::Int(*value - words[4].parse::<i64>().unwrap())
                 }
-            }
+            })
         }
 
         fn value(&self, counter: &RedisCounter) -> i64 {
@@ -681,6 +692,26 @@ mod tests {
         );
         run(batches.sync());
         assert_eq!(fake.value(&counters[0]), 5);
+    }
+
+    #[test]
+    fn only_the_part_of_a_batch_that_was_not_applied_is_sent_again() {
+        let fake = Arc::new(FakeRedis::default());
+        let batches = SyncedCounters::new(fake.clone(), PERIOD);
+        let counters = counters(&[Period::Day, Period::Month, Period::Year]);
+        for _ in 0..4 {
+            take(&batches, &counters, &limits(50.0, 50.0));
+        }
+        let values = || [0, 1, 2].map(|n| fake.value(&counters[n]));
+        fake.failing.lock().extend([
+            (counters[1].key.clone(), RedisError::Busy),
+            (counters[2].key.clone(), RedisError::Timeout(PERIOD)),
+        ]);
+        run(batches.sync());
+        assert_eq!(values(), [4, 1, 1]);
+        fake.failing.lock().clear();
+        run(batches.sync());
+        assert_eq!(values(), [4, 4, 1], "Redis may have applied the last one");
     }
 
     #[test]

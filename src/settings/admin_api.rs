@@ -42,9 +42,13 @@ impl Settings {
         };
         let public = self.public_admin_addresses();
         let address = public.first().filter(|_| !requires_token)?;
+        let condition = match self.enforce_rbac {
+            Some(_) => "Because of enforce_rbac = off",
+            None => "Unless you have created users with 'troop admin create'",
+        };
         Some(format!(
-            "admin_listen: {address} can be reached by other machines. Unless you have created \
-             users with 'troop admin create', everyone who can reach it controls the gateway"
+            "admin_listen: {address} can be reached by other machines. {condition}, everyone who \
+             can reach it controls the gateway"
         ))
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use crate::settings::vaults::{VAULT_SETTINGS, is_vault_setting};
 use crate::settings::{IGNORED, Settings, TABLE};
 
 /// Variables that are not settings, although they look like some: those of the plugin `datadog`.
@@ -42,17 +43,25 @@ impl Settings {
     /// secret settings refer to.
     pub fn secret_variables(&self) -> HashSet<String> {
         let mut variables = self.sources.referenced_variables();
-        for setting in TABLE.iter().filter(|setting| setting.secret) {
-            for name in setting.aliases.iter().chain([&setting.name]) {
-                for prefix in ["KONG_", "TROOP_"] {
-                    let variable = format!("{prefix}{}", name.to_uppercase());
-                    variables.insert(format!("{variable}_FILE"));
-                    variables.insert(variable);
-                }
+        for name in secret_settings() {
+            for prefix in ["KONG_", "TROOP_"] {
+                let variable = format!("{prefix}{}", name.to_uppercase());
+                variables.insert(format!("{variable}_FILE"));
+                variables.insert(variable);
             }
         }
         variables
     }
+}
+
+/// All names of the secret settings.
+pub(super) fn secret_settings() -> impl Iterator<Item = &'static str> {
+    let of_vaults = VAULT_SETTINGS.iter().filter(|s| s.field.encrypted);
+    TABLE
+        .iter()
+        .filter(|setting| setting.secret)
+        .flat_map(|setting| setting.aliases.iter().copied().chain([setting.name]))
+        .chain(of_vaults.map(|setting| setting.name.as_str()))
 }
 
 fn is_known(name: &str) -> bool {
@@ -60,6 +69,7 @@ fn is_known(name: &str) -> bool {
         .iter()
         .any(|setting| setting.name == name || setting.aliases.contains(&name))
         || IGNORED.iter().any(|setting| setting.name == name)
+        || is_vault_setting(name)
 }
 
 #[cfg(test)]
@@ -143,6 +153,7 @@ mod tests {
             ("KONG_PG_RO_PASSWORD", true),
             ("TROOP_ADMIN_GUI_SSL_CERT_KEY", true),
             ("KONG_CLUSTER_SECRET_FILE", true),
+            ("KONG_VAULT_HCV_TOKEN", true),
             ("KONG_PG_USER", false),
         ] {
             assert_eq!(secret.contains(variable), is_secret, "{variable}");

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::model::pem::Leaf;
 use crate::settings::value::{CipherSuite, LogTarget};
+use crate::settings::vaults::VAULT_SETTINGS;
 use crate::settings::{Settings, TABLE};
 
 /// Shorter secrets could be guessed from a recorded handshake or a copy of the store.
@@ -198,6 +199,10 @@ impl Settings {
             let entries = value.map_or(setting.default, String::as_str).split(',');
             files.extend(entries.map(|entry| PathBuf::from(entry.trim())));
         }
+        let of_vaults = VAULT_SETTINGS
+            .iter()
+            .filter_map(|s| self.texts.get(&s.name));
+        files.extend(of_vaults.map(PathBuf::from));
         files.retain(|path| path.is_file());
         files
     }

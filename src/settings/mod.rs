@@ -8,6 +8,7 @@
 //! | [`enterprise`] | settings of Kong Gateway Enterprise |
 //! | [`source`] | reads values from files, environment and command line |
 //! | [`environment`] | which environment variables are settings |
+//! | [`vaults`] | references to vaults on other servers, and their settings |
 //! | [`value`] | the types of settings and how they are parsed |
 //! | [`listen`] | addresses and options of listeners |
 //! | [`headers`] | which headers the gateway adds |
@@ -25,6 +26,7 @@ pub mod listen;
 pub mod source;
 pub mod table;
 pub mod value;
+pub mod vaults;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -61,6 +63,7 @@ pub fn similar_setting(name: &str) -> Option<&'static str> {
     let used: Vec<&str> = TABLE
         .iter()
         .flat_map(|setting| setting.aliases.iter().copied().chain([setting.name]))
+        .chain(vaults::VAULT_SETTINGS.iter().map(|s| s.name.as_str()))
         .collect();
     // `client_max_body_size` or `nginx_proxy_client_max_body_size` for
     // `nginx_http_client_max_body_size`
@@ -158,15 +161,20 @@ impl Settings {
     /// by their defaults. Fails if the file cannot be read.
     pub fn read_with_errors(sources: &Sources) -> Result<(Self, SettingsError), SettingsError> {
         let mut errors = Vec::new();
-        let texts = sources.texts(&mut errors);
+        let mut texts = sources.texts(&mut errors);
         if texts.lacks_file {
             return Err(SettingsError(errors));
         }
+        let unresolved = vaults::resolve(&mut texts, sources, &mut errors);
         let settings = Self::located(texts, sources, &mut errors);
         let mut errors = SettingsError(errors);
         let mut violations = Vec::new();
         check::all(&settings, &mut violations);
         errors.add(violations);
+        // values that were not fetched can't be checked
+        errors
+            .0
+            .retain(|error| !settings_in_message(error).any(|name| unresolved.contains(name)));
         Ok((settings, errors))
     }
 
@@ -531,6 +539,7 @@ impl Settings {
                 Some(NOT_CLUSTERED)
             }
             Some(_) => None,
+            None if vaults::is_vault_setting(name) => None,
             None if enterprise::has(name) => Some(enterprise::ENTERPRISE),
             None if source::is_directive(name) && similar_setting(name).is_none() => {
                 Some(ignored::NGINX)

@@ -5,8 +5,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 
-use crate::catalog::vault::{Vaults, is_reference};
-use crate::settings::environment::{is_setting, setting_in_file};
+use crate::catalog::vault::{Vaults, is_reference, remote_kind};
+use crate::settings::environment::{is_setting, secret_settings, setting_in_file};
+use crate::settings::vaults::{FetchSecrets, failure, references};
 use crate::settings::{IGNORED, SettingsError, TABLE, similar_setting};
 
 /// Settings by name, such as those given on the command line.
@@ -19,14 +20,21 @@ pub struct Sources {
     pub file: Option<PathBuf>,
     /// Files to try without `-c`. They do not need to exist.
     pub default_files: Vec<PathBuf>,
+    /// A file that replaces default values, as in the container image. It does not need to exist.
+    /// Its settings do not count as the user's choice.
+    pub defaults: Option<PathBuf>,
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
     /// Settings changed by reloads since the node's start.
     pub reloaded: Overrides,
     pub overrides: Overrides,
+    /// Without it, references to vaults on other servers stay as they are: for commands that need
+    /// no secrets.
+    pub fetch_secrets: Option<FetchSecrets>,
 }
 
 /// Values by canonical name, and the names that were set.
+#[derive(Clone)]
 pub struct RawSettings {
     pub values: BTreeMap<String, String>,
     pub explicit: BTreeSet<String>,
@@ -49,11 +57,13 @@ impl Sources {
             ]
             .map(PathBuf::from)
             .into(),
+            defaults: Some("/usr/share/troop/defaults.conf".into()),
             environment: std::env::vars_os()
                 .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
                 .collect(),
             reloaded: Overrides::new(),
             overrides,
+            fetch_secrets: None,
         }
     }
 
@@ -78,8 +88,9 @@ impl Sources {
     pub fn overridden(&self) -> Vec<(String, &'static str)> {
         let mut file = self.read_file(&mut Vec::new());
         // a reference stands for a value that the file doesn't have
-        file.values
-            .retain(|name, value| !self.overrides.contains_key(name) && !is_reference(value));
+        file.values.retain(|name, value| {
+            !self.overrides.contains_key(name) && references(value).is_empty()
+        });
         let effective = self.texts(&mut Vec::new()).values;
         let mut overridden = Vec::new();
         for (name, value) in file.values {
@@ -110,6 +121,11 @@ impl Sources {
     /// The texts with references instead of their values.
     fn unresolved(&self, errors: &mut Vec<String>) -> RawSettings {
         let mut texts = self.read_file(errors);
+        let defaults = self.defaults.as_ref();
+        let defaults = defaults.and_then(|path| std::fs::read_to_string(path).ok());
+        for (name, value) in parse_file(&defaults.unwrap_or_default()).0 {
+            texts.values.entry(name).or_insert(value);
+        }
         self.variables()
             .for_each(|(name, value)| texts.put(&name, value.trim().to_owned()));
         self.read_named_files(&mut texts, errors);
@@ -123,14 +139,14 @@ impl Sources {
     pub(super) fn referenced_variables(&self) -> HashSet<String> {
         let found = RefCell::new(HashSet::new());
         let values = self.unresolved(&mut Vec::new()).values;
-        for setting in TABLE.iter().filter(|setting| setting.secret) {
-            if let Some(text) = values.get(setting.name).filter(|text| is_reference(text)) {
+        for text in secret_settings().filter_map(|name| values.get(name)) {
+            for reference in references(text) {
                 // only the name matters
                 let _ = Vaults::with_env_prefix(&self.env_prefix(), &|variable| {
                     found.borrow_mut().insert(variable.to_owned());
                     None
                 })
-                .resolve(text);
+                .resolve(&reference);
             }
         }
         found.into_inner()
@@ -151,7 +167,7 @@ impl Sources {
     pub(super) fn file_texts(&self) -> RawSettings {
         let mut texts = self.read_file(&mut Vec::new());
         self.resolve_references(&mut texts, &mut Vec::new());
-        texts.values.retain(|_, text| !is_reference(text));
+        texts.values.retain(|_, text| references(text).is_empty());
         texts
     }
 
@@ -301,18 +317,16 @@ impl Sources {
 
     /// Resolves `{vault://env/...}` references.
     fn resolve_references(&self, texts: &mut RawSettings, errors: &mut Vec<String>) {
-        for (name, text) in texts
-            .values
-            .iter_mut()
-            .filter(|(_, text)| is_reference(text))
-        {
-            let environment = |variable: &str| self.environment.get(variable).cloned();
-            let resolved = Vaults::with_env_prefix(&self.env_prefix(), &environment).resolve(text);
-            match resolved {
-                Ok(value) => *text = value,
-                Err(e) => errors.push(format!(
-                    "failed to dereference '{text}' for config option '{name}': {e}"
-                )),
+        let environment = |variable: &str| self.environment.get(variable).cloned();
+        for (name, text) in &mut texts.values {
+            let found = references(text);
+            for reference in found.iter().filter(|found| remote_kind(found).is_none()) {
+                let prefix = self.env_prefix();
+                let resolved = Vaults::with_env_prefix(&prefix, &environment).resolve(reference);
+                match resolved {
+                    Ok(value) => *text = text.replace(reference.as_str(), &value),
+                    Err(error) => errors.push(failure(name, reference, &error)),
+                }
             }
         }
     }

@@ -131,10 +131,10 @@ fn in_place_of(name: &str, id: Uuid, scope: Scope, error: &Violations) -> BuiltP
 /// A row with missing or invalid fields, for example from a later version. Its scope decides which
 /// requests are rejected.
 fn unreadable(row: &Row) -> BuiltPlugin {
-    let fields = row.object();
-    if fields.get("enabled") == Some(&Value::Bool(false)) {
+    if row.is_disabled() {
         return BuiltPlugin::default();
     }
+    let fields = row.object();
     let name = fields.get("name").and_then(Value::as_str);
     let scope = SCOPES.map(|field| fields.get(field)?.get("id")?.as_str()?.parse().ok());
     let error = Violations::entity("required fields are missing or invalid");

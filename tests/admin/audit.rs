@@ -79,6 +79,8 @@ fn requests_and_the_entities_that_they_change_are_logged() {
     assert_eq!(rest["data"][0]["request_id"], request_id.as_str());
     let earlier = node.admin.get("/audit/requests?before=1h").expect(200);
     assert_eq!(earlier["data"], json!([]));
+    // an ignored filter would attribute these requests to the wrong user
+    node.admin.get("/audit/requests?user=nobody").expect(400);
 }
 
 #[test]

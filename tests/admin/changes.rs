@@ -315,6 +315,51 @@ fn an_update_of_an_outdated_version_is_rejected() {
 }
 
 #[test]
+fn dry_run_in_a_body_is_rejected() {
+    let (node, _) = node_with_consumer();
+    let admin = &node.admin;
+    let revert = format!("/changes/{}/revert", id(&changes(&node, "")[0]));
+    let delete = json!({"method": "DELETE", "path": "/consumers/anna"});
+    let mut tried = delete.clone();
+    tried["body"] = json!({"dry_run": true});
+    for response in [
+        admin.post("/batch", json!({"dry_run": true, "requests": [delete]})),
+        admin.post("/batch", json!({"requests": [tried]})),
+        admin.form("POST", &revert, "dry_run=1"),
+        admin.form("POST", &revert, r#"{"dry_run":true}"#),
+        admin.form("DELETE", "/consumers/anna", "dry-run=1"),
+        admin.form("POST", "/config", "config=a&dry_run=1"),
+    ] {
+        let text = response.expect(400).to_string();
+        assert!(text.contains("use ?dry_run=1"), "{text}");
+    }
+    let unknown = json!({"preview": true, "requests": [delete]});
+    admin.post("/batch", unknown).expect(400);
+    assert_eq!(changes(&node, "").len(), 2);
+}
+
+#[test]
+fn a_misspelled_collection_gets_a_suggestion() {
+    let node = Node::start(&[]);
+    let said = node.run(&["changes", "--entity", "route"]).stderr;
+    assert!(said.contains("did you mean 'routes'?"), "{said}");
+}
+
+#[test]
+fn a_summary_names_the_services_of_a_moved_route() {
+    let node = Node::start(&[]);
+    let [_, new] = ["old", "new"].map(|name| {
+        let service = json!({"name": name, "host": "a.test"});
+        node.admin.add("/services", service)
+    });
+    let route = json!({"name": "r", "paths": ["/"]});
+    node.admin.add("/services/old/routes", route);
+    let moved = json!({"service": {"id": id(&new)}});
+    node.admin.patch("/routes/r", moved).expect(200);
+    assert_eq!(changes(&node, "")[0]["summary"], "r service old → new");
+}
+
+#[test]
 fn a_dry_run_shows_what_would_change() {
     let (node, anna) = node_with_consumer();
     let tried = node.admin.delete("/consumers/anna?dry_run=1").expect(200);

@@ -95,6 +95,30 @@ fn users_sign_in_with_their_token() {
 }
 
 #[test]
+fn wrong_tokens_from_the_same_address_do_not_lock_out_a_session() {
+    let (_node, console) = node(&[("password", "first-token")]);
+    let right = [("Authorization", "Bearer first-token")];
+    let signed_in = console.send("POST", "/session", &right, "");
+    let session = signed_in.expect(200)["session"].clone();
+    let session = session.as_str().expect("a session");
+    let cookie = signed_in.header("set-cookie").expect("a cookie");
+    let cookie = cookie.split(';').next().expect("a value");
+
+    // a session doesn't allow more guesses; the count starts again if a minute ends meanwhile
+    let guess = [
+        ("Authorization", "Bearer wrong"),
+        ("X-Troop-Session", session),
+        ("Cookie", cookie),
+    ];
+    assert!((0..50).any(|_| console.send("POST", "/session", &guess, "").status == 429));
+    let state = with_session(&console, session, cookie, "/session");
+    assert_eq!(state.expect(200)["user"], "kong_admin");
+    with_session(&console, session, cookie, "/api/services").expect(200);
+    let guess = [("Kong-Admin-Token", "wrong"), ("X-Troop-Session", "x.y")];
+    assert!((0..50).any(|_| console.send("GET", "/api/services", &guess, "").status == 429));
+}
+
+#[test]
 fn signing_out_ends_the_session() {
     let (node, console) = node(&[("password", "first-token")]);
     let sign_in = || {

@@ -43,6 +43,31 @@ fn details_have_titles_groups_units_and_the_fields_of_checks() {
 }
 
 #[test]
+fn details_mark_secrets_that_kong_does_not_encrypt() {
+    let node = InMemoryNode::start();
+    for (entity, name) in [
+        ("jwt_secrets", "secret"),
+        ("hmacauth_credentials", "secret"),
+        ("keyauth_credentials", "key"),
+        ("oauth2_tokens", "access_token"),
+    ] {
+        let path = format!("/schemas/{entity}?details=1");
+        let schema = node.admin.get(&path).expect(200);
+        assert_eq!(field(&schema, name)["sensitive"], true, "{entity}");
+    }
+}
+
+#[test]
+fn details_say_which_plugins_restrict_access() {
+    let node = InMemoryNode::start();
+    for (name, restricts) in [("acl", true), ("cors", false)] {
+        let path = format!("/schemas/plugins/{name}?details=1");
+        let schema = node.admin.get(&path).expect(200);
+        assert_eq!(schema["restricts"], restricts, "{name}");
+    }
+}
+
+#[test]
 fn schemas_have_no_details_by_default() {
     let node = InMemoryNode::start();
     let schema = node.admin.get("/schemas/plugins/rate-limiting").expect(200);

@@ -30,6 +30,9 @@ if [[ $(docker run --rm "$name" troop version 2>&1) == *GLIBC_* ]]; then
     exit
 fi
 
+echo "a script for Kong's image"
+docker run --rm "$name" bash -c 'cd ~ && touch /home/kong/kong.yml /usr/local/kong/kong.yml && ls kong.yml && /docker-entrypoint.sh kong version' > /dev/null
+
 echo "the guide's Compose file"
 sed "s|kong/kong-gateway:3.5|$name|" tests/compose/guide.yml > "$work/guide.yml"
 cat > "$work/ports.yml" <<END

@@ -224,6 +224,50 @@ fn the_admin_api_is_only_public_if_that_is_enabled() {
 }
 
 #[test]
+fn the_console_is_as_closed_as_the_admin_api() {
+    let certificates = ["admin.enabled=true", "admin.tls.client.secretName=ca"];
+    for (values, expected) in [
+        (&[][..], "127.0.0.1:8002, 127.0.0.1:8445 ssl"),
+        (&["env.admin_listen=off"], "off"),
+        (&certificates, "off"),
+        (&["env.admin_gui_listen=0.0.0.0:1"], "0.0.0.0:1"),
+    ] {
+        let objects = with_values(values).expect("good values");
+        let deployment = container(find(&objects, "Deployment", "kong-kong"));
+        assert_eq!(variable(deployment, "KONG_ADMIN_GUI_LISTEN"), expected);
+    }
+}
+
+#[test]
+fn pods_with_a_volume_use_no_ports_of_the_host() {
+    let values = [
+        "deployment.daemonset=true",
+        "deployment.hostNetwork=true",
+        "proxy.http.hostPort=8000",
+    ];
+    let objects = with_values(&values).expect("good values");
+    let daemons = find(&objects, "DaemonSet", "kong-kong").to_string();
+    let store = find(&objects, "StatefulSet", "kong").to_string();
+    for field in ["hostNetwork", "hostPort"] {
+        assert!(daemons.contains(field) && !store.contains(field), "{field}");
+    }
+}
+
+#[test]
+fn pods_start_without_the_primary_if_there_is_a_read_only_server() {
+    let objects = with_values(&["env.pg_host=db.internal"]).expect("good values");
+    let pod = &find(&objects, "Deployment", "kong-kong")["spec"]["template"]["spec"];
+    let script = pod["initContainers"][0]["command"][2].as_str();
+    let script = script.expect("a script");
+    let script = format!("kong() {{ false; }}; sleep() {{ :; }}; {script}");
+    for (host, starts) in [("standby", true), ("", false)] {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).env("KONG_PG_RO_HOST", host);
+        assert_eq!(output(&mut shell).success, starts);
+    }
+}
+
+#[test]
 fn secrets_are_not_in_the_environment_of_pods() {
     let secrets = [
         "env.cluster_secret=a-secret-of-at-least-32-characters",

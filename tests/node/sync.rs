@@ -111,6 +111,24 @@ fn a_sync_makes_the_configuration_that_of_the_file() {
 }
 
 #[test]
+fn two_files_are_compared_without_a_node() {
+    let folder = Folder::create();
+    let diff = |old: &str, new: &str| {
+        let (old, new) = (folder.write("old.yml", old), folder.write("new.yml", new));
+        let against = format!("--against={old}");
+        run(&["config", "diff", &new, &against, "--non-zero-exit-code"])
+    };
+    for same in [SHOP, LOGINS] {
+        let (code, text) = diff(same, same);
+        assert_eq!(code, 0, "{text}");
+    }
+    let (code, text) = diff(SHOP, &SHOP.replace("minute: 5", "minute: 6"));
+    assert_eq!(code, 2, "{text}");
+    assert!(text.contains("config.minute: 5 -> 6"), "{text}");
+    assert!(text.contains("1 to update."), "{text}");
+}
+
+#[test]
 fn a_dump_can_be_synced_to_another_node() {
     let (first, second) = (Node::start(&[]), Node::start(&[]));
     let folder = Folder::create();

@@ -65,6 +65,29 @@ fn the_owner_of_a_node_manages_its_users() {
     assert_eq!(node.admin.get("/services").status, 200);
 }
 
+#[test]
+fn an_open_admin_api_on_a_public_address_causes_warnings() {
+    let folder = Folder::create();
+    let file = folder.write("troop.conf", "");
+    for (setting, advice) in [
+        (("log_level", "notice"), "'troop admin create'"),
+        (("enforce_rbac", "off"), "enforce_rbac = off"),
+    ] {
+        let [public] = free_ports();
+        let listen = format!("ADMIN, 0.0.0.0:{}", public.port());
+        let node = Node::start(&[("admin_listen", listen.as_str()), setting]);
+        let root = node.admin.get("/").expect(200);
+        let warning = root["warning"].as_str().expect("a warning");
+        assert!(warning.contains(advice), "{warning}");
+        assert!(node.log().contains(warning), "{}", node.log());
+        let settings = [("admin_listen", "0.0.0.0:8001"), setting];
+        let said = troop(&["check", &file], &settings).stderr;
+        assert!(said.contains(advice), "{said}");
+    }
+    let local = Node::start(&[]).admin.get("/").expect(200);
+    assert!(local["warning"].is_null(), "{local}");
+}
+
 /// The settings of a cluster's only node.
 fn clustered(listen: &str) -> [(&str, &str); 3] {
     [

@@ -126,6 +126,43 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
 }
 
 #[test]
+fn settings_refer_to_a_vault_that_settings_configure() {
+    let secret = json!({"new": "n".repeat(32), "old": "o".repeat(32), "level": "info"});
+    let content = VaultContent::new(Mutex::new(secret));
+    let vault = hashicorp(&content);
+    let port = vault.address.port().to_string();
+    let keys = "{vault://hcv/team/gateway/new}, {vault://hcv/team/gateway/old}";
+    let settings = [
+        ("vault_hcv_port", port.as_str()),
+        ("vault_hcv_mount", "kv"),
+        ("vault_hcv_kv", "v2"),
+        ("vault_hcv_token", "t1"),
+        ("encryption_keys", keys),
+        ("log_level", "{vault://hcv/team/gateway/level}"),
+    ];
+    let node = Node::start(&settings);
+    let shown = node.admin.get("/").expect(200);
+    assert_eq!(shown["configuration"]["log_level"], "info");
+    let read = node.run_with(&["vault", "get", "hcv/team/gateway/level"], &settings);
+    assert_eq!(read.stdout, "info\n", "{}", read.stderr);
+    let error = node.run(&["vault", "get", "foo/bar"]).stderr;
+    assert!(error.contains("env, hcv, aws, gcp, azure"), "{error}");
+    let reload = node.run_with(&["reload"], &settings);
+    assert!(reload.success, "{}", reload.stderr);
+
+    set(&content, Value::Null);
+    let error = node.run_with(&["reload"], &settings).stderr;
+    assert!(
+        error.contains("config option 'encryption_keys'") && error.contains("permission denied"),
+        "{error}"
+    );
+    let asked = vault.requests().len();
+    let health = node.run_with(&["health"], &settings);
+    assert!(health.success, "{}", health.stderr);
+    assert_eq!(vault.requests().len(), asked);
+}
+
+#[test]
 fn a_certificate_in_a_vault_is_an_alert_if_it_expires_or_is_invalid() {
     let key = KeyPair::generate().expect("a key");
     let mut fields = rcgen::CertificateParams::new(["v.test".to_owned()]).expect("a name");

@@ -129,7 +129,9 @@ impl Grant {
 
     /// Records that the limit was exceeded, or that a negative amount was used.
     pub(super) fn adjust_left(&self, change: i64) {
-        self.used_up.store(0, Ordering::Relaxed);
+        if change > 0 {
+            self.used_up.store(0, Ordering::Relaxed);
+        }
         self.left_at_owner.fetch_add(change, Ordering::Relaxed);
     }
 

@@ -1,12 +1,13 @@
 //! Requests quota from owners, and returns it when it is recalled.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::ledger::QuotaTotals;
 use super::{
-    Decision, Grant, LeaseAction, LeaseMessage, Leases, MAX_WAITING, MAX_WINDOWS, PROBE_EVERY,
-    QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, has_passed, initial_share,
-    owner_and_successor, weight,
+    Decision, Grant, LeaseAction, LeaseMessage, Leases, MAX_TOTALS, MAX_WAITING, MAX_WINDOWS,
+    PROBE_EVERY, QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, WindowTotals,
+    has_passed, initial_share, owner_and_successor, weight,
 };
 use crate::id::NodeId;
 
@@ -245,6 +246,7 @@ impl Leases {
             return Vec::new();
         };
         self.changed(window);
+        let was_used_up = grant.left() <= 0;
         let amount = cost.unsigned_abs();
         let over = if cost < 0 {
             amount
@@ -269,6 +271,9 @@ impl Leases {
             });
             if lease.unreported.is_some() {
                 self.request_quota(window.id, now);
+            } else if was_used_up && cost > 0 {
+                // a flood of rejected requests must not cause a flood of messages
+                self.overspent.insert(window.id);
             } else {
                 self.report_overspent(window.id, now);
             }
@@ -287,6 +292,23 @@ impl Leases {
         };
         let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
         self.send(owner, message, now);
+    }
+
+    /// Tells owners what was counted above their limits since the last tick, in few messages.
+    pub(super) fn report_all_overspent(&mut self, now: u64) {
+        let mut reports: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();
+        for id in std::mem::take(&mut self.overspent) {
+            if let Some(lease) = self.held.get(&id) {
+                let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
+                let totals = (lease.window, vec![(self.node, lease.totals)]);
+                reports.entry(owner).or_default().push(totals);
+            }
+        }
+        for (owner, windows) in reports {
+            for windows in windows.chunks(MAX_TOTALS) {
+                self.send(owner, LeaseMessage::BulkTotals(windows.to_vec()), now);
+            }
+        }
     }
 
     /// Whether the window started before this node, which may have used some of it before its

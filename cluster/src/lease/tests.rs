@@ -332,6 +332,29 @@ fn charged_quota_counts_and_can_be_returned() {
 }
 
 #[test]
+fn charges_above_the_limit_are_reported_together() {
+    let mut world = LeaseSimulation::new(3, 7);
+    let window = window(10);
+    let [node, other] = [1, 2].map(|step| (world.owner(&window) + step) % 3);
+    world.exhaust(&window);
+    world.request(node, &window);
+    for _ in 0..200 {
+        world.pass();
+    }
+    for _ in 0..100 {
+        world.request(node, &window);
+        world.charge(node, &window, 1);
+    }
+    assert!(world.future.is_empty());
+    world.pass();
+    assert_eq!(world.future.len(), 1);
+    world.report_use();
+    world.request(other, &window);
+    world.settle();
+    assert_eq!(world.left(other, &window), -100);
+}
+
+#[test]
 fn ensured_quota_is_not_used() {
     let mut world = LeaseSimulation::new(3, 7);
     let window = window(10);

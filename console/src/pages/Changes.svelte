@@ -1,6 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { allowed, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
+  import { all, allowed, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
   import { csv, download } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
@@ -74,13 +74,11 @@
   /** Whether only some of the changes that are loaded are shown. */
   const isPartial = $derived(view[3] === undefined);
   const isFiltered = $derived(!!view[0] || filter.length > 0);
-  /** The address of the changes in all views. */
-  const whole = $derived(
-    `/changes?${new URLSearchParams([
-      ["size", String(isPartial ? SEARCHED : SIZE)],
-      ...filter.map((name) => [name, place.query[name]]),
-    ])}`,
+  const matching = $derived(
+    `/changes?${new URLSearchParams(filter.map((name) => [name, place.query[name]]))}`,
   );
+  /** The address of the first changes in all views. */
+  const whole = $derived(`${matching}&size=${isPartial ? SEARCHED : SIZE}`);
   const address = $derived(whole + (view[3] ?? ""));
   /** The changes in all views, if there are few enough to count them. */
   let counted: Row[] | null = $state.raw(null);
@@ -107,14 +105,14 @@
   const load = oneAtATime(async () => {
     const from = address;
     const addresses = [...new Set([from, whole])];
-    const [page, all = page] = await Promise.all(addresses.map(get)).catch((failure: ApiError) => {
+    const [page, any = page] = await Promise.all(addresses.map(get)).catch((failure: ApiError) => {
       if (failure.status === 403) denial = failure.message;
       throw failure;
     });
     if (from !== address) return;
     denial = "";
     changes = page.data;
-    counted = all.next ? null : all.data;
+    counted = any.next ? null : any.data;
     [next, since, isLoaded] = [page.next ?? "", page.since, true];
     source = from;
   });
@@ -147,13 +145,18 @@
     next = page.next ?? "";
   }
 
+  /** One change for each line of the list, as those of a group share theirs. */
+  function listed(some: Row[]): Row[] {
+    return some.filter(({ group }, at) => !group || group !== some[at - 1]?.group);
+  }
+
   const found = $derived(changes.filter(view[2]));
   const tabs = $derived([
     ...VIEWS.map(([name, title, has]) => ({
       name: title,
       href: withQuery({ view: name }, to("changes")),
       isCurrent: name === view[0] && !showsConflicts,
-      count: name ? counted?.filter(has).length : undefined,
+      count: name && counted ? listed(counted.filter(has)).length : undefined,
     })),
     ...(isClustered ? ["conflicts"] : []).map((name) => ({
       name: "Conflicts",
@@ -172,9 +175,9 @@
   keepFresh(async () => {
     const { group } = changes.at(-1) ?? {};
     if (!next || !group || filter.length) return void (wholeGroups = {});
-    const all: Row[] = (await get(`/changes/${group}?size=1`)).changes;
-    const isCut = all.length > changes.filter((change) => change.group === group).length;
-    wholeGroups = isCut ? { [group]: all } : {};
+    const own: Row[] = (await get(`/changes/${group}?size=1`)).changes;
+    const isCut = own.length > changes.filter((change) => change.group === group).length;
+    wholeGroups = isCut ? { [group]: own } : {};
   });
 
   /** What has been reverted, unless the revert has been reverted too. */
@@ -189,9 +192,8 @@
   const entries = $derived.by(() => {
     const groups = Map.groupBy(changes, (change) => change.group ?? change.id);
     const result: Entry[] = [];
-    for (const change of found) {
+    for (const change of listed(found)) {
       const group = change.group ?? change.id;
-      if (result.at(-1)?.id === group) continue;
       const own = wholeGroups[group] ?? groups.get(group)!;
       result.push({
         id: group,
@@ -207,8 +209,14 @@
     return result;
   });
 
-  function exportCsv() {
-    const rows = found.map((each) => [utc(each.at), summary(each), author(each), each.id]);
+  const canExport = $derived(found.length > 0 || !!next);
+  async function exportCsv() {
+    const [, , has, own = ""] = view;
+    const loaded = await all(matching + own).catch(sayError);
+    if (!loaded) return;
+    const rows = loaded
+      .filter(has)
+      .map((each) => [utc(each.at), summary(each), author(each), each.id]);
     download("changes.csv", csv(["Time", "Change", "By", "ID"], rows));
   }
 
@@ -224,8 +232,14 @@
   >
     <Icon name="changes" />View past config
   </button>
-  <button type="button" class="btn plain wide" disabled={!found.length} onclick={exportCsv}>
-    <Icon name="download" />Export CSV
+  <button
+    type="button"
+    class="btn plain"
+    aria-label="Export CSV"
+    disabled={!canExport}
+    onclick={exportCsv}
+  >
+    <Icon name="download" /><span class="wide">Export CSV</span>
   </button>
 </Top>
 <PastConfig bind:this={past} />

@@ -486,7 +486,7 @@
             : "Search by name or tag"}
         takePasted={isConsumers ? findOwner : undefined}
       />
-      <button type="button" class="btn plain wide end" disabled={total < 0} onclick={exportCsv}>
+      <button type="button" class="btn plain end" disabled={total < 0} onclick={exportCsv}>
         <Icon name="download" />Export CSV
       </button>
     </div>

@@ -2,7 +2,7 @@
   import { get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
   import { capitalized, count, date, duration, expiry, nameOf } from "../format";
-  import { handedOver, shareable } from "../keys";
+  import { handedOver, maybeSecret, plainQuery, shareable } from "../keys";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -18,8 +18,8 @@
   let url = $state(asked);
   let method = $state(place.query.method ?? "GET");
   let headers: { name: string; value: string }[] = $state([]);
-  let client = $state("");
-  let consumer = $state("");
+  let client = $state(place.query.client_ip ?? "");
+  let consumer = $state(place.query.consumer ?? "");
   let found = $state.raw<Row | null>(null);
   let error = $state("");
 
@@ -55,7 +55,15 @@
     if (client) body.client_ip = client;
     if (consumer) body.consumer = consumer;
     // headers may be secret, so they aren't in the address
-    replace(withQuery({ url: shareable(url.trim()), method: isCurl ? "" : method, route: "" }));
+    replace(
+      withQuery({
+        url: shareable(url.trim()) + plainQuery(url.trim()),
+        method: isCurl ? "" : method,
+        client_ip: client,
+        consumer: maybeSecret(consumer) ? "" : consumer,
+        route: "",
+      }),
+    );
     const own = ++turn;
     try {
       const explained = await post("/explain", body);

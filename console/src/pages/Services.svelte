@@ -18,6 +18,7 @@
   import RouteName from "../parts/RouteName.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
   import Similar from "../parts/Similar.svelte";
+  import SortHeading from "../parts/SortHeading.svelte";
   import Spark from "../parts/Spark.svelte";
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
@@ -50,6 +51,12 @@
   ]);
   /** These need details, which roles that only include some entities don't get. */
   const DETAILED = ["public", "unlimited", "idle"];
+  /** By which routes can be sorted, besides their names. */
+  const FIGURES = new Map<string, (total: Series["total"]) => number>([
+    ["requests", ({ requests }) => requests],
+    ["failed", ({ failed, requests }) => failed / (requests || 1)],
+    ["p95", ({ p95 }) => p95 ?? -1],
+  ]);
 
   const width = $derived(innerWidth.current ?? 0);
   /** The heading of a service spans the columns that the `above-` classes don't hide. */
@@ -173,7 +180,21 @@
   const words = $derived(q.toLowerCase().split(/\s+/).filter(Boolean));
   const found = $derived(q ? routes.filter((route) => matches(route, words)) : routes);
   const chosen = $derived(views.find(([name]) => name === (place.query.view ?? "")) ?? views[0]);
-  const shownRoutes = $derived(found.filter(chosen[2]));
+  const sorted = $derived(place.query.sort ?? "name");
+  const figure = $derived(FIGURES.get(sorted.replace(/^-/, "")));
+  const shownRoutes = $derived.by(() => {
+    const rows = found.filter(chosen[2]);
+    if (!figure) return sorted === "-name" ? rows.reverse() : rows;
+    const sign = sorted.startsWith("-") ? -1 : 1;
+    const valueOf = ({ id }: Row) => (loads.has(id) ? figure(loads.get(id)!.total) : -1);
+    return rows.sort((a, b) => sign * (valueOf(a) - valueOf(b)));
+  });
+  /** Sorted by a figure, services are in the order of their first routes. */
+  const sortedServices = $derived.by(() => {
+    if (!figure) return sorted === "-name" ? services.toReversed() : services;
+    const ids = new Set([...shownRoutes.map((route) => route.service?.id), ...byId.keys()]);
+    return [...ids].flatMap((id) => byId.get(id) ?? []);
+  });
   /** A node doesn't respond, or more routes have requests than are loaded. */
   function isUnknown(view: string): boolean {
     return view === "idle" && !!traffic && !isWholeList(traffic);
@@ -198,7 +219,7 @@
       const id = route.service?.id ?? "";
       groups.set(id, [...(groups.get(id) ?? []), route]);
     }
-    const headings = services
+    const headings = sortedServices
       .filter((service) => isWhole || groups.has(service.id))
       .map((service) => [service, groups.get(service.id) ?? []] as [Row | null, Row[]]);
     if (groups.has("")) headings.push([null, groups.get("")!]);
@@ -236,7 +257,7 @@
 
   function exportCsv() {
     const headings = ["Route", "Service", "Methods", "Hosts", "Paths", "Access", "Rate limit"];
-    const places = new Map(services.map(({ id }, at) => [id, at]));
+    const places = new Map(sortedServices.map(({ id }, at) => [id, at]));
     const placeOf = (route: Row) => (isFlat ? 0 : (places.get(route.service?.id) ?? places.size));
     const ordered = shownRoutes.toSorted((a, b) => placeOf(a) - placeOf(b));
     const hidden = hasDetails ? "" : unknown;
@@ -297,12 +318,17 @@
       <a href={withQuery({ flat: "" })} aria-current={!isFlat}>By service</a>
       <a href={withQuery({ flat: "1" })} aria-current={isFlat}>Flat</a>
     </span>
-    <button type="button" class="btn plain wide" disabled={!isLoaded} onclick={exportCsv}>
-      <Icon name="download" />Export CSV
-    </button>
-    <button type="button" class="btn plain wide" disabled={!isLoaded} onclick={exportYaml}>
-      <Icon name="download" />Export YAML
-    </button>
+    {#each Object.entries({ CSV: exportCsv, YAML: exportYaml }) as [format, onclick]}
+      <button
+        type="button"
+        class="btn plain"
+        aria-label="Export {format}"
+        disabled={!isLoaded}
+        {onclick}
+      >
+        <Icon name="download" /><span><span class="wide">Export</span> {format}</span>
+      </button>
+    {/each}
   </div>
   {#if chosen[0] === "unused" && usage.missing.length}
     <p class="note warn gap-x">Requests to {usage.missing.join(", ")} may be missing.</p>
@@ -314,13 +340,19 @@
     <thead>
       <tr>
         <PickAll total={listed().length} rows={listed} />
-        <th scope="col" class="w5">Route</th>
+        <SortHeading title="Route" field="name" {sorted} class="w5" />
         <th scope="col" class="above-900">Match</th>
         <th scope="col" class="access">Access</th>
         <th scope="col" class="limit above-900">Rate limit</th>
-        <th scope="col" class="num load above-900">Requests/s</th>
-        <th scope="col" class="num share">Failed</th>
-        <th scope="col" class="num share above-1320">p95</th>
+        <SortHeading
+          title="Requests/s"
+          field="requests"
+          {sorted}
+          class="num load above-900"
+          startsHigh
+        />
+        <SortHeading title="Failed" field="failed" {sorted} class="num share" startsHigh />
+        <SortHeading title="p95" field="p95" {sorted} class="num share above-1320" startsHigh />
         <th scope="col" class="w3 above-1320">{showsUse ? "Last used" : "Changed"}</th>
       </tr>
     </thead>

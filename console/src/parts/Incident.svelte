@@ -5,10 +5,10 @@
   import { clock, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
-  import { schemaOf } from "../schema";
+  import { schemaOf, type Field } from "../schema";
   import { keepFresh } from "../state.svelte";
-  import { ends, latest, loadTraffic, markOf, rates, split, type Mark } from "../traffic";
-  import { author, edits, summary, type Edit } from "./changes";
+  import { ends, latest, loadTraffic, rates, split, withCause, type Mark } from "../traffic";
+  import { author, edits, summary } from "./changes";
   import Chart from "./Chart.svelte";
   import Icon from "./Icon.svelte";
   import Marks from "./Marks.svelte";
@@ -50,8 +50,9 @@
 
   const earlier = $derived(change ? problem.since - seconds(change.at) : 0);
   let drawing = $state.raw<Drawing | null>(null);
-  let values: Edit[] = $state.raw([]);
-  let edited = $state("");
+  /** The only entity that the change has edited. */
+  let edited = $state.raw<{ row: Row; fields: Field[] } | null>(null);
+  const values = $derived(edited ? edits(edited.fields, edited.row.before, edited.row.after) : []);
 
   keepFresh(async () => {
     const [wanted, { since, entity }] = [measure, problem];
@@ -79,7 +80,7 @@
   $effect(() => {
     const id: string = change?.id ?? "";
     if (id === asked) return;
-    [asked, values] = [id, []];
+    [asked, edited] = [id, null];
     if (!id) return;
     void allowed(get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
       async ({ rows: [row], total }: Row) => {
@@ -87,23 +88,17 @@
         // the summary of a plugin also says where it is
         if (row.entity === "plugins") return;
         const fields = await schemaOf(row.entity).catch(() => []);
-        if (id !== asked) return;
-        [edited, values] = [row.name ?? row.entity, edits(fields, row.before, row.after)];
+        if (id === asked) edited = { row, fields };
       },
       () => id === asked && (asked = ""),
     );
   });
 
-  const own = $derived(change ? [markOf(change)] : []);
-  const all = $derived(
-    [...marks.filter(({ ids }) => !own.some((mark) => ids.includes(mark.ids[1]))), ...own].sort(
-      (a, b) => a.at - b.at,
-    ),
-  );
+  const marked = $derived(withCause(marks, change));
   const now = $derived(drawing ? latest(drawing.lines[1].values) : null);
 </script>
 
-<div class="alert first {problem.is}" data-row>
+<div class={["alert first", !problem.hasEnded && problem.is]} data-row>
   <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
   <p><Sentence {problem} /></p>
   <span class="since">
@@ -141,7 +136,7 @@
           <ul>
             {#each values.slice(0, MAX_EDITS) as { field, before, after } (field)}
               <li>
-                <b class="m">{edited}</b> <code>{field}</code>
+                <b class="m">{edited?.row.name ?? edited?.row.entity}</b> <code>{field}</code>
                 <code class="dim">{before}</code> → <code class="m">{after}</code>
               </li>
             {/each}
@@ -176,7 +171,7 @@
           label="{drawing.lines[0].label} requests of {problem.name}: {now?.toFixed(1) ?? 0}/s now"
           {drawing}
         />
-        <Marks marks={all} causes={own} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
+        <Marks {...marked} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
       </div>
     {/if}
   </div>

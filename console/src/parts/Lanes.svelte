@@ -3,7 +3,8 @@
   import { number, percent, rate } from "../format";
   import { health } from "../live.svelte";
   import { RANGES, timeRange } from "../range";
-  import { ends, latest, rates, split, type Mark, type Points, type Traffic } from "../traffic";
+  import { ends, latest, rates, split, withCause } from "../traffic";
+  import type { Mark, Points, Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
 
@@ -31,6 +32,10 @@
   const failed = $derived(rates(traffic, all.points.failed));
   const rejected = $derived(rates(traffic, all.points.rejected));
   const times = $derived(ends(traffic, requests.length));
+  /** While something is wrong, only the change of the first problem is named. */
+  const marked = $derived(
+    health.problems.length ? withCause(marks, health.problems[0].change) : { marks },
+  );
 
   /** The share of the requests, of the newest interval or of a past time. */
   function share(points: Points, measure: string): string {
@@ -112,5 +117,5 @@
       <Chart label="{text}: {value}{unit}" {drawing} />
     </div>
   {/each}
-  {#if times.length}<Marks {marks} from={times[0]} until={times.at(-1)!} />{/if}
+  {#if times.length}<Marks {...marked} from={times[0]} until={times.at(-1)!} />{/if}
 </div>

@@ -27,7 +27,7 @@
   import { untrack } from "svelte";
   import { all, get, oneAtATime } from "../api.svelte";
   import { count } from "../format";
-  import { replace, withQuery } from "../router.svelte";
+  import { withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh } from "../state.svelte";
   import Bulk from "./Bulk.svelte";
@@ -35,6 +35,7 @@
   import Pick from "./Pick.svelte";
   import PickAll from "./PickAll.svelte";
   import Similar from "./Similar.svelte";
+  import SortHeading from "./SortHeading.svelte";
   import Waiting from "./Waiting.svelte";
   import { RowWindow } from "./window.svelte";
 
@@ -144,14 +145,6 @@
     const listed = own ?? (await all(`${path}?${search(sort)}${filter}`));
     return listed.map((row) => ({ path: collection, row }));
   }
-
-  function order(field: string): "ascending" | "descending" | undefined {
-    return sorted === field ? "ascending" : sorted === `-${field}` ? "descending" : undefined;
-  }
-
-  function sortBy(field: string) {
-    replace(withQuery({ sort: sorted === field ? `-${field}` : field }));
-  }
 </script>
 
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
@@ -171,15 +164,12 @@
       <tr>
         <PickAll {total} rows={found} />
         {#each columns as { title, field, class: kind }}
-          <th scope="col" class={kind} aria-sort={field ? order(field) : undefined}>
-            {#if field}
-              <button type="button" class="sort" onclick={() => sortBy(field)}>
-                {title}<span aria-hidden="true">
-                  {order(field) === "ascending" ? "↑" : order(field) ? "↓" : ""}
-                </span>
-              </button>
-            {:else if title}{title}{:else}<span class="hidden">Actions</span>{/if}
-          </th>
+          {#if field}<SortHeading {title} {field} {sorted} class={kind} />
+          {:else}
+            <th scope="col" class={kind}>
+              {#if title}{title}{:else}<span class="hidden">Actions</span>{/if}
+            </th>
+          {/if}
         {/each}
       </tr>
     </thead>

@@ -34,7 +34,7 @@
     {#if problem.id === first || opened.includes(problem.id)}
       <Incident {problem} {marks} />
     {:else}
-      <div class="alert {problem.is}" data-row>
+      <div class={["alert", !problem.hasEnded && problem.is]} data-row>
         <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
         <p>
           <Sentence {problem} />

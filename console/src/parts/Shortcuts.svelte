@@ -26,7 +26,7 @@
     ["A", "Actions for the selected rows"],
     ["Esc", "Clear the selection, or go back"],
     ["Ctrl Enter", "Save"],
-    ["Z", "Undo the last change"],
+    ["Z", "Undo your last change in this tab"],
     ["T", "Time range"],
     ["G, then O S U C P K H N", "Go to a section"],
     ["?", "This list"],
@@ -43,11 +43,11 @@
   }
 
   function move(step: number) {
-    const links = [...document.querySelectorAll<HTMLElement>("[data-row] a[href]")];
+    const links = [...document.querySelectorAll<HTMLElement>("[data-row] a[href], a[data-row]")];
     const rows = [...new Set(links.map((link) => link.closest("[data-row]")))];
     const at = rows.indexOf(row() ?? null);
     const next = rows[at < 0 ? 0 : Math.max(0, Math.min(rows.length - 1, at + step))];
-    next?.querySelector<HTMLElement>("a[href]")?.focus();
+    links.find((link) => next?.contains(link))?.focus();
     next?.scrollIntoView({ block: "nearest" });
   }
 

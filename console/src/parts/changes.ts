@@ -3,6 +3,7 @@
 import type { Row } from "../api.svelte";
 import { count, nameOf, number } from "../format";
 import { noun } from "../kinds";
+import { withNames } from "../references";
 import { readable, type Field } from "../schema";
 
 /** How many kinds of entities a summary names. */
@@ -144,7 +145,8 @@ export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit
     if (BY_ITSELF.includes(name) || JSON.stringify(old) === JSON.stringify(now)) return [];
     const field = path + name;
     const known = fields.find((each) => each.name === name);
-    if (isRecord(old) && isRecord(now)) return edits(known?.fields ?? [], old, now, `${field}.`);
-    return [{ field, before: short(old, known), after: short(now, known) }];
+    const [from, to] = [old, now].map((value) => withNames(field, value));
+    if (isRecord(from) && isRecord(to)) return edits(known?.fields ?? [], from, to, `${field}.`);
+    return [{ field, before: short(from, known), after: short(to, known) }];
   });
 }

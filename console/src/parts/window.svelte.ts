@@ -1,7 +1,14 @@
 // Long lists only contain the rows that are visible, so that 10,000 rows scroll smoothly.
 
+import { MediaQuery } from "svelte/reactivity";
+
+const narrow = new MediaQuery("max-width: 900px");
+
 /** The height of a row, as in style.css. */
-export const ROW = 34;
+export function rowHeight(): number {
+  return narrow.current ? 40 : 34;
+}
+
 /** Rows above and below the visible ones. */
 const MARGIN = 6;
 /** Rows are added and removed together, as each time costs a layout. */
@@ -14,11 +21,12 @@ export class RowWindow {
   /** Follows the position of a table on the screen. */
   watch = (table: HTMLElement) => {
     const update = () => {
+      const row = rowHeight();
       const above = -table.getBoundingClientRect().top;
-      const first = Math.floor((above / ROW - MARGIN) / STEP) * STEP;
+      const first = Math.floor((above / row - MARGIN) / STEP) * STEP;
       this.first = Math.max(0, first);
       // both ends move in the same frame
-      this.last = Math.max(STEP, first + Math.ceil(innerHeight / ROW) + 2 * MARGIN + STEP);
+      this.last = Math.max(STEP, first + Math.ceil(innerHeight / row) + 2 * MARGIN + STEP);
     };
     update();
     addEventListener("scroll", update, { passive: true });

@@ -150,15 +150,20 @@ pub fn encode(text: &str) -> Cow<'_, str> {
     if text.bytes().all(is_unescaped) {
         return text.into();
     }
+    encode_bytes(text.as_bytes()).into()
+}
+
+/// Like [`encode`], for text in any character set.
+pub fn encode_bytes(text: &[u8]) -> String {
     let mut out = String::with_capacity(text.len() + 16);
-    for byte in text.bytes() {
+    for &byte in text {
         if is_unescaped(byte) {
             out.push(char::from(byte));
         } else {
             percent::push_encoded(&mut out, byte);
         }
     }
-    out.into()
+    out
 }
 
 fn is_unescaped(byte: u8) -> bool {

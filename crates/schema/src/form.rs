@@ -45,6 +45,7 @@ pub fn details(field: &Field) -> Map<String, Value> {
         ("unit", unit(field).map(Value::from)),
         ("order", form.order.map(Value::from)),
         ("multiline", form.multiline.then_some(true.into())),
+        ("sensitive", field.sensitive.then_some(true.into())),
         ("comma_separated", field.next_element.map(|_| true.into())),
     ];
     let attributes = attributes.into_iter();

@@ -230,6 +230,8 @@ pub struct Subschema {
 pub struct Transform {
     pub fields: &'static [&'static str],
     pub apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
+    /// Whether it is also applied to exports.
+    pub always: bool,
 }
 
 /// A row as its entity's struct.
@@ -365,7 +367,18 @@ impl EntitySchema {
         fields: &'static [&'static str],
         apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
     ) -> Self {
-        self.transforms.push(Transform { fields, apply });
+        self.transforms.push(Transform { fields, apply, always: false });
+        self
+    }
+
+    /// Like [`Self::transform`], for a change that Kong doesn't make, so that its exports need it
+    /// too. It must leave values alone that it has already changed.
+    pub fn always_transform(
+        mut self,
+        fields: &'static [&'static str],
+        apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
+    ) -> Self {
+        self.transforms.push(Transform { fields, apply, always: true });
         self
     }
 

@@ -150,11 +150,10 @@ fn finish(
     for (field, _) in schema.record.foreign_keys() {
         strip_foreign_key(row.get_mut(field.name));
     }
-    if shape.context.transform {
-        for transform in &schema.transforms {
-            if transform.fields.iter().any(|f| written(f)) {
-                (transform.apply)(&mut row)?;
-            }
+    for transform in &schema.transforms {
+        let applies = shape.context.transform || transform.always;
+        if applies && transform.fields.iter().any(|f| written(f)) {
+            (transform.apply)(&mut row)?;
         }
     }
     complete::echo(shape, &mut row);

@@ -72,6 +72,16 @@
 {{- range $name, $value := $values.customEnv -}}
 {{- $_ := set $env (upper $name) (ternary $value (include "kong.setting" $value) (kindIs "map" $value)) -}}
 {{- end -}}
+{{- /* The console contains the Admin API, so it is off if that is off or always requires a client certificate. */}}
+{{- if not (or $values.manager.enabled (hasKey $env "KONG_ADMIN_GUI_LISTEN")) -}}
+{{- $verifies := ne (toString ($env.KONG_NGINX_ADMIN_SSL_VERIFY_CLIENT | default "off")) "off" -}}
+{{- $_ := set $env "KONG_ADMIN_GUI_LISTEN" "off" -}}
+{{- range $listener := splitList "," (ternary $env.KONG_ADMIN_LISTEN "off" (kindIs "string" $env.KONG_ADMIN_LISTEN)) -}}
+{{- if and (contains ":" $listener) (not (and $verifies (contains " ssl" $listener))) -}}
+{{- $_ := set $env "KONG_ADMIN_GUI_LISTEN" "127.0.0.1:8002, 127.0.0.1:8445 ssl" -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_IP

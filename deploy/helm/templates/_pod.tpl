@@ -36,7 +36,8 @@ spec:
   {{- with $deployment.hostname }}
   hostname: {{ . }}
   {{- end }}
-  {{- if $deployment.hostNetwork }}
+  {{- /* Pods with a volume leave the host's ports to the others, which can run on the same machine. */}}
+  {{- if and $deployment.hostNetwork (not $keeps) }}
   hostNetwork: true
   {{- end }}
   {{- with $deployment.hostAliases }}
@@ -93,7 +94,16 @@ spec:
     {{- end }}
     {{- if eq $database "postgres" }}
     - name: migrations
-      command: [sh, -c, "until kong migrations bootstrap; do sleep 2; done; kong migrations up"]
+      command:
+        - sh
+        - -c
+        - |
+          for attempt in 1 2 3 4 5 6 7 8 9 10; do
+            kong migrations bootstrap && exec kong migrations up
+            sleep 2
+          done
+          # The gateway can start from a read-only server. Without one, Kubernetes runs this again.
+          test -n "$KONG_PG_RO_HOST$TROOP_PG_RO_HOST"
       resources:
         {{- toYaml ($values.initContainerResources | default $values.resources) | nindent 8 }}
       {{- include "kong.container" . | nindent 6 }}
@@ -103,7 +113,7 @@ spec:
     - name: proxy
       command: [troop, start]
       ports:
-        {{- include "kong.ports" $ | trim | nindent 8 }}
+        {{- include "kong.ports" . | trim | nindent 8 }}
       {{- range $name := list "startupProbe" "livenessProbe" "readinessProbe" "lifecycle" "resources" }}
       {{- with index $values $name }}
       {{ $name }}:
@@ -139,21 +149,23 @@ volumeMounts:
 {{- end -}}
 
 {{- define "kong.ports" -}}
-{{- $services := dict "proxy" .Values.proxy "admin" (include "kong.admin" . | fromYaml) "status" .Values.status -}}
+{{- $ := first . -}}
+{{- $keeps := last . -}}
+{{- $services := dict "proxy" $.Values.proxy "admin" (include "kong.admin" $ | fromYaml) "status" $.Values.status -}}
 {{- range $name, $service := $services }}
 {{- range $kind, $ending := dict "http" "" "tls" "-tls" }}
 {{- with index $service $kind }}
 {{- if and .enabled $service.enabled }}
 - name: {{ $name }}{{ $ending }}
   containerPort: {{ .containerPort }}
-  {{- with .hostPort }}
-  hostPort: {{ . }}
+  {{- if and .hostPort (not $keeps) }}
+  hostPort: {{ .hostPort }}
   {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if eq (include "kong.database" .) "embedded" }}
+{{- if eq (include "kong.database" $) "embedded" }}
 - name: nodes
   containerPort: 8005
 {{- end }}

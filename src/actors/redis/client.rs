@@ -7,13 +7,13 @@ use std::sync::atomic::AtomicU64;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::ArbiterHandle;
-use redis::{Pipeline, Value};
+use redis::Pipeline;
 use tokio::sync::Notify;
 
 use super::failures::FailureLog;
 use super::queue::CommandQueue;
 use crate::actors::supervise::supervise;
-use crate::services::redis::{RedisClient, RedisError, RedisFuture};
+use crate::services::redis::{RedisClient, RedisError, RedisFuture, RedisResult};
 
 /// A server or a cluster.
 pub trait RedisBackend: Send + Sync + 'static {
@@ -22,11 +22,8 @@ pub trait RedisBackend: Send + Sync + 'static {
 
     fn control(&self) -> &RedisControl;
 
-    /// Sends commands. Fails if one of them does.
-    fn execute(
-        &self,
-        commands: &Pipeline,
-    ) -> impl Future<Output = Result<Vec<Value>, RedisError>> + Send;
+    /// Sends commands and returns the result of each.
+    fn execute(&self, commands: &Pipeline) -> impl Future<Output = Vec<RedisResult>> + Send;
 
     /// Sends pending commands.
     fn flush(&self) -> impl Future<Output = ()> + Send;
@@ -84,10 +81,11 @@ impl<T: RedisBackend> Drop for RedisHandle<T> {
 }
 
 impl<T: RedisBackend> RedisClient for RedisHandle<T> {
-    fn execute(&self, commands: Pipeline) -> RedisFuture<'_> {
+    fn execute_each(&self, commands: Pipeline) -> RedisFuture<'_, Vec<RedisResult>> {
         Box::pin(async move {
-            let executed = self.0.execute(&commands).await;
-            executed.inspect_err(|error| self.0.control().failures.record(error))
+            let results = self.0.execute(&commands).await;
+            self.0.control().failures.record_first(&results);
+            results
         })
     }
 

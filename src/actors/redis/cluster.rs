@@ -21,9 +21,9 @@ use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 use super::RedisConnections;
 use super::client::{RedisBackend, RedisControl, RedisHandle};
 use super::connect::text;
-use super::connection::{FIRST_PAUSE, MAX_PAUSE, RedisConnection, rejection};
+use super::connection::{FIRST_PAUSE, MAX_PAUSE, RedisConnection, error_kind, result_of};
 use super::slots::{ClusterTopology, parse_redirection, parse_slots};
-use crate::services::redis::{RedisAddress, RedisError, RedisLocation, RedisNode};
+use crate::services::redis::{RedisAddress, RedisError, RedisLocation, RedisNode, RedisResult};
 
 /// Number of nodes that are asked for the masters at the same time, so that a dead one costs no
 /// time.
@@ -102,6 +102,13 @@ impl NodeBatch<'_> {
             false => responses,
         })
     }
+
+    /// Sets the result of each of its commands to this error.
+    fn fail(&self, error: &RedisError, results: &mut [RedisResult]) {
+        for (position, _) in &self.commands {
+            results[*position] = Err(error.clone());
+        }
+    }
 }
 
 /// Adds a command to the batch for this node.
@@ -130,55 +137,55 @@ impl RedisBackend for ClusterConnections {
         &self.control
     }
 
-    /// Sends commands to their nodes. Fails if one of them does.
-    async fn execute(&self, commands: &Pipeline) -> Result<Vec<Value>, RedisError> {
+    /// Sends commands to their nodes. A node that is down only fails its own commands.
+    async fn execute(&self, commands: &Pipeline) -> Vec<RedisResult> {
         let deadline = Deadline::now() + self.timeout;
-        let topology = self.topology(deadline).await?;
+        let topology = match self.topology(deadline).await {
+            Ok(topology) => topology,
+            Err(error) => return vec![Err(error); commands.len()],
+        };
+        let mut results: Vec<RedisResult> = vec![Ok(Value::Nil); commands.len()];
         let mut batches = Vec::new();
         for command in commands.cmd_iter().enumerate() {
-            let Some(master) = topology.master_for(command.1) else {
+            if let Some(master) = topology.master_for(command.1) {
+                add_to_batch(&mut batches, master.clone(), false, command);
+            } else {
                 self.outdated.notify_one();
-                return Err(RedisError::Unavailable("no node has the key's slot".into()));
-            };
-            add_to_batch(&mut batches, master.clone(), false, command);
+                let error = RedisError::Unavailable("no node has the key's slot".into());
+                results[command.0] = Err(error);
+            }
         }
-        let mut responses = vec![Value::Nil; commands.len()];
-        let mut has_responded = false;
         for _ in 0..=self.max_redirections {
             let sent = join_all(batches.iter().map(|batch| batch.send(deadline))).await;
-            let (mut redirected, mut failure) = (Vec::new(), None);
+            let mut redirected = Vec::new();
             for (batch, received) in batches.iter().zip(sent) {
                 let received = match received {
                     Ok(received) => received,
                     Err(error) => {
-                        failure = Some(error);
+                        self.outdated.notify_one();
+                        batch.fail(&error, &mut results);
                         continue;
                     }
                 };
-                has_responded = true;
                 for (command, response) in batch.commands.iter().zip(received) {
                     match self.redirection(&response, &batch.node) {
                         Some((node, is_asking)) => {
                             add_to_batch(&mut redirected, node, is_asking, *command);
                         }
-                        None => responses[command.0] = response,
+                        None => results[command.0] = self.check(response),
                     }
                 }
             }
-            if let Some(error) = failure {
-                self.outdated.notify_one();
-                return Err(match error.unsent() && has_responded {
-                    // other nodes have executed some of the commands
-                    true => RedisError::ConnectionLost(text(error)),
-                    false => error,
-                });
-            }
             if redirected.is_empty() {
-                return self.check(commands, responses);
+                return results;
             }
             batches = redirected;
         }
-        Err(RedisError::Rejected("too many redirections".into()))
+        let error = RedisError::NotReady("too many redirections".into());
+        for batch in &batches {
+            batch.fail(&error, &mut results);
+        }
+        results
     }
 
     /// Sends pending commands, once the masters are known. Those for nodes that are away are lost.
@@ -187,9 +194,8 @@ impl RedisBackend for ClusterConnections {
             return;
         }
         while let Some(commands) = self.control.queue.next_batch() {
-            if let Err(error) = self.execute(&commands).await {
-                self.control.failures.record(&error);
-            }
+            let results = self.execute(&commands).await;
+            self.control.failures.record_first(&results);
         }
     }
 
@@ -240,14 +246,12 @@ impl RedisBackend for ClusterConnections {
 }
 
 impl ClusterConnections {
-    fn check(&self, commands: &Pipeline, responses: Vec<Value>) -> Result<Vec<Value>, RedisError> {
-        let Some((error, kind)) = rejection(commands, &responses) else {
-            return Ok(responses);
-        };
+    fn check(&self, response: Value) -> RedisResult {
+        let kind = error_kind(&response);
         if let Some(ServerErrorKind::ClusterDown | ServerErrorKind::ReadOnly) = kind {
             self.outdated.notify_one();
         }
-        Err(error)
+        result_of(response)
     }
 
     /// The node that a response refers to instead, and whether `ASKING` is necessary there.
@@ -363,11 +367,9 @@ impl ClusterConnections {
         let response = node
             .exchange(&question, Deadline::now() + self.timeout)
             .await;
-        let mut response = response.map_err(|error| text(format!("{address}: {error}")))?;
-        if let Some((error, _)) = rejection(&question, &response) {
-            return Err(text(format!("{address}: {error}")));
-        }
-        let ranges = response.pop().and_then(|slots| parse_slots(slots, asked));
+        let slots = response.and_then(|mut response| response.pop().map(result_of).transpose());
+        let slots = slots.map_err(|error| text(format!("{address}: {error}")))?;
+        let ranges = slots.and_then(|slots| parse_slots(slots, asked));
         match ranges {
             Some(ranges) if !ranges.is_empty() => {
                 Ok(ClusterTopology::new(ranges, |node| self.connection(node)))

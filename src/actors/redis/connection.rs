@@ -8,7 +8,7 @@ use actix_rt::ArbiterHandle;
 use parking_lot::Mutex;
 use rand::RngExt;
 use redis::aio::MultiplexedConnection;
-use redis::{Arg, Pipeline, ServerErrorKind, Value};
+use redis::{Pipeline, ServerErrorKind, Value};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
@@ -18,7 +18,7 @@ use super::connect::{
     text,
 };
 use super::sentinel;
-use crate::services::redis::{RedisAddress, RedisError, RedisLocation, RedisNode};
+use crate::services::redis::{RedisAddress, RedisError, RedisLocation, RedisNode, RedisResult};
 
 /// Maximum number of requests that wait for one server. Others fail immediately.
 const MAX_WAITING: usize = 4096;
@@ -105,39 +105,27 @@ impl RedisConnection {
     }
 }
 
-/// The first of the responses that is an error of the server.
-pub fn rejection(
-    commands: &Pipeline,
-    responses: &[Value],
-) -> Option<(RedisError, Option<ServerErrorKind>)> {
-    let error = responses.iter().find_map(|response| match response {
-        Value::ServerError(error) => Some(error),
-        _ => None,
-    })?;
-    let text = format!("{} {}", error.code(), error.details().unwrap_or_default());
-    // a replica responds to reads, and a server can become ready between two commands
-    let is_unchanged = commands
-        .cmd_iter()
-        .zip(responses)
-        .all(|(command, response)| {
-            is_not_ready(response)
-                || matches!(command.args_iter().next(), Some(Arg::Simple(b"GET")))
-        });
-    let rejected = match is_unchanged && responses.iter().any(is_not_ready) {
-        true => RedisError::NotReady(text.into()),
-        false => RedisError::Rejected(text.into()),
+/// Turns a response that is an error of the server into an `Err`.
+pub fn result_of(response: Value) -> RedisResult {
+    let Value::ServerError(error) = &response else {
+        return Ok(response);
     };
-    Some((rejected, error.kind()))
+    let details = error.details().unwrap_or_default();
+    let message = format!("{} {details}", error.code());
+    // before Redis 7, the code of an error in a script is in the details
+    let mut codes = NOT_READY.iter();
+    match codes.any(|code| error.code() == *code || details.contains(&format!("-{code} "))) {
+        true => Err(RedisError::NotReady(message.into())),
+        false => Err(RedisError::Rejected(message.into())),
+    }
 }
 
-fn is_not_ready(response: &Value) -> bool {
-    let Value::ServerError(error) = response else {
-        return false;
-    };
-    // before Redis 7, the code of an error in a script is in the details
-    let details = error.details().unwrap_or_default();
-    let mut codes = NOT_READY.iter();
-    codes.any(|code| error.code() == *code || details.contains(&format!("-{code} ")))
+/// The kind of error, if the response is one.
+pub fn error_kind(response: &Value) -> Option<ServerErrorKind> {
+    match response {
+        Value::ServerError(error) => error.kind(),
+        _ => None,
+    }
 }
 
 impl RedisBackend for ServerConnection {
@@ -147,27 +135,26 @@ impl RedisBackend for ServerConnection {
         &self.control
     }
 
-    async fn execute(&self, commands: &Pipeline) -> Result<Vec<Value>, RedisError> {
+    async fn execute(&self, commands: &Pipeline) -> Vec<RedisResult> {
         let deadline = Deadline::now() + self.address.timeout;
-        let responses = self.exchange(commands, deadline).await?;
-        match rejection(commands, &responses) {
-            None => Ok(responses),
-            Some((error, kind)) => {
-                if kind == Some(ServerErrorKind::ReadOnly)
-                    && let RedisConnectionState::Open(opened) = &*self.state.borrow()
-                {
-                    opened.became_replica.notify_one();
-                }
-                Err(error)
-            }
+        let responses = match self.exchange(commands, deadline).await {
+            Ok(responses) => responses,
+            Err(error) => return vec![Err(error); commands.len()],
+        };
+        if responses.iter().find_map(error_kind) == Some(ServerErrorKind::ReadOnly)
+            && let RedisConnectionState::Open(opened) = &*self.state.borrow()
+        {
+            opened.became_replica.notify_one();
         }
+        responses.into_iter().map(result_of).collect()
     }
 
     /// Sends pending commands in few batches, until one fails.
     async fn flush(&self) {
         while let Some(commands) = self.control.queue.next_batch() {
-            if let Err(error) = self.execute(&commands).await {
-                self.control.failures.record(&error);
+            let results = self.execute(&commands).await;
+            if results.iter().any(Result::is_err) {
+                self.control.failures.record_first(&results);
                 self.control.queue.changed.notify_one();
                 return;
             }

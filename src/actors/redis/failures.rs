@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::services::redis::RedisError;
+use crate::services::redis::{RedisError, RedisResult};
 
 /// Minimum time between two log messages about the same servers.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -41,6 +41,13 @@ impl FailureLog {
         self.total.fetch_add(1, Ordering::Relaxed);
         self.unlogged.lock().failed_commands += 1;
         self.log(error);
+    }
+
+    /// Records the first failure of a batch.
+    pub fn record_first(&self, results: &[RedisResult]) {
+        if let Some(error) = results.iter().find_map(|result| result.as_ref().err()) {
+            self.record(error);
+        }
     }
 
     /// Logs a failure that isn't one of a command, unless there was a message recently.

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 
 use self::server::RedisServer;
 use super::RedisConnections;
-use super::connection::rejection;
+use super::connection::result_of;
 use crate::actors::resolver;
 use crate::services::counters::{Moment, Period};
 use crate::services::redis::{
@@ -227,23 +227,17 @@ async fn a_server_that_is_gone_is_noticed_at_once_and_found_again() {
 }
 
 #[test]
-fn rejected_commands_can_be_sent_again_if_nothing_has_changed() {
-    let mut commands = Pipeline::new();
-    commands.cmd("GET").cmd("EVAL").cmd("EVAL");
-    let (loading, replica) = ("-LOADING wait", "-READONLY a replica");
-    let old_replica = "-ERR Error running script: -READONLY a replica";
-    for (responses, expected) in [
-        ([loading; 3], true),
-        ([":1", replica, replica], true),
-        ([":1", old_replica, old_replica], true),
-        ([loading, loading, ":1"], false),
-        ([":1", replica, "-ERR other"], false),
+fn commands_can_be_sent_again_if_the_server_was_not_ready() {
+    for (response, expected) in [
+        ("-LOADING wait", true),
+        ("-READONLY a replica", true),
+        ("-CLUSTERDOWN The cluster is down", true),
+        ("-ERR Error running script: -READONLY a replica", true),
+        ("-ERR other", false),
     ] {
-        let parsed = responses.map(|text| {
-            redis::parse_redis_value(format!("{text}\r\n").as_bytes()).expect("a response")
-        });
-        let (error, _) = rejection(&commands, &parsed).expect("an error");
-        assert_eq!(error.unsent(), expected, "{responses:?}");
+        let parsed = redis::parse_redis_value(format!("{response}\r\n").as_bytes());
+        let error = result_of(parsed.expect("a response")).expect_err("an error");
+        assert_eq!(error.unsent(), expected, "{response}");
     }
 }
 

@@ -49,7 +49,7 @@ use crate::services::counters::{CounterKey, Counters, Moment, Period, Salt};
 use crate::settings::Settings;
 use crate::settings::value::RbacEnforcement;
 
-/// Maximum number of wrong tokens that a client IP address can send per minute.
+/// Maximum number of wrong tokens per minute from one [`TokenSource`].
 const MAX_FAILURES: u32 = 20;
 /// Maximum number of users whose last token and permissions are remembered.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(256).unwrap();
@@ -93,6 +93,15 @@ impl AdminAccessOptions {
             is_public: !settings.public_admin_addresses().is_empty(),
         }
     }
+}
+
+/// Where a token comes from. Wrong tokens are limited for each source.
+#[derive(Clone, Copy)]
+pub enum TokenSource {
+    /// A client has sent the token itself, so it may be a guess.
+    Client(Option<IpAddr>),
+    /// A valid console session of this user. Other clients with the same address can't lock it out.
+    Session(Uuid),
 }
 
 /// Identifies the users of the Admin API.
@@ -161,10 +170,14 @@ impl AccessControl {
 
     /// Says so if everyone controls the gateway.
     pub fn warning(&self, catalog: &Catalog) -> Option<&'static str> {
-        (self.options.is_public && !self.is_enforced(catalog)).then_some(
+        let text = if self.options.enforcement == Some(RbacEnforcement::Off) {
+            "everyone who can reach the Admin API controls the gateway, because of enforce_rbac = \
+             off; remove that setting to require tokens"
+        } else {
             "everyone who can reach the Admin API controls the gateway; create a user with 'troop \
-             admin create'",
-        )
+             admin create'"
+        };
+        (self.options.is_public && !self.is_enforced(catalog)).then_some(text)
     }
 
     /// Says so if a change has removed the last user.
@@ -179,7 +192,7 @@ impl AccessControl {
     pub async fn authenticate(
         &self,
         token: Option<&str>,
-        client: Option<IpAddr>,
+        source: TokenSource,
         catalog: &Arc<Catalog>,
         counters: &Counters,
     ) -> Result<Arc<AdminUser>, AdminResponse> {
@@ -187,7 +200,7 @@ impl AccessControl {
             let hint = format!("send your token in the header {}", self.options.header);
             return Err(AdminResponse::message(401, "Invalid RBAC credentials").hint(&hint));
         };
-        let (key, now) = (failures_of(client), Moment::from(SystemTime::now()));
+        let (key, now) = (failures_of(source), Moment::from(SystemTime::now()));
         // even if the token is correct now, so that clients can't continue guessing
         if counters.read(key, now)[Period::Minute as usize] >= i64::from(MAX_FAILURES) {
             let seconds = now.reset(Period::Minute).to_string();
@@ -508,10 +521,14 @@ fn now() -> u64 {
     Moment::from(SystemTime::now()).0 / 1000
 }
 
-/// The counter for a client's wrong tokens: per IPv4 address or IPv6 network, as a client can use a
-/// whole network.
-fn failures_of(client: Option<IpAddr>) -> CounterKey {
+/// The counter for a source's wrong tokens. Clients have one per IPv4 address or IPv6 network, as a
+/// client can use a whole network.
+fn failures_of(source: TokenSource) -> CounterKey {
     let salt = Salt::new(&[b"Admin API"]);
+    let client = match source {
+        TokenSource::Client(client) => client,
+        TokenSource::Session(user) => return salt.key(&[user.as_bytes().as_slice()]),
+    };
     match client.map(|client| client.to_canonical()) {
         None => salt.key(&[]),
         Some(IpAddr::V4(ip)) => salt.key(&[&ip.octets()]),

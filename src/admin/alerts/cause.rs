@@ -221,8 +221,13 @@ impl EarlierChange {
         catalog: &Catalog,
         schemas: &Schemas,
     ) -> Option<Value> {
-        let mut effects = self.effects.iter();
-        let (at, _) = effects.find(|(_, effect)| scope.is_affected_by(effect))?;
+        let effects = self.effects.iter();
+        let effects = effects.filter(|(_, effect)| scope.is_affected_by(effect));
+        // of many rows, the one that is closest to the route
+        let (at, _) = effects.min_by_key(|(_, effect)| {
+            let is_shared = effect.is_global || effect.caller.is_some();
+            (is_shared, !scope.ids.contains(&effect.id))
+        })?;
         let row = summary::main_row(&self.rows[*at], |_, id| {
             self.rows.iter().find(|row| row.id == id).cloned()
         });
@@ -237,12 +242,17 @@ pub fn described(
     catalog: &Catalog,
     schemas: &Schemas,
 ) -> Value {
+    let mut text = summary::of_row(row, catalog, schemas).unwrap_or_default();
+    // no numbers, as the client's role may not include the others
+    if change.rows.values().flatten().sum::<u32>() > 1 {
+        text.push_str("; other entities changed too");
+    }
     let mut change = shown::change(|_| true, change);
     if let Some(change) = change.as_object_mut() {
         change.remove("entities");
     }
     let entity = shown::row(row, schemas, false);
-    change["summary"] = summary::of(std::slice::from_ref(row), 1, catalog, schemas).into();
+    change["summary"] = text.into();
     change["entity"] = json!({"kind": row.entity.path(), "id": row.id, "name": entity["name"]});
     change
 }
@@ -439,6 +449,22 @@ mod tests {
         let found = found.expect("the service is behind the route");
         assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
         assert_eq!(found["entity"]["kind"], "services");
+    }
+
+    #[test]
+    fn a_sync_is_described_by_what_is_closest_to_the_route() {
+        let route = row(Route::entity(), json!({"id": id(1), "name": "pay"}));
+        let global = row(PluginRow::entity(), json!({"id": id(2), "name": "cors"}));
+        let catalog = Catalog::of([Arc::clone(&route)]);
+        let scope = RouteScope::of(&route, &catalog);
+        let [mut sync, own] = [global, route].map(|row| change(row, None, &catalog));
+        sync.rows.extend(own.rows);
+        let counts = ["plugins", "routes"].map(|entity| (entity.to_owned(), [1, 0, 0]));
+        sync.change.rows = counts.into();
+        let sync = EarlierChange::new(sync.change, sync.rows, &DependentPlugins::new(&catalog));
+        let found = sync.affecting(&scope, &catalog, &Schemas::bare());
+        let expected = "Route pay created; other entities changed too";
+        assert_eq!(found.expect("a change")["summary"], expected);
     }
 
     #[test]

@@ -156,6 +156,7 @@ fn credentials(catalog: &Catalog, now: u64) -> Vec<ExpiringRow> {
             name: owner.and_then(|owner| AlertEntity::of(owner).name),
             kind: row.schema.path().to_owned(),
             id: id.to_string(),
+            address: None,
         };
         found.push(ExpiringRow { entity, expires });
     }
@@ -252,6 +253,7 @@ mod tests {
                 kind: "key-auths".to_owned(),
                 id: id(number).to_string(),
                 name: None,
+                address: None,
             },
             expires: number,
         });

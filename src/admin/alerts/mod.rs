@@ -150,14 +150,24 @@ pub struct AlertEntity {
     pub kind: String,
     pub id: String,
     pub name: Option<String>,
+    /// The first host and path of a route without a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 impl AlertEntity {
     fn of(row: &Row) -> Self {
+        let name = row.name();
+        let address = (name.is_none() && row.schema.name == "routes").then(|| {
+            let fields = row.object();
+            let first = |field: &str| fields.get(field)?.get(0)?.as_str();
+            String::from_iter(["hosts", "paths"].into_iter().filter_map(first))
+        });
         Self {
             kind: row.schema.path().to_owned(),
             id: row.id.to_string(),
-            name: row.name(),
+            name,
+            address: address.filter(|address| !address.is_empty()),
         }
     }
 
@@ -166,12 +176,15 @@ impl AlertEntity {
             kind: NODES.to_owned(),
             id: node.id.clone(),
             name: Some(node.name.clone()),
+            address: None,
         }
     }
 
     /// What messages call it.
     fn label(&self) -> &str {
-        self.name.as_deref().unwrap_or(&self.id)
+        let short_id = uuid(&self.id).and_then(|_| self.id.get(..8));
+        let known = self.name.as_deref().or(self.address.as_deref());
+        known.or(short_id).unwrap_or(&self.id)
     }
 }
 
@@ -313,7 +326,7 @@ fn labels(alert: &Alert) -> [&str; 4] {
     let entity = &alert.entity;
     let severity = alert.severity.as_str();
     let name = match PUBLIC_KINDS.contains(&&*entity.kind) {
-        true => entity.label(),
+        true => entity.name.as_ref().unwrap_or(&entity.id),
         false => &entity.id,
     };
     [alert.rule.as_str(), severity, &entity.kind, name]
@@ -389,7 +402,8 @@ async fn evaluate(
         alerts.push(alert);
     }
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
-    alerts.extend(memory.unreachable.alerts(context, known).await);
+    let unreachable = memory.unreachable.alerts(context, &all.responses, known);
+    alerts.extend(unreachable.await);
     alerts.extend(nodes::conflicts(context, known).await);
     let unusable = nodes::certificates(&catalog, &all.responses, known);
     let mut expiring = memory.expiry.alerts(context, known).await;
@@ -493,6 +507,7 @@ mod tests {
                 kind: "routes".to_owned(),
                 id: "7".to_owned(),
                 name: None,
+                address: None,
             };
             let mut alert = Alert::new(rule, entity, &AlertList::default());
             (alert.since, alert.severity) = (since, severity);
@@ -510,6 +525,7 @@ mod tests {
                 kind: kind.to_owned(),
                 id: "7".to_owned(),
                 name: Some("anna".to_owned()),
+                address: None,
             };
             let alert = Alert::new(AlertRule::Conflict, entity, &AlertList::default());
             assert_eq!(labels(&alert), ["conflict", "warning", kind, expected]);

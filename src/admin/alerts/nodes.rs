@@ -218,6 +218,7 @@ pub fn certificates(
             kind: Certificate::entity().path().to_owned(),
             id: id.to_string(),
             name: user.and_then(|user| user.name()),
+            address: None,
         };
         let mut alert = Alert::new(AlertRule::Certificate, entity, known);
         // the alert can have been about its expiry so far
@@ -309,13 +310,39 @@ impl LostLogs {
     }
 }
 
-/// Since when nodes aren't reachable, in milliseconds since the Unix epoch.
+/// Nodes that don't respond. Times are in milliseconds since the Unix epoch.
 #[derive(Default)]
-pub struct UnreachableNodes(BTreeMap<NodeId, u64>);
+pub struct UnreachableNodes {
+    /// Since when the cluster considers them unreachable.
+    gone: BTreeMap<NodeId, u64>,
+    /// When they last sent a report, which is several seconds earlier. By ID.
+    last_heard: BTreeMap<String, u64>,
+}
 
 impl UnreachableNodes {
+    /// Notes which members have stopped sending reports since `known` was made.
+    fn note_silence(
+        &mut self,
+        members: impl Iterator<Item = String>,
+        reports: &[(NodeLabel, NodeReport)],
+        known: &AlertList,
+    ) {
+        let previous = if known.at == 0 { row::now() } else { known.at };
+        let silent = members.filter(|id| reports.iter().all(|(node, _)| node.id != *id));
+        let silent = silent.map(|id| {
+            let heard = self.last_heard.get(&id).copied().unwrap_or(previous);
+            (id, heard)
+        });
+        self.last_heard = silent.collect();
+    }
+
     /// Nodes that aren't reachable or have outdated configurations.
-    pub async fn alerts(&mut self, context: &AdminContext, known: &AlertList) -> Vec<Alert> {
+    pub async fn alerts(
+        &mut self,
+        context: &AdminContext,
+        reports: &[(NodeLabel, NodeReport)],
+        known: &AlertList,
+    ) -> Vec<Alert> {
         let overview = context
             .cluster
             .as_ref()
@@ -327,13 +354,14 @@ impl UnreachableNodes {
         let live: BTreeSet<NodeId> = peers.clone().map(|peer| peer.node).collect();
         let now = row::now();
         let members = overview.status.members.iter();
+        self.note_silence(members.clone().map(NodeId::to_string), reports, known);
         let gone = members.filter(|node| **node != overview.node && !live.contains(node));
         let gone: BTreeMap<NodeId, u64> = gone
-            .map(|node| (*node, self.0.get(node).copied().unwrap_or(now)))
+            .map(|node| (*node, self.gone.get(node).copied().unwrap_or(now)))
             .collect();
-        self.0 = gone;
+        self.gone = gone;
         let mut lags: BTreeMap<NodeId, Option<u64>> = BTreeMap::new();
-        for (node, since) in &self.0 {
+        for (node, since) in &self.gone {
             if now.abs_diff(*since) >= MAX_LAG {
                 lags.insert(*node, None);
             }
@@ -355,6 +383,11 @@ impl UnreachableNodes {
             let name = all_nodes::name(context, &id).await;
             let entity = AlertEntity::node(&NodeLabel { id, name });
             let mut alert = Alert::new(AlertRule::Lag, entity, known);
+            if known.find(&alert.id).is_none() {
+                let behind_since = lag.map(|lag| now.saturating_sub(lag));
+                let heard = self.last_heard.get(&alert.entity.id).copied();
+                alert.since = behind_since.or(heard).unwrap_or(now);
+            }
             let name = alert.entity.label();
             alert.message = match lag {
                 Some(lag) => format!("{name} is {} s behind", lag / 1000),
@@ -388,6 +421,7 @@ pub async fn conflicts(context: &AdminContext, known: &AlertList) -> Vec<Alert> 
                 kind: schema.path().to_owned(),
                 id: key.id.to_string(),
                 name: None,
+                address: None,
             },
         };
         let lost = status
@@ -486,6 +520,20 @@ mod tests {
         assert_eq!(alerts[0].message, "gw-a can't store changes");
         assert_eq!(alerts[0].detail.as_deref(), Some("it is full"));
         assert!(stores(&[(node("a"), unhealthy(true))], &AlertList::default()).is_empty());
+    }
+
+    #[test]
+    fn a_node_is_unreachable_since_its_last_report() {
+        let mut nodes = UnreachableNodes::default();
+        for (at, sender, expected) in [(5, "b", Some(5)), (10, "b", Some(5)), (15, "a", None)] {
+            let known = AlertList {
+                at,
+                ..AlertList::default()
+            };
+            let reports = [(node(sender), NodeReport::default())];
+            nodes.note_silence(std::iter::once("a".to_owned()), &reports, &known);
+            assert_eq!(nodes.last_heard.get("a").copied(), expected, "{at}");
+        }
     }
 
     #[test]

@@ -67,6 +67,9 @@ pub struct RouteTraffic {
     pub recent: RequestTotals,
     /// During the last 30 seconds.
     pub latest: RequestTotals,
+    /// During the current step of 10 seconds and the one before.
+    #[serde(default)]
+    pub current: RequestTotals,
     /// During the day before.
     pub usual: RequestTotals,
 }
@@ -75,6 +78,7 @@ impl RouteTraffic {
     pub fn add(&mut self, other: Self) {
         self.recent.add(other.recent);
         self.latest.add(other.latest);
+        self.current.add(other.current);
         self.usual.add(other.usual);
     }
 }
@@ -141,6 +145,7 @@ fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {
             let traffic = RouteTraffic {
                 recent,
                 latest: series.totals(0, last.saturating_sub((END / short.step) as u32), last),
+                current: series.totals(0, last.saturating_sub(1), last),
                 usual: match series.totals(2, 0, end(2)) {
                     // a new route has no whole step of 5 minutes yet
                     day if day.requests < MIN_USUAL => {
@@ -186,9 +191,8 @@ fn upstreams(context: &AdminContext) -> Vec<UnhealthyUpstream> {
 fn has_service(upstream: &Row, catalog: &Catalog) -> bool {
     let name = upstream.name();
     catalog.rows(Service::entity().name).any(|service| {
-        let fields = service.object();
-        fields.get("host").and_then(Value::as_str) == name.as_deref()
-            && fields.get("enabled") != Some(&Value::Bool(false))
+        service.object().get("host").and_then(Value::as_str) == name.as_deref()
+            && !service.is_disabled()
     })
 }
 

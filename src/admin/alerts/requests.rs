@@ -49,7 +49,7 @@ struct UnusualRoute<'a> {
     rule: AlertRule,
     /// The usual part of requests that fail or are rejected.
     usual: f64,
-    recent: RequestTotals,
+    traffic: RouteTraffic,
     alert: Alert,
     is_new: bool,
 }
@@ -150,7 +150,7 @@ pub async fn alerts(
                     row,
                     rule,
                     usual,
-                    recent: traffic.recent,
+                    traffic: *traffic,
                     alert: Alert::new(rule, AlertEntity::of(row), known),
                     is_new: before.is_none(),
                 });
@@ -162,9 +162,9 @@ pub async fn alerts(
     let described = unusual.into_iter().map(|route| {
         let since = totals.get(&route.alert.id).copied();
         let counts = since.unwrap_or_else(|| TrafficCounts {
-            requests: route.recent.requests,
-            rejected: route.recent.rejected,
-            failed: route.recent.failed,
+            requests: route.traffic.recent.requests,
+            rejected: route.traffic.recent.rejected,
+            failed: route.traffic.recent.failed,
             ..TrafficCounts::default()
         });
         describe(route, &counts)
@@ -375,43 +375,65 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     let UnusualRoute {
         rule,
         usual,
+        traffic,
         mut alert,
         ..
     } = route;
     let totals = totals_of(counts);
     let requests = relevant(rule, totals.requests, totals.rejected);
     let (count, percent) = (counted(rule, &totals), percent(share(rule, &totals)));
+    // an alert outlasts its problem, so that it doesn't come and go
+    let is_ongoing = share(rule, &traffic.current) > limit(rule, usual) / 2.0;
+    let tense = if is_ongoing { "is" } else { "was" };
     let usual = self::percent(usual);
     let name = alert.entity.label();
     let (message, done) = match rule {
         AlertRule::Rejections => {
-            let message = format!("{name} is rejecting {percent}% of requests");
+            let message = format!("{name} {tense} rejecting {percent}% of requests");
             alert.extent = json!({"rejected": count});
             (message, "rejected")
         }
         _ => {
-            let failures = FAILURES.iter().zip(counts.failures);
-            let most = failures.max_by_key(|(_, failures)| *failures);
-            let status = most.filter(|(_, failures)| failures * 2 > count);
-            let status = status.map(|(status, _)| *status);
+            let statuses = statuses(counts);
+            let status = statuses.first().filter(|_| statuses.len() == 1);
             alert.severity = AlertSeverity::Failing;
             alert.extent = json!({"failed": count, "status": status});
-            let message = match status {
-                Some(status) => format!("{name} is returning {status} for {percent}% of requests"),
-                None => format!("{name} is failing for {percent}% of requests"),
+            let problem = match statuses.as_slice() {
+                [only] => format!("returning {only}"),
+                [first, second] => format!("returning {first} or {second}"),
+                _ => "failing".to_owned(),
             };
+            let message = format!("{name} {tense} {problem} for {percent}% of requests");
             (message, "failed")
         }
     };
     alert.message = message;
     let [count, all] = [count, requests].map(grouped);
+    let quiet = match counted(rule, &traffic.current) {
+        0 => format!(", none in the last {} seconds", RESOLUTIONS[0].step),
+        _ => String::new(),
+    };
     alert.detail = Some(format!(
-        "{count} of {all} requests {done}; usually {usual}%"
+        "{count} of {all} requests {done}{quiet}; usually {usual}%"
     ));
+    alert.extent["ongoing"] = is_ongoing.into();
     alert.extent["requests"] = requests.into();
     alert.extent["percent"] = percent.into();
     alert.extent["usual_percent"] = usual.into();
     alert
+}
+
+/// The statuses of at least 2% of the failures. Empty if many have one that isn't counted.
+fn statuses(counts: &TrafficCounts) -> Vec<u16> {
+    let all = FAILURES.into_iter().zip(counts.failures);
+    let common = all.filter(|(_, count)| *count >= counts.failed.div_ceil(50).max(1));
+    let (statuses, sizes): (Vec<u16>, Vec<u64>) = common.unzip();
+    // the counts of statuses are rounded by up to 6%
+    let known = sizes.into_iter().fold(0, u64::saturating_add);
+    match known >= counts.failed - counts.failed / 10 {
+        true => statuses,
+        false => Vec::new(),
+    }
 }
 
 /// Small numbers keep two decimals, others one.
@@ -442,6 +464,7 @@ mod tests {
             recent: totals(rule, recent),
             latest: totals(rule, latest),
             usual: totals(rule, (100_000, 40)),
+            ..RouteTraffic::default()
         };
         is_unusual(rule, &traffic, 0.0004, is_known)
     }
@@ -466,6 +489,7 @@ mod tests {
                 recent: totals(rule, (50, 50)),
                 latest: totals(rule, (50, 50)),
                 usual: totals(rule, earlier),
+                ..RouteTraffic::default()
             };
             let usual = usual_share(rule, &traffic.usual);
             assert_eq!(usual, expected);
@@ -483,7 +507,7 @@ mod tests {
         let traffic = RouteTraffic {
             recent: flood,
             latest: flood,
-            usual: RequestTotals::default(),
+            ..RouteTraffic::default()
         };
         assert!(is_unusual(AlertRule::Failures, &traffic, 0.0, false));
         assert_eq!(share(AlertRule::Failures, &flood), 0.9);
@@ -513,6 +537,40 @@ mod tests {
         for (changed, expected) in [(during(4), 4), (during(5), 6), (during(7), 4)] {
             let found = start(&series, AlertRule::Failures, 0.0, &[changed]);
             assert_eq!(found, Some(expected));
+        }
+    }
+
+    #[test]
+    fn messages_say_what_fails_how_and_whether_it_still_does() {
+        let rule = AlertRule::Failures;
+        let body = json!({"paths": ["/pay"]});
+        let body = body.as_object().expect("an object");
+        let row = Arc::new(Row::new(Route::entity(), uuid::Uuid::from_u128(1), body));
+        for (failures, failed_now, expected) in [
+            ([1, 0, 0, 99], 5, "is returning 504"),
+            ([0, 0, 0, 100], 0, "was returning 504"),
+            ([0, 40, 0, 60], 5, "is returning 502 or 504"),
+            ([0, 0, 0, 60], 5, "is failing"),
+        ] {
+            let route = UnusualRoute {
+                row: &row,
+                rule,
+                usual: 0.0,
+                traffic: RouteTraffic {
+                    current: totals(rule, (10, failed_now)),
+                    ..RouteTraffic::default()
+                },
+                alert: Alert::new(rule, AlertEntity::of(&row), &AlertList::default()),
+                is_new: true,
+            };
+            let counts = TrafficCounts {
+                requests: 200,
+                failed: 100,
+                failures,
+                ..TrafficCounts::default()
+            };
+            let message = describe(route, &counts).message;
+            assert_eq!(message, format!("/pay {expected} for 50% of requests"));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use schema::{EntityType, Object, Value};
+use schema::{EntityType, Object};
 use uuid::Uuid;
 
 use super::cause::{self, MAX_DISTANCE};
@@ -75,7 +75,7 @@ fn routes(row: &ChangedRow, catalog: &Catalog) -> Vec<(Uuid, Option<Arc<Row>>, O
     let is_route = row.entity.name == Route::entity().name;
     match (&row.before, &row.after) {
         (Some(before), Some(after)) if row.entity.name == Service::entity().name => {
-            let [was_on, is_on] = [before, after].map(|service| is_enabled(service));
+            let [was_on, is_on] = [before, after].map(|service| !service.is_disabled());
             if was_on == is_on {
                 return Vec::new();
             }
@@ -90,10 +90,6 @@ fn routes(row: &ChangedRow, catalog: &Catalog) -> Vec<(Uuid, Option<Arc<Row>>, O
         (Some(before), Some(after)) if is_alike(&before.object(), &after.object()) => Vec::new(),
         (before, after) => vec![(row.id, before.clone(), after.clone())],
     }
-}
-
-fn is_enabled(service: &Row) -> bool {
-    service.object().get("enabled") != Some(&Value::Bool(false))
 }
 
 /// Whether two versions of a route get the same requests.
@@ -135,7 +131,7 @@ pub fn probes(changes: &[RoutingChange]) -> Vec<(&RoutingChange, RouteProbe)> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

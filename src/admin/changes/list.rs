@@ -24,7 +24,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let filter = filter(&call)?;
     let before = call.query.get("offset").map(position).transpose()?;
     let size = call.query.size()?;
-    let search = ChangeSearch::of(&call, id(&call, "parent")?)?;
+    let parent = id(&call, "parent")?;
+    let is_about_one = filter.row.is_some() || parent.is_some();
+    let search = ChangeSearch::of(&call, parent)?;
     let found = read(&call, move |history| {
         let mut page = match &search {
             Some(search) => search.page(history, &filter, before, size)?,
@@ -77,10 +79,15 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         }
         let counts = change.rows.iter();
         let counts = counts.filter(|(entity, _)| call.may_read(entity));
-        let total: u32 = counts.flat_map(|(_, counts)| counts).sum();
-        item["summary"] =
-            summary::of(&rows, total as usize, &call.catalog, &call.context.schemas).into();
+        let counts = Vec::from_iter(counts.map(|(entity, counts)| (entity.as_str(), *counts)));
+        let total = counts.iter().flat_map(|(_, counts)| counts).sum::<u32>() as usize;
         let places = Places::new(&rows, &call.catalog);
+        let by_kind = match total > ROWS && !is_about_one {
+            true => summary::by_kind(&counts, rows.first()),
+            false => None,
+        };
+        let text = by_kind.or_else(|| summary::of(&rows, total, &places, &call.context.schemas));
+        item["summary"] = text.into();
         let rows = rows
             .iter()
             .map(|row| places.shown(row, &call.context.schemas, false));
@@ -107,7 +114,12 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
                 .iter()
                 .find(|entity| entity.name == name || entity.path() == name);
             let known = known.ok_or_else(|| {
-                AdminResponse::message(400, "entity: expected a collection, such as routes")
+                let mut message = "entity: expected a collection, such as routes".to_owned();
+                let names = ENTITIES.iter().map(|entity| entity.name);
+                if let Some(meant) = schema::closest(name, names) {
+                    message.push_str(&format!("; did you mean '{meant}'?"));
+                }
+                AdminResponse::message(400, message)
             });
             Some(known?.name)
         }

@@ -21,7 +21,7 @@ const OWNERS: [&str; 5] = [
 
 /// The owners of a change's rows.
 pub struct Places<'a> {
-    catalog: &'a Catalog,
+    pub catalog: &'a Catalog,
     /// For owners that no longer exist, or don't yet.
     changed: HashMap<Uuid, &'a Row>,
 }
@@ -42,16 +42,20 @@ impl<'a> Places<'a> {
         shown
     }
 
+    /// The name of a row. The start of its ID if it has none, or the user may not read it.
+    pub fn name(&self, entity: &str, id: Uuid) -> String {
+        let row = self.catalog.get(entity, &id).map(|row| &**row);
+        let name = row.or(self.changed.get(&id).copied()).and_then(Row::name);
+        name.unwrap_or_else(|| id.to_string()[..8].to_owned())
+    }
+
     pub fn of(&self, row: &ChangedRow) -> Option<String> {
         let row = latest(row).filter(|row| !OWNERS.contains(&row.schema.name))?;
         let owners = row.parents().into_iter().filter_map(|(entity, id)| {
             let noun = entities::entity(entity)
                 .filter(|_| OWNERS.contains(&entity))?
                 .singular();
-            let owner = self.catalog.get(entity, &id).map(|owner| &**owner);
-            let name = owner.or(self.changed.get(&id).copied()).and_then(Row::name);
-            let name = name.unwrap_or_else(|| id.to_string()[..8].to_owned());
-            Some(format!("{noun} {name}"))
+            Some(format!("{noun} {}", self.name(entity, id)))
         });
         let owners = owners.collect::<Vec<_>>().join(" and ");
         match (row.schema.name == "plugins", owners.is_empty()) {

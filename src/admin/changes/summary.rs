@@ -1,12 +1,15 @@
 //! Changes in a few words: `payments read_timeout 60,000 → 3,000 ms`.
 
-use schema::{Field, FieldKind, Object, RecordSchema, Value, form, validate};
+use std::cmp::Reverse;
+
+use schema::{EntitySchema, Field, FieldKind, Object, RecordSchema, Value, form, validate};
 use uuid::Uuid;
 
 use super::places::Places;
 use super::shown;
 use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Schemas};
+use crate::entities;
 use crate::model::grouped;
 use crate::services::secret_fields::HIDDEN;
 
@@ -16,24 +19,95 @@ const AUTOMATIC: [&str; 2] = ["created_at", "updated_at"];
 const MAX_FIELDS: usize = 2;
 /// Maximum length of a value, in bytes.
 const MAX_VALUE: usize = 40;
+/// How many kinds of entities are named.
+const MAX_KINDS: usize = 3;
+/// The longest chain of owners: a plugin of a route of a service.
+const MAX_DEPTH: usize = 2;
+/// In the order of a change's counts.
+const ACTIONS: [&str; 3] = ["created", "updated", "deleted"];
+
+/// Describes a large change by how many rows of each entity were created, updated and deleted:
+/// `12 routes deleted, 3 services deleted`. `None` if it is about `first` and what belongs to it.
+pub fn by_kind(counts: &[(&str, [u32; 3])], first: Option<&ChangedRow>) -> Option<String> {
+    let mut kinds: Vec<(&EntitySchema, &str, u32)> = Vec::new();
+    for (name, sizes) in counts {
+        let entity = entities::entity(name)?;
+        let sizes = ACTIONS.into_iter().zip(*sizes);
+        let sizes = sizes.filter(|(_, size)| *size > 0);
+        kinds.extend(sizes.map(|(action, size)| (entity, action, size)));
+    }
+    let is_about_first = first.is_some_and(|first| {
+        kinds.iter().all(|(entity, action, size)| {
+            let is_first = entity.name == first.entity.name && *size == 1;
+            *action == kinds[0].1 && (is_first || can_belong(entity, first.entity.name, MAX_DEPTH))
+        })
+    });
+    if is_about_first {
+        return None;
+    }
+    kinds.sort_by_key(|(_, _, size)| Reverse(*size));
+    let named = kinds.iter().take(MAX_KINDS).map(|(entity, action, size)| {
+        let noun = entity.singular();
+        let noun = match noun.strip_suffix("ty") {
+            _ if *size == 1 => noun.clone(),
+            Some(stem) => format!("{stem}ties"),
+            None => format!("{noun}s"),
+        };
+        format!("{} {noun} {action}", grouped(size))
+    });
+    let text = named.collect::<Vec<_>>().join(", ");
+    let rest: u32 = kinds.iter().skip(MAX_KINDS).map(|(_, _, size)| size).sum();
+    Some(match rest {
+        0 => text,
+        rest => format!("{text}; {} more", grouped(rest)),
+    })
+}
+
+/// Whether rows of an entity can refer to `owner`, in at most `depth` steps.
+fn can_belong(entity: &EntitySchema, owner: &str, depth: usize) -> bool {
+    let mut parents = entity.record.foreign_keys();
+    depth > 0
+        && parents.any(|(_, to)| {
+            to == owner || entities::entity(to).is_some_and(|to| can_belong(to, owner, depth - 1))
+        })
+}
+
+/// Describes the change of a single row. All roles get the same text, so changed references are
+/// shown as short IDs.
+pub fn of_row(row: &ChangedRow, catalog: &Catalog, schemas: &Schemas) -> Option<String> {
+    let rows = std::slice::from_ref(row);
+    let (places, empty) = (Places::new(rows, catalog), Catalog::default());
+    describe(rows, 1, &places, &Places::new(rows, &empty), schemas)
+}
 
 /// Describes a change by its first rows. `total` is the number of all of its rows. `None` if no row
-/// is known. `catalog` has the names of what the rows belong to.
-pub fn of(
+/// is known.
+pub(super) fn of(
     rows: &[ChangedRow],
     total: usize,
-    catalog: &Catalog,
+    places: &Places<'_>,
+    schemas: &Schemas,
+) -> Option<String> {
+    describe(rows, total, places, places, schemas)
+}
+
+/// `names` has the rows that changed references can name.
+fn describe(
+    rows: &[ChangedRow],
+    total: usize,
+    places: &Places<'_>,
+    names: &Places<'_>,
     schemas: &Schemas,
 ) -> Option<String> {
     let first = rows.first()?;
     let shown = shown::row(first, schemas, true);
     let id = first.id.to_string();
-    let sni = server_name(first, rows, catalog);
+    let sni = server_name(first, rows, places.catalog);
     let name = shown["name"]
         .as_str()
         .or(sni.as_deref())
         .unwrap_or(&id[..8]);
-    let name = match Places::new(rows, catalog).of(first) {
+    let name = match places.of(first) {
         Some(place) => format!("{name} {place}"),
         None => name.to_owned(),
     };
@@ -42,8 +116,8 @@ pub fn of(
             let mut fields = Vec::new();
             let subschema = validate::find_subschema(first.entity, after, &schemas.context());
             let config = subschema.ok().flatten().and_then(|part| part.config);
-            let record = Some(first.entity.record);
-            compare([before, after], record, config, "", &mut fields);
+            let (record, names) = (Some(first.entity.record), Some(names));
+            compare([before, after], record, config, names, "", &mut fields);
             let rest = fields.len().saturating_sub(MAX_FIELDS);
             fields.truncate(MAX_FIELDS);
             let more = match rest {
@@ -96,7 +170,7 @@ pub fn searched(row: &ChangedRow, schemas: &Schemas) -> String {
     let mut texts: Vec<String> = texts.into_iter().flatten().map(str::to_owned).collect();
     texts.push(row.entity.path().to_owned());
     if let (Some(before), Some(after)) = (shown["before"].as_object(), shown["after"].as_object()) {
-        compare([before, after], None, None, "", &mut texts);
+        compare([before, after], None, None, None, "", &mut texts);
     }
     texts.join(" ")
 }
@@ -117,6 +191,7 @@ fn compare(
     [before, after]: [&Object; 2],
     record: Option<&RecordSchema>,
     config: Option<&RecordSchema>,
+    names: Option<&Places<'_>>,
     path: &str,
     fields: &mut Vec<String>,
 ) {
@@ -128,13 +203,23 @@ fn compare(
         }
         let field = format!("{path}{name}");
         let known = record.and_then(|record| record.get(name));
+        if let Some(FieldKind::Foreign { to, .. }) = known.map(|known| &known.kind)
+            && let Some(names) = names
+        {
+            let [old, new] = [old, new].map(|key| {
+                let id = key["id"].as_str().and_then(|id| id.parse().ok());
+                id.map_or_else(|| short(key), |id| names.name(to, id))
+            });
+            fields.push(format!("{field} {old} → {new}"));
+            continue;
+        }
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
                 let inner: Option<&RecordSchema> = match known.map(|known| &known.kind) {
                     Some(FieldKind::Record(inner)) => Some(inner),
                     _ => config,
                 };
-                compare([old, new], inner, None, &format!("{field}."), fields);
+                compare([old, new], inner, None, names, &format!("{field}."), fields);
             }
             _ if new.as_str().is_some_and(is_unreadable) => fields.push(format!("{field} changed")),
             _ => fields.push(format!("{field} {}", values(old, new, known))),
@@ -200,7 +285,25 @@ mod tests {
             after,
             missed: false,
         };
-        of(&[row], total, &Catalog::of([]), &Schemas::bare()).expect("a row")
+        let (rows, catalog) = ([row], Catalog::of([]));
+        let places = Places::new(&rows, &catalog);
+        of(&rows, total, &places, &Schemas::bare()).expect("a row")
+    }
+
+    #[test]
+    fn large_changes_are_described_by_kind() {
+        let first = ChangedRow {
+            entity: Service::entity(),
+            id: Uuid::from_u128(1),
+            before: service(json!({"name": "s"})),
+            after: None,
+            missed: false,
+        };
+        let mut counts = vec![("services", [0, 0, 1]), ("routes", [0, 0, 9])];
+        assert_eq!(by_kind(&counts, Some(&first)), None, "one service");
+        counts.extend([("consumers", [0, 0, 4]), ("upstreams", [0, 0, 1])]);
+        let expected = "9 routes deleted, 4 consumers deleted, 1 service deleted; 1 more";
+        assert_eq!(by_kind(&counts, Some(&first)).as_deref(), Some(expected));
     }
 
     #[test]

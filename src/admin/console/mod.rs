@@ -20,8 +20,9 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{StatusCode, Uri};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpRequest, HttpResponse, web};
+use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 
+use crate::admin::access::TokenSource;
 use crate::admin::response::AdminResponse;
 use crate::admin::transport::{AdminService, is_local_request};
 
@@ -109,16 +110,18 @@ fn prepare(
         query => format!("{path}?{query}"),
     };
     let target: Uri = target.parse().map_err(|_| AdminResponse::not_found())?;
-    let token = session::token(request.headers(), &service.context.catalog.load());
+    let signed_in = session::token(request.headers(), &service.context.catalog.load());
+    let (token, user) = signed_in.unzip();
     let token = token.and_then(|token| HeaderValue::from_str(&token).ok());
     let name = HeaderName::from_bytes(service.context.options.access.options.header.as_bytes());
     let headers = request.headers_mut();
     headers.remove(header::COOKIE);
-    if let (Some(token), Ok(name)) = (token, name) {
+    if let (Some(token), Some(user), Ok(name)) = (token, user, name) {
         headers.insert(name, token);
         // Browsers only let the console's own page send the header of a session, whatever the name
         // of the host is.
         headers.remove(header::ORIGIN);
+        request.extensions_mut().insert(TokenSource::Session(user));
     }
     request.match_info_mut().get_mut().update(&target);
     request.head_mut().uri = target;
@@ -131,9 +134,10 @@ fn check_caller(request: &HttpRequest, service: &AdminService) -> Result<(), Adm
     if options.access.is_enforced(&service.context.catalog.load()) {
         return Ok(());
     }
-    if !is_local_request(request) {
-        let message = "as long as there are no users, the console only works on the gateway's own \
-            machine";
+    // Linkerd forwards connections of other pods from the pod's own address
+    let client = request.peer_addr().map(|client| client.ip().to_canonical());
+    if !(is_local_request(request) && client.is_some_and(|client| client.is_loopback())) {
+        let message = "as long as there are no users, the console only works at localhost";
         let hint = "create a user with `troop admin create NAME`, and sign in with its token";
         return Err(AdminResponse::message(403, message).hint(hint));
     }

@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use super::{check_caller, restrictions};
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
-use crate::admin::access::{AdminUser, roles};
+use crate::admin::access::{AdminUser, TokenSource, roles};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::transport::{AdminService, header_text};
 use crate::catalog::{Catalog, Change, RowKey};
@@ -56,8 +56,8 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     }
     let catalog = service.context.catalog.load_full();
     let mut body = json!({"needs_token": true, "user": null});
-    if let Some(token) = token(request.headers(), &catalog) {
-        match authenticate(request, service, &token).await {
+    if let Some((token, user)) = token(request.headers(), &catalog) {
+        match authenticate(service, &token, TokenSource::Session(user)).await {
             Ok(user) => {
                 let own = roles::roles_of(&catalog, user.id);
                 body["roles"] = own.filter_map(|id| roles::name_of(&catalog, id)).collect();
@@ -79,7 +79,8 @@ async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> A
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
         .unwrap_or_default();
-    let user = authenticate(request, service, token).await?;
+    let client = TokenSource::Client(request.peer_addr().map(|client| client.ip()));
+    let user = authenticate(service, token, client).await?;
     let session = stored_hash(&service.context.catalog.load(), user.id)
         .and_then(|hash| ConsoleSession::new(token, user.id, &hash, now()))
         .ok_or_else(AdminResponse::unexpected)?;
@@ -124,21 +125,20 @@ async fn sign_out(request: &HttpRequest, service: &AdminService, base: &str) -> 
 
 /// The user with this token.
 async fn authenticate(
-    request: &HttpRequest,
     service: &AdminService,
     token: &str,
+    source: TokenSource,
 ) -> Result<Arc<AdminUser>, AdminResponse> {
     let context = &service.context;
-    let (catalog, client) = (context.catalog.load_full(), request.peer_addr());
-    let client = client.map(|client| client.ip());
+    let catalog = context.catalog.load_full();
     let counters = &context.services.counters;
     let access = &context.options.access;
-    let user = access.authenticate(Some(token), client, &catalog, counters);
+    let user = access.authenticate(Some(token), source, &catalog, counters);
     user.await
 }
 
-/// The token of the user who has sent a request, unless the session has ended.
-pub fn token(headers: &HeaderMap, catalog: &Catalog) -> Option<String> {
+/// The token and ID of the user who has sent a request, unless the session has ended.
+pub fn token(headers: &HeaderMap, catalog: &Catalog) -> Option<(String, Uuid)> {
     let session = ConsoleSession::of(headers)?;
     let ended = catalog.get(RbacEndedSession::entity().name, &session.row_id());
     if ended.is_some() {
@@ -226,20 +226,23 @@ impl ConsoleSession {
     }
 
     /// `None` if the parts don't belong together, or the session has expired.
-    fn token(&self, stored_hash: impl Fn(Uuid) -> Option<String>, now: u64) -> Option<String> {
+    fn token(
+        &self,
+        stored_hash: impl Fn(Uuid) -> Option<String>,
+        now: u64,
+    ) -> Option<(String, Uuid)> {
         // HMAC pads short keys with zeros, so one key would have several lengths
         let key: [u8; 32] = URL_SAFE_NO_PAD.decode(&self.key).ok()?.try_into().ok()?;
         let sealed = URL_SAFE_NO_PAD.decode(&self.sealed_token).ok()?;
         let (user, sealed) = sealed.split_first_chunk::<16>()?;
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
-        let mut text = sealed.to_vec();
-        let text = cipher(&key, &stored_hash(Uuid::from_bytes(*user))?)?
+        let (user, mut text) = (Uuid::from_bytes(*user), sealed.to_vec());
+        let text = cipher(&key, &stored_hash(user)?)?
             .open_in_place(Nonce::from(nonce), Aad::empty(), &mut text)
             .ok()?;
         let (expires, token) = text.split_first_chunk()?;
-        (now < u64::from_be_bytes(*expires))
-            .then(|| String::from_utf8(token.to_vec()).ok())
-            .flatten()
+        let token = String::from_utf8(token.to_vec()).ok()?;
+        (now < u64::from_be_bytes(*expires)).then_some((token, user))
     }
 }
 
@@ -269,7 +272,8 @@ mod tests {
         let session = ConsoleSession::new("s3cret", Uuid::nil(), "hash", 100).expect("a session");
         assert!(!session.sealed_token.contains("s3cret"));
         let found = ConsoleSession::of(&headers(&session)).expect("a session");
-        assert_eq!(found.token(stored, 100).as_deref(), Some("s3cret"));
+        let expected = ("s3cret".to_owned(), Uuid::nil());
+        assert_eq!(found.token(stored, 100), Some(expected));
         assert_eq!(found.token(|_| Some("other".to_owned()), 100), None);
         for part in [header::COOKIE.as_str(), SESSION_HEADER] {
             let mut headers = headers(&session);

@@ -69,7 +69,7 @@ pub fn run(
             print_line(&status(&state));
             Ok(ExitCode::SUCCESS)
         }
-        MigrationsCommand::Reset { .. } => {
+        MigrationsCommand::Reset(_) => {
             if state.needs_bootstrap() {
                 migrator.print("Database not bootstrapped, nothing to reset");
                 return Ok(ExitCode::FAILURE);

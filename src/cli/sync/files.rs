@@ -9,7 +9,7 @@ use anyhow::anyhow;
 use schema::{EntitySchema, Object, ValidationContext};
 use uuid::Uuid;
 
-use crate::catalog::{Catalog, Row, Schemas};
+use crate::catalog::{Catalog, Row, Schemas, is_access_control};
 use crate::cli::missing_plugins::LEAVE_OUT;
 use crate::cli::{fail, print_error};
 use crate::declarative::deck::{DeckDocument, FileTemplate};
@@ -95,14 +95,14 @@ impl StateDocument {
         })
     }
 
-    /// The rows of the files, without a node. With tags, they may refer to entities of other files.
-    pub fn load_alone(&self, schemas: &Schemas) -> anyhow::Result<StateFile> {
+    /// The same without a node. With tags, the rows may refer to entities of other files.
+    pub fn load_alone(&self, present: &Catalog, schemas: &Schemas) -> anyhow::Result<StateFile> {
         if self.deck.select_tags.is_empty() {
-            return self.load(&Catalog::default(), schemas);
+            return self.load(present, schemas);
         }
         self.load_with(schemas, |context| {
             let document = self.deck.document.clone().into();
-            load_part(document, self.text.as_deref(), context)
+            load_part(document, self.text.as_deref(), present, context)
         })
     }
 
@@ -133,8 +133,17 @@ impl StateFile {
             .for_each(|warning| print_error(warning));
     }
 
+    /// Leaves out the rows that a sync never changes.
+    pub fn ignore_unmanaged(&mut self) {
+        let issued = "tokens and sessions, as only plugins create them";
+        self.ignore(|entity| !entity.is_configuration(), issued);
+        // nobody gains rights by a backup, and nobody is locked out by a file without users
+        let users = "users, roles and permissions of the Admin API, which 'troop admin' manages";
+        self.ignore(is_access_control, users);
+    }
+
     /// Leaves out the rows of some entities. `what` says which these are, and why.
-    pub fn ignore(&mut self, is_ignored: impl Fn(&EntitySchema) -> bool, what: &str) {
+    fn ignore(&mut self, is_ignored: impl Fn(&EntitySchema) -> bool, what: &str) {
         let all = self.rows.len();
         self.rows.retain(|row| !is_ignored(row.schema));
         let ignored = all - self.rows.len();

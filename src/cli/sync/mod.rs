@@ -6,6 +6,7 @@ mod progress;
 mod report;
 mod requests;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::missing_plugins::accepting_kept;
 use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
-use crate::catalog::{Catalog, Row, Schemas, is_access_control};
+use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::diff::{
     Ownership, RowDifference, differences, not_owned_afterwards, still_referenced, taken_along,
     taken_over,
@@ -105,11 +106,7 @@ impl ConfiguredNode {
     fn load(&self, document: &StateDocument, options: &SyncOptions) -> anyhow::Result<StateFile> {
         let schemas = options.left_out.added_to(&self.schemas);
         let mut file = document.load(&self.catalog, &schemas)?;
-        let issued = "tokens and sessions, as only plugins create them";
-        file.ignore(|entity| !entity.is_configuration(), issued);
-        // nobody gains rights by a backup, and nobody is locked out by a file without users
-        let users = "users, roles and permissions of the Admin API, which 'troop admin' manages";
-        file.ignore(is_access_control, users);
+        file.ignore_unmanaged();
         let mut rows = file.rows.iter();
         if self.has_batch && rows.any(|row| self.forbidden.contains(&row.schema.name)) {
             let warning = "the file has entities that you may not read, so they seem to be new";
@@ -119,17 +116,49 @@ impl ConfiguredNode {
     }
 }
 
-pub fn diff(options: &SyncOptions, non_zero_exit_code: bool, name: Program) -> CommandResult {
-    let state = ConfiguredNode::read(&options.node, name)?;
-    let document = StateDocument::read(&options.files, &options.select_tags)?;
-    let file = state.load(&document, options)?;
-    let found = compare(&file, &state)?;
-    report::print(&found, &state);
-    file.print_warnings();
+/// Compares files with those in `against`, or else with a node.
+pub fn diff(
+    options: &SyncOptions,
+    against: &[PathBuf],
+    non_zero_exit_code: bool,
+    name: Program,
+) -> CommandResult {
+    let found = match against.is_empty() {
+        true => diff_node(options, name)?,
+        false => diff_files(options, against)?,
+    };
     Ok(match found.is_empty() || !non_zero_exit_code {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(DIFFERENT),
     })
+}
+
+fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<Vec<RowDifference>> {
+    let state = ConfiguredNode::read(&options.node, name)?;
+    let document = StateDocument::read(&options.files, &options.select_tags)?;
+    let file = state.load(&document, options)?;
+    let found = compare(&file, &state)?;
+    report::print(&found, &state.catalog, &state.schemas);
+    file.print_warnings();
+    Ok(found)
+}
+
+fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<RowDifference>> {
+    let settings = running_settings(&options.node.location)?;
+    let schemas = options.left_out.added_to(&all_schemas(&settings));
+    let load = |paths: &[PathBuf], present: &Catalog| {
+        let document = StateDocument::read(paths, &options.select_tags)?;
+        let mut file = document.load_alone(present, &schemas)?;
+        file.ignore_unmanaged();
+        anyhow::Ok(file)
+    };
+    let before = Catalog::of(load(against, &Catalog::default())?.rows);
+    let file = load(&options.files, &before)?;
+    let owned = Ownership { tags: &file.tags };
+    let found = differences(&before, &file.rows, owned, &schemas.context());
+    report::print(&found, &before, &schemas);
+    file.print_warnings();
+    Ok(found)
 }
 
 pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program) -> CommandResult {
@@ -137,7 +166,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
     let document = StateDocument::read(&options.files, &options.select_tags)?;
     let file = state.load(&document, options)?;
     let found = compare(&file, &state)?;
-    report::print(&found, &state);
+    report::print(&found, &state.catalog, &state.schemas);
     file.print_warnings();
     if found.is_empty() {
         return Ok(ExitCode::SUCCESS);
@@ -156,7 +185,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
     let remaining = compare(&after.load(&document, options)?, &after)?;
     if !remaining.is_empty() {
         print_line("The changes were made, but these differences remain:");
-        report::print(&remaining, &after);
+        report::print(&remaining, &after.catalog, &after.schemas);
         return fail("not in sync: somebody else may have changed the configuration; sync again");
     }
     print_line(&format!("{} is in sync.", state.connection.target()));

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use schema::{Object, Value, validate};
 
-use super::ConfiguredNode;
-use crate::catalog::{Catalog, Edit, Row};
+use crate::catalog::{Catalog, Edit, Row, Schemas};
 use crate::cli::print_line;
 use crate::declarative::diff::RowDifference;
 use crate::declarative::present::label;
@@ -19,17 +18,17 @@ const GREEN: &str = "\x1b[32m";
 const RED: &str = "\x1b[31m";
 const YELLOW: &str = "\x1b[33m";
 
-pub fn print(found: &[RowDifference], state: &ConfiguredNode) {
+pub fn print(found: &[RowDifference], catalog: &Catalog, schemas: &Schemas) {
     let is_colored = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     // new entities refer to each other
     let created = found.iter().filter_map(|difference| match difference {
         RowDifference::Created(row) => Some(Edit::Put(Arc::clone(row))),
         _ => None,
     });
-    let names = state.catalog.edited(&created.collect::<Vec<_>>());
+    let names = catalog.edited(&created.collect::<Vec<_>>());
     let mut counts = BTreeMap::new();
     for difference in found {
-        let (color, title, lines) = described(difference, state, &names);
+        let (color, title, lines) = described(difference, schemas, &names);
         *counts.entry(title).or_insert(0) += 1;
         let name = label(difference.row(), &names);
         for line in std::iter::once(format!("{} {name}", mark(title))).chain(lines) {
@@ -60,14 +59,14 @@ fn mark(title: &str) -> char {
 /// Color, what to do, and the fields.
 fn described(
     difference: &RowDifference,
-    state: &ConfiguredNode,
+    schemas: &Schemas,
     names: &Catalog,
 ) -> (&'static str, &'static str, Vec<String>) {
     match difference {
         RowDifference::Created(row) => {
             let mut body = super::body(row);
             body.remove("id");
-            hide(row, &mut body, state);
+            hide(row, &mut body, schemas);
             let fields = body.iter();
             let lines = fields.map(|(name, value)| {
                 let value = referenced(row, name, names).unwrap_or_else(|| shown(value));
@@ -82,8 +81,8 @@ fn described(
             fields,
         } => {
             let (mut old, mut new) = (before.shown(), after.shown());
-            hide(before, &mut old, state);
-            hide(after, &mut new, state);
+            hide(before, &mut old, schemas);
+            hide(after, &mut new, schemas);
             let lines = fields.iter().map(|field| {
                 let path = &field.path;
                 let [old, new] = [(before, &old), (after, &new)].map(|(row, body)| {
@@ -112,8 +111,8 @@ fn referenced(row: &Row, path: &str, names: &Catalog) -> Option<String> {
         .map(|name| Value::from(name).to_string())
 }
 
-fn hide(row: &Row, body: &mut Object, state: &ConfiguredNode) {
-    let subschema = validate::find_subschema(row.schema, body, &state.schemas.context());
+fn hide(row: &Row, body: &mut Object, schemas: &Schemas) {
+    let subschema = validate::find_subschema(row.schema, body, &schemas.context());
     let config = subschema.ok().flatten().and_then(|found| found.config);
     secret_fields::hide(row.schema.record, config, body);
 }

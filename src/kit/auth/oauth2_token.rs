@@ -27,9 +27,9 @@ pub struct OAuth2Token {
     pub token_type: String,
     /// Lifetime of the access token after `created_at`, in seconds. 0 means unlimited.
     pub expires_in: i64,
-    #[field(optional, auto, unique)]
+    #[field(optional, auto, unique, sensitive)]
     pub access_token: String,
-    #[field(unique)]
+    #[field(unique, sensitive)]
     pub refresh_token: Option<String>,
     /// ID of the user who has authorized the client.
     pub authenticated_userid: Option<String>,

@@ -5,15 +5,13 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::shape::{ScalarTypes, ValueShape};
+use super::shape::{DeepObject, MISSPELLED, REPEATED, ScalarTypes, ValueShape};
 use crate::http::query::{self, Argument};
 use crate::http::syntax::{same, same_variable};
 use crate::http::{cookie, percent};
 use crate::kit::json_schema::{self, JsonSchema, JsonSchemaError, ValidationBudget};
 use crate::kit::unique_json;
 use crate::plugin::Exchange;
-
-const MISSPELLED: &str = "has another spelling in the request";
 
 /// A parameter and the schema of its value.
 pub struct Parameter {
@@ -52,6 +50,7 @@ pub struct ParameterValue {
     style: ParameterStyle,
     explode: bool,
     shape: ValueShape,
+    deep_object: Option<Box<DeepObject>>,
     schema: Arc<JsonSchema>,
 }
 
@@ -220,9 +219,10 @@ impl Parameter {
                 return Err(MISSPELLED);
             }
             let pairs = self.separate_fields(value, fields, x);
-            return match pairs.is_empty() {
-                true => Ok(None),
-                false => value.object(pairs).map(Some),
+            return match &value.deep_object {
+                _ if pairs.is_empty() => Ok(None),
+                Some(deep_object) => deep_object.read(&pairs).map(Some),
+                None => value.object(pairs).map(Some),
             };
         }
         let mut texts = self.texts(x, captures);
@@ -314,7 +314,7 @@ impl Parameter {
         found
     }
 
-    /// `R` in `color[R]`.
+    /// `R` in `color[R]`, and `a][b` in `filter[a][b]`.
     fn field<'a>(&self, argument: &'a str) -> Option<&'a str> {
         let field = argument.strip_prefix(&*self.name)?;
         field.strip_prefix('[')?.strip_suffix(']')
@@ -379,10 +379,12 @@ impl ParameterValue {
             ParameterStyle::Json => ValueShape::Single(ScalarTypes::default()),
             _ => ValueShape::of(text),
         };
+        let is_deep = style == ParameterStyle::DeepObject;
         Self {
             style,
             explode,
             shape,
+            deep_object: is_deep.then(|| Box::new(DeepObject(text.clone()))),
             schema,
         }
     }
@@ -466,7 +468,7 @@ impl ParameterValue {
             let types = field.map_or(*others, |(_, types)| *types);
             let value = types.read(value.as_ref());
             if object.insert(name.to_owned(), value).is_some() {
-                return Err("has the same field twice");
+                return Err(REPEATED);
             }
         }
         Ok(object.into())

@@ -1,7 +1,14 @@
 //! Converts texts, such as query arguments and fields of forms, to the JSON that a schema expects.
 
-use serde_json::{Number, Value};
+use serde_json::{Map, Number, Value};
 
+use crate::http::query;
+
+pub(super) const MISSPELLED: &str = "has another spelling in the request";
+pub(super) const REPEATED: &str = "has the same field twice";
+
+/// How many keys a name such as `filter[a][b]` can have.
+const MAX_KEYS: usize = 16;
 /// How many references of a schema are followed to find the types of its values.
 const MAX_REFERENCES: usize = 32;
 
@@ -77,6 +84,78 @@ impl ScalarTypes {
     }
 }
 
+/// The schema of a parameter with the style `deepObject`.
+pub(super) struct DeepObject(pub Value);
+
+impl DeepObject {
+    /// Builds the object from its values and their keys, which are `a][b` for `filter[a][b]`.
+    pub fn read<T: AsRef<str>>(&self, pairs: &[(T, T)]) -> Result<Value, &'static str> {
+        let mut object = Value::Null;
+        for (keys, text) in pairs {
+            let (mut place, mut schema) = (&mut object, &self.0);
+            for (depth, key) in keys.as_ref().split("][").enumerate() {
+                if depth == MAX_KEYS {
+                    return Err("is nested too deeply");
+                }
+                if key.contains(['[', ']']) {
+                    return Err(MISSPELLED);
+                }
+                let parts = parts(schema, &self.0);
+                (place, schema) = match key.is_empty() || is_index(key, &parts) {
+                    true => (element(place, key)?, inner(&parts, "items")),
+                    false => (field(place, key)?, field_schema(&parts, key)?),
+                };
+            }
+            if !place.is_null() {
+                return Err(REPEATED);
+            }
+            *place = ScalarTypes::of(&parts(schema, &self.0)).read(text.as_ref());
+        }
+        Ok(object)
+    }
+}
+
+fn is_index(key: &str, parts: &[&Value]) -> bool {
+    key.bytes().all(|b| b.is_ascii_digit()) && has_type(parts, "array")
+}
+
+/// The element of a list, which is `null` if it is new. An empty index adds one.
+fn element<'v>(list: &'v mut Value, index: &str) -> Result<&'v mut Value, &'static str> {
+    if list.is_null() {
+        *list = Value::Array(Vec::new());
+    }
+    let list = list.as_array_mut().ok_or(REPEATED)?;
+    let at = match index {
+        "" => list.len(),
+        index => index.parse().unwrap_or(usize::MAX),
+    };
+    if at == list.len() {
+        list.push(Value::Null);
+    }
+    list.get_mut(at).ok_or("has a list with a gap")
+}
+
+/// The field of an object, which is `null` if it is new.
+fn field<'v>(object: &'v mut Value, name: &str) -> Result<&'v mut Value, &'static str> {
+    if object.is_null() {
+        *object = Value::Object(Map::new());
+    }
+    let fields = object.as_object_mut().ok_or(REPEATED)?;
+    Ok(fields.entry(name).or_insert(Value::Null))
+}
+
+/// The schema of a field. Other spellings of the schema's names are invalid.
+fn field_schema<'s>(parts: &[&'s Value], key: &str) -> Result<&'s Value, &'static str> {
+    if let Some((_, schema)) = properties(parts).find(|(name, _)| *name == key) {
+        return Ok(schema);
+    }
+    let spellings = [key, key.trim()].map(str::as_bytes);
+    if properties(parts).any(|(name, _)| spellings.iter().any(|key| query::may_be(key, name))) {
+        return Err(MISSPELLED);
+    }
+    Ok(inner(parts, "additionalProperties"))
+}
+
 /// The schema with those that it refers to and combines.
 fn parts<'s>(schema: &'s Value, root: &'s Value) -> Vec<&'s Value> {
     let mut parts = vec![schema];
@@ -103,11 +182,14 @@ fn properties<'s>(parts: &[&'s Value]) -> impl Iterator<Item = (&'s String, &'s 
 
 /// The types of the values that `keyword` describes, such as the elements of a list.
 fn inner_types(parts: &[&Value], keyword: &str, root: &Value) -> ScalarTypes {
-    let mut inner = parts.iter().map(|part| &part[keyword]);
-    let inner = inner.find(|inner| inner.is_object());
-    inner.map_or_else(ScalarTypes::default, |inner| {
-        ScalarTypes::of(&self::parts(inner, root))
-    })
+    ScalarTypes::of(&self::parts(inner(parts, keyword), root))
+}
+
+/// The schema that `keyword` has; `null` if there is none.
+fn inner<'s>(parts: &[&'s Value], keyword: &str) -> &'s Value {
+    let mut found = parts.iter().copied().map(|part| &part[keyword]);
+    let found = found.find(|schema| schema.is_object());
+    found.unwrap_or(&Value::Null)
 }
 
 /// Whether `type` contains this one.

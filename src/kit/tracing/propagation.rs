@@ -8,6 +8,7 @@ use crate::http::Headers;
 use crate::kit::tracing::extract::extract;
 use crate::kit::tracing::inject::inject;
 use crate::kit::tracing::{IncomingTrace, LoggedTraceIds, OutgoingSpan, TraceFormat};
+use crate::kit::transform::headers;
 use crate::plugin::Exchange;
 
 /// Formats that are read by default, in this order.
@@ -112,7 +113,7 @@ impl Propagation {
     /// the trace's ID.
     pub fn inject(&self, x: &mut Exchange, incoming: &IncomingTrace, span: &OutgoingSpan) {
         for name in &self.clear {
-            x.request.headers.remove(name);
+            headers::remove(&mut x.request.headers, name);
         }
         for header_type in &self.inject {
             let format = match header_type {

@@ -1,7 +1,5 @@
 //! Changes parameters of queries and forms.
 
-use std::borrow::Cow;
-
 use super::{FieldChange, FieldValue};
 use crate::http::multipart::{FormPart, Multipart};
 use crate::http::query;
@@ -9,18 +7,15 @@ use crate::http::query;
 /// What separates the parts of nested names.
 const NESTING: [char; 3] = ['[', ']', '.'];
 
-/// Decoded parameters of a query or form.
+/// Decoded parameters of a query or form. They need not be UTF-8.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Arguments(Vec<(String, Option<String>)>);
+pub struct Arguments(Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
 impl Arguments {
     pub fn parse(text: &str) -> Self {
-        let arguments = query::arguments(text).map(|argument| {
-            (
-                argument.name.into_owned(),
-                argument.value.map(Cow::into_owned),
-            )
-        });
+        let decode = |text: &str| query::decode_bytes(text).into_owned();
+        let arguments = query::raw_arguments(text);
+        let arguments = arguments.map(|(name, value)| (decode(name), value.map(decode)));
         Self(arguments.collect())
     }
 
@@ -29,7 +24,16 @@ impl Arguments {
     }
 
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        self.0.retain(|(name, _)| keep(name));
+        self.0
+            .retain(|(name, _)| keep(&String::from_utf8_lossy(name)));
+    }
+
+    /// Replaces all values of a parameter. `None` removes it.
+    pub fn set(&mut self, name: &str, value: Option<&str>) {
+        self.remove(name);
+        if let Some(value) = value {
+            self.push(name, value);
+        }
     }
 
     pub fn apply<N: AsRef<str>>(&mut self, changes: &[FieldChange<N, FieldValue<'_>>]) {
@@ -44,15 +48,14 @@ impl Arguments {
             FieldChange::Rename(_, new) => {
                 if self.contains(name) && *name != *new.text {
                     self.remove(&new.text);
-                    for (found, _) in self.0.iter_mut().filter(|(found, _)| found == name) {
-                        new.text.as_ref().clone_into(found);
+                    for (found, _) in self.0.iter_mut().filter(|(n, _)| n == name.as_bytes()) {
+                        new.text.as_bytes().clone_into(found);
                     }
                 }
             }
             FieldChange::Replace(_, value) => {
                 if self.contains(name) {
-                    self.remove(name);
-                    self.push(name, &value.text);
+                    self.set(name, Some(&*value.text));
                 }
             }
             FieldChange::Add(_, value) => {
@@ -62,7 +65,7 @@ impl Arguments {
             }
             FieldChange::Append(_, value) => {
                 // also set the value of a name without one
-                self.0.retain(|(n, v)| n != name || v.is_some());
+                self.0.retain(|(n, v)| n != name.as_bytes() || v.is_some());
                 self.push(name, &value.text);
             }
         }
@@ -71,23 +74,24 @@ impl Arguments {
     /// Encodes the parameters, sorted by name.
     pub fn encode(mut self) -> String {
         self.0.sort_by(|(a, _), (b, _)| a.cmp(b));
+        let encode = query::encode_bytes;
         let encoded = self.0.iter().map(|(name, value)| match value {
-            Some(value) => format!("{}={}", query::encode(name), query::encode(value)),
-            None => query::encode(name).into_owned(),
+            Some(value) => format!("{}={}", encode(name), encode(value)),
+            None => encode(name),
         });
         encoded.collect::<Vec<_>>().join("&")
     }
 
     fn contains(&self, name: &str) -> bool {
-        self.0.iter().any(|(n, _)| n == name)
+        self.0.iter().any(|(n, _)| n == name.as_bytes())
     }
 
     fn remove(&mut self, name: &str) {
-        self.0.retain(|(n, _)| n != name);
+        self.0.retain(|(n, _)| n != name.as_bytes());
     }
 
     fn push(&mut self, name: &str, value: &str) {
-        self.0.push((name.to_owned(), Some(value.to_owned())));
+        self.0.push((name.into(), Some(value.into())));
     }
 }
 
@@ -134,10 +138,11 @@ fn is_same(a: &str, b: &str) -> bool {
 }
 
 /// Changes the fields of a multipart form. As in Kong, fields are renamed first, and `append` has
-/// no effect.
+/// no effect without `appends`.
 pub fn apply_to_multipart<N: AsRef<str>>(
     form: &mut Multipart,
     changes: &[FieldChange<N, FieldValue<'_>>],
+    appends: bool,
 ) {
     form.parts
         .retain(|part| !is_other_spelling(&part.name, changes));
@@ -156,6 +161,9 @@ pub fn apply_to_multipart<N: AsRef<str>>(
                 form.parts.push(FormPart::field(name, &value.text));
             }
             FieldChange::Add(_, value) if !exists => {
+                form.parts.push(FormPart::field(name, &value.text));
+            }
+            FieldChange::Append(_, value) if appends => {
                 form.parts.push(FormPart::field(name, &value.text));
             }
             _ => {}

@@ -2,7 +2,7 @@
 
 use super::{FieldChange, FieldValue};
 use crate::http::Headers;
-use crate::http::syntax::same_variable;
+use crate::http::syntax::same;
 
 /// Headers for framing, which no plugin may change.
 pub const FRAMING: &[&str] = &["content-length", "transfer-encoding"];
@@ -39,14 +39,58 @@ pub fn apply<N: AsRef<str>>(
     }
 }
 
-/// Removes headers that a service may confuse with one that was set or removed, such as `X_User`
-/// for `X-User`.
-pub fn remove_other_spellings(headers: &mut Headers, name: &str) {
-    if name.contains('-') {
-        headers.retain(|found, _| {
-            !same_variable(found, name.as_bytes()) || found.eq_ignore_ascii_case(name.as_bytes())
-        });
+/// Sets a header of a request, and removes its other spellings.
+pub fn set(headers: &mut Headers, name: &str, value: impl AsRef<[u8]>) {
+    remove_other_spellings(headers, name);
+    headers.set(name, value);
+}
+
+/// Removes a header of a request, with its other spellings.
+pub fn remove(headers: &mut Headers, name: &str) {
+    if is_usual_spelling(name) {
+        remove_other_spellings(headers, name);
     }
+    headers.remove(name);
+}
+
+/// Removes headers that a service may confuse with this one, such as `X_User` for `X-User`.
+pub fn remove_other_spellings(headers: &mut Headers, name: &str) {
+    let name = name.as_bytes();
+    headers.retain_alike(name, |found, _| same(found, name) || is_framing(found));
+}
+
+/// Removes other spellings of the headers that are about to be changed. Headers that the changes
+/// name themselves are left to them.
+pub fn remove_spellings_of_changed<N: AsRef<str>>(
+    headers: &mut Headers,
+    changes: &[FieldChange<N, FieldValue<'_>>],
+) {
+    // each name, and whether it is set
+    let names = changes.iter().flat_map(|change| {
+        let name: &str = change.name().as_ref();
+        let (is_set, new) = match change {
+            FieldChange::Remove(_) => (false, None),
+            FieldChange::Rename(_, new) => (false, Some((&*new.text, true))),
+            _ => (true, None),
+        };
+        std::iter::once((name, is_set)).chain(new)
+    });
+    for (name, is_set) in names.clone() {
+        if is_set || is_usual_spelling(name) {
+            headers.retain_alike(name.as_bytes(), |found, _| {
+                is_framing(found) || names.clone().any(|(own, _)| same(found, own.as_bytes()))
+            });
+        }
+    }
+}
+
+/// Removing `X_User` must not remove `X-User`, which the gateway may have set.
+fn is_usual_spelling(name: &str) -> bool {
+    name.contains('-')
+}
+
+pub fn is_framing(name: &[u8]) -> bool {
+    FRAMING.iter().any(|framing| same(name, framing.as_bytes()))
 }
 
 fn contains(names: &[&str], name: &str) -> bool {

@@ -191,20 +191,21 @@ fn unescape(_: &Lua, text: LuaString) -> mlua::Result<BString> {
 fn arguments(lua: &Lua, (text, limit): (LuaString, usize)) -> mlua::Result<(Table, bool)> {
     let text = text.to_string_lossy();
     let table = lua.create_table()?;
-    let mut arguments = query::arguments(&text);
-    for argument in arguments.by_ref().take(limit) {
-        let value = match argument.value {
-            Some(value) => Value::String(lua.create_string(value.as_bytes())?),
+    let mut arguments = query::raw_arguments(&text);
+    for (name, value) in arguments.by_ref().take(limit) {
+        let value = match value.map(query::decode_bytes) {
+            Some(value) => Value::String(lua.create_string(&*value)?),
             None => Value::Boolean(true),
         };
-        add_field(lua, &table, &argument.name, value)?;
+        add_field(lua, &table, &query::decode_bytes(name), value)?;
     }
     Ok((table, arguments.next().is_some()))
 }
 
 /// Adds a value to a table. The values of a repeated name become a list.
-fn add_field(lua: &Lua, table: &Table, name: &str, value: Value) -> mlua::Result<()> {
-    match table.raw_get::<Value>(name)? {
+fn add_field(lua: &Lua, table: &Table, name: &[u8], value: Value) -> mlua::Result<()> {
+    let name = lua.create_string(name)?;
+    match table.raw_get::<Value>(&name)? {
         Value::Nil => table.raw_set(name, value),
         Value::Table(list) => list.raw_push(value),
         first => table.raw_set(name, lua.create_sequence_from([first, value])?),
@@ -289,7 +290,7 @@ fn form(lua: &Lua, (content_type, body): (String, LuaString)) -> mlua::Result<Op
     let table = lua.create_table()?;
     for part in form.parts {
         let value = Value::String(lua.create_string(&part.body)?);
-        add_field(lua, &table, &part.name, value)?;
+        add_field(lua, &table, part.name.as_bytes(), value)?;
     }
     Ok(Some(table))
 }

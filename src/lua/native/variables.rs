@@ -178,10 +178,13 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
     })
 }
 
-/// A path as nginx has it: completely decoded and normalized, with `%2F` as a separator.
+/// A path as nginx has it: completely decoded and normalized, with `%2F` as a separator. Only `?`
+/// stays encoded, or it would start a query when code uses the result for the upstream's path.
 fn decoded_path(path: &str) -> Vec<u8> {
     let path = path.replace("%2F", "/").replace("%2f", "/");
-    percent::decode(normalize(&path).as_bytes()).into_owned()
+    let decoded = percent::decode(normalize(&path).as_bytes()).into_owned();
+    let parts: Vec<&[u8]> = decoded.split(|byte| *byte == b'?').collect();
+    parts.join(b"%3F".as_slice())
 }
 
 /// Variables whose names contain the name of a header, an argument or a cookie.

@@ -189,7 +189,7 @@ pub struct ConsulConfig {
     port: Option<u16>,
     kv_path: Option<String>,
     timeout: Option<f64>,
-    #[field(referenceable)]
+    #[field(referenceable, sensitive)]
     token: Option<String>,
 }
 
@@ -203,7 +203,7 @@ pub struct VaultStorageConfig {
     port: Option<u16>,
     kv_path: Option<String>,
     timeout: Option<f64>,
-    #[field(referenceable)]
+    #[field(referenceable, sensitive)]
     token: Option<String>,
     #[field(default = true)]
     tls_verify: Option<bool>,

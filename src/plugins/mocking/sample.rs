@@ -5,7 +5,9 @@ use serde_json::{Map, Value, json};
 use crate::kit::openapi::specification::Specification;
 
 /// Maximum nesting depth. Schemas can contain themselves.
-const MAX_DEPTH: usize = 10;
+const MAX_DEPTH: usize = 20;
+/// Maximum nesting depth of values that the schema doesn't require.
+const MAX_OPTIONAL_DEPTH: usize = 10;
 /// Maximum number of values in a sample.
 const MAX_VALUES: usize = 1000;
 /// Maximum number of characters or elements that `minLength` and `minItems` can ask for.
@@ -15,6 +17,8 @@ pub struct Sampler<'a> {
     specification: &'a Specification,
     /// Remaining number of values.
     left: usize,
+    /// Deeper values are left out unless they are required.
+    optional_depth: usize,
 }
 
 impl<'a> Sampler<'a> {
@@ -22,15 +26,25 @@ impl<'a> Sampler<'a> {
         Self {
             specification,
             left: MAX_VALUES,
+            optional_depth: MAX_OPTIONAL_DEPTH,
         }
     }
 
+    /// A sample that is too large is made again with fewer levels of optional values.
     pub fn sample(mut self, schema: &Value) -> Value {
-        self.value(schema, 0).unwrap_or_default()
+        loop {
+            let sample = self.value(schema, 0, &[]);
+            if self.left > 0 || self.optional_depth == 0 {
+                return sample.unwrap_or_default();
+            }
+            self.left = MAX_VALUES;
+            self.optional_depth -= 1;
+        }
     }
 
-    /// `None` if the sample would be too large.
-    fn value(&mut self, schema: &Value, depth: usize) -> Option<Value> {
+    /// `None` if the sample would be too large. `required` are the names of properties that the
+    /// schemas around this one require, with `allOf` for example.
+    fn value(&mut self, schema: &Value, depth: usize, required: &[&Value]) -> Option<Value> {
         self.left = self.left.checked_sub(1)?;
         if depth > MAX_DEPTH {
             return None;
@@ -46,13 +60,21 @@ impl<'a> Sampler<'a> {
                 return Some(value.clone());
             }
         }
+        if depth > self.optional_depth && is_nullable(schema) {
+            return Some(Value::Null);
+        }
+        let mut required = required.to_vec();
+        required.extend(required_names(schema));
         for name in ["oneOf", "anyOf"] {
             if let Some(schema) = schema[name].as_array().and_then(|list| list.first()) {
-                return self.value(schema, depth + 1);
+                return self.value(schema, depth + 1, &required);
             }
         }
         if let Some(parts) = schema["allOf"].as_array() {
-            return self.merged(schema, parts, depth);
+            for part in parts {
+                required.extend(required_names(self.specification.resolve(part)));
+            }
+            return self.merged(schema, parts, depth, &required);
         }
         let types = &schema["type"];
         let mut types = types.as_array().into_iter().flatten().chain([types]);
@@ -62,24 +84,30 @@ impl<'a> Sampler<'a> {
             Some("integer" | "number") => number(schema),
             Some("boolean") => true.into(),
             Some("array") => self.array(schema, depth),
-            Some("object") => self.object(schema, depth),
-            _ if schema.get("properties").is_some() => self.object(schema, depth),
+            Some("object") => self.object(schema, depth, &required),
+            _ if schema.get("properties").is_some() => self.object(schema, depth, &required),
             _ if schema.get("items").is_some() => self.array(schema, depth),
             _ => Value::Null,
         })
     }
 
     /// A value for all parts of `allOf`, and the schema's own properties.
-    fn merged(&mut self, schema: &Value, parts: &[Value], depth: usize) -> Option<Value> {
+    fn merged(
+        &mut self,
+        schema: &Value,
+        parts: &[Value],
+        depth: usize,
+        required: &[&Value],
+    ) -> Option<Value> {
         let mut merged = Map::new();
         let mut other = None;
         for part in parts {
-            match self.value(part, depth + 1)? {
+            match self.value(part, depth + 1, required)? {
                 Value::Object(fields) => merged.extend(fields),
                 value => other = other.or(Some(value)),
             }
         }
-        if let Value::Object(own) = self.object(schema, depth) {
+        if let Value::Object(own) = self.object(schema, depth, required) {
             merged.extend(own);
         }
         match other {
@@ -88,11 +116,14 @@ impl<'a> Sampler<'a> {
         }
     }
 
-    fn object(&mut self, schema: &Value, depth: usize) -> Value {
+    fn object(&mut self, schema: &Value, depth: usize, required: &[&Value]) -> Value {
         let mut fields = Map::new();
         for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+            if depth >= self.optional_depth && !required.iter().any(|found| **found == *name) {
+                continue;
+            }
             let is_for_requests = self.specification.resolve(property)["writeOnly"] == true;
-            if !is_for_requests && let Some(value) = self.value(property, depth + 1) {
+            if !is_for_requests && let Some(value) = self.value(property, depth + 1, &[]) {
                 fields.insert(name.clone(), value);
             }
         }
@@ -100,12 +131,22 @@ impl<'a> Sampler<'a> {
     }
 
     fn array(&mut self, schema: &Value, depth: usize) -> Value {
-        let least = schema["minItems"].as_u64().unwrap_or(1).max(1);
+        let least = schema["minItems"].as_u64().unwrap_or_default();
+        let least = least.max(u64::from(depth < self.optional_depth));
         let most = schema["maxItems"].as_u64().unwrap_or(MAX_LENGTH);
         let items = (0..least.min(most).min(MAX_LENGTH))
-            .map_while(|_| self.value(&schema["items"], depth + 1));
+            .map_while(|_| self.value(&schema["items"], depth + 1, &[]));
         Value::Array(items.collect())
     }
+}
+
+fn required_names(schema: &Value) -> &[Value] {
+    schema["required"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn is_nullable(schema: &Value) -> bool {
+    let mut types = schema["type"].as_array().into_iter().flatten();
+    schema["nullable"] == true || types.any(|kind| kind == "null")
 }
 
 fn string(schema: &Value) -> String {

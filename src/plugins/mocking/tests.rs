@@ -192,6 +192,23 @@ fn without_examples_the_schema_determines_the_response() {
 }
 
 #[test]
+fn schemas_that_contain_themselves_keep_their_required_fields() {
+    let own = json!({"$ref": "#/definitions/U"});
+    let specification = json!({"swagger": "2.0", "produces": ["application/json"],
+        "paths": {"/u": {"get": {"responses": {"200": {"schema": own.clone()}}}}},
+        "definitions": {"U": {"required": ["name"], "properties": {"id": {"type": "integer"},
+            "left": own.clone(), "manager": own, "name": {"type": "string"}}}}});
+    let (_, body) = respond(json!({}), &specification.to_string(), "GET /u", &[]);
+    let user: Value = serde_json::from_str(&body).expect("JSON");
+    assert!(user["left"].is_object() && user["manager"].is_object());
+    let mut users = vec![&user];
+    while let Some(user) = users.pop() {
+        assert_eq!(user["name"], "string");
+        users.extend(user.get("left").into_iter().chain(user.get("manager")));
+    }
+}
+
+#[test]
 fn paths_can_start_with_a_base_path() {
     for (config, path, status) in [
         (json!({}), "/v3/pets/1", 404),

@@ -103,6 +103,7 @@ use serde_json::{Map, Value, json};
 
 use crate::http::{Headers, Need};
 use crate::kit::form::{self, FormBody, FormKind};
+use crate::kit::transform::headers::remove_other_spellings;
 use crate::kit::{request_json, unique_json};
 use crate::plugin::exchange::Captures;
 use crate::plugin::listing::Listing;
@@ -416,6 +417,10 @@ impl PolicyDecision {
 
     fn apply(self, x: &mut Exchange) -> PhaseResult {
         if self.allow {
+            // first, as the policy may set several spellings itself
+            for (name, _) in self.headers.iter() {
+                remove_other_spellings(&mut x.request.headers, &String::from_utf8_lossy(name));
+            }
             for (name, value) in self.headers.iter() {
                 x.request.headers.set(name, value);
             }

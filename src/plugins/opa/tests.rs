@@ -171,6 +171,17 @@ fn decisions() {
 }
 
 #[test]
+fn other_spellings_of_the_headers_of_a_policy_are_removed() {
+    for (own, sent) in [("X-Role", "X_Role"), ("X_Role", "X-Role")] {
+        let mut x = exchange("GET", "/", &[(sent, "admin")]);
+        let allowed = json!({"allow": true, "headers": {own: "user"}});
+        assert_eq!(outcome(allowed, &mut x).0, 200);
+        assert_eq!(values(&x.request.headers, own), ["user"]);
+        assert!(!x.request.headers.contains(sent), "{sent}");
+    }
+}
+
+#[test]
 fn anything_else_is_no_decision() {
     for response in [
         "",

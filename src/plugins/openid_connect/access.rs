@@ -65,6 +65,22 @@ impl OpenIdConnect {
     /// Authenticates a request, and checks whether the client may use the service.
     pub(super) async fn authenticate(&self, x: &mut Exchange) -> Result<(), OidcFailure> {
         let (mut identity, login) = self.identify(x).await?;
+        let client = self.authenticated_client(x, &identity)?;
+        let groups = self.consumer_groups(x, &identity)?;
+        // only clients that may use the service get a session or tokens
+        if let Some(login) = &login {
+            Box::pin(self.log_in(x, &mut identity, login)).await?;
+        }
+        self.accept(x, identity, client, groups)
+    }
+
+    /// Gets the claims that are needed from the provider, and checks whether they allow access.
+    async fn authorize(
+        &self,
+        x: &mut Exchange,
+        identity: &mut OidcIdentity,
+        login: Option<&LoginAttempt>,
+    ) -> Result<(), OidcFailure> {
         let needs_user_info = self.config.requests.search_user_info
             || self.upstream_headers.need_user_info()
             || self.downstream_headers.need_user_info();
@@ -86,31 +102,12 @@ impl OpenIdConnect {
             }
             identity.user_info = claims;
         }
-        if let Some(login) = &login
-            && (self.always_introspects(login.method) || self.lacks_claims(x, &identity))
+        if let Some(login) = login
+            && (self.always_introspects(login.method) || self.lacks_claims(x, identity))
         {
-            Box::pin(self.introspect_granted(x, &mut identity)).await?;
+            Box::pin(self.introspect_granted(x, identity)).await?;
         }
-        if let Err(failure) = self.check_access(x, &identity) {
-            // The session is older than `max_age`. If the new login is too old as well, it is
-            // rejected, so there is no loop.
-            if matches!(failure, OidcFailure::Unauthorized(_))
-                && login.is_some_and(|login| login.method == AuthMethod::Session)
-                && self.has(AuthMethod::AuthorizationCode)
-                && let Some(sessions) = &self.sessions
-            {
-                Box::pin(self.destroy_session(x, sessions, 401)).await;
-                return Err(OidcFailure::Reply(Box::pin(self.begin_login(x)).await?));
-            }
-            return Err(failure);
-        }
-        let client = self.authenticated_client(x, &identity)?;
-        let groups = self.consumer_groups(x, &identity)?;
-        // only clients that may use the service get a session or tokens
-        if let Some(login) = &login {
-            Box::pin(self.log_in(x, &mut identity, login)).await?;
-        }
-        self.accept(x, identity, client, groups)
+        self.check_access(x, identity)
     }
 
     /// Introspects an access token from a grant or a session, if the provider can.
@@ -154,7 +151,8 @@ impl OpenIdConnect {
             || self.check_access(x, identity).is_err()
     }
 
-    /// Verifies the credentials. There is no login for most requests with a JSON Web Token.
+    /// Verifies the credentials and their claims. There is no login for most requests with a JSON
+    /// Web Token.
     async fn identify(
         &self,
         x: &mut Exchange,
@@ -163,22 +161,26 @@ impl OpenIdConnect {
             && self.may_end_login(x)
             && let Some(outcome) = Box::pin(self.finish_login(x)).await
         {
-            return outcome.map(|(identity, login)| (identity, Some(login)));
+            let (mut identity, login) = outcome?;
+            Box::pin(self.authorize(x, &mut identity, Some(&login))).await?;
+            return Ok((identity, Some(login)));
         }
         if let Some(sessions) = &self.sessions
             && x.request.headers.contains("cookie")
             && let Some(session) = Box::pin(sessions.open(x)).await?
         {
-            let keeps_cookie = self.may_be_replaced(x, sessions, &session);
+            let keeps_cookie = !self.config.access.unauthorized_destroy_session
+                || self.may_be_replaced(x, sessions, &session);
             let resumed = async {
                 let mut identity = self.resume(x, sessions, session).await?;
-                if self.always_introspects(AuthMethod::Session) {
-                    self.introspect_granted(x, &mut identity).await?;
-                }
-                Ok(identity)
+                let (method, url) = (AuthMethod::Session, requested_url(x, true));
+                let login = LoginAttempt { method, url };
+                self.authorize(x, &mut identity, Some(&login)).await?;
+                Ok((identity, Some(login)))
             };
             match Box::pin(resumed).await {
-                // the client can log in again
+                // The client can log in again. A new login with the same fault is rejected, so
+                // there is no loop.
                 Err(OidcFailure::Unauthorized(reason)) => {
                     tracing::debug!(reason, "session ended");
                     if !keeps_cookie {
@@ -186,11 +188,7 @@ impl OpenIdConnect {
                         self.change_response(x).cookies.extend(cookies);
                     }
                 }
-                Err(failure) => return Err(failure),
-                Ok(identity) => {
-                    let (method, url) = (AuthMethod::Session, requested_url(x, true));
-                    return Ok((identity, Some(LoginAttempt { method, url })));
-                }
+                outcome => return outcome,
             }
         }
         let (found, place) = self.find_credential(x).await?.unzip();
@@ -220,11 +218,13 @@ impl OpenIdConnect {
             None => return Err(OidcFailure::Missing),
         };
         identity.place = place;
-        if method == AuthMethod::Bearer && self.config.login.is_upstream() {
-            return Ok((identity, None));
-        }
-        let url = requested_url(x, self.config.login.preserve_query_args);
-        Ok((identity, Some(LoginAttempt { method, url })))
+        let is_login = method != AuthMethod::Bearer || !self.config.login.is_upstream();
+        let login = is_login.then(|| LoginAttempt {
+            method,
+            url: requested_url(x, self.config.login.preserve_query_args),
+        });
+        self.authorize(x, &mut identity, login.as_ref()).await?;
+        Ok((identity, login))
     }
 
     /// Whether another node may just have sent the browser a cookie with new tokens. Deleting the

@@ -46,7 +46,8 @@
 //! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, the
 //! others use these. With cookies, the others are treated like requests without a session, and
 //! later ones work again. Some providers end the session if a refresh token is used twice; for
-//! these, send each user to one node.
+//! these, send each user to one node. A node remembers for a minute that the provider has rejected
+//! the refresh token of a session.
 //!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.

@@ -33,7 +33,8 @@ const REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// Responses that are valid for some time. Shared by all configurations.
 pub struct ProviderResponses {
     tokens: SharedResults<Result<OidcTokens, ProviderError>>,
-    /// Tokens for sessions before they are verified, in case the client disconnects.
+    /// Tokens for sessions before they are verified, in case the client disconnects, and
+    /// rejections of their refresh tokens.
     refreshed: SharedResults<Result<OidcTokens, ProviderError>>,
     claims: SharedResults<Result<Arc<Object>, ProviderError>>,
 }
@@ -299,8 +300,8 @@ impl OpenIdConnect {
         Ok(http)
     }
 
-    /// Requests tokens. The ID token isn't verified. With `kept`, they are remembered under this
-    /// key for this long, even if the client disconnects before they arrive.
+    /// Requests tokens. The ID token isn't verified. With `kept`, they or the rejection are
+    /// remembered under this key for this long, even if the client disconnects before they arrive.
     pub(super) async fn request_tokens(
         &self,
         x: &Exchange,
@@ -331,8 +332,9 @@ impl OpenIdConnect {
         };
         let issued = self.responses.refreshed.get_detached(key, async move {
             let issued = issued.await;
-            let valid = issued.as_ref().map_or(Duration::ZERO, |_| valid);
-            (issued, valid)
+            // browsers keep sending a cookie whose refresh token was rejected
+            let has_failed = matches!(issued, Err(ProviderError::Failed(_)));
+            (issued, if has_failed { Duration::ZERO } else { valid })
         });
         let interrupted = || {
             Err(ProviderError::Failed(

@@ -5,9 +5,10 @@ use schema::Violations;
 use serde_json::{Map, Value};
 
 use super::config::UpstreamConfig;
-use super::values::{RenderedFields, TemplateFields, client_fields, encode_query, set_fields};
-use crate::kit::transform::headers::{FRAMING, remove_other_spellings};
-use crate::kit::{form, request_json};
+use super::values::{RenderedFields, TemplateFields, client_fields, set_fields};
+use crate::kit::form;
+use crate::kit::transform::arguments::Arguments;
+use crate::kit::transform::headers::{self, is_framing};
 use crate::lua::LuaOwner;
 use crate::lua::phases::{LuaPhase, PhaseCode, PhaseSources};
 use crate::plugin::{Env, Exchange, PhaseResult, Reply};
@@ -48,12 +49,14 @@ impl UpstreamChanges {
         let has_fields = !self.body.is_empty();
         let body = self.new_body(x, owner).await?;
         if !self.forwards_query || !query.is_empty() {
-            let mut parameters = match self.forwards_query {
-                true => request_json::parameters(x.query()),
-                false => Map::new(),
+            let mut arguments = match self.forwards_query {
+                true => Arguments::parse(x.query()),
+                false => Arguments::default(),
             };
-            set_fields(&mut parameters, query);
-            x.set_query(&encode_query(&parameters));
+            for (name, value) in query {
+                arguments.set(&name, value.as_deref());
+            }
+            x.set_query(&arguments.encode());
         }
         if !self.forwards_headers {
             x.request.headers.retain(|name, _| is_framing(name));
@@ -88,12 +91,6 @@ impl UpstreamChanges {
     }
 }
 
-fn is_framing(name: &[u8]) -> bool {
-    FRAMING
-        .iter()
-        .any(|framing| name.eq_ignore_ascii_case(framing.as_bytes()))
-}
-
 fn set_headers(x: &mut Exchange, fields: RenderedFields) {
     for (name, value) in fields {
         if is_framing(name.as_bytes()) {
@@ -102,10 +99,9 @@ fn set_headers(x: &mut Exchange, fields: RenderedFields) {
         let headers = &mut x.request.headers;
         match value {
             Some(host) if name.eq_ignore_ascii_case("host") => x.upstream.set_host_header(&host),
-            Some(value) => headers.set(&name, value),
-            None => drop(headers.remove(&name)),
+            Some(value) => headers::set(headers, &name, value),
+            None => headers::remove(headers, &name),
         }
-        remove_other_spellings(&mut x.request.headers, &name);
     }
 }
 

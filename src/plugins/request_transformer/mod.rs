@@ -24,7 +24,7 @@
 //! | `rename` | `old:new` | Renames it if it exists |
 //! | `replace` | `name:value` | Replaces the value if it exists |
 //! | `add` | `name:value` | Adds it if it doesn't exist |
-//! | `append` | `name:value` | Always adds another value |
+//! | `append` | `name:value` | Always adds another value, except to multipart forms |
 //!
 //! `replace.uri` changes the path. `http_method` changes the method.
 //!
@@ -42,6 +42,9 @@
 //! Many services read `Admin`, `admin[]` or ` admin` in a query or form as `admin`, `user_id` as
 //! `user.id`, and `user[role]` as a part of `user`. If you remove, rename or replace a name, such
 //! other spellings of it are removed, except for the new name of a renamed one.
+//!
+//! Likewise, many services read the header `X_User` as `X-User`. If you change a header, its other
+//! spellings are removed. Only removing or renaming a name without `-` affects no others.
 //!
 //! Names in JSON must match exactly, as in Kong: removing `admin` doesn't remove `Admin`. If your
 //! service ignores case, as those in Go and .NET usually do, list the fields that clients may send

@@ -86,6 +86,8 @@ fn other_spellings_of_headers_that_are_removed_or_set_are_dropped() {
             ("X_Gone", "client"),
             ("x.user", "client"),
             ("x_old", "kept"),
+            ("X_New", "client"),
+            ("Plain-Name", "client"),
             ("X_Other", "kept"),
         ],
     );
@@ -176,6 +178,17 @@ fn queries_are_changed_and_sorted() {
     )
     .unwrap();
     assert_eq!(x.upstream.target, "/in?flag=1&x=1&x=2");
+}
+
+#[test]
+fn arguments_keep_bytes_that_are_not_utf_8() {
+    let config = json!({"add": {"querystring": ["a:1"], "body": ["a:1"]},
+        "rename": {"querystring": ["old:p"], "body": ["old:p"]}});
+    let (sent, changed) = ("n=M%FCller&old=%E9&%FF", "a=1&n=M%FCller&p=%E9&%FF");
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let mut x = exchange_with_body("POST", &format!("/?{sent}"), &form, sent);
+    transform(config, &mut x).unwrap();
+    assert_eq!((x.query(), body(&x)), (changed, changed));
 }
 
 fn body_operations() -> Value {

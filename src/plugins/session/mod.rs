@@ -91,6 +91,7 @@ use crate::kit::form::FormBody;
 use crate::kit::session::{
     CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes, may_start,
 };
+use crate::kit::transform::headers;
 use crate::model::Consumer;
 use crate::plugin::exchange::{Credential, CredentialLocation};
 use crate::plugin::listing::Listing;
@@ -599,7 +600,7 @@ fn session_header(name: &str) -> String {
 
 fn set_headers(headers: &mut Headers, values: Vec<(String, String)>) {
     for (name, value) in values {
-        headers.set(name, value);
+        headers::set(headers, &name, value);
     }
 }
 

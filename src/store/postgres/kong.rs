@@ -58,9 +58,13 @@ pub async fn read(
 ) -> Result<KongDatabase, PostgresError> {
     let begin = sqlx::raw_sql("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY");
     server.within(begin.execute(&mut *connection)).await?;
+    // `information_schema` would hide the tables and columns that the user may not read
     let columns = sqlx::query_as::<_, (String, String, String)>(
-        "SELECT table_name::text, column_name::text, data_type::text \
-         FROM information_schema.columns WHERE table_schema = current_schema()",
+        "SELECT relname::text, attname::text, format_type(atttypid, NULL) FROM pg_attribute \
+         JOIN pg_class ON pg_class.oid = attrelid \
+         JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+         WHERE nspname = current_schema() AND relkind IN ('r', 'p') AND attnum > 0 \
+         AND NOT attisdropped",
     );
     let mut tables = BTreeMap::<String, Columns>::new();
     for (table, column, kind) in server.within(columns.fetch_all(&mut *connection)).await? {

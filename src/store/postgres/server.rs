@@ -11,6 +11,7 @@ use crate::store::Encryption;
 
 /// How long a transaction can be idle before PostgreSQL ends it, in milliseconds: for nodes that
 /// stop in the middle of a change. If a large configuration takes longer, the node locks it again.
+/// PostgreSQL 9.5, which Kong's Compose file uses, has no such limit.
 const IDLE_IN_TRANSACTION: u64 = 10_000;
 
 /// How to reach a server: the settings `pg_*` or `pg_ro_*`.
@@ -146,7 +147,8 @@ impl PostgresServer {
         let mut sql = format!(
             "SET TIME ZONE 'UTC'; SET lock_timeout = {lock_timeout}; \
              SET statement_timeout = {timeout}; \
-             SET idle_in_transaction_session_timeout = {IDLE_IN_TRANSACTION};"
+             SELECT set_config(name, '{IDLE_IN_TRANSACTION}', false) FROM pg_settings \
+             WHERE name = 'idle_in_transaction_session_timeout';"
         );
         if let Some(schema) = &self.schema {
             sql.push_str(&format!(" SET search_path TO {};", quoted(schema)));

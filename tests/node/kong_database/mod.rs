@@ -245,3 +245,19 @@ fn bootstrapping_warns_until_the_configuration_is_copied() {
     assert!(kong.copy(&[], &settings).success);
     assert!(!warns());
 }
+
+#[test]
+fn a_table_that_the_user_may_not_read_is_an_error() {
+    let kong = UsedByKong::create();
+    kong.server.query(
+        "CREATE ROLE reader LOGIN PASSWORD 'reader'; \
+         GRANT SELECT ON ALL TABLES IN SCHEMA public TO reader; REVOKE SELECT ON acls FROM reader",
+    );
+    let address = kong.server.address("kong");
+    let (_, place) = address.rsplit_once('@').expect("a user");
+    let address = format!("postgres://reader:reader@{place}");
+    let shown = kong.copy(&[&address, "--dry-run"], &[EXPRESSIONS]);
+    assert!(!shown.success, "{}", shown.stdout);
+    let denied = "permission denied for table acls";
+    assert!(shown.stderr.contains(denied), "{}", shown.stderr);
+}

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::provider::{ANNA, IdentityProvider, value};
-use super::{Browser, configure, gateway, location};
+use super::{Browser, configure, expired_session, gateway, location};
 use crate::support::{Node, Upstream};
 
 /// Options for users who log in with a password. The next configuration accepts their sessions.
@@ -368,13 +368,37 @@ fn tokens_of_logins_and_sessions_are_introspected_if_necessary() {
 fn users_log_in_again_if_the_token_of_their_session_was_revoked() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     provider.state().issues_opaque = true;
-    let options = json!({"auth_methods": ["password", "session", "authorization_code"],
-        "introspect_jwt_tokens": true, "cache_introspection": false});
-    let node = gateway(&provider, &upstream, config(options));
-    let cookie = log_in(&node);
-    provider.state().active.clear();
-    let response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
-    assert_eq!(response.status, 302);
+    let node = gateway(&provider, &upstream, json!({}));
+    for mut options in [
+        json!({"introspect_jwt_tokens": true}),
+        json!({"claims_forbidden": ["banned"]}),
+        json!({"claims_forbidden": ["banned"], "search_user_info": true}),
+        json!({"authenticated_groups_claim": ["groups"]}),
+    ] {
+        options["auth_methods"] =
+            json!(["password", "session", "authorization_code", "introspection"]);
+        for cache in ["cache_introspection", "cache_user_info", "cache_tokens"] {
+            options[cache] = false.into();
+        }
+        configure(&node, &provider, config(options.clone()));
+        let cookie = log_in(&node);
+        provider.state().active.clear();
+        let response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+        assert_eq!(response.status, 302, "{options}");
+    }
+}
+
+#[test]
+fn a_rejected_refresh_is_not_repeated() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let (node, cookie) = expired_session(&provider, &upstream, None);
+    provider.state().refresh_tokens.clear();
+    let before = provider.requests("/token").len();
+    for _ in 0..3 {
+        let response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+        assert_eq!(response.status, 401);
+    }
+    assert_eq!(provider.requests("/token").len(), before + 1);
 }
 
 #[test]

@@ -97,9 +97,9 @@ async fn a_dead_node_only_affects_its_keys() {
     // the slot of `bar` is 5061
     client.set(b"bar", b"1", LIFETIME).await.unwrap();
     let both = ["foo", "bar"].map(str::to_owned);
-    let failed = client.execute(increment(&both)).await;
-    let error = failed.expect_err("one of the nodes is dead");
-    assert!(!error.unsent(), "the other node has counted: {error}");
+    let results = client.execute_each(increment(&both)).await;
+    assert!(results[0].is_err(), "its node is dead");
+    assert_eq!(results[1], Ok(Value::Int(2)));
     nodes[2].restart();
     eventually("the node is used again", async || {
         client.set(b"foo", b"2", LIFETIME).await.is_ok()

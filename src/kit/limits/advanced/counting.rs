@@ -379,8 +379,8 @@ impl LimitCounters {
         let spend = QuotaAction::Spend(cost);
         let outcome = decide(quota, key, whole, spend, now, end, shared).await;
         counts.current = used(outcome)?;
-        if let QuotaOutcome::UsedUp(left) = outcome {
-            if request.has_penalty && left > 0 {
+        if matches!(outcome, QuotaOutcome::UsedUp(_)) {
+            if request.has_penalty {
                 quota.charge(key, cost);
             }
             return Some(counts);

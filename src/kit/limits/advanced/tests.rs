@@ -94,6 +94,17 @@ fn rejected_requests_count_with_their_cost() {
 }
 
 #[test]
+fn rejected_requests_still_count_above_the_limit() {
+    for strategy in ["local", "cluster"] {
+        let limits = with_windows(&[60.0, 1.0], strategy, false);
+        let allowed = (0..30).filter_map(|_| take(&limits, 1, 0));
+        assert_eq!(allowed.count(), 10, "{strategy}");
+        // half of the 30 requests are still in the window
+        assert_eq!(take(&limits, 1, 90), None, "{strategy}");
+    }
+}
+
+#[test]
 fn a_client_that_waits_as_told_can_spend_the_cost() {
     let limits = limits("local", true);
     assert_eq!(take(&limits, 10, 20), Some([0.0, 5.0]));

@@ -10,6 +10,8 @@ fn read(location: &str, style: &str, explode: bool, schema: &str, text: &str) ->
         "object" => json!({"type": "object", "properties": {"R": {"type": "integer"}}}),
         "array" => json!({"type": "array", "items": {"$ref": "#/definitions/n"},
             "definitions": {"n": {"type": "number"}}}),
+        "nested" => json!({"type": "object", "properties": {"id": {"type": "integer"},
+            "ids": {"type": "array", "items": {"type": "integer"}}, "not": {"$ref": "#"}}}),
         name => json!({"type": name}),
     };
     let style = ParameterStyle::parse(style).unwrap_or(ParameterStyle::Json);
@@ -139,6 +141,25 @@ fn values_with_a_misspelled_name_are_checked_too() {
         ("query", "object", "R=1&Q=x", Some(json!({"R": 1}))),
     ] {
         let found = read(location, "form", true, schema, text);
+        assert_eq!(found, expected, "{text}");
+    }
+}
+
+#[test]
+fn deep_objects_are_nested_as_services_read_them() {
+    for (text, expected) in [
+        ("p[id][$ne]=x", Some(json!({"id": {"$ne": "x"}}))),
+        ("p[id][]=x", Some(json!({"id": ["x"]}))),
+        ("p[not][id]=1", Some(json!({"not": {"id": 1}}))),
+        ("p[ids][0]=1&p[ids][]=2", Some(json!({"ids": [1, 2]}))),
+        ("p[ids][9]=1", None),
+        ("p[ID]=x", None),
+        ("p[not][ID]=x", None),
+        ("p[id]]=x", None),
+        ("p[id]=1&p[id][a]=x", None),
+        ("p[id][a]=x&p[id]=1", None),
+    ] {
+        let found = read("query", "deepObject", true, "nested", text);
         assert_eq!(found, expected, "{text}");
     }
 }

@@ -86,6 +86,15 @@ fn a_buffered_body_can_be_read_after_it_was_sent_on() {
 }
 
 #[test]
+fn arguments_keep_bytes_that_are_not_utf_8() {
+    let mut x = exchange("GET", "/?%FF=M%FCller", &[]);
+    let source = "local query = kong.request.get_query() query.a = '1' \
+        kong.service.request.set_query(query)";
+    run(code(LuaPhase::Access, source).run(&mut x, LuaPhase::Access)).expect("no response");
+    assert_eq!(x.query(), "%FF=M%FCller&a=1");
+}
+
+#[test]
 fn lists_in_bodies_stay_lists() {
     let source = "local body = kong.request.get_body() table.remove(body.a) \
         kong.service.request.set_body(body)";
@@ -158,6 +167,18 @@ fn a_path_can_have_a_query() {
         let mut x = exchange("GET", "/p?b=2", &[]);
         response(&mut x, &format!("kong.service.request.set_path({path})"));
         assert_eq!(x.upstream.target, sent);
+    }
+}
+
+#[test]
+fn the_path_of_a_client_cannot_become_a_query() {
+    for source in [
+        "kong.service.request.set_path('/v2' .. ngx.var.uri)",
+        "ngx.var.upstream_uri = '/v2' .. ngx.var.uri",
+    ] {
+        let mut x = exchange("GET", "/a%3fadmin=1?b=2", &[]);
+        response(&mut x, source);
+        assert_eq!(x.upstream.target, "/v2/a%3Fadmin=1?b=2", "{source}");
     }
 }
 

@@ -25,8 +25,7 @@ impl FieldType for ParamType {
 #[record(section("Credentials"))]
 pub struct CredentialOptions {
     /// How clients can authenticate. Only enable what you need.
-    #[field(optional, default = ["password", "client_credentials", "authorization_code", "bearer",
-        "introspection", "userinfo", "kong_oauth2", "refresh_token", "session"])]
+    #[field(optional, default = AuthMethod::NAMES)]
     pub auth_methods: Vec<AuthMethod>,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them. With `authorization_code`, clients without credentials are sent to the login

@@ -1,0 +1,67 @@
+// Changes in a real browser: their list, their export, and what the overview says about them.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { close, downloaded, launch, open, settle, start } from "./support.js";
+
+let browser;
+before(async () => (browser = await launch()));
+after(() => browser?.close());
+
+async function gateway(t, settings) {
+  const node = await start(settings);
+  t.after(() => node.stop());
+  return node;
+}
+
+/** Opens a page on which the gateway has this alert. */
+async function openWithAlert(node, path, alert) {
+  const page = await open(browser, node, path);
+  const at = new Date().toISOString();
+  const data = [{ id: "a", severity: "failing", message: "It fails", since: at, ...alert }];
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { at, data } }));
+  await page.reload();
+  return page;
+}
+
+test("a problem's change is named with its references, and its group counts once", async (t) => {
+  const node = await gateway(t);
+  await node.add("/services", { name: "old", host: "old.test" });
+  const { id } = await node.add("/services", { name: "new", host: "new.test" });
+  const route = await node.add("/services/old/routes", { name: "cart", paths: ["/cart"] });
+  // decK's changes are one group
+  for (const [path, body] of [
+    ["/routes/cart", { service: { id } }],
+    ["/services/old", { retries: 1 }],
+  ]) {
+    const headers = { "Content-Type": "application/json", "User-Agent": "decK/v1.49.0" };
+    await fetch(node.admin + path, { method: "PATCH", headers, body: JSON.stringify(body) });
+  }
+  // without requests, there is no chart
+  await fetch(`${node.proxy}/other`);
+  const [other, change] = (await node.get("/changes")).data;
+  assert.ok(change.group && change.group === other.group);
+  const alert = { rule: "failures", entity: { kind: "routes", ...route }, change };
+  const page = await openWithAlert(node, "/", alert);
+  await page.locator(".alert.first").getByText("service old → new").first().waitFor();
+  await page.locator(".lanes .mark.cause span", { hasText: "cart" }).waitFor();
+
+  await page.getByRole("link", { name: "Changes" }).first().click();
+  await page.getByRole("link", { name: /Before a current problem\s1$/ }).click();
+  await settle(page);
+  assert.equal(await page.locator(".master [data-row]").count(), 1);
+  await close(page);
+});
+
+test("the export has all changes that match, not only those that are loaded", async (t) => {
+  const node = await gateway(t);
+  await node.add("/services", { host: "a.test" });
+  for (let at = 0; at < 101; at++) await node.add("/consumers", { username: `user-${at}` });
+  const page = await open(browser, node, "/changes?entity=consumers&view=manual");
+  await page.getByRole("button", { name: "Earlier changes" }).waitFor();
+  const lines = async () => (await downloaded(page, "Export CSV")).trim().split("\n").length - 1;
+  assert.equal(await lines(), 101);
+  await page.goto(`${node.console}/changes`);
+  assert.equal(await lines(), 102);
+  await close(page);
+});
