@@ -408,6 +408,7 @@ impl Engine {
             agreed_time: self.agreed_time(&members, now),
             members,
             accepts_writes: self.rejection().is_none() && self.commit_error.is_none(),
+            rejection: self.rejection(),
             repairing: self.session.as_ref().map(|session| session.peer),
             queued: self.queue.len(),
             overloaded: is_recent(self.overloaded_at, now),

@@ -86,18 +86,25 @@ async function unrestricted(rows: Row[]): Promise<string> {
 
 /** Says which plugins lose their anonymous consumer. */
 async function withoutAnonymous(rows: Row[]): Promise<string> {
-  const deleted = rows.filter(({ entity, after }) => entity === "consumers" && !after);
-  if (!deleted.length) return "";
-  const keys = new Set(deleted.flatMap(({ id, before }) => [id, before.username]));
+  const gone = rows.filter(
+    ({ entity, before, after }) =>
+      entity === "consumers" && before && (!after || after.username !== before.username),
+  );
+  if (!gone.length) return "";
+  const keys = new Set(gone.flatMap(({ id, before, after }) => [after ? "" : id, before.username]));
   const plugins: Row[] = await allowed(all("/plugins?where=config.anonymous!=null"), []);
   const users = plugins.filter(
     ({ id, enabled, config }) =>
-      enabled && keys.has(config.anonymous) && !rows.some((row) => row.id === id),
+      enabled &&
+      config.anonymous &&
+      keys.has(config.anonymous) &&
+      !rows.some((row) => row.id === id),
   );
   if (!users.length) return "";
   const whose = `${count(users.length, "plugin")} (${listed(users.map(nameOf))})`;
   const result = "Requests without a valid credential will fail with 500.";
-  return `This deletes the anonymous consumer of ${whose}. ${result}`;
+  const verb = gone.some(({ after }) => after) ? "renames" : "deletes";
+  return `This ${verb} the anonymous consumer of ${whose}. ${result}`;
 }
 
 /** Says which upstreams lose their last target that can get requests. */
@@ -177,9 +184,15 @@ export async function reachOf({ route, service, consumer, consumer_group }: Row)
 /** Tries a request, and asks if it makes routes public, stops requests or has another effect. */
 export async function confirmed(
   action: string,
-  [method, path, body]: [string, string, Row],
+  [method, path, body]: [string, string, Row?],
   effect = "",
 ): Promise<boolean> {
   const [tried] = await request(method, `${path}?dry_run=1`, body);
   return accepted(action, [effect, ...(await effectsOf(tried))].filter(Boolean));
+}
+
+/** Adds a consumer to a group or removes it. For an anonymous consumer, this can open routes. */
+export async function changeMembership(method: string, path: string, body?: Row): Promise<void> {
+  const action = method === "DELETE" ? "Remove from group" : "Add to group";
+  if (await confirmed(action, [method, path, body])) await request(method, path, body);
 }

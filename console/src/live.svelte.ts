@@ -38,6 +38,8 @@ class Health {
   problems: Problem[] = $state.raw([]);
   /** The nodes of a cluster. */
   nodes: Row[] = $state.raw([]);
+  /** Whether there may be other nodes, which this one can't ask: those that share its database. */
+  isLocal = $state(false);
   /** When this was so, in seconds since the Unix epoch. */
   at = $state(0);
 }
@@ -74,6 +76,7 @@ export async function loadHealth(): Promise<void> {
     isClustered ? allowed(poll("/cluster/status"), {}) : ({} as Row),
   ]);
   if (alerts.at) offset = seconds(alerts.at) - Date.now() / 1000;
+  health.isLocal = !isClustered && alerts.missing_nodes?.length > 0;
   const nodes: Row[] = cluster.nodes ?? [];
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);

@@ -75,6 +75,30 @@ test("a revert says what it deletes, makes public and overwrites", async (t) => 
   await close(page);
 });
 
+test("group memberships only make a route public after a question", async (t) => {
+  const node = await gateway(t);
+  await node.add("/consumers", { username: "guest" });
+  await node.add("/consumers/guest/acls", { group: "banned" });
+  const config = { anonymous: "guest", run_on_preflight: false };
+  await node.add("/plugins", { name: "key-auth", config });
+  const acl = await node.add("/plugins", { name: "acl", config: { deny: ["banned"] } });
+  const { details } = await node.get("/routes/checkout?details=1");
+  assert.match(details.access.summary, /^API key, except for OPTIONS/);
+  const page = await open(browser, node, "/consumers/guest");
+  const warning = page.getByText("This makes 1 route public: checkout");
+  await page.getByRole("button", { name: "Remove from banned" }).click();
+  await warning.waitFor();
+  await page.getByRole("dialog").getByRole("button", { name: "Cancel" }).click();
+
+  await node.send("PATCH", `/plugins/${acl.id}`, { config: { deny: null, allow: ["gold"] } });
+  await page.getByRole("combobox", { name: "Add to group" }).selectOption("acls");
+  await page.getByRole("textbox", { name: /group/i }).first().fill("gold");
+  await page.keyboard.press("Enter");
+  await warning.waitFor();
+  assert.equal((await node.get("/consumers/guest/acls")).data.length, 1);
+  await close(page);
+});
+
 test("undo asks before it makes a route public", async (t) => {
   const node = await gateway(t);
   const page = await open(browser, node, "/create/plugins/key-auth");

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::ArbiterHandle;
@@ -205,6 +205,18 @@ impl RedisClients for RedisConnections {
         let connections = in_use(&self.shared.connections).into_iter();
         let failed = connections.filter(|connection| connection.has_failed());
         failed.map(|failed| failed.address().to_string()).collect()
+    }
+
+    fn failing(&self) -> BTreeMap<String, String> {
+        let connections = in_use(&self.shared.connections);
+        let clusters = in_use(&self.shared.clusters);
+        let controls = connections.iter().map(|connection| connection.control());
+        let controls = controls.chain(clusters.iter().map(|cluster| cluster.control()));
+        let failing = controls.filter_map(|control| {
+            let reason = control.failures.lasting_reason(Instant::now())?;
+            Some((control.failures.name.clone(), reason))
+        });
+        failing.collect()
     }
 }
 

@@ -59,6 +59,10 @@ impl AccessLog {
 
 /// The path for logs: without the query and secret keys.
 pub fn logged_path(pattern: &str, params: &PathParams, path: &str) -> String {
+    // cache keys contain API keys and tokens
+    if pattern == "/cache/{key}" {
+        return "/cache/******".to_owned();
+    }
     if !params.iter().any(is_secret) {
         return path.to_owned();
     }
@@ -90,6 +94,9 @@ mod tests {
             logged_path(pattern, &by_key, "/consumers/bob/key-auth/hunter2"),
             "/consumers/bob/key-auth/******"
         );
+        let cached = params(&[("key", "keyauth_credentials:hunter2:::::")]);
+        let path = "/cache/keyauth_credentials:hunter2:::::";
+        assert_eq!(logged_path("/cache/{key}", &cached, path), "/cache/******");
         let id = "4e13f54a-bbf1-47a8-8777-255fed7116f2";
         let by_id = params(&[("consumers", "bob"), ("keyauth_credentials", id)]);
         let path = format!("/consumers/bob/key-auth/{id}");

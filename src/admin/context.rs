@@ -89,6 +89,8 @@ pub fn configuration(settings: &Settings) -> Value {
         shown.insert("database".to_owned(), Database::Postgres.as_str().into());
     }
     shown.insert("troop_store".to_owned(), settings.database.as_str().into());
+    let file = settings.given_file().map(|file| file.display().to_string());
+    shown.extend(file.map(|file| ("troop_settings_file".to_owned(), Value::from(file))));
     Value::Object(shown)
 }
 

@@ -29,6 +29,7 @@
 //! | [`changes`] | the history of changes |
 //! | [`audit`] | the audit log |
 //! | [`batch`] | several requests at once |
+//! | [`import`] | imports a document, for commands |
 //! | [`draft`] | tries requests without changing anything |
 //! | [`context`] | the node, as endpoints see it |
 //! | [`events`] | what has happened, as a list or stream |
@@ -54,6 +55,7 @@ pub mod draft;
 pub mod entities;
 pub mod events;
 pub mod health;
+pub mod import;
 mod minute_limit;
 pub mod node;
 mod not_found;

@@ -18,7 +18,7 @@ use futures_util::{FutureExt, StreamExt};
 
 use crate::actors::authority::{ChangeTool, WriteConcern};
 use crate::admin::access::admission::{Admission, require_current_users};
-use crate::admin::access::{AdminUser, TokenSource};
+use crate::admin::access::{AdminUser, TokenOrigin};
 use crate::admin::access_log::{self, AccessLog, AccessLogEntry};
 use crate::admin::audit::AuditedRequest;
 use crate::admin::body::DecodedBody;
@@ -208,9 +208,9 @@ async fn authenticate(
     }
     let token = request.headers().get(access.options.header.as_str());
     let token = token.and_then(|token| token.to_str().ok());
-    let client = TokenSource::Client(request.peer_addr().map(|client| client.ip()));
+    let client = TokenOrigin::Client(request.peer_addr().map(|client| client.ip()));
     // set by the console
-    let session = request.extensions().get::<TokenSource>().copied();
+    let session = request.extensions().get::<TokenOrigin>().copied();
     let counters = &context.services.counters;
     let user = access.authenticate(token, session.unwrap_or(client), &catalog, counters);
     Ok((Some(user.await?), catalog))

@@ -106,7 +106,9 @@ fn option(kind: VaultKind, name: &str, value: &str) -> Result<Value, VaultError>
         }
         ("region", VaultKind::Aws) | ("project_id", VaultKind::Gcp) => {
             let is_valid = value.chars().all(is_word);
-            is_valid.then(|| value.into()).ok_or_else(|| invalid("a name"))
+            is_valid
+                .then(|| value.into())
+                .ok_or_else(|| invalid("a name"))
         }
         _ => Err(VaultError::Option(name.to_owned())),
     }

@@ -7,11 +7,11 @@ use clap::CommandFactory;
 
 use super::Program;
 use super::args::Args;
-use crate::settings::{TABLE, files};
+use crate::settings::{Settings, TABLE, files};
 
 /// Commands of Kong that Troop does not have, and common alternative names: what to use instead.
 const ALTERNATIVES: &[(&str, &str)] = &[
-    ("apply", "use '{} config sync'"),
+    ("apply", SYNC),
     (
         "debug",
         "change the log level through the Admin API: PUT /debug/node/log-level/debug",
@@ -31,10 +31,11 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("run", "use '{} start'"),
     ("runner", "Troop runs no Lua scripts"),
     ("status", "use '{} health'"),
-    ("sync", "use '{} config sync'"),
+    ("sync", SYNC),
     ("test", VALIDATE),
     ("validate", VALIDATE),
 ];
+const SYNC: &str = "use '{} config sync', which deletes everything that isn't in the file";
 const VALIDATE: &str = "use '{} check' for settings, '{} config parse' for a declarative file";
 
 /// What to use instead of an unknown command. `parents` are the commands before it.
@@ -100,7 +101,11 @@ pub fn on_argument(
         if matches!(command, Some("stop" | "restart"))
             && ["-t", "--timeout", "-w", "--wait"].contains(&unknown)
         {
-            return Some(format!("use '{} quit {unknown} SECONDS'", name.command));
+            let quit = format!("use '{} quit {unknown} SECONDS'", name.command);
+            return Some(match command {
+                Some("restart") => format!("{quit}, then '{} start'", name.command),
+                _ => quit,
+            });
         }
         if unknown == "--format" && command == Some("config") {
             return Some("files are YAML, or JSON with --json".to_owned());
@@ -132,18 +137,24 @@ pub fn on_argument(
     }
 }
 
-/// The command line for a node in this prefix.
-pub fn command(name: Program, words: &str, prefix: &Path) -> String {
-    if prefix == files::default_prefix() {
-        return format!("'{} {words}'", name.command);
-    }
-    let prefix = prefix.display().to_string();
-    let quote = if prefix.contains(|c: char| !c.is_alphanumeric() && !"/._-".contains(c)) {
-        "\""
+/// The command line for the node with these settings.
+pub fn command(name: Program, words: &str, settings: &Settings) -> String {
+    let conf = settings.given_file().map(|file| path_option("-c", file));
+    // a settings file may name another prefix
+    let prefix = (conf.is_some() || settings.prefix != files::default_prefix())
+        .then(|| path_option("-p", &settings.prefix));
+    let options: String = conf.into_iter().chain(prefix).collect();
+    format!("'{} {words}{options}'", name.command)
+}
+
+/// An option with a space before it.
+fn path_option(option: &str, path: &Path) -> String {
+    let path = path.display().to_string();
+    if path.contains(|c: char| !c.is_alphanumeric() && !"/._-".contains(c)) {
+        format!(" {option} \"{path}\"")
     } else {
-        ""
-    };
-    format!("'{} {words} -p {quote}{prefix}{quote}'", name.command)
+        format!(" {option} {path}")
+    }
 }
 
 /// The error if a settings file is a declarative configuration.
@@ -169,6 +180,7 @@ pub fn on_declarative(file: &Path, name: Program) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Sources;
 
     #[test]
     fn commands_that_do_not_exist_have_a_next_step() {
@@ -207,7 +219,7 @@ mod tests {
         );
         assert_eq!(
             advice("-t", "restart", false),
-            "use 'troop quit -t SECONDS'"
+            "use 'troop quit -t SECONDS', then 'troop start'"
         );
         assert_eq!(
             advice("--prefx", "stop", true),
@@ -224,19 +236,26 @@ mod tests {
     }
 
     #[test]
-    fn commands_name_the_prefix_of_their_node() {
-        let name = Program::of(None);
+    fn commands_name_the_prefix_and_file_of_their_node() {
+        let stop = |prefix: &Path, file: Option<&Path>| {
+            let sources = Sources {
+                file: file.map(Path::to_owned),
+                overrides: [("prefix".to_owned(), prefix.display().to_string())].into(),
+                ..Sources::default()
+            };
+            let (settings, _) = Settings::of_running_node(&sources).expect("a prefix");
+            command(Program::of(None), "stop", &settings)
+        };
+        assert_eq!(stop(Path::new("/tmp/a"), None), "'troop stop -p /tmp/a'");
         assert_eq!(
-            command(name, "stop", Path::new("/tmp/a")),
-            "'troop stop -p /tmp/a'"
-        );
-        assert_eq!(
-            command(name, "stop", Path::new("/tmp/a b")),
+            stop(Path::new("/tmp/a b"), None),
             "'troop stop -p \"/tmp/a b\"'"
         );
+        assert_eq!(stop(&files::default_prefix(), None), "'troop stop'");
+        let file = tempfile::NamedTempFile::new().expect("a file");
         assert_eq!(
-            command(name, "stop", &files::default_prefix()),
-            "'troop stop'"
+            stop(Path::new("/tmp/a"), Some(file.path())),
+            format!("'troop stop -c {} -p /tmp/a'", file.path().display())
         );
     }
 }

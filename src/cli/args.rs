@@ -54,7 +54,7 @@ pub struct NodeAccess {
     #[command(flatten)]
     pub location: NodeLocation,
     /// Address of the Admin API, such as http://localhost:8001. By default, that of the node in the
-    /// data directory, or the variable DECK_KONG_ADDR.
+    /// data directory. Without -c and -p, the variable DECK_KONG_ADDR comes first.
     #[arg(short, long, alias = "kong-addr", value_name = "URL")]
     pub address: Option<String>,
     /// Token for the Admin API, or @FILE to read it from a file.
@@ -143,6 +143,8 @@ pub enum Command {
         nginx: NginxOptions,
     },
     /// Stop the gateway if it is running, and start it again.
+    // it runs itself again with `-c` and `-p` added
+    #[command(args_override_self = true)]
     Restart(StartOptions),
     /// Check whether the gateway is running.
     Health {
@@ -335,8 +337,8 @@ pub struct MigrationOptions {
     /// Only print errors.
     #[arg(short, long)]
     pub quiet: bool,
-    /// Ignored, as by Kong. Its Compose file has the command `kong migrations up && kong migrations
-    /// finish`, but no shell that would understand it.
+    /// `&&` and what follows it is ignored, as by Kong. Its Compose file has the command `kong
+    /// migrations up && kong migrations finish`, but no shell that would understand it.
     #[arg(hide = true)]
     pub further: Vec<String>,
 }
@@ -415,7 +417,7 @@ pub enum ConfigCommand {
         #[command(flatten)]
         location: NodeLocation,
     },
-    /// Import a file into the database. The gateway must be stopped.
+    /// Add the entities of a file to the database, also while the gateway runs.
     #[command(name = "db_import")]
     DbImport {
         file: PathBuf,

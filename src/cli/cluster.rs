@@ -438,8 +438,12 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
     });
     for report in reports["data"].as_array().into_iter().flatten() {
         let node = nodes.iter_mut().find(|node| node["id"] == report["id"]);
-        if let Some(node) = node.filter(|_| report["draining"] == true) {
+        let Some(node) = node else { continue };
+        if report["draining"] == true {
             node["ready"] = "draining".into();
+        }
+        if let Some(problem) = report["write_problem"].as_str() {
+            node["last_error"] = format!("rejects changes: {problem}").into();
         }
     }
     for node in &nodes {

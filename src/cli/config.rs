@@ -1,6 +1,5 @@
 //! Declarative configuration: init, parse, import, export.
 
-use std::collections::{HashMap, HashSet};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -9,20 +8,20 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use schema::ValidationContext;
-use uuid::Uuid;
+use serde_json::json;
 
 use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
 use super::connection::NodeConnection;
 use super::missing_plugins::{LEAVE_OUT, print_kept};
 use super::privileges::as_owner;
 use super::{
-    CommandResult, Program, advice, fail, lint, print_error, print_line, process, running_rows,
-    running_settings, settings, settings_without_secrets, sync,
+    CommandResult, Program, advice, api, fail, lint, print_error, print_line, process,
+    running_rows, running_settings, settings, settings_without_secrets, sync,
 };
 use crate::actors::authority::{ChangeOrigin, ChangeSource};
 use crate::actors::catalog::{change_stored, load};
 use crate::admin::running_node::Readiness;
-use crate::catalog::{Catalog, Change, Row, Schemas};
+use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::missing_plugins::{self, accepting, is_missing};
 use crate::declarative::present::label;
 use crate::declarative::{self, Document};
@@ -95,49 +94,27 @@ fn import(
     name: Program,
 ) -> CommandResult {
     let settings = with_store(location)?;
-    let sync = format!("config sync {}", file.display());
-    let sync = advice::command(name, &sync, &settings.prefix);
-    must_accept_import(
-        &settings,
-        location,
-        &format!("apply the file with {sync}"),
-        name,
-    )?;
+    must_accept_import(&settings, location, name)?;
     let schemas = all_schemas(&settings);
     let (document, text) = read(file, missing, &schemas)?;
     print_line("parse successful, beginning import");
-    import_document(document, &text, &settings, &schemas, name)?;
+    import_document(document, &text, missing, &settings, &schemas, name)?;
     print_line("import successful");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if rows can't be imported to the configured store. `instead` is how to change the
-/// configuration of a running node.
+/// Fails if rows can't be imported to the configured store.
 pub fn must_accept_import(
     settings: &Settings,
     location: &NodeLocation,
-    instead: &str,
     name: Program,
 ) -> anyhow::Result<()> {
     if settings.database == Database::Postgres {
         // running nodes follow the changes
         return Ok(());
     }
-    if let Some(pid) = process::running(settings)? {
-        let node = process::configuration(settings);
-        let advice = match node.is_some_and(|node| node["cluster"] == true) {
-            // once it is stopped, its store accepts no changes
-            true => instead.to_owned(),
-            false => {
-                let stop = advice::command(name, "stop", &settings.prefix);
-                format!("stop it first with {stop}, or {instead}")
-            }
-        };
-        return fail(format!(
-            "{} runs in {} (process {pid}) and has its store open: {advice}",
-            name.title,
-            settings.prefix.display()
-        ));
+    if process::running(settings)?.is_some() {
+        return process::must_respond(settings, name);
     }
     // `start` creates the directory that the settings name, so the import may too. One given with
     // -p may be misspelled.
@@ -148,26 +125,30 @@ pub fn must_accept_import(
     if Embedded::exists(prefix) && as_owner(prefix, || Ok(open_store(settings)?.is_clustered()?))? {
         return fail(format!(
             "{} belongs to a node of a cluster, which only accepts changes while it runs: start it \
-             with {}, and {instead}",
+             with {}, and try again",
             prefix.display(),
-            advice::command(name, "start", prefix)
+            advice::command(name, "start", settings)
         ));
     }
     Ok(())
 }
 
-/// Adds a document to the configured store.
+/// Adds a document to the configured store. It was read from `text`, with the options `missing`.
 pub fn import_document(
     document: Document,
     text: &str,
+    missing: &MissingPlugins,
     settings: &Settings,
     schemas: &Schemas,
     name: Program,
 ) -> anyhow::Result<()> {
-    let reset = advice::command(name, "migrations reset", &settings.prefix);
+    let reset = advice::command(name, "migrations reset", settings);
     if settings.database == Database::Postgres {
         let store = node::connect(settings, None)?;
         return import_to(&store, document, text, schemas, &reset);
+    }
+    if process::running(settings)?.is_some() {
+        return import_to_node(text, &document.warnings, missing, settings, schemas);
     }
     if !Embedded::exists(&settings.prefix) {
         print_error(&format!(
@@ -179,6 +160,36 @@ pub fn import_document(
         let store = open_store(settings)?.not_clustered()?;
         import_to(&store, document, text, schemas, &reset)
     })
+}
+
+/// Lets the running node import a document, as nobody else can open its store. `printed` are the
+/// warnings that the user has seen already.
+fn import_to_node(
+    text: &str,
+    printed: &[String],
+    missing: &MissingPlugins,
+    settings: &Settings,
+    schemas: &Schemas,
+) -> anyhow::Result<()> {
+    let body = json!({
+        "config": text,
+        "without_plugins": missing.left_out.added_to(schemas).without_plugins,
+        "keep_missing_plugins": missing.keep_missing_plugins,
+    });
+    let response = api::call(settings, "POST", "/import", &body.to_string())?;
+    // the response to a large body isn't JSON
+    if response.status == 413 && !response.body.starts_with('{') {
+        return fail(
+            "Failed importing:\nthe configuration is too large for the running node; raise its \
+             nginx_admin_client_max_body_size",
+        );
+    }
+    let done = response.json("the import")?;
+    process::texts(&done, "warnings")
+        .filter(|warning| !printed.iter().any(|seen| seen.as_str() == *warning))
+        .chain(process::texts(&done, "replaced"))
+        .for_each(print_error);
+    Ok(())
 }
 
 /// The store of a node that isn't running.
@@ -194,54 +205,20 @@ fn import_to(
     reset: &str,
 ) -> anyhow::Result<()> {
     let present = load(store)?;
-    let conflicts = conflicts(&present, &document, text);
-    let change = if document.is_export {
-        conflicts.iter().for_each(|replaced| print_error(replaced));
-        Change::Restore(document.rows)
-    } else if conflicts.is_empty() {
-        Change::Import(document.rows)
-    } else {
-        return fail(format!(
-            "Failed importing:\n{}\nTo replace an entity, give it the ID from the store in the \
-             file. To replace the whole configuration, delete it first with {reset}",
-            conflicts.join("\n")
-        ));
+    let (change, replaced) = match declarative::import::change(&present, document, text) {
+        Ok(found) => found,
+        Err(conflicts) => {
+            return fail(format!(
+                "Failed importing:\n{conflicts}. To replace the whole configuration, delete it \
+                 first with {reset}"
+            ));
+        }
     };
+    replaced.iter().for_each(|line| print_error(line));
     let origin = ChangeOrigin::new(ChangeSource::Import, None);
     match change_stored(store, &present, schemas, change, &origin)? {
         Ok(_) => Ok(()),
         Err(e) => fail(format!("Failed importing:\n{e}")),
-    }
-}
-
-/// Entities of a document that the store has under another ID. Those of an export replace them.
-fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> {
-    let rows = &document.rows;
-    let imported: HashSet<(&str, Uuid)> =
-        rows.iter().map(|row| (row.schema.name, row.id)).collect();
-    let (mut conflicts, mut counted) = (Vec::new(), HashMap::<&str, usize>::new());
-    for row in rows {
-        let nth = counted.entry(row.schema.name).or_default();
-        if let Some(other) = present
-            .conflicting(row)
-            .filter(|other| !imported.contains(&(other.schema.name, other.id)))
-        {
-            let id = other.id;
-            if !document.is_export {
-                let message = format!("the store already has it with the ID {id}");
-                conflicts.push((row.schema.name, *nth, message));
-            } else if row.schema.admin_api {
-                // the IDs of others, such as a group's members, are unknown to everyone
-                let message = format!("replaces the one with the ID {id}");
-                conflicts.push((row.schema.name, *nth, message));
-            }
-        }
-        *nth += 1;
-    }
-    if conflicts.is_empty() {
-        Vec::new()
-    } else {
-        declarative::located(text, conflicts)
     }
 }
 
@@ -305,7 +282,7 @@ fn must_have_store(settings: &Settings, name: Program) -> anyhow::Result<()> {
     } else {
         "no such prefix:"
     };
-    let bootstrap = advice::command(name, "migrations bootstrap", &settings.prefix);
+    let bootstrap = advice::command(name, "migrations bootstrap", settings);
     fail(format!(
         "{what} {prefix}; if the path is correct, create a database there with {bootstrap}"
     ))

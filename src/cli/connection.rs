@@ -29,6 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum length of a certificate chain.
 const VERIFY_DEPTH: usize = 10;
+/// The hint for a response of the console, the proxy or the status API.
+const NOT_ADMIN_API: &str = "this isn't the Admin API, whose default port is 8001";
 
 /// The Admin API of a node.
 pub enum NodeConnection {
@@ -53,9 +55,22 @@ pub struct RemoteAddress {
 impl NodeConnection {
     pub fn open(node: &NodeAccess, name: Program) -> anyhow::Result<Self> {
         let variable = std::env::var(ADDRESS_VARIABLE).ok();
-        let variable = variable.filter(|_| node.location.prefix.is_none());
+        let is_named = node.location.prefix.is_some() || node.location.conf.is_some();
+        let variable = variable.filter(|_| !is_named);
         if let Some(url) = node.address.clone().or(variable) {
             return RemoteAddress::new(url, node).map(Self::Remote);
+        }
+        let remote_options = [
+            ("--token", node.token.is_some()),
+            ("--admin-header", !node.admin_headers.is_empty()),
+            ("--ca-cert", node.ca_cert.is_some()),
+            ("--tls-skip-verify", node.tls_skip_verify),
+        ];
+        if let Some((option, _)) = remote_options.iter().find(|(_, is_given)| *is_given) {
+            return fail(format!(
+                "{option} needs --address; leave it out to use the node in the data directory, \
+                 with full rights"
+            ));
         }
         let settings = running_settings(&node.location)?;
         process::must_respond(&settings, name)
@@ -215,7 +230,7 @@ impl ApiResponse {
     pub fn json(&self, what: &str) -> anyhow::Result<Value> {
         let body = serde_json::from_str::<Value>(&self.body);
         if self.status < 300 {
-            return body.map_err(|_| anyhow!("{what}: the response isn't JSON"));
+            return body.map_err(|_| anyhow!("{what}: the response isn't JSON; {NOT_ADMIN_API}"));
         }
         fail(self.error(&body.unwrap_or_default(), what))
     }
@@ -227,7 +242,7 @@ impl ApiResponse {
         let is_unknown = message == "Not found" || message.starts_with("no Route matched");
         let hint = match (body["hint"].as_str(), self.status) {
             (_, 401) => "send a valid token with --token @FILE; 'troop admin create' creates one",
-            (_, 404) if what == "GET /" => "this isn't the Admin API, whose default port is 8001",
+            (_, 404) if what == "GET /" => NOT_ADMIN_API,
             (Some(hint), _) => hint,
             (None, 404) if is_unknown => {
                 "is this the Admin API, whose default port is 8001? If so, the node may be older \
@@ -236,5 +251,18 @@ impl ApiResponse {
             _ => return text,
         };
         format!("{text}; {hint}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_web_page_is_not_the_admin_api() {
+        let (status, body) = (200, "<html>".to_owned());
+        let page = ApiResponse { status, body };
+        let error = page.json("GET /").expect_err("not JSON");
+        assert!(error.to_string().contains(NOT_ADMIN_API), "{error}");
     }
 }

@@ -1,11 +1,11 @@
-//! What `restart` keeps of the running gateway: its environment and its settings file. Without
-//! them, a restart from another shell would start a gateway with the default settings, on other
-//! ports.
+//! What `restart` keeps of the running gateway: its environment, settings file and working
+//! directory. Without them, a restart from another shell would start a gateway with the default
+//! settings, on other ports.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use nix::unistd::geteuid;
@@ -15,9 +15,15 @@ use super::{fail, print_error};
 
 type EnvVariable = (OsString, OsString);
 
-/// Runs this command again with what it lacks of the environment and the `-c` of a process. Returns
-/// if it lacks nothing.
-pub fn from(pid: i32, location: &NodeLocation) -> anyhow::Result<()> {
+/// Runs this command again with what it lacks of the environment, the `-c` and the working
+/// directory of a process. Returns if it lacks nothing. `file` is the settings file that the
+/// process reports, as a reload can change it.
+pub fn from(
+    pid: i32,
+    location: &NodeLocation,
+    prefix: &Path,
+    file: Option<&str>,
+) -> anyhow::Result<()> {
     if user(pid).is_some_and(|user| user != geteuid().as_raw()) {
         return fail(format!(
             "process {pid} belongs to another user; restart it as that user, or with its service \
@@ -28,12 +34,15 @@ pub fn from(pid: i32, location: &NodeLocation) -> anyhow::Result<()> {
         variables(&read(pid, "environ")?),
         &std::env::vars_os().collect::<Vec<_>>(),
     );
-    let conf = if location.conf.is_none() {
-        settings_file(pid, &read(pid, "cmdline")?)
-    } else {
-        None
+    let directory = working_directory(pid);
+    let conf = match (&location.conf, file) {
+        (Some(_), _) => None,
+        (None, Some(file)) => Some(directory.clone().unwrap_or_default().join(file)),
+        (None, None) => settings_file(pid, &read(pid, "cmdline")?),
     };
-    if environment.is_empty() && conf.is_none() {
+    let own = working_directory("self");
+    let directory = directory.filter(|directory| Some(directory) != own.as_ref());
+    if environment.is_empty() && conf.is_none() && directory.is_none() {
         return Ok(());
     }
     let mut names: Vec<_> = environment
@@ -42,6 +51,9 @@ pub fn from(pid: i32, location: &NodeLocation) -> anyhow::Result<()> {
         .collect();
     names.sort();
     names.extend(conf.iter().map(|conf| format!("-c {}", conf.display())));
+    if let Some(directory) = &directory {
+        names.push(format!("the working directory {}", directory.display()));
+    }
     if !names.is_empty() {
         print_error(&format!(
             "kept from the running gateway: {}",
@@ -57,10 +69,23 @@ pub fn from(pid: i32, location: &NodeLocation) -> anyhow::Result<()> {
     if let Some(conf) = conf {
         again.arg("-c").arg(conf);
     }
+    if let Some(directory) = directory {
+        // the paths on the command line are relative to this shell's directory
+        if let Some(conf) = &location.conf {
+            again.arg("-c").arg(std::path::absolute(conf)?);
+        }
+        again.arg("-p").arg(prefix).current_dir(directory);
+    }
     fail(format!(
         "cannot run this command with the settings of the running gateway: {}",
         again.exec()
     ))
+}
+
+/// The working directory of a process, if it still exists and this user can enter it.
+fn working_directory(process: impl std::fmt::Display) -> Option<PathBuf> {
+    let directory = std::fs::canonicalize(format!("/proc/{process}/cwd")).ok()?;
+    directory.join(".").is_dir().then_some(directory)
 }
 
 fn read(pid: i32, file: &str) -> anyhow::Result<Vec<u8>> {

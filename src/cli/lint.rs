@@ -23,6 +23,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             has_all_routes: !state.forbidden.contains(&"routes"),
             has_all_vaults: !state.forbidden.contains(&"vaults"),
             has_all_entities: state.forbidden.is_empty(),
+            has_ids: true,
         };
         (state.catalog, state.schemas.features, coverage)
     } else {
@@ -39,6 +40,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             has_all_routes: file.tags.is_empty(),
             has_all_vaults: file.tags.is_empty(),
             has_all_entities: file.tags.is_empty(),
+            has_ids: false,
         };
         (Catalog::of(file.rows), schemas.features, coverage)
     };

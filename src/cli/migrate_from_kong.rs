@@ -15,9 +15,6 @@ use crate::declarative;
 use crate::node;
 use crate::store::postgres::{KongDatabase, PostgresStore};
 
-/// How to copy the configuration to a running node.
-const THROUGH_A_FILE: &str =
-    "copy the configuration with --output kong.yml and 'config sync kong.yml'";
 /// Maximum time for connecting and for each query.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -26,7 +23,7 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         true => settings(&options.location)?,
         false => {
             let settings = with_store(&options.location)?;
-            must_accept_import(&settings, &options.location, THROUGH_A_FILE, name)?;
+            must_accept_import(&settings, &options.location, name)?;
             settings
         }
     };
@@ -69,7 +66,8 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         print_line(&format!("saved to {}", file.display()));
         not_exported(&kong, file);
     } else {
-        import_document(document, &text, &settings, &schemas, name)?;
+        let missing = &options.missing;
+        import_document(document, &text, missing, &settings, &schemas, name)?;
         print_line("migration successful");
     }
     Ok(ExitCode::SUCCESS)

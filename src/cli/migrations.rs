@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use super::args::{MigrationOptions, MigrationsCommand};
 use super::privileges::as_owner;
-use super::{CommandResult, Program, fail, print_error, print_line, settings};
+use super::{CommandResult, Program, advice, fail, print_error, print_line, settings};
 use crate::settings::Settings;
 use crate::settings::value::Database;
 use crate::store::{Embedded, Store};
@@ -29,76 +29,79 @@ impl MigrationsCommand {
     }
 }
 
-pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
-    let settings = settings(&command.options().location)?;
-    if settings.database == Database::Postgres {
-        let yes = command.options().yes;
-        return postgres::run(command, settings, name, || confirm(yes));
-    }
-    match command {
-        MigrationsCommand::Bootstrap(migrating) => {
-            let settings = with_store(migrating)?;
-            if is_bootstrapped(&settings) {
-                print_line("Database already bootstrapped");
-            } else {
-                print_line("Bootstrapping database...");
-                as_owner(&settings.prefix, || Ok(Embedded::open(&settings.prefix)?))?;
-                print_line("Database is up-to-date");
-            }
-            Ok(ExitCode::SUCCESS)
+impl MigrationOptions {
+    /// Prints a line, unless `--quiet` is given.
+    fn print(&self, text: &str) {
+        if !self.quiet {
+            print_line(text);
         }
-        MigrationsCommand::Up(migrating) => up_to_date(migrating, "Database is already up-to-date"),
-        MigrationsCommand::Finish(migrating) => {
-            up_to_date(migrating, "No pending migrations to finish")
-        }
-        MigrationsCommand::List(migrating) => {
-            let settings = with_store(migrating)?;
-            if !is_bootstrapped(&settings) {
-                print_line(&format!(
-                    "Database needs bootstrapping; run '{} migrations bootstrap'",
-                    name.command
-                ));
-                return Ok(ExitCode::from(3));
-            }
-            print_line("Executed migrations:\ncore: embedded");
-            Ok(ExitCode::SUCCESS)
-        }
-        MigrationsCommand::Status(migrating) => {
-            let settings = with_store(migrating)?;
-            print_line(&status(is_bootstrapped(&settings)));
-            Ok(ExitCode::SUCCESS)
-        }
-        MigrationsCommand::Reset(migrating) => reset(&with_store(migrating)?, migrating.yes),
     }
 }
 
-/// Prints that the store is up to date. Also succeeds if there is no store, as scripts call this
-/// before the first start.
-fn up_to_date(migrating: &MigrationOptions, text: &str) -> CommandResult {
-    let settings = with_store(migrating)?;
-    match is_bootstrapped(&settings) {
-        true => print_line(text),
-        false => print_line(&format!(
-            "There is no database in {} yet, so there is nothing to migrate",
-            settings.prefix.display()
-        )),
+pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
+    let options = command.options();
+    if let Some(word) = options.further.first().filter(|word| *word != "&&") {
+        return fail(format!(
+            "unexpected argument '{word}'; set the settings file with -c, and the data directory \
+             with -p"
+        ));
+    }
+    let settings = settings(&options.location)?;
+    match settings.database {
+        Database::Embedded => run_embedded(command, &settings, name),
+        Database::Postgres => {
+            let target = format!(
+                "the PostgreSQL database '{}' at {}:{}",
+                settings.pg_database, settings.pg_host, settings.pg_port
+            );
+            postgres::run(command, settings, name, || confirm(options.yes, &target))
+        }
+        Database::Off => fail("migrations require database = embedded or postgres; it is off"),
+    }
+}
+
+fn run_embedded(command: &MigrationsCommand, settings: &Settings, name: Program) -> CommandResult {
+    let (options, exists) = (command.options(), Embedded::exists(&settings.prefix));
+    let prefix = settings.prefix.display();
+    match command {
+        MigrationsCommand::Bootstrap(_) if exists && !options.force => {
+            options.print("Database already bootstrapped");
+        }
+        MigrationsCommand::Bootstrap(_) => {
+            if exists {
+                reset(settings, options)?;
+            }
+            options.print("Bootstrapping database...");
+            as_owner(&settings.prefix, || Ok(Embedded::open(&settings.prefix)?))?;
+            options.print("Database is up-to-date");
+        }
+        // no error, as scripts call these before the first start
+        MigrationsCommand::Up(_) | MigrationsCommand::Finish(_) if !exists => {
+            options.print(&format!(
+                "There is no database in {prefix} yet, so there is nothing to migrate"
+            ));
+        }
+        MigrationsCommand::Up(_) => options.print("Database is already up-to-date"),
+        MigrationsCommand::Finish(_) => options.print("No pending migrations to finish"),
+        MigrationsCommand::List(_) if !exists => {
+            let bootstrap = advice::command(name, "migrations bootstrap", settings);
+            options.print(&format!("Database needs bootstrapping; run {bootstrap}"));
+            return Ok(ExitCode::from(3));
+        }
+        MigrationsCommand::List(_) => options.print("Executed migrations:\ncore: embedded"),
+        MigrationsCommand::Status(_) => print_line(&status(exists)),
+        MigrationsCommand::Reset(_) => {
+            if !confirm(options.yes, &format!("the store in {prefix}"))? {
+                return Ok(ExitCode::SUCCESS);
+            }
+            if !exists {
+                options.print("Database not bootstrapped, nothing to reset");
+                return Ok(ExitCode::FAILURE);
+            }
+            reset(settings, options)?;
+        }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn with_store(migrating: &MigrationOptions) -> anyhow::Result<Settings> {
-    let settings = settings(&migrating.location)?;
-    match settings.database {
-        Database::Embedded => Ok(settings),
-        database => fail(format!(
-            "migrations require database = embedded or postgres; it is {}",
-            database.as_str()
-        )),
-    }
-}
-
-fn is_bootstrapped(settings: &Settings) -> bool {
-    Embedded::exists(&settings.prefix)
 }
 
 fn status(bootstrapped: bool) -> String {
@@ -117,15 +120,18 @@ fn status(bootstrapped: bool) -> String {
     format!("{status:#}")
 }
 
-/// Asks whether to delete the configuration, unless `yes` is true.
-fn confirm(yes: bool) -> anyhow::Result<bool> {
+/// Asks whether to delete the configuration in `target`, unless `yes` is true.
+fn confirm(yes: bool, target: &str) -> anyhow::Result<bool> {
     if yes {
         return Ok(true);
     }
     if !std::io::stdin().is_terminal() {
         return fail("not a tty: invoke 'reset' non-interactively with the --yes flag");
     }
-    print_error("Are you sure? This operation is irreversible. [y/N] ");
+    print_error(&format!(
+        "This deletes the whole configuration in {target}, and the users of the Admin API.\n\
+         Are you sure? This operation is irreversible. [y/N] "
+    ));
     let mut response = String::new();
     std::io::stdin().lock().read_line(&mut response)?;
     let confirmed = matches!(response.trim(), "y" | "Y" | "yes");
@@ -135,18 +141,11 @@ fn confirm(yes: bool) -> anyhow::Result<bool> {
     Ok(confirmed)
 }
 
-fn reset(settings: &Settings, yes: bool) -> CommandResult {
-    if !confirm(yes)? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if !is_bootstrapped(settings) {
-        print_line("Database not bootstrapped, nothing to reset");
-        return Ok(ExitCode::FAILURE);
-    }
+fn reset(settings: &Settings, options: &MigrationOptions) -> anyhow::Result<()> {
     // opening the store first ensures that no node is using it
     let store = as_owner(&settings.prefix, || Ok(Embedded::open(&settings.prefix)?))?;
-    print_line(&format!("Resetting database ({})...", store.name()));
+    options.print(&format!("Resetting database ({})...", store.name()));
     std::fs::remove_file(store.path())?;
-    print_line("Database successfully reset");
-    Ok(ExitCode::SUCCESS)
+    options.print("Database successfully reset");
+    Ok(())
 }

@@ -189,6 +189,10 @@ fn check(location: &NodeLocation) -> CommandResult {
     // whether an address is currently in use does not depend on the configuration
     let keys = process::keys_in_use(&settings);
     errors.add(node::check::problems(&settings, |_| true, keys));
+    if errors.0.is_empty() {
+        let missing_key = migrations::postgres::missing_key(&settings);
+        errors.0.extend(missing_key);
+    }
     for warning in settings.warnings() {
         let setting = warning.split([' ', ':']).next();
         if !errors

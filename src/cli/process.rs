@@ -60,7 +60,7 @@ fn startable(options: &StartOptions, name: Program) -> anyhow::Result<Settings> 
                 prefix with -p",
             name.title,
             settings.prefix.display(),
-            advice::command(name, "stop", &settings.prefix)
+            advice::command(name, "stop", &settings)
         ));
     }
     migrations::postgres::prepare(&settings, options, name)?;
@@ -82,7 +82,7 @@ pub fn restart(options: &StartOptions, name: Program) -> CommandResult {
             signal(pid, Signal::SIGTERM)?;
         }
         if !wait_until_ended(pid, STOP_GRACE) {
-            let quit = advice::command(name, "quit -t 0", &old.prefix);
+            let quit = advice::command(name, "quit -t 0", &old);
             return fail(format!(
                 "{} (process {pid}) is still running; stop it with {quit}, then start it again",
                 name.title
@@ -100,12 +100,16 @@ fn check_restart(
     options: &StartOptions,
     name: Program,
 ) -> anyhow::Result<()> {
-    environment::from(pid, &options.location)?;
+    let shown = configuration(old);
+    let file = shown
+        .as_ref()
+        .and_then(|shown| shown["troop_settings_file"].as_str());
+    environment::from(pid, &options.location, &old.prefix, file)?;
     if is_deleted(old) {
-        return fail(deleted(old, pid));
+        return fail(deleted(old, pid, name));
     }
     let next = settings(&options.location)?;
-    let present = listeners(old);
+    let present = shown.as_ref().map(listeners);
     let problems = check::problems(
         &next,
         |listen| {
@@ -137,9 +141,8 @@ pub fn configuration(settings: &Settings) -> Option<Value> {
     Some(node["configuration"].take())
 }
 
-/// The addresses of the running node; `None` if it does not respond.
-fn listeners(settings: &Settings) -> Option<Vec<Listen>> {
-    let configuration = configuration(settings)?;
+/// The addresses in the settings of a running node.
+fn listeners(configuration: &Value) -> Vec<Listen> {
     let mut all = Vec::new();
     for name in [
         "proxy_listen",
@@ -159,7 +162,7 @@ fn listeners(settings: &Settings) -> Option<Vec<Listen>> {
             );
         }
     }
-    Some(all)
+    all
 }
 
 pub fn stop(settings: &Settings, name: Program) -> CommandResult {
@@ -168,7 +171,7 @@ pub fn stop(settings: &Settings, name: Program) -> CommandResult {
     // additional time for log records, the store, and a busy machine
     let max_wait = settings.stop_timeout() + Duration::from_secs(10);
     if !wait_until_ended(pid, max_wait) {
-        let quit = advice::command(name, "quit -t 0", &settings.prefix);
+        let quit = advice::command(name, "quit -t 0", settings);
         return fail(format!(
             "{} (process {pid}) is still running; stop it with {quit}",
             name.title
@@ -204,7 +207,7 @@ pub fn quit(settings: &Settings, timeout: f64, wait: f64, name: Program) -> Comm
 }
 
 /// The texts of a list in a response.
-fn texts<'a>(response: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
+pub fn texts<'a>(response: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
     let list = response[list].as_array();
     list.into_iter().flatten().filter_map(Value::as_str)
 }
@@ -261,7 +264,7 @@ pub fn reload(location: &NodeLocation, name: Program) -> CommandResult {
 pub fn health(settings: &Settings, name: Program) -> CommandResult {
     let pid = must_run(settings, name)?;
     if is_deleted(settings) {
-        return fail(deleted(settings, pid));
+        return fail(deleted(settings, pid, name));
     }
     let (mut status, mut is_draining) = (Value::Null, false);
     if has_socket(settings) {
@@ -387,7 +390,7 @@ fn must_run(settings: &Settings, name: Program) -> anyhow::Result<i32> {
                 "{} is not running at {}; start it with {}, or choose another prefix with -p",
                 name.title,
                 settings.prefix.display(),
-                advice::command(name, "start", &settings.prefix)
+                advice::command(name, "start", settings)
             ))
         }
     }
@@ -398,7 +401,7 @@ pub fn must_respond(settings: &Settings, name: Program) -> anyhow::Result<()> {
     let pid = must_run(settings, name)?;
     match has_socket(settings) {
         true => Ok(()),
-        false if is_deleted(settings) => fail(deleted(settings, pid)),
+        false if is_deleted(settings) => fail(deleted(settings, pid, name)),
         false => fail(format!(
             "cannot reach process {pid}, because {} was deleted; signals still work, and stop and \
                 start create it again",
@@ -422,17 +425,22 @@ fn is_deleted(settings: &Settings) -> bool {
             .any(|store| settings.path(store).try_exists().unwrap_or(true))
 }
 
-fn deleted(settings: &Settings, pid: i32) -> String {
+fn deleted(settings: &Settings, pid: i32, name: Program) -> String {
+    let command = |words: &str| advice::command(name, words, settings);
+    let (stop, start) = (command("stop"), command("start"));
     let recovery = match has_socket(settings) {
-        true => {
-            "Save it with `troop config db_export FILE`, then run `troop stop`, `troop config \
-             db_import FILE` and `troop start`"
-        }
-        false => {
-            "Save it with `troop config dump --address URL`, use stop and start, and load it again \
-             with `troop config sync`. This loses the users of the Admin API: if there are any, \
-             start with TROOP_PASSWORD, or it is open to everybody"
-        }
+        true => format!(
+            "Save it with {}, then run {stop}, {} and {start}",
+            command("config db_export FILE"),
+            command("config db_import FILE")
+        ),
+        false => format!(
+            "Save it with {}, run {stop} and {start}, and load it again with {}. This loses the \
+             users of the Admin API: if there are any, start with TROOP_PASSWORD, or it is open to \
+             everybody",
+            command("config dump --address URL -o FILE"),
+            command("config sync FILE")
+        ),
     };
     format!(
         "the store in {} was deleted while process {pid} is using it: changes are rejected, and \

@@ -15,6 +15,7 @@
 //! | [`present`] | recognizes entities that exist already |
 //! | [`missing_plugins`] | leaves out plugins that Troop doesn't have |
 //! | [`diff`] | compares configurations by field |
+//! | [`import`] | adds a document to a configuration |
 
 pub mod deck;
 pub mod diff;
@@ -24,6 +25,7 @@ mod export;
 mod flatten;
 mod generated;
 mod ids;
+pub mod import;
 pub mod limits;
 mod load;
 pub mod missing_plugins;
@@ -108,7 +110,13 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
     let (value, warnings, json) = match serde_json::from_str::<Value>(text) {
         Ok(value) => (value, Vec::new(), true),
         Err(_) => match yaml::parse(text, most, values) {
-            Ok(loaded) => (loaded.value, loaded.warnings, false),
+            Ok(mut loaded) => {
+                // only a warning, as Kong accepts such files
+                let unread = loaded.unread.iter();
+                let unread = unread.map(|at| format!("line {}: {}", at.found, at.problem));
+                loaded.warnings.extend(unread);
+                (loaded.value, loaded.warnings, false)
+            }
             Err(error) => return Err(DeclarativeError::not_yaml(&error)),
         },
     };
@@ -121,14 +129,17 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
     Ok(document)
 }
 
-/// The value of JSON or YAML text, with warnings for its author.
+/// The value of JSON or YAML text, with warnings for its author. Rejects a second YAML document.
 pub fn read_value(text: &str) -> Result<(Value, Vec<String>), DeclarativeError> {
     if let Ok(value) = serde_json::from_str(text) {
         return Ok((value, Vec::new()));
     }
     let loaded = yaml::parse(text, usize::MAX, usize::MAX);
     let loaded = loaded.map_err(|error| DeclarativeError::not_yaml(&error))?;
-    Ok((loaded.value, loaded.warnings))
+    match loaded.unread {
+        Some(unread) => Err(DeclarativeError::not_yaml(&unread)),
+        None => Ok((loaded.value, loaded.warnings)),
+    }
 }
 
 /// Adds lines and names to messages about rows of a document that is valid by itself. A row is

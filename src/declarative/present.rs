@@ -523,12 +523,52 @@ fn has_generated(record: &RecordSchema) -> bool {
 
 /// The name of an entity's kind and its own name, for messages: `service 'payments'`.
 pub fn label(row: &Row, catalog: &Catalog) -> String {
+    label_with(row, catalog, |row| {
+        format!("{} {}", row.schema.singular(), row.id)
+    })
+}
+
+/// The same for the reader of a file, which may not contain IDs: `route with paths '/a'`.
+pub fn label_in_file(row: &Row, catalog: &Catalog) -> String {
+    label_with(row, catalog, by_content)
+}
+
+/// Fields that identify an entity without a name. None of them is secret.
+const IDENTIFYING: [&str; 9] = [
+    "hosts",
+    "paths",
+    "methods",
+    "snis",
+    "expression",
+    "host",
+    "path",
+    "custom_id",
+    "cert",
+];
+
+fn by_content(row: &Row) -> String {
+    let body = row.object();
+    let fields = IDENTIFYING.iter().filter_map(|field| {
+        let value = body.get(*field)?;
+        let text = value.get(0).unwrap_or(value).as_str()?;
+        // the first line of a certificate contains its serial number
+        let line = text.lines().find(|line| !line.starts_with("-----"))?;
+        Some(format!("{field} '{line}'"))
+    });
+    let (kind, fields) = (row.schema.singular(), fields.collect::<Vec<_>>());
+    match fields.is_empty() {
+        true => format!("unnamed {kind}"),
+        false => format!("{kind} with {}", fields.join(" and ")),
+    }
+}
+
+fn label_with(row: &Row, catalog: &Catalog, unnamed: fn(&Row) -> String) -> String {
     let body = row.object();
     let kind = row.schema.singular();
     let own = NAMES.iter().find_map(|field| body.get(*field)?.as_str());
     let mut text = match own {
         Some(own) => format!("{kind} '{own}'"),
-        None => format!("{kind} {}", row.id),
+        None => unnamed(row),
     };
     let of: Vec<String> = row
         .schema
@@ -536,7 +576,7 @@ pub fn label(row: &Row, catalog: &Catalog) -> String {
         .foreign_keys()
         .filter_map(|(field, to)| {
             let id = body.get(field.name)?.get("id")?.as_str()?.parse().ok()?;
-            Some(parent_label(catalog.get(to, &id)?, id))
+            Some(parent_label(catalog.get(to, &id)?, unnamed))
         })
         .collect();
     if !of.is_empty() && row.schema.name != "routes" {
@@ -545,7 +585,7 @@ pub fn label(row: &Row, catalog: &Catalog) -> String {
     text
 }
 
-fn parent_label(row: &Row, id: Uuid) -> String {
+fn parent_label(row: &Row, unnamed: fn(&Row) -> String) -> String {
     let body = row.object();
     let kind = row.schema.singular();
     let name = row
@@ -554,6 +594,6 @@ fn parent_label(row: &Row, id: Uuid) -> String {
         .and_then(|key| body.get(key)?.as_str());
     match name {
         Some(name) => format!("{kind} '{name}'"),
-        None => format!("{kind} {id}"),
+        None => unnamed(row),
     }
 }

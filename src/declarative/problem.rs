@@ -73,8 +73,8 @@ impl DocumentError {
             }
             (name, "unknown field") if DECK_FIELDS.contains(&name) => {
                 message.push_str(
-                    "; this is a file for decK: load it with 'troop config sync', or \
-                    remove this field",
+                    "; this is a file for decK: load it with 'troop config sync', which deletes \
+                    what isn't in the file, or remove this field",
                 );
             }
             (name, "unknown field") if UNSUPPORTED.contains(&name) => {

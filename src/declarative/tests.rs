@@ -482,3 +482,14 @@ fn entities_without_a_name_keep_their_ids() {
         .filter(|(one, other)| one != other);
     assert_eq!((first.len(), differ.count()), (7, 1));
 }
+
+#[test]
+fn a_second_yaml_document_is_not_ignored_silently() {
+    let text = "_format_version: '3.0'\n---\nservices: []\n";
+    let expected = "line 3: a second YAML document";
+    let error = super::read_value(text).expect_err("two documents");
+    assert!(error.listing().contains(expected), "{}", error.listing());
+    let document = super::parse(text, &schema::ValidationContext::bare());
+    let document = document.unwrap_or_else(|error| panic!("{}", error.listing()));
+    assert!(document.warnings.concat().contains(expected));
+}

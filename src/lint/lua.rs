@@ -49,10 +49,10 @@ impl Linter<'_> {
     }
 }
 
-/// Comments and strings match too, so that what is in them is skipped.
+/// Comments, strings and the hosts of URLs match too, so that what is in them is skipped.
 fn outside_of_strings(pattern: &str) -> Regex {
     let skipped = r#"(?x) --\[\[(?s:.*?)\]\] | --.* | "(?:\\.|[^"\\])*" | '(?:\\.|[^'\\])*'"#;
-    Regex::new(&format!("{skipped} | {pattern}")).expect("a valid pattern")
+    Regex::new(&format!(r"{skipped} | ://[\w.-]+ | {pattern}")).expect("a valid pattern")
 }
 
 /// What the pattern captures in the code of a plugin.

@@ -24,7 +24,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::catalog::Row;
-use crate::declarative::present::label;
+use crate::declarative::present::{label, label_in_file};
 use crate::model::PluginRow;
 use crate::snapshot::effective::{ClientScope, EffectivePlugins};
 use crate::snapshot::{RouteEntry, Snapshot};
@@ -74,6 +74,8 @@ pub struct LintCoverage {
     pub has_all_vaults: bool,
     /// Also consumers, certificates and whatever else plugins can name.
     pub has_all_entities: bool,
+    /// Whether the reader can look up IDs. Those of entities in files are often generated.
+    pub has_ids: bool,
 }
 
 /// All findings, the worst first. `now` is a Unix timestamp in seconds. `lua_modules` are those
@@ -149,6 +151,13 @@ impl<'a> Linter<'a> {
         rows.map(Arc::as_ref).collect()
     }
 
+    fn label(&self, row: &Row) -> String {
+        match self.coverage.has_ids {
+            true => label(row, &self.snapshot.catalog),
+            false => label_in_file(row, &self.snapshot.catalog),
+        }
+    }
+
     fn add(
         &mut self,
         (level, rule): (FindingLevel, &'static str),
@@ -158,7 +167,7 @@ impl<'a> Linter<'a> {
         self.findings.push(Finding {
             level,
             rule,
-            entity: label(row, &self.snapshot.catalog),
+            entity: self.label(row),
             problem: problem.to_owned(),
             reason: reason.to_owned(),
             fix: fix.to_owned(),

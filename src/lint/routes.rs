@@ -8,7 +8,6 @@ use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
 use crate::catalog::Row;
-use crate::declarative::present::label;
 use crate::http::path::normalize;
 use crate::http::{Method, Request};
 use crate::model::{Route, Service};
@@ -23,7 +22,7 @@ const ANY: &str = "lint-q7x";
 const MAX_PROBES: usize = 256;
 
 /// A request that a route matches.
-struct RouteProbe {
+struct SampleRequest {
     exchange: Exchange,
     /// Which of the route's paths, methods and hosts it uses: `the path '/a'`.
     conditions: Vec<String>,
@@ -96,7 +95,7 @@ impl Linter<'_> {
     fn route_labels(&self, ids: &BTreeSet<Uuid>) -> String {
         let catalog = &self.snapshot.catalog;
         let rows = ids.iter().filter_map(|id| catalog.get("routes", id));
-        let labels: Vec<_> = rows.map(|row| label(row, catalog)).collect();
+        let labels: Vec<_> = rows.map(|row| self.label(row)).collect();
         labels.join(" and ")
     }
 
@@ -151,7 +150,7 @@ impl Linter<'_> {
             let Some(upstream) = upstream else { continue };
             let mut targets = catalog.children("targets", "upstream", upstream.id);
             if targets.all(|target| target.object().get("weight").is_some_and(|w| *w == 0)) {
-                let reason = format!("requests to {} get 503", label(service, catalog));
+                let reason = format!("requests to {} get 503", self.label(service));
                 let fix = "add a target with a weight above 0";
                 self.add(
                     (FindingLevel::Error, "no-targets"),
@@ -192,7 +191,7 @@ fn unmarked_pattern(route: &Route) -> Option<&String> {
 
 /// Requests that represent everything that a route matches. `None` if this isn't known, because it
 /// has regular expressions, an expression, or too many combinations.
-fn probes(route: &Route) -> Option<Vec<RouteProbe>> {
+fn probes(route: &Route) -> Option<Vec<SampleRequest>> {
     if route.expression.is_some() {
         return None;
     }
@@ -277,7 +276,7 @@ fn probes(route: &Route) -> Option<Vec<RouteProbe>> {
         let id = RequestId([b'0'; 32]);
         let mut x = Exchange::new(request, client, Arc::new(EmptyConfig), id);
         x.path = normalize(x.request.raw_path()).into_owned();
-        probes.push(RouteProbe {
+        probes.push(SampleRequest {
             exchange: x,
             conditions: conditions.into_iter().flatten().collect(),
         });

@@ -30,6 +30,7 @@ fn linted(mut document: Value) -> Vec<Finding> {
         has_all_routes: true,
         has_all_vaults: true,
         has_all_entities: true,
+        has_ids: false,
     };
     lint(&snapshot, coverage, None, YEAR_2026)
 }
@@ -167,6 +168,20 @@ fn unavailable_lua_functions_are_found() {
         linted(json!({"plugins": [{"name": "pre-function", "config": {"access": [code]}}]}));
     let problems: Vec<_> = found.iter().map(|found| &found.problem).collect();
     assert_eq!(problems, ["uses ngx.req.set_uri, which Troop doesn't have"]);
+}
+
+#[test]
+fn entities_without_a_name_are_described_by_what_the_file_contains() {
+    let found = findings(json!({
+        "services": [{"host": "s.test", "routes": [{"hosts": ["a.test"], "paths": ["/a"]}]}],
+        "consumers": [{"custom_id": "7", "keyauth_credentials": [{"key": "short"}]}],
+    }));
+    for ending in [
+        "route with hosts 'a.test' and paths '/a'",
+        " of consumer with custom_id '7'",
+    ] {
+        assert!(found.iter().any(|f| f.ends_with(ending)), "{found:?}");
+    }
 }
 
 #[test]

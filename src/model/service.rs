@@ -63,6 +63,7 @@ pub struct Service {
     pub tls_verify_depth: Option<i64>,
     /// Array of CA Certificate object UUIDs that are used to build the trust store while verifying
     /// upstream server's TLS certificate.
+    #[field(elements(|id| id.names_entity("ca_certificates")))]
     pub ca_certificates: Option<Vec<Uuid>>,
     #[field(default = true, doc("Whether the Service is active. "))]
     pub enabled: bool,

@@ -131,7 +131,7 @@ pub(super) fn store_directory(settings: &Settings) -> PathBuf {
     match settings.database {
         Database::Off => settings.path(declared::DIRECTORY),
         Database::Postgres => settings.path(database::DIRECTORY),
-        Database::Embedded | Database::Cassandra => settings.prefix.clone(),
+        Database::Embedded => settings.prefix.clone(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The control socket, which commands use to reach the node in this prefix, whatever the addresses
-//! of its Admin API are. It provides the Admin API, `POST /reload`, `POST /secret` and `GET
-//! /store/keys`. Only the owner of the prefix can open its directory, so users need no token.
+//! of its Admin API are. It provides the Admin API, `POST /import`, `POST /reload`, `POST
+//! /secret` and `GET /store/keys`. Only the owner of the prefix can open its directory, so users
+//! need no token.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
@@ -16,9 +17,9 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::actors::vaults::SecretCache;
-use crate::admin::AdminContext;
 use crate::admin::server::admin_table;
 use crate::admin::transport::{self, AdminService};
+use crate::admin::{AdminContext, import};
 use crate::catalog::vault::{VaultError, Vaults, process_variable};
 use crate::node::pid_file::identity;
 use crate::node::reload::Reloaded;
@@ -74,8 +75,10 @@ pub fn serve(
     let _ = std::fs::remove_file(&path);
     let socket = within(&path, |path| UnixListener::bind(path))?;
     let (orders, received) = mpsc::channel(MAX_PENDING_RELOADS);
+    let mut table = admin_table(&context);
+    import::endpoints(&mut table);
     let surface = web::Data::new(AdminService {
-        table: Arc::new(admin_table(&context)),
+        table: Arc::new(table),
         context,
         log: None,
         has_users: false,

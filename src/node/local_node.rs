@@ -147,7 +147,9 @@ impl RunningNode for LocalNode {
     fn store_problem(&self) -> Option<String> {
         match &self.postgres {
             Some(postgres) => Some(postgres.outdated().or(postgres.problem())?.to_string()),
-            None => (!self.store.file_exists()).then(|| Readiness::NoStore.message().to_owned()),
+            None if !self.store.file_exists() => Some(Readiness::NoStore.message().to_owned()),
+            None => (!self.store.is_writable())
+                .then(|| "the last write to the store failed; the log has the reason".to_owned()),
         }
     }
 

@@ -220,7 +220,10 @@ mod tests {
 
     #[test]
     fn keys_in_an_export_of_kong_are_hashed() {
-        let context = schema::ValidationContext { transform: false, ..schema::ValidationContext::bare() };
+        let context = schema::ValidationContext {
+            transform: false,
+            ..schema::ValidationContext::bare()
+        };
         let row = json!({"consumer": {"id": BOB}, "key": "s3cret"});
         let row = row.as_object().expect("an object").clone();
         let row = schema::validate::insert(KeyAuthEncCredential::entity(), row, &context);

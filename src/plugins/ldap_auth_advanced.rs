@@ -155,7 +155,7 @@ pub struct Config {
     #[field(optional, default = "ldap")]
     header_type: String,
     /// Accepts all users, without a consumer.
-    #[field(optional, default = false)]
+    #[field(optional, default = false, unset_reaches_any_consumer)]
     consumer_optional: bool,
     /// Fields of consumers to compare with the username.
     #[field(

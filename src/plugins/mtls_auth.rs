@@ -125,7 +125,7 @@ pub struct MtlsAuthCredential {
     /// The subject alternative name or, if there is none, the common name.
     pub subject_name: String,
     /// The CA certificate that must have issued the certificate. Unset: any.
-    #[field(parent("ca_certificates"), cascade)]
+    #[field(parent("ca_certificates"), cascade, unset_reaches_all_services)]
     pub ca_certificate: Option<ForeignKey>,
     pub tags: Option<Tags>,
 }

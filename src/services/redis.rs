@@ -264,6 +264,10 @@ pub trait RedisClients: Send + Sync {
 
     /// The servers in use to which the last attempt to connect has failed.
     fn unavailable(&self) -> BTreeSet<String>;
+
+    /// The servers and clusters in use whose commands keep failing despite a connection, each with
+    /// a reason that contains no secrets.
+    fn failing(&self) -> BTreeMap<String, String>;
 }
 
 /// Connects to no server, for checks of a configuration.
@@ -288,6 +292,10 @@ impl RedisClients for NoRedis {
 
     fn unavailable(&self) -> BTreeSet<String> {
         BTreeSet::new()
+    }
+
+    fn failing(&self) -> BTreeMap<String, String> {
+        BTreeMap::new()
     }
 }
 

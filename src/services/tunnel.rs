@@ -33,6 +33,11 @@ impl HttpProxy {
             authorization,
         }
     }
+
+    /// Tells proxies apart in the keys of caches. Contains the credentials.
+    pub fn cache_key(&self) -> String {
+        format!("{}:{} {:?}", self.host, self.port, self.authorization)
+    }
 }
 
 /// Without the credentials.

@@ -231,13 +231,6 @@ fn plugins(settings: &Settings, errors: &mut Vec<String>) {
 
 fn stores_and_roles(settings: &Settings, errors: &mut Vec<String>) {
     errors.extend(settings.encryption_secrets().err());
-    if settings.database == Database::Cassandra {
-        errors.push(
-            "database = cassandra is not supported; set database to embedded, or to off with \
-                declarative_config"
-                .into(),
-        );
-    }
     for (name, timeout) in [
         ("pg_timeout", Some(settings.pg_timeout)),
         ("pg_ro_timeout", settings.pg_ro_timeout),

@@ -55,7 +55,7 @@ impl Settings {
 }
 
 /// All names of the secret settings.
-pub(super) fn secret_settings() -> impl Iterator<Item = &'static str> {
+pub fn secret_settings() -> impl Iterator<Item = &'static str> {
     let of_vaults = VAULT_SETTINGS.iter().filter(|s| s.field.encrypted);
     TABLE
         .iter()

@@ -83,14 +83,30 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(path)
 }
 
+/// Whether an entry is probably meant as a path. Random base64 can contain `/`, but it also has
+/// capital letters.
+fn looks_like_path(entry: &str) -> bool {
+    let is_base64 = entry.contains(|c: char| c.is_ascii_uppercase())
+        && entry
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"+/=".contains(&b));
+    let endings = [".key", ".pem", ".secret", ".txt"];
+    entry.starts_with('/')
+        || (entry.contains('/') && !is_base64)
+        || endings.iter().any(|ending| entry.ends_with(ending))
+}
+
 /// Random secrets of a setting: each entry is one, or the path of a file with some. Errors don't
 /// contain them.
 fn secrets(setting: &str, entries: &[String]) -> Result<Vec<String>, String> {
     let mut secrets = Vec::new();
     for entry in entries {
-        if entry.starts_with('/') {
+        if looks_like_path(entry) || Path::new(entry).exists() {
             let text = std::fs::read_to_string(entry).map_err(|error| {
-                format!("{setting}: cannot read the file: {error}; secrets can't start with /")
+                format!(
+                    "{setting}: cannot read the file: {error}; relative paths start at the working \
+                        directory, and a secret that looks like a path must be in a file"
+                )
             })?;
             secrets.extend(text.split_whitespace().map(str::to_owned));
         } else {

@@ -53,7 +53,10 @@ impl SettingValue for Listeners {
 
 fn form(name: &str, entry: &str) -> String {
     let advice = match entry.split_whitespace().next().unwrap_or_default() {
-        port if port.parse::<u16>().is_ok() => format!("add an address: 0.0.0.0:{port}"),
+        port if port.parse::<u16>().is_ok() => match name {
+            "proxy_listen" => format!("add an address: 0.0.0.0:{port}"),
+            _ => format!("add an address: 127.0.0.1:{port}"),
+        },
         first if address(first).is_none() => {
             format!("'{first}' is not an IP address with a port from 1 to 65535")
         }

@@ -32,6 +32,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use environment::secret_settings;
 pub use headers::{EnabledHeaders, UpstreamHeaders};
 pub use ignored::IGNORED;
 pub use listen::{Listen, Listeners};
@@ -299,6 +300,11 @@ impl Settings {
     /// The settings file, if there is one.
     pub fn file(&self) -> Option<&PathBuf> {
         self.sources.chosen_file()
+    }
+
+    /// The settings file, if it was given with `-c`.
+    pub fn given_file(&self) -> Option<&PathBuf> {
+        self.sources.file.as_ref()
     }
 
     /// All addresses that a node with these settings listens on, with the names of their settings.

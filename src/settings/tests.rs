@@ -267,7 +267,7 @@ fn all_errors_at_once_in_kongs_words() {
     );
     assert_eq!(
         errors(&[("database", "mysql")]),
-        ["database has an invalid value: 'mysql' (embedded, off, postgres, cassandra)"]
+        ["database has an invalid value: 'mysql' (embedded, off, postgres)"]
     );
     assert!(
         errors(&[("nginx_admin_deny", "all")])[0]
@@ -278,7 +278,7 @@ fn all_errors_at_once_in_kongs_words() {
         1
     );
     let error = &errors(&[("database", "cassandra")])[0];
-    assert!(error.contains("set database to embedded"), "{error}");
+    assert!(error.ends_with("(embedded, off, postgres)"), "{error}");
 }
 
 #[test]
@@ -391,6 +391,33 @@ fn a_secret_without_a_cluster_has_no_effect() {
         settings.without_effect(),
         [("cluster_secret", NOT_CLUSTERED)]
     );
+}
+
+#[test]
+fn a_path_is_never_taken_for_the_secret() {
+    let secrets = |entry: &str| {
+        let settings = Settings::from_pairs(&[("encryption_keys", entry)]).expect("good settings");
+        settings.encryption_secrets().expect("secrets").0
+    };
+    let base64 = "q3Zr/8Kd+1mXo0Vb7Tn/Yc5Hs2Lw9EfA4uJg6PiRxNk=";
+    assert_eq!(secrets(base64), [base64]);
+
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), base64).expect("written");
+    let depth = std::env::current_dir().expect("a folder").iter().count();
+    let relative = format!("{}.{}", "../".repeat(depth), file.path().display());
+    assert_eq!(secrets(&relative), [base64]);
+
+    for missing in [
+        "secrets/production/troop-encryption.key",
+        "secrets/production/troop/encryption",
+        "~/Secrets/Production/TroopEncryption",
+        "troop-production-encryption-2026.key",
+    ] {
+        let found = errors(&[("encryption_keys", missing)]).concat();
+        assert!(found.contains("cannot read the file"), "{found}");
+        assert!(!found.contains(missing), "{found}");
+    }
 }
 
 #[test]

@@ -191,8 +191,6 @@ words! {
         Off = "off",
         /// In a PostgreSQL database that nodes share.
         Postgres = "postgres",
-        /// In Cassandra. Not supported, as in Kong.
-        Cassandra = "cassandra",
     }
 }
 

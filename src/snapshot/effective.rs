@@ -118,6 +118,9 @@ impl Snapshot {
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
         let terminates = |anonymous: &str| self.plan_of(entry).terminates(anonymous, &self.catalog);
         let mut access = RouteAccess::of(plugins.descriptors(), terminates);
+        if !access.is_public && plugins.skips_preflight() {
+            access.summary.push_str(", except for OPTIONS");
+        }
         for restriction in plugins.summaries(Purpose::Restriction) {
             access.summary.push_str(&format!("; {restriction}"));
         }
@@ -166,7 +169,8 @@ impl PluginPlan {
     pub(super) fn terminates(&self, anonymous: &str, catalog: &Catalog) -> bool {
         let configuration: &dyn ConfigView = catalog;
         let Some(consumer) = configuration.consumer(anonymous) else {
-            return false;
+            // they fail with 500
+            return true;
         };
         let mut admissions = self.admissions(Some(consumer.id), catalog).into_iter();
         admissions.any(|(_, admission)| {
@@ -208,6 +212,13 @@ impl EffectivePlugins {
     pub fn descriptors(&self) -> impl Iterator<Item = (&PluginRow, &'static Descriptor)> {
         let running = self.plugins.iter().filter_map(|each| each.running.as_ref());
         running.filter_map(|row| Some((&**row, plugin(&row.name)?)))
+    }
+
+    /// Whether no plugin authenticates `OPTIONS` requests.
+    fn skips_preflight(&self) -> bool {
+        self.descriptors()
+            .filter(|(_, descriptor)| matches!(descriptor.purpose, Purpose::Authentication(_)))
+            .all(|(row, _)| row.config.get("run_on_preflight") == Some(&Value::Bool(false)))
     }
 
     fn summaries(&self, purpose: Purpose) -> impl Iterator<Item = String> {

@@ -105,7 +105,7 @@ pub enum StoreError {
     #[error(
         "{path} was deleted or replaced while the node is running, so changes cannot be stored; \
          save the configuration with `troop config db_export FILE`, then run `troop stop`, \
-         `troop config db_import FILE` and `troop start`"
+         `troop config db_import FILE` and `troop start`, each with this node's -c and -p"
     )]
     Deleted { path: PathBuf },
     #[error(

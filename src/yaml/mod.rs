@@ -14,11 +14,15 @@ const MAX_DEPTH: usize = 100;
 const MAX_COPIED: usize = 32 << 20;
 /// How many keys that are set twice are listed.
 const MAX_WARNINGS: usize = 100;
+const SECOND_DOCUMENT: &str =
+    "a second YAML document starts here and is not read; merge it into the first one";
 
 /// The parsed document and its warnings.
 pub struct LoadedYaml {
     pub value: Value,
     pub warnings: Vec<String>,
+    /// Where another document starts, which was not read. Empty ones don't count.
+    pub unread: Option<YamlError>,
 }
 
 /// Why YAML is invalid: `line:column: problem`. The position is that of the last valid
@@ -53,6 +57,7 @@ pub fn parse(text: &str, mappings: usize, values: usize) -> Result<LoadedYaml, Y
                 return Ok(LoadedYaml {
                     value: Value::Null,
                     warnings: reader.warnings,
+                    unread: None,
                 });
             }
             Event::DocumentStart(_) => break,
@@ -63,6 +68,7 @@ pub fn parse(text: &str, mappings: usize, values: usize) -> Result<LoadedYaml, Y
     let value = reader.value(event, 0)?;
     Ok(LoadedYaml {
         value,
+        unread: reader.next_document()?,
         warnings: reader.warnings,
     })
 }
@@ -98,6 +104,18 @@ impl<'a> Reader<'a> {
                 })
             }
             None => Ok(Event::StreamEnd),
+        }
+    }
+
+    /// Finds the next document that isn't empty.
+    fn next_document(&mut self) -> Result<Option<YamlError>, YamlError> {
+        loop {
+            match self.next()? {
+                Event::StreamEnd => return Ok(None),
+                Event::DocumentStart(_) | Event::DocumentEnd => {}
+                Event::Scalar(text, style, _, None) if scalar(&text, style, None).is_null() => {}
+                _ => return Ok(Some(self.error(SECOND_DOCUMENT))),
+            }
         }
     }
 
@@ -336,6 +354,18 @@ mod tests {
             .map(|loaded| loaded.value)
             .expect_err("no YAML")
             .to_string()
+    }
+
+    #[test]
+    fn a_second_document_is_reported_unless_it_is_empty() {
+        let line = |text: &str| {
+            let loaded = parse(text, 1_000, usize::MAX).expect("YAML");
+            loaded.unread.map(|unread| unread.found)
+        };
+        assert_eq!(line("a: 1\n---\nb: 2\n"), Some(3));
+        assert_eq!(line("a: 1\n---\n---\nb: 2\n"), Some(4));
+        assert_eq!(line("---\na: 1\n---\n# nothing\n---\n"), None);
+        assert_eq!(line("a: 1\n...\n"), None);
     }
 
     #[test]

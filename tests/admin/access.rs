@@ -470,7 +470,21 @@ fn plugins_of_a_team_can_not_reach_other_teams() {
     let (root, member) = two_teams(&node);
     // the plugin, its other fields, and a field with an accepted and a rejected value
     let cases = json!([
-        ["oauth2", {"enable_password_grant": true}, "global_credentials", false, true],
+        ["oauth2", {"enable_client_credentials": true}, "global_credentials", false, true],
+        ["oauth2", {"enable_client_credentials": true}, "enable_implicit_grant", false, true],
+        ["oauth2", {"enable_client_credentials": true}, "enable_authorization_code", false, true],
+        ["oauth2", {"enable_client_credentials": true}, "enable_password_grant", false, true],
+        ["session", {}, "storage", "kong", "cookie"],
+        ["openid-connect", {"issuer": "http://a.test", "auth_methods": ["bearer"]},
+            "consumer_claim", null, ["sub"]],
+        ["openid-connect", {"issuer": "http://a.test", "auth_methods": ["bearer"]},
+            "consumer_groups_claim", null, ["groups"]],
+        ["ldap-auth-advanced", {"ldap_host": "a", "base_dn": "dc=a", "attribute": "uid"},
+            "consumer_optional", true, false],
+        ["opentelemetry", {"traces_endpoint": "http://a.test/v1/traces"}, "logs_endpoint", null,
+            "http://a.test/v1/logs"],
+        ["opentelemetry", {"traces_endpoint": "http://a.test/v1/traces"}, "metrics", {},
+            {"endpoint": "http://a.test/v1/metrics", "enable_upstream_health_metrics": true}],
         ["udp-log", {"host": "a", "port": 1}, "custom_fields_by_lua", null, {"a": "return 1"}],
         ["response-transformer-advanced", {}, "transform", {},
             {"functions": ["return function() end"]}],
@@ -498,6 +512,38 @@ fn plugins_of_a_team_can_not_reach_other_teams() {
             assert_eq!(response.status, status, "{case}: {}", response.text());
         }
     }
+}
+
+#[test]
+fn a_team_can_not_act_as_other_consumers() {
+    let node = InMemoryNode::start();
+    let (root, member) = two_teams(&node);
+    let config = json!({"introspection_url": "http://a.test", "authorization_value": "a"});
+    let plugin = json!({"name": "oauth2-introspection", "config": config});
+    let subject = json!({"subject_name": "anna"});
+    for (path, body, field) in [
+        ("/services/mine/plugins", &plugin, "config.consumer_by"),
+        ("/consumers/bob/mtls-auth", &subject, "ca_certificate"),
+        (
+            "/consumers/bob/header-cert-auth",
+            &subject,
+            "ca_certificate",
+        ),
+    ] {
+        let refused = member.send("POST", path, body.clone()).expect(403);
+        assert!(refused["message"].to_string().contains(field), "{refused}");
+        root.send("POST", path, body.clone()).expect(201);
+    }
+}
+
+#[test]
+fn the_status_api_does_not_drain_a_node_with_users() {
+    let node = InMemoryNode::start();
+    let root = add_user(&node, None, "root", "super-admin");
+    let drain = json!({"status": "draining"});
+    assert_eq!(node.status.post("/status/ready", drain.clone()).status, 403);
+    assert_eq!(node.status.get("/status/ready").status, 200);
+    assert_eq!(root.send("POST", "/status/ready", drain).status, 204);
 }
 
 #[test]

@@ -201,6 +201,8 @@ fn an_acl_that_rejects_the_anonymous_consumer_protects_a_route() {
     ] {
         assert_eq!(tried.expect(200)["made_public"], json!(["r"]));
     }
+    let renamed = admin.patch("/consumers/guest?dry_run=1", json!({"username": "gast"}));
+    assert_eq!(renamed.expect(200)["made_public"], Value::Null);
 }
 
 fn details(admin: &Client, path: &str) -> Value {

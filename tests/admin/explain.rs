@@ -34,6 +34,23 @@ fn shop(service: &str) -> Node {
 }
 
 #[test]
+fn plugins_get_what_curl_would_send() {
+    let node = shop("http://127.0.0.1:9");
+    node.add_plugin("key-auth", json!({"key_in_body": true}));
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let key = json!({"key": "sek"});
+    node.admin.add("/consumers/anna/key-auth", key);
+    let explain = |options: &str| {
+        let request = json!({"curl": format!("curl a.test {options}")});
+        node.admin.post("/explain", request).expect(200)["summary"].to_string()
+    };
+    assert!(explain("-d other=sek").contains("401"));
+    assert!(!explain("-d apikey=sek").contains("401"));
+    node.add_plugin("bot-detection", json!({"deny": ["curl"]}));
+    assert!(explain("-d apikey=sek").contains("403"));
+}
+
+#[test]
 fn an_explanation_names_the_route_and_the_plugins_in_order() {
     let node = shop("http://127.0.0.1:9");
     let request = json!({"curl": "curl -X POST http://shop.test/checkout/confirm -H 'apikey: k'"});

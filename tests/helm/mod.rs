@@ -269,17 +269,24 @@ fn pods_start_without_the_primary_if_there_is_a_read_only_server() {
 
 #[test]
 fn secrets_are_not_in_the_environment_of_pods() {
-    let secrets = [
-        "env.cluster_secret=a-secret-of-at-least-32-characters",
-        "env.password=a-secret-of-the-admin",
-    ];
+    let secrets: Vec<String> = troop::settings::secret_settings()
+        .map(|name| format!("env.{name}=a-secret-of-at-least-32-characters"))
+        .collect();
+    let secrets: Vec<&str> = secrets.iter().map(String::as_str).collect();
     let objects = with_values(&secrets).expect("good values");
     for workload in [
         find(&objects, "Deployment", "kong-kong"),
         find(&objects, "StatefulSet", "kong"),
     ] {
-        assert!(!workload.to_string().contains("a-secret-of"));
+        assert!(!workload.to_string().contains("a-secret-of"), "{workload}");
     }
+}
+
+#[test]
+fn lists_in_env_are_separated_by_commas() {
+    let objects = with_values(&["env.trusted_ips={10.0.0.0/8,::1}"]).expect("good values");
+    let container = container(find(&objects, "Deployment", "kong-kong"));
+    assert_eq!(variable(container, "KONG_TRUSTED_IPS"), "10.0.0.0/8,::1");
 }
 
 #[test]

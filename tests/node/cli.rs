@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::json;
 
-use crate::support::{Folder, JSON, Node, Output, troop};
+use crate::support::{Folder, JSON, Node, Output, output, program, troop};
 
 #[test]
 fn an_export_contains_the_whole_configuration() {
@@ -294,6 +294,12 @@ fn errors_of_commands_say_what_to_do_next() {
             "separate names with commas",
         ),
         (&["check"], ("proxy_listen", "8000"), "0.0.0.0:8000"),
+        (&["check"], ("admin_listen", "8001"), "127.0.0.1:8001"),
+        (
+            &["undo", "--token", "a"],
+            ("prefix", "/nowhere"),
+            "--token needs --address",
+        ),
         (
             &["check"],
             ("proxy_listen", "0.0.0.0:8000 0.0.0.0:8443 ssl"),
@@ -407,6 +413,71 @@ fn import(folder: &Folder, text: &str) -> Output {
     let file = folder.write("in.yml", text);
     let prefix = folder.path("data");
     troop(&["config", "db_import", &file], &[("prefix", &prefix)])
+}
+
+#[test]
+fn an_import_adds_everything_or_nothing_to_a_running_node() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let import = |consumers: &str| {
+        let text = format!("_format_version: '3.0'\nconsumers: [{consumers}]\n");
+        node.run(&["config", "db_import", &folder.write("add.yml", text)])
+    };
+    let id = "11111111-1111-4111-8111-111111111111";
+    let ben = format!("{{username: ben, id: {id}}}");
+    let failed = import(&format!("{ben}, {{username: anna}}"));
+    assert!(failed.stderr.contains("already has it"), "{failed:?}");
+    assert_eq!(node.admin.get("/consumers/ben").status, 404);
+
+    let done = import(&ben);
+    assert!(done.success, "{done:?}");
+    assert_eq!(node.admin.get("/consumers/ben").expect(200)["id"], id);
+    assert_eq!(node.admin.get("/consumers/anna").status, 200);
+    // only the control socket has the endpoint
+    assert_eq!(node.admin.post("/import", json!({})).status, 404);
+}
+
+#[test]
+fn a_store_is_only_deleted_on_request() {
+    let folder = Folder::create();
+    let text = "_format_version: '3.0'\nconsumers: [{username: anna}]\n";
+    assert!(import(&folder, text).success);
+    let prefix = folder.path("data");
+    let run = |words: &[&str]| troop(words, &[("prefix", &prefix)]);
+    let has_anna = |file: &str| {
+        let file = folder.path(file);
+        assert!(run(&["config", "db_export", &file]).success);
+        let exported = std::fs::read_to_string(file).expect("a file");
+        exported.contains("anna")
+    };
+    assert!(!run(&["migrations", "reset", "-y", "staging.conf"]).success);
+    assert!(run(&["migrations", "up", "&&", "kong", "migrations", "finish"]).success);
+    assert!(has_anna("before.yml"));
+    let forced = run(&["migrations", "bootstrap", "--force", "--quiet"]);
+    assert!(forced.success && forced.stdout.is_empty(), "{forced:?}");
+    assert!(!has_anna("after.yml"));
+}
+
+#[test]
+fn a_failed_dump_keeps_the_old_file() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let file = folder.write("out.yml", "old");
+    folder.write("out.yml.partial", "");
+    assert!(!node.run(&["config", "dump", "-f", "-o", &file]).success);
+    assert_eq!(std::fs::read_to_string(file).expect("a file"), "old");
+}
+
+#[test]
+fn a_settings_file_takes_precedence_over_the_address_of_deck() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let conf = folder.write("a.conf", format!("prefix = {}\n", node.prefix_text()));
+    let done = output(
+        std::process::Command::new(program())
+            .args(["config", "dump", "-c", &conf])
+            .env_clear()
+            .env("DECK_KONG_ADDR", "http://127.0.0.1:1"),
+    );
+    assert!(done.success, "{done:?}");
 }
 
 /// An entity without an ID gets another one than the same entity from the Admin API.

@@ -133,7 +133,8 @@ fn the_recovery_of_a_deleted_store_keeps_the_users() {
     let created = node.run(&["admin", "create", "anna", "--role", "super-admin"]);
     std::fs::remove_dir_all(node.prefix().join("data")).expect("deleted");
     let advice = node.run(&["health"]).stderr;
-    assert!(advice.contains("config db_export"), "{advice}");
+    let export = format!("config db_export FILE -p {}", node.prefix_text());
+    assert!(advice.contains(&export), "{advice}");
     let file = folder.path("backup.yml");
     for command in [&["config", "db_export", &file][..], &["stop"]] {
         let done = node.run(command);

@@ -123,6 +123,15 @@ fn all_commands_leave_out_plugins_in_the_same_way() {
 }
 
 #[test]
+fn a_misspelled_name_to_leave_out_gets_a_warning() {
+    let folder = Folder::create();
+    let path = folder.write("kong.yml", "_format_version: '3.0'\nplugins: [{name: jwt}]");
+    let done = troop(&["config", "parse", &path, "--without-plugins", "jtw"], &[]);
+    let warning = "no plugin 'jtw' to leave out; did you mean 'jwt'?";
+    assert!(done.success && done.stderr.contains(warning), "{done:?}");
+}
+
+#[test]
 fn a_setting_leaves_out_plugins_without_a_database() {
     let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
     let path = folder.write("kong.yml", file(&upstream));
@@ -143,4 +152,14 @@ fn a_setting_leaves_out_plugins_without_a_database() {
     let synced = node.run(&["config", "sync", &path]);
     assert!(synced.success, "{synced:?}");
     assert_eq!(node.proxy.get("/orders").status, 200);
+}
+
+#[test]
+fn an_import_names_the_plugins_that_the_node_leaves_out() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("ok"));
+    let path = folder.write("kong.yml", file(&upstream));
+    let node = Node::start(&[("without_plugins", BOTH)]);
+    let done = node.run(&["config", "db_import", &path, "--keep-missing-plugins"]);
+    let warnings = done.stderr.matches("left out; requests").count();
+    assert!(done.success && warnings == 2, "{done:?}");
 }

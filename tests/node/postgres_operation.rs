@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use crate::support::{PostgresServer, wait_for};
+use crate::support::{Folder, PostgresServer, troop, wait_for};
 
 #[test]
 fn commands_know_that_the_store_is_in_the_database() {
@@ -23,6 +23,22 @@ fn commands_know_that_the_store_is_in_the_database() {
         "{}",
         refused.stderr
     );
+}
+
+#[test]
+fn check_finds_that_a_new_node_lacks_the_key_of_the_database() {
+    let (right, wrong) = ("r".repeat(32), "w".repeat(32));
+    let server = PostgresServer::start();
+    let node = server.node(&[("encryption_keys", &right)]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let (folder, database) = (Folder::create(), server.settings());
+    for (key, is_valid) in [(&wrong, false), (&right, true)] {
+        let mut settings = vec![("encryption_keys", key.as_str())];
+        settings.extend(database.iter().map(|(name, value)| (*name, value.as_str())));
+        let check = troop(&["check", "-p", &folder.path("prefix")], &settings);
+        assert_eq!(check.success, is_valid, "{}", check.stderr);
+        assert_eq!(check.stderr.contains("which is missing"), !is_valid);
+    }
 }
 
 #[test]
@@ -147,6 +163,19 @@ fn a_database_that_refuses_changes_is_the_reason_for_503() {
         server.query("SELECT pg_reload_conf()");
         wait_for("changes are accepted again", || add().status == 201);
     }
+}
+
+#[test]
+fn alerts_say_what_a_node_cannot_know() {
+    let mut server = PostgresServer::start();
+    let node = server.node(&[]);
+    let alerts = node.admin.get("/alerts").expect(200);
+    let missing = &alerts["missing_nodes"];
+    assert_eq!(missing[0], "other nodes with the same database");
+    server.kill();
+    wait_for("the alert warns of an outdated configuration", || {
+        node.admin.get("/alerts").text().contains("outdated")
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::support::{Node, PostgresServer, Process, free_ports, program, troop, wait_for};
+use crate::support::{Folder, Node, PostgresServer, Process, free_ports, program, troop, wait_for};
 
 /// Restarts a node with these settings in the environment of the command, which becomes the new
 /// gateway. Returns what it has printed once it has started.
@@ -14,7 +14,8 @@ fn restarted(node: &Node, settings: &[(&str, &str)]) -> (Process, String) {
     let mut command = Command::new(program());
     command
         .args(["restart", "-p"])
-        .arg(node.prefix())
+        .arg(node.prefix().file_name().expect("a name"))
+        .current_dir(node.prefix().parent().expect("a folder"))
         .env_clear();
     for (name, value) in settings {
         command.env(format!("TROOP_{}", name.to_uppercase()), value);
@@ -63,6 +64,17 @@ fn a_restart_keeps_the_environment_of_the_running_node() {
 }
 
 #[test]
+fn a_restart_keeps_the_reloaded_file_and_the_working_directory() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let conf = folder.write("new.conf", "headers = off\n");
+    assert!(node.run(&["reload", "-c", &conf]).success);
+    let (process, output) = restarted(&node, &[]);
+    assert!(output.contains(&format!("-c {conf}")), "{output}");
+    let directory = std::fs::read_link(format!("/proc/{}/cwd", process.0.id()));
+    assert_eq!(directory.ok(), std::env::current_dir().ok());
+}
+
+#[test]
 fn a_node_is_not_restarted_without_the_key_of_its_store() {
     let (old, new) = ("o".repeat(32), "n".repeat(32));
     let [listen] = free_ports();
@@ -73,7 +85,7 @@ fn a_node_is_not_restarted_without_the_key_of_its_store() {
         ("cluster_listen", &*listen),
     ];
     for settings in [&[][..], &clustered] {
-        let node = Node::start(&[settings, &[("encryption_keys", &old)]].concat());
+        let mut node = Node::start(&[settings, &[("encryption_keys", &old)]].concat());
         wait_for("the node is ready", || node.status.is_ok("/status/ready"));
         node.admin.add("/consumers", json!({"username": "anna"}));
         let missing = "add it to encryption_keys";
@@ -83,6 +95,18 @@ fn a_node_is_not_restarted_without_the_key_of_its_store() {
         let check = troop(&["check"], &wrong);
         let said = check.stderr;
         assert!(!check.success && said.contains(missing), "{said}");
+
+        // the store of a stopped node is checked too, and not changed
+        node.kill();
+        let store = || std::fs::read(node.prefix().join("data/troop.redb")).expect("a store");
+        let before = store();
+        for (key, is_valid) in [(&new, false), (&old, true)] {
+            let given = [settings, &[("encryption_keys", key.as_str())]].concat();
+            let check = node.run_with(&["check"], &given);
+            assert_eq!(check.success, is_valid, "{}", check.stderr);
+            assert_eq!(check.stderr.contains(missing), !is_valid);
+        }
+        assert!(before == store());
     }
 }
 

@@ -156,7 +156,9 @@ fn a_check_fails_for_the_store_of_a_cluster_node() {
     let migrate = troop(&["migrate-from-kong", "-p", &prefix, kong], &[]);
     assert!(!migrate.success);
     assert!(
-        migrate.stderr.contains("--output kong.yml"),
+        migrate
+            .stderr
+            .contains("only accepts changes while it runs"),
         "{}",
         migrate.stderr
     );

@@ -113,13 +113,12 @@ fn the_backup_of_a_cluster_with_users_can_be_restored() {
 
     let deleted = node.admin.send("DELETE", "/consumers/anna", &headers, "");
     assert_eq!(deleted.status, 204);
-    let refused = node.run(&["config", "db_import", &file]);
-    let command = format!("apply the file with 'troop config sync {file} -p ");
-    assert!(
-        refused.stderr.contains(&command) && !refused.stderr.contains("stop"),
-        "{}",
-        refused.stderr
-    );
+    let imported = node.run(&["config", "db_import", &file]);
+    assert!(imported.success, "{imported:?}");
+    let restored = node.admin.send("GET", "/consumers/anna", &headers, "");
+    assert_eq!(restored.status, 200);
+    let deleted = node.admin.send("DELETE", "/consumers/anna", &headers, "");
+    assert_eq!(deleted.status, 204);
     let synced = node.run(&["config", "sync", &file]);
     assert!(
         synced.success && synced.stderr.contains("users, roles and permissions"),

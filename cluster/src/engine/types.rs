@@ -478,6 +478,8 @@ pub struct NodeStatus {
     /// The time for deleting expired data, in milliseconds since 1970; `None` if it is uncertain.
     pub agreed_time: Option<u64>,
     pub accepts_writes: bool,
+    /// Why the node rejects writes without trying to store them.
+    pub rejection: Option<Rejection>,
     pub repairing: Option<NodeId>,
     pub queued: usize,
     /// Whether received pushes were recently dropped because the queue was full.

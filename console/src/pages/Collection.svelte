@@ -2,7 +2,18 @@
   import { MediaQuery } from "svelte/reactivity";
   import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, date, elapsed, expiry, hoursAgo, nameOf, percent, rate, utc } from "../format";
+  import {
+    count,
+    date,
+    elapsed,
+    expiry,
+    hoursAgo,
+    nameOf,
+    percent,
+    rate,
+    utc,
+    utcHour,
+  } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
@@ -269,7 +280,7 @@
             class: "w3",
             besideClass: "w2",
             cell: seen,
-            text: (row) => row.last_seen && utc(row.last_seen),
+            text: (row) => utcHour(row.last_seen),
           },
           {
             title: "Requests/s",

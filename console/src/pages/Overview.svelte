@@ -54,7 +54,15 @@
     <Icon name="plus" />New<span class="wide">service</span>
   </a>
 </Top>
-<div class="pad answer" role="status"><h2 class="big">{answer}</h2></div>
+<div class="pad answer" role="status">
+  <h2 class="big">{answer}</h2>
+  {#if health.isLocal}
+    <p class="dim">
+      This page shows only {ownName()}. Other nodes with the same database have their own alerts and
+      traffic.
+    </p>
+  {/if}
+</div>
 {#if health.problems.length}
   <div class={{ old: !isCurrent() }}><Problems {marks} /></div>
 {/if}

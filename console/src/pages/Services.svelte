@@ -4,7 +4,18 @@
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, connection, get, post, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { count, date, hoursAgo, nameOf, number, percent, rate, utc, utcHour } from "../format";
+  import {
+    capitalized,
+    count,
+    date,
+    hoursAgo,
+    nameOf,
+    number,
+    percent,
+    rate,
+    utc,
+    utcHour,
+  } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
@@ -375,7 +386,7 @@
             </td>
             <td class={{ warn: isOpen }} title={details?.access.summary}>
               {#if !details}<span class="dim">{unknown}</span>
-              {:else}{details.access.summary.replace(/^public/, "Public")}{/if}
+              {:else}{capitalized(details.access.summary)}{/if}
             </td>
             <td class={["above-900", { warn: isOpen }]} title={details?.rate_limit}>
               {#if !details}<span class="dim">{unknown}</span>

@@ -1,5 +1,6 @@
 <script lang="ts">
-  import { all, allowed, get, request, type Row } from "../api.svelte";
+  import { all, allowed, get, type Row } from "../api.svelte";
+  import { changeMembership } from "../confirm.svelte";
   import { elapsed, hoursAgo, masked } from "../format";
   import { keyOf, pageOf } from "../kinds";
   import { blocked, needs, restriction, seesPart } from "../roles";
@@ -76,11 +77,11 @@
     const group = event.currentTarget.value;
     event.currentTarget.value = "";
     if (group === "acls") go(form("acls"));
-    else await request("POST", `${path}/consumer_groups`, { group }).catch(sayError);
+    else await changeMembership("POST", `${path}/consumer_groups`, { group }).catch(sayError);
   }
 
   async function leave(collection: string, group: Row) {
-    await request("DELETE", `${path}/${collection}/${group.id}`).catch(sayError);
+    await changeMembership("DELETE", `${path}/${collection}/${group.id}`).catch(sayError);
   }
 </script>
 

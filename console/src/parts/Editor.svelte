@@ -307,15 +307,20 @@
     }
   }
 
-  /** Plugins and routes decide who has access. A new plugin can replace a stricter one. */
+  /** Plugins, routes and groups decide who has access. A new plugin can replace a stricter one. */
   async function isConfirmed(): Promise<boolean> {
     const becomesGlobal = everywhere && (isNew || SCOPE.some((name) => before[name]));
     const reach = becomesGlobal ? await reachOf({}) : "";
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
+      if (kind.path === "acls") return confirmed("Add to group", change);
+      // a plugin may already name it as its anonymous consumer
+      if (kind.path === "consumers") return confirmed("Create consumer", change);
       return !(reach || body.config?.anonymous) || confirmed(`Add ${plugin}`, change, reach);
     }
-    const decides = ["plugins", "routes"].includes(kind.path);
+    const decides = ["plugins", "routes", "consumers", "consumer_groups", "acls"].includes(
+      kind.path,
+    );
     const stops = body.enabled === false || body.weight === 0;
     return !(decides || stops) || confirmed("Save changes", ["PATCH", path, body], reach);
   }

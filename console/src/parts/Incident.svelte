@@ -153,14 +153,6 @@
             {:else}This stays here until requests no longer fail.{/if}
           </p>
         {/if}
-        {#each problem.otherChanges ?? [] as other (other.id)}
-          <div>
-            <span class="dim">Before that, at {timeOfDay(other.at)}:</span>
-            <a href={to("changes", other.id)}>{summary(other)}</a>
-            {#if revertOf(other)}<span class="chip ok">Reverted</span>
-            {:else}<Revert id={other.id} summary={summary(other)} />{/if}
-          </div>
-        {/each}
       {:else if problem.isChangeHidden}
         <p>A change came just before. Your role can't see it in the history, but an admin can.</p>
       {/if}
@@ -175,4 +167,16 @@
       </div>
     {/if}
   </div>
+  {#if change && problem.otherChanges?.length}
+    <div class="stack other-changes">
+      {#each problem.otherChanges as other (other.id)}
+        <div>
+          <span class="dim">Before that, at {timeOfDay(other.at)}:</span>
+          <a href={to("changes", other.id)}>{summary(other)}</a>
+          {#if revertOf(other)}<span class="chip ok">Reverted</span>
+          {:else}<Revert id={other.id} summary={summary(other)} />{/if}
+        </div>
+      {/each}
+    </div>
+  {/if}
 </div>

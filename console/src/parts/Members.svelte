@@ -1,5 +1,6 @@
 <script lang="ts">
-  import { all, request, type Row } from "../api.svelte";
+  import { all, type Row } from "../api.svelte";
+  import { changeMembership } from "../confirm.svelte";
   import { nameOf, number } from "../format";
   import { pageOf } from "../kinds";
   import { needs, none, seesPart } from "../roles";
@@ -20,11 +21,11 @@
   });
 
   async function add(consumer: Row) {
-    await request("POST", path, { consumer: consumer.id }).catch(sayError);
+    await changeMembership("POST", path, { consumer: consumer.id }).catch(sayError);
   }
 
   async function remove(consumer: Row) {
-    await request("DELETE", `${path}/${consumer.id}`).catch(sayError);
+    await changeMembership("DELETE", `${path}/${consumer.id}`).catch(sayError);
   }
 </script>
 

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
-  import { nameOf, percent, rate } from "../format";
+  import { capitalized, nameOf, percent, rate } from "../format";
   import { keyOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { needs, none } from "../roles";
@@ -59,7 +59,7 @@
                 {[route.methods ?? [], route.hosts ?? []].flat().join(", ")}
               </span>
             </td>
-            <td>{route.details?.access.summary.replace(/^public/, "Public") ?? unknown}</td>
+            <td>{route.details ? capitalized(route.details.access.summary) : unknown}</td>
             <td class="above-900">
               {route.details ? (route.details.rate_limit ?? "None") : unknown}
             </td>

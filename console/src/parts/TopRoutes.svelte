@@ -14,7 +14,7 @@
   const SIZE = 5;
   /** Of the routes with the most failures. */
   const CANDIDATES = "30";
-  /** With fewer requests, the share says nothing. */
+  /** With fewer requests, the share says little. */
   const MIN_REQUESTS = 10;
 
   let routes: Series[] = $state.raw([]);
@@ -22,7 +22,12 @@
   const details: Record<string, Row> = $state({});
 
   function share({ total }: Series): number {
-    return total.requests < MIN_REQUESTS ? 0 : total.failed / total.requests;
+    return total.failed && total.failed / total.requests;
+  }
+
+  /** Such a route is only listed if there is room after other failing ones. */
+  function isUncertain({ total }: Series): boolean {
+    return total.failed > 0 && total.requests < MIN_REQUESTS;
   }
 
   const loading = keepFresh(async () => {
@@ -31,7 +36,9 @@
     const order = (a: Series, b: Series) =>
       share(b) - share(a) || b.total.requests - a.total.requests;
     traffic = found;
-    routes = found.data.sort(order).slice(0, SIZE);
+    const rank = (route: Series) => (isUncertain(route) ? 1 : share(route) ? 0 : 2);
+    const ranked = found.data.sort((a, b) => rank(a) - rank(b) || order(a, b));
+    routes = ranked.slice(0, SIZE).sort(order);
     for (const { id } of routes) {
       if (!details[id]) details[id] = await get(`/routes/${id}`).catch(() => ({}));
     }
@@ -61,12 +68,13 @@
         {#each routes as route (route.id)}
           {const problem = $derived(problemOf(route.id))}
           {const isBad = $derived(problem?.is === "bad")}
+          {const calm = $derived(isUncertain(route) ? "too few requests to tell" : "healthy")}
           <tr data-row>
             <td>
               <span class="row">
                 <Status
-                  is={problem?.is ?? "ok"}
-                  label={isBad ? "failing" : problem ? "warning" : "healthy"}
+                  is={problem?.is ?? (isUncertain(route) ? "off" : "ok")}
+                  label={isBad ? "failing" : problem ? "warning" : calm}
                 />
                 <a class="m cut" href={pageOf("routes", { id: route.id, name: route.name })}>
                   {route.name ?? route.id.slice(0, 8)}

@@ -12,6 +12,9 @@ pub enum Reach {
     Node,
     /// Any service, as Lua code does.
     AllServices,
+    /// Any consumer or consumer group: whoever configures the plugin can choose one without its
+    /// credentials. The text says how to avoid that.
+    AnyConsumer(&'static str),
     /// The plugins of the same kind that have the same value.
     SharedName,
     /// The upstream with this host name, if there is one.
@@ -71,6 +74,16 @@ impl Field {
     /// Without a value, the entity applies to all services, or uses what they share.
     pub fn unset_reaches_all_services(self) -> Self {
         self.with_reach(ReachRule::IfUnset(Reach::AllServices))
+    }
+
+    /// See [`Reach::AnyConsumer`].
+    pub fn reaches_any_consumer(self) -> Self {
+        self.with_reach(ReachRule::IfSet(Reach::AnyConsumer("turn it off")))
+    }
+
+    /// For flags that stop a plugin from looking for a consumer.
+    pub fn unset_reaches_any_consumer(self) -> Self {
+        self.with_reach(ReachRule::IfUnset(Reach::AnyConsumer("set it to true")))
     }
 
     /// See [`Reach::SharedName`].

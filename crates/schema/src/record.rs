@@ -367,7 +367,11 @@ impl EntitySchema {
         fields: &'static [&'static str],
         apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
     ) -> Self {
-        self.transforms.push(Transform { fields, apply, always: false });
+        self.transforms.push(Transform {
+            fields,
+            apply,
+            always: false,
+        });
         self
     }
 
@@ -378,7 +382,11 @@ impl EntitySchema {
         fields: &'static [&'static str],
         apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
     ) -> Self {
-        self.transforms.push(Transform { fields, apply, always: true });
+        self.transforms.push(Transform {
+            fields,
+            apply,
+            always: true,
+        });
         self
     }
 

@@ -57,6 +57,10 @@ labels:
 {{- ternary "on" "off" . -}}
 {{- else if kindIs "string" . -}}
 {{- . -}}
+{{- else if kindIs "slice" . -}}
+{{- range $index, $item := . -}}
+{{- if $index }},{{ end }}{{ include "kong.setting" $item -}}
+{{- end -}}
 {{- else -}}
 {{- toJson . -}}
 {{- end -}}

@@ -30,7 +30,7 @@ const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection that lasted this long is reopened immediately.
 const STABLE_AFTER: Duration = Duration::from_millis(100);
 /// Error codes of a server that temporarily rejects writes.
-const NOT_READY: [&str; 8] = [
+pub const NOT_READY: [&str; 8] = [
     "BUSY",
     "CLUSTERDOWN",
     "LOADING",

@@ -6,10 +6,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::connection::NOT_READY;
 use crate::services::redis::{RedisError, RedisResult};
 
 /// Minimum time between two log messages about the same servers.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Commands keep failing if this many have failed, over at least this time.
+const MIN_FAILURES: u64 = 3;
+const MIN_DURATION: Duration = Duration::from_secs(5);
+/// They work again after this time without a failure. A success doesn't prove it, because a server
+/// that rejects writes still allows reads.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// The failures of a connection or a cluster.
 pub struct FailureLog {
@@ -18,6 +25,21 @@ pub struct FailureLog {
     /// The node's counter.
     total: Arc<AtomicU64>,
     unlogged: Mutex<UnloggedFailures>,
+    streak: Mutex<Option<FailureStreak>>,
+}
+
+/// Commands that failed despite a connection, with less than [`RECOVERY_TIME`] in between.
+struct FailureStreak {
+    first: Instant,
+    last: Instant,
+    count: u64,
+    error: RedisError,
+}
+
+impl FailureStreak {
+    fn has_ended(&self, now: Instant) -> bool {
+        now.duration_since(self.last) >= RECOVERY_TIME
+    }
 }
 
 /// Failures that were not logged yet.
@@ -33,6 +55,7 @@ impl FailureLog {
             name,
             total,
             unlogged: Mutex::default(),
+            streak: Mutex::default(),
         }
     }
 
@@ -40,7 +63,37 @@ impl FailureLog {
     pub fn record(&self, error: &RedisError) {
         self.total.fetch_add(1, Ordering::Relaxed);
         self.unlogged.lock().failed_commands += 1;
+        self.extend_streak(error, Instant::now());
         self.log(error);
+    }
+
+    fn extend_streak(&self, error: &RedisError, now: Instant) {
+        if let RedisError::Unavailable(_) | RedisError::ConnectionLost(_) = error {
+            return;
+        }
+        let mut streak = self.streak.lock();
+        let before = streak.take().filter(|before| !before.has_ended(now));
+        let (first, count) = before.map_or((now, 0), |before| (before.first, before.count));
+        *streak = Some(FailureStreak {
+            first,
+            last: now,
+            count: count + 1,
+            error: error.clone(),
+        });
+    }
+
+    /// Why commands keep failing despite a connection, if they do.
+    pub fn lasting_reason(&self, now: Instant) -> Option<String> {
+        let streak = self.streak.lock();
+        let streak = streak.as_ref().filter(|streak| {
+            streak.count >= MIN_FAILURES
+                && streak.last.duration_since(streak.first) >= MIN_DURATION
+                && !streak.has_ended(now)
+        })?;
+        Some(match &streak.error {
+            RedisError::Rejected(text) | RedisError::NotReady(text) => error_code(text).to_owned(),
+            other => other.to_string(),
+        })
     }
 
     /// Records the first failure of a batch.
@@ -78,6 +131,43 @@ impl FailureLog {
             _ => {
                 tracing::warn!(redis = %self.name, %error, failed_commands, "redis command failed")
             }
+        }
+    }
+}
+
+/// The code of a server's error message. The rest can quote keys and values, which may be secret.
+fn error_code(message: &str) -> &str {
+    // before Redis 7, the code of an error in a script is in the details
+    let mut codes = NOT_READY.into_iter();
+    match codes.find(|code| message.contains(&format!("-{code} "))) {
+        Some(code) => code,
+        None => message.split(' ').next().unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_that_keep_failing_have_a_reason_without_secrets() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let in_script = RedisError::NotReady("ERR in script: -OOM no".into());
+        for (error, expected) in [
+            (RedisError::Rejected("NOPERM secret".into()), Some("NOPERM")),
+            (in_script, Some("OOM")),
+            (RedisError::Unavailable("refused".into()), None),
+        ] {
+            let log = FailureLog::new("redis".to_owned(), Arc::default());
+            for second in 0..=5 {
+                assert_eq!(log.lasting_reason(at(second)), None);
+                log.extend_streak(&error, at(second));
+            }
+            assert_eq!(log.lasting_reason(at(6)).as_deref(), expected);
+            assert_eq!(log.lasting_reason(at(35)), None);
+            log.extend_streak(&error, at(35));
+            assert_eq!(log.lasting_reason(at(35)), None);
         }
     }
 }

@@ -49,7 +49,7 @@ use crate::services::counters::{CounterKey, Counters, Moment, Period, Salt};
 use crate::settings::Settings;
 use crate::settings::value::RbacEnforcement;
 
-/// Maximum number of wrong tokens per minute from one [`TokenSource`].
+/// Maximum number of wrong tokens per minute from one [`TokenOrigin`].
 const MAX_FAILURES: u32 = 20;
 /// Maximum number of users whose last token and permissions are remembered.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(256).unwrap();
@@ -95,9 +95,9 @@ impl AdminAccessOptions {
     }
 }
 
-/// Where a token comes from. Wrong tokens are limited for each source.
+/// Where a token comes from. Wrong tokens are limited for each origin.
 #[derive(Clone, Copy)]
-pub enum TokenSource {
+pub enum TokenOrigin {
     /// A client has sent the token itself, so it may be a guess.
     Client(Option<IpAddr>),
     /// A valid console session of this user. Other clients with the same address can't lock it out.
@@ -192,7 +192,7 @@ impl AccessControl {
     pub async fn authenticate(
         &self,
         token: Option<&str>,
-        source: TokenSource,
+        origin: TokenOrigin,
         catalog: &Arc<Catalog>,
         counters: &Counters,
     ) -> Result<Arc<AdminUser>, AdminResponse> {
@@ -200,7 +200,7 @@ impl AccessControl {
             let hint = format!("send your token in the header {}", self.options.header);
             return Err(AdminResponse::message(401, "Invalid RBAC credentials").hint(&hint));
         };
-        let (key, now) = (failures_of(source), Moment::from(SystemTime::now()));
+        let (key, now) = (failures_of(origin), Moment::from(SystemTime::now()));
         // even if the token is correct now, so that clients can't continue guessing
         if counters.read(key, now)[Period::Minute as usize] >= i64::from(MAX_FAILURES) {
             let seconds = now.reset(Period::Minute).to_string();
@@ -521,13 +521,13 @@ fn now() -> u64 {
     Moment::from(SystemTime::now()).0 / 1000
 }
 
-/// The counter for a source's wrong tokens. Clients have one per IPv4 address or IPv6 network, as a
+/// The counter for wrong tokens. Clients have one per IPv4 address or IPv6 network, as a
 /// client can use a whole network.
-fn failures_of(source: TokenSource) -> CounterKey {
+fn failures_of(origin: TokenOrigin) -> CounterKey {
     let salt = Salt::new(&[b"Admin API"]);
-    let client = match source {
-        TokenSource::Client(client) => client,
-        TokenSource::Session(user) => return salt.key(&[user.as_bytes().as_slice()]),
+    let client = match origin {
+        TokenOrigin::Client(client) => client,
+        TokenOrigin::Session(user) => return salt.key(&[user.as_bytes().as_slice()]),
     };
     match client.map(|client| client.to_canonical()) {
         None => salt.key(&[]),

@@ -56,9 +56,9 @@ impl AdminPermissions {
         is_new: bool,
         row: &Row,
         catalog: &Catalog,
-    ) -> Option<&'static str> {
+    ) -> Option<String> {
         let text = found.value.as_str().unwrap_or_default();
-        match found.reach {
+        let reason = match found.reach {
             Some(Reach::Node) => {
                 Some("gives access to the node's files or credentials; ask an admin to set it")
             }
@@ -67,6 +67,12 @@ impl AdminPermissions {
                 "has a value that reaches beyond the entities of your role; change it, or ask \
                  someone whose role includes all entities",
             ),
+            Some(Reach::AnyConsumer(advice)) => {
+                return Some(format!(
+                    "lets the plugin act as consumers that your role doesn't include; {advice}, or \
+                     ask someone whose role includes all entities"
+                ));
+            }
             None => (!self.may_refer_to(text, catalog)).then_some(
                 "refers to a vault that your role doesn't include, or has options; ask an admin \
                  for a vault of your own",
@@ -96,7 +102,8 @@ impl AdminPermissions {
                     .any(|other| !self.covers(AdminAction::Read, other, catalog))
                     .then_some("names an entity that your role doesn't include")
             }
-        }
+        };
+        reason.map(str::to_owned)
     }
 
     /// The built-in vault `env` has no row, so it belongs to no team. Options such as `prefix`

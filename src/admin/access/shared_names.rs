@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
 use crate::admin::access::reach::names_host;
 use crate::catalog::{Catalog, Edit, Plan, Row};
-use crate::model::{PluginRow, Route, Service, Upstream};
+use crate::model::{PluginRow, Route, Service, Sni, Upstream};
 use crate::router::overlap::{has_host, takes_requests};
 use crate::router::pattern::HostPattern;
 
@@ -96,10 +96,7 @@ fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
         "services" => find(catalog, |upstream: &Upstream| {
             upstream.name.eq_ignore_ascii_case(host)
         }),
-        "snis" => {
-            let name = HostPattern::parse(name);
-            find(catalog, |route: &Route| has_host(route, &name))
-        }
+        "snis" => server_name_users(row.id, name, catalog),
         "upstreams" => {
             let mut users = find(catalog, |service: &Service| {
                 service.host.eq_ignore_ascii_case(name)
@@ -110,6 +107,22 @@ fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
         }
         _ => Vec::new(),
     }
+}
+
+/// The routes and other SNIs whose clients can get the certificate of an SNI.
+fn server_name_users<'a>(id: Uuid, name: &str, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
+    let pattern = |name: &str| HostPattern::parse(name.trim_end_matches('.'));
+    let (name, any) = (pattern(name), pattern("*"));
+    let mut users = find(catalog, |route: &Route| {
+        let mut snis = route.snis.iter().flat_map(|snis| snis.iter());
+        has_host(route, &name) || snis.any(|sni| pattern(sni).overlaps(&name))
+    });
+    users.extend(find(catalog, |sni: &Sni| {
+        let other = pattern(&sni.name);
+        // `*` only gets the names that others leave
+        sni.id != id && other.overlaps(&name) && (other != any || name == any)
+    }));
+    users
 }
 
 /// The other consumers that have one of a consumer's names. Plugins look for the name in a token or

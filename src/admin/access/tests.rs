@@ -438,6 +438,53 @@ fn a_team_can_not_affect_others_through_names() {
 }
 
 #[test]
+fn a_team_can_not_replace_the_certificates_of_others() {
+    let team = with_entity(custom(&[("*", ALL, false)]), "tags", "a");
+    let sni = |number: u128, name: &str, certificate: u128| {
+        let body = json!({"name": name, "certificate": {"id": id(certificate)},
+            "created_at": 0, "updated_at": 0});
+        ("snis", number, body)
+    };
+    let route = json!({"protocols": ["https"], "snis": ["route.test"]});
+    let mut before = Catalog::default();
+    for change in [
+        create("routes", route),
+        import([
+            ("certificates", 1, json!({"tags": ["a"]})),
+            ("certificates", 2, json!({"tags": ["b"]})),
+            sni(3, "b.test", 2),
+            sni(4, "*.w.test", 2),
+            sni(5, "*", 2),
+            sni(6, "*.own.test", 1),
+        ]),
+    ] {
+        let planned = before.plan(change, &Schemas::bare().context());
+        before = planned.expect("valid rows").next;
+    }
+    let may_add = |name: &str| may_with(&before, &team, import([sni(9, name, 1)]));
+    for name in ["B.test", "b.test.", "x.w.test", "route.test", "*."] {
+        assert!(!may_add(name), "{name}");
+    }
+    assert!(may_add("a.test") && may_add("x.own.test"));
+}
+
+#[test]
+fn a_service_can_not_name_the_authorities_of_others() {
+    let team = with_entity(custom(&[("*", ALL, false)]), "tags", "a");
+    let before = Catalog::default();
+    for (owner, allowed) in [("a", true), ("b", false)] {
+        let service = json!({"ca_certificates": [id(1)], "tags": ["a"]});
+        let change = import([
+            ("ca_certificates", 1, json!({"tags": [owner]})),
+            ("services", 2, service),
+        ]);
+        let plan = before.plan(change, &Schemas::bare().context());
+        let objection = team.overreach(&before, &plan.expect("valid rows"));
+        assert_eq!(objection.is_none(), allowed, "{owner}");
+    }
+}
+
+#[test]
 fn roles_have_the_same_ids_on_all_nodes() {
     let ids: HashSet<Uuid> = BuiltInRole::all().iter().map(|role| role.id).collect();
     assert_eq!(ids.len(), 4);

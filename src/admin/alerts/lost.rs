@@ -51,12 +51,13 @@ struct SuspectRoute<'a> {
     change: Option<&'a RoutingChange>,
 }
 
+/// The alerts, and the nodes that have responded to probes, if there were any probes.
 pub async fn alerts(
     context: &Arc<AdminContext>,
     catalog: &Catalog,
     reports: &[(NodeLabel, NodeReport)],
     known: &AlertList,
-) -> Vec<Alert> {
+) -> (Vec<Alert>, Option<Vec<NodeLabel>>) {
     let open: Vec<(&Alert, &RouteLoss)> = (known.alerts.iter())
         .filter_map(|alert| Some((alert, alert.loss.as_ref()?)))
         .collect();
@@ -69,7 +70,10 @@ pub async fn alerts(
     let suspects = suspects(&routes, &changes, catalog);
     let mut probes: Vec<RouteProbe> = open.iter().map(|(_, loss)| loss.probe.clone()).collect();
     probes.extend(suspects.iter().map(|suspect| suspect.probe.clone()));
-    let found = strays::find(context, probes).await;
+    if probes.is_empty() {
+        return (Vec::new(), None);
+    }
+    let (found, probed) = strays::find(context, probes).await;
     let (of_open, of_suspects) = found.split_at(open.len());
     let now = traffic::now();
     let mut alerts = Vec::new();
@@ -95,7 +99,7 @@ pub async fn alerts(
             alerts.push(describe(alert, loss, found, catalog, now));
         }
     }
-    alerts
+    (alerts, Some(probed))
 }
 
 /// The routes with recent requests. Those that have lost the most come first.

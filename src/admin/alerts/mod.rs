@@ -11,6 +11,7 @@
 //! | [`lost`] | routes that have lost their requests in a change |
 //! | [`routing`] | the changes that affect which requests a route matches |
 //! | [`strays`] | where the requests of a route get errors now |
+//! | [`silence`] | keeps alerts open while a node doesn't report |
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
 //! | [`callers`] | the consumers that a problem is about |
@@ -30,6 +31,7 @@ pub mod pause;
 pub mod report;
 mod requests;
 mod routing;
+mod silence;
 pub mod strays;
 
 use std::collections::HashSet;
@@ -42,6 +44,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
+use crate::admin::changes::places::is_place_readable;
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::admin::request::{AdminRequest, uuid};
@@ -95,7 +98,7 @@ pub enum AlertRule {
     Lag,
     /// A node tells load balancers to send it no requests.
     Draining,
-    /// A node can't connect to a Redis server that plugins use.
+    /// A node can't use a Redis server that plugins use.
     Redis,
     /// A vault doesn't return secrets.
     Vault,
@@ -253,13 +256,25 @@ pub struct AlertList {
     /// In milliseconds since the Unix epoch; 0 if nobody has looked for problems yet.
     pub at: u64,
     pub alerts: Vec<Alert>,
-    /// Names of the nodes that didn't respond.
+    /// Names of the nodes that didn't respond or can't be asked.
     pub missing_nodes: Vec<String>,
+    /// Only for the next coordinator, not for clients.
+    #[serde(default)]
+    report_times: silence::ReportTimes,
 }
 
 impl AlertList {
     pub fn find(&self, id: &str) -> Option<&Alert> {
         self.alerts.iter().find(|alert| alert.id == id)
+    }
+
+    /// The list of another node, for use on `own`. It may be from a time when `own` didn't respond.
+    fn adopted_by(mut self, own: &NodeLabel) -> Self {
+        let lag = alert_id(AlertRule::Lag, &own.id);
+        self.alerts
+            .retain(|alert| alert.id != lag || alert.extent["reachable"] == true);
+        self.missing_nodes.retain(|name| *name != own.name);
+        self
     }
 
     fn is_younger_than(&self, age: Duration) -> bool {
@@ -355,13 +370,14 @@ async fn refresh(context: &Arc<AdminContext>) -> Arc<AlertList> {
     let names = ["rule", "severity", "kind", "name"];
     let gauge = context.services.metrics.gauge("troop_alerts", help, &names);
     let alerts = &context.alerts;
+    let own = all_nodes::own_label(context).await;
     if let Some(node) = all_nodes::coordinator(context)
         && let Some(list) = all_nodes::ask_node(context, node, &AlertQuery).await
         && list.is_younger_than(MAX_AGE)
     {
         // it would be outdated when this node takes over again
         *alerts.memory.lock().await = AlertMemory::default();
-        return alerts.set(list, Some(&gauge));
+        return alerts.set(list.adopted_by(&own), Some(&gauge));
     }
     let mut memory = alerts.memory.lock().await;
     let mut known = alerts.last();
@@ -374,7 +390,7 @@ async fn refresh(context: &Arc<AdminContext>) -> Arc<AlertList> {
         let all = all_nodes::ask(context, AlertQuery).await;
         let lists = all.responses.into_iter().map(|(_, list)| list);
         let newest = lists.max_by_key(|list| list.at);
-        known = alerts.set(newest.unwrap_or_default(), None);
+        known = alerts.set(newest.unwrap_or_default().adopted_by(&own), None);
     }
     let list = evaluate(context, &known, &mut memory).await;
     alerts.set(list, Some(&gauge))
@@ -389,7 +405,14 @@ async fn evaluate(
     let all = all_nodes::ask(context, ReportQuery).await;
     let catalog = context.catalog.load_full();
     let mut alerts = requests::alerts(context, &catalog, &all.responses, known).await;
-    alerts.extend(lost::alerts(context, &catalog, &all.responses, known).await);
+    let (lost, probed) = lost::alerts(context, &catalog, &all.responses, known).await;
+    alerts.extend(lost);
+    // a node can stall between the two queries
+    let senders = all.responses.iter().map(|(node, _)| node);
+    let senders = senders.filter(|node| probed.as_ref().is_none_or(|all| all.contains(node)));
+    let (senders, now) = (senders.map(|node| node.id.as_str()), row::now());
+    let report_times = known.report_times.after(senders, now);
+    report_times.keep_open(&mut alerts, known, now);
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::canaries(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
@@ -411,10 +434,13 @@ async fn evaluate(
     alerts.extend(unusable.into_iter().chain(expiring));
     sort(&mut alerts);
     alerts.truncate(MAX_ALERTS);
+    let mut missing_nodes = all.missing;
+    missing_nodes.extend(all_nodes::unknown_nodes(context));
     AlertList {
         at: row::now(),
         alerts,
-        missing_nodes: all.missing,
+        missing_nodes,
+        report_times,
     }
 }
 
@@ -465,7 +491,10 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let is_readable = |change: &&Value| {
         let mut entities = entities::ENTITIES.iter();
         let entity = entities.find(|entity| change["entity"]["kind"] == entity.path());
-        reads_history && entity.is_some_and(|entity| call.may_read(entity.name))
+        let may_read = |name: &str| call.may_read(name);
+        reads_history
+            && entity
+                .is_some_and(|entity| may_read(entity.name) && is_place_readable(entity, may_read))
     };
     // an earlier change must not look like the cause
     let change = alert.change.as_ref().filter(is_readable);
@@ -490,6 +519,24 @@ mod tests {
             };
             assert_eq!(list.is_younger_than(MAX_AGE), expected, "{at}");
         }
+    }
+
+    #[test]
+    fn a_node_does_not_call_itself_unreachable() {
+        let node = |id: &str| NodeLabel {
+            id: id.to_owned(),
+            name: format!("gw-{id}"),
+        };
+        let mut list = AlertList::default();
+        for label in [node("a"), node("b")] {
+            let mut alert = Alert::new(AlertRule::Lag, AlertEntity::node(&label), &list);
+            alert.extent = json!({"reachable": false});
+            list.alerts.push(alert);
+            list.missing_nodes.push(label.name);
+        }
+        let list = list.adopted_by(&node("a"));
+        assert!(list.find("lag:a").is_none() && list.find("lag:b").is_some());
+        assert_eq!(list.missing_nodes, ["gw-b"]);
     }
 
     #[test]

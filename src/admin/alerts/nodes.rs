@@ -82,10 +82,10 @@ pub fn stores(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Ale
         let reason = report.store_problem.clone()?;
         let mut alert = Alert::new(AlertRule::Store, AlertEntity::node(node), known);
         alert.severity = AlertSeverity::Failing;
-        alert.message = match report.is_outdated {
-            true => format!("{} may have an outdated configuration", node.name),
-            false => format!("{} can't store changes", node.name),
-        };
+        alert.message = format!("{} can't store changes", node.name);
+        if report.is_outdated {
+            alert.message += " and may be serving an outdated configuration";
+        }
         alert.detail = Some(reason);
         Some(alert)
     });
@@ -136,19 +136,29 @@ pub fn canaries(
     alerts.collect()
 }
 
-/// Nodes that can't connect to a Redis server.
+/// Nodes that can't connect to a Redis server, or whose commands keep failing.
 pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
-    let affected = reports
-        .iter()
-        .filter(|(_, report)| !report.missing_redis.is_empty());
-    let alerts = affected.map(|(node, report)| {
+    let alerts = reports.iter().filter_map(|(node, report)| {
+        let (missing, failing) = (&report.missing_redis, &report.failing_redis);
+        let mut problems = Vec::new();
+        if !missing.is_empty() {
+            problems.push(format!("can't connect to Redis ({})", missing.join(", ")));
+        }
+        for (server, reason) in failing {
+            if !missing.contains(server) {
+                problems.push(format!("gets errors from Redis ({server}: {reason})"));
+            }
+        }
+        if problems.is_empty() {
+            return None;
+        }
         let mut alert = Alert::new(AlertRule::Redis, AlertEntity::node(node), known);
-        let servers = report.missing_redis.join(", ");
-        alert.message = format!("{} can't connect to Redis ({servers})", node.name);
+        alert.message = format!("{} {}", node.name, problems.join(" and "));
         let effect = "rate limits that use it may not be enforced, and other plugins may fail";
         alert.detail = Some(effect.to_owned());
-        alert.extent = json!({"servers": report.missing_redis});
-        alert
+        let servers: BTreeSet<&String> = missing.iter().chain(failing.keys()).collect();
+        alert.extent = json!({"servers": servers});
+        Some(alert)
     });
     alerts.collect()
 }
@@ -520,6 +530,18 @@ mod tests {
         assert_eq!(alerts[0].message, "gw-a can't store changes");
         assert_eq!(alerts[0].detail.as_deref(), Some("it is full"));
         assert!(stores(&[(node("a"), unhealthy(true))], &AlertList::default()).is_empty());
+    }
+
+    #[test]
+    fn a_redis_that_rejects_commands_is_an_alert() {
+        let report = NodeReport {
+            failing_redis: [("db:6379".to_owned(), "OOM".to_owned())].into(),
+            ..NodeReport::default()
+        };
+        let reports = [(node("a"), report), (node("b"), NodeReport::default())];
+        let alerts = redis(&reports, &AlertList::default());
+        let messages = Vec::from_iter(alerts.iter().map(|alert| alert.message.as_str()));
+        assert_eq!(messages, ["gw-a gets errors from Redis (db:6379: OOM)"]);
     }
 
     #[test]

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::actors::vaults::{FailingSecret, FailingSecrets};
-use crate::admin::all_nodes::{NodeLabel, NodeQuery};
+use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
 use crate::admin::health::TargetState;
+use crate::admin::node::cluster::write_problem;
 use crate::admin::running_node::Readiness;
 use crate::catalog::{Catalog, Row};
 use crate::model::{Service, Upstream};
@@ -54,6 +55,9 @@ pub struct NodeReport {
     /// Redis servers that the node can't connect to.
     #[serde(default)]
     pub missing_redis: Vec<String>,
+    /// Redis servers whose commands keep failing, and why.
+    #[serde(default)]
+    pub failing_redis: BTreeMap<String, String>,
     #[serde(default)]
     pub failing_secrets: Vec<FailingSecret>,
     #[serde(default)]
@@ -109,18 +113,36 @@ impl NodeQuery for ReportQuery {
 
     fn respond(self, context: &AdminContext) -> NodeReport {
         NodeReport {
-            store_problem: context.running.store_problem(),
-            is_outdated: context.running.outdated().is_some(),
+            store_problem: store_problem(context),
+            is_outdated: is_outdated(context),
             is_draining: context.running.readiness() == Readiness::Draining,
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),
             rolled_back: rolled_back_canaries(&context.services),
             missing_redis: missing_redis(context),
+            failing_redis: failing_redis(context),
             failing_secrets: FailingSecrets::of(&context.services).all(),
             unusable_certificates: context.running.certificate_problems(),
         }
     }
+}
+
+fn store_problem(context: &AdminContext) -> Option<String> {
+    let cluster = context.cluster.as_ref();
+    let overview = cluster.and_then(|cluster| cluster.overview());
+    let problem = overview.as_deref().and_then(write_problem);
+    problem.or_else(|| context.running.store_problem())
+}
+
+fn is_outdated(context: &AdminContext) -> bool {
+    let shares_database = all_nodes::unknown_nodes(context).is_some();
+    context.running.outdated().is_some() || shares_database && !context.running.store_reachable()
+}
+
+fn failing_redis(context: &AdminContext) -> BTreeMap<String, String> {
+    let clients = context.services.redis.iter();
+    clients.flat_map(|clients| clients.failing()).collect()
 }
 
 fn missing_redis(context: &AdminContext) -> Vec<String> {

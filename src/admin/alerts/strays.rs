@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::report::WINDOW;
-use crate::admin::all_nodes::{self, NodeQuery};
+use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
 use crate::catalog::{Row, row};
 use crate::http::Headers;
@@ -115,21 +115,23 @@ impl NodeQuery for StrayQuery {
     }
 }
 
-/// The requests of each probe, on all nodes together.
-pub async fn find(context: &Arc<AdminContext>, probes: Vec<RouteProbe>) -> Vec<ProbedRequests> {
-    if probes.is_empty() {
-        return Vec::new();
-    }
+/// The requests of each probe, on all nodes together, and the nodes that have responded.
+pub async fn find(
+    context: &Arc<AdminContext>,
+    probes: Vec<RouteProbe>,
+) -> (Vec<ProbedRequests>, Vec<NodeLabel>) {
     let mut sums = vec![ProbedRequests::default(); probes.len()];
     let all = all_nodes::ask(context, StrayQuery(probes)).await;
-    for (_, response) in all.responses {
+    let mut nodes = Vec::new();
+    for (node, response) in all.responses {
+        nodes.push(node);
         for (sum, found) in sums.iter_mut().zip(response) {
             sum.served.add(&found.served);
             sum.errors.add(&found.errors);
             sum.strays.extend(found.strays);
         }
     }
-    sums
+    (sums, nodes)
 }
 
 /// The errors of this node, by route and outcome.

@@ -20,7 +20,7 @@ pub mod groups;
 pub mod list;
 mod one;
 pub mod past;
-mod places;
+pub mod places;
 mod revert;
 mod search;
 pub mod shown;

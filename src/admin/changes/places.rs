@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use schema::Value;
+use schema::{EntitySchema, Value};
 use uuid::Uuid;
 
 use super::shown;
@@ -67,6 +67,30 @@ impl<'a> Places<'a> {
     }
 }
 
+/// Whether a user may read all kinds of entities that the place of such a row can name.
+pub fn is_place_readable(entity: &EntitySchema, may_read: impl Fn(&str) -> bool) -> bool {
+    let mut parents = entity.record.foreign_keys();
+    OWNERS.contains(&entity.name) || parents.all(|(_, to)| !OWNERS.contains(&to) || may_read(to))
+}
+
 fn latest(row: &ChangedRow) -> Option<&Row> {
     row.after.as_deref().or(row.before.as_deref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_are_only_for_users_who_may_read_the_owners() {
+        for (name, hidden, expected) in [
+            ("plugins", "services", false),
+            ("plugins", "certificates", true),
+            ("routes", "services", true),
+        ] {
+            let entity = entities::entity(name).expect("an entity");
+            let is_readable = is_place_readable(entity, |owner| owner != hidden);
+            assert_eq!(is_readable, expected, "{name} without {hidden}");
+        }
+    }
 }

@@ -107,7 +107,14 @@ fn describe(
         .as_str()
         .or(sni.as_deref())
         .unwrap_or(&id[..8]);
-    let name = match places.of(first) {
+    let mut noun = first.entity.singular();
+    if let Some(initial) = noun.get_mut(..1) {
+        initial.make_ascii_uppercase();
+    }
+    let place = places.of(first);
+    // a plugin's name says what it is, but a credential's doesn't
+    let needs_noun = place.is_some() && first.entity.name != "plugins";
+    let name = match place {
         Some(place) => format!("{name} {place}"),
         None => name.to_owned(),
     };
@@ -125,14 +132,14 @@ fn describe(
                 1 => " and 1 more field".to_owned(),
                 rest => format!(" and {rest} more fields"),
             };
-            format!("{name} {}{more}", fields.join(", "))
+            let text = format!("{name} {}{more}", fields.join(", "));
+            match needs_noun {
+                true => format!("{noun} {text}"),
+                false => text,
+            }
         }
         _ => {
             let action = shown["action"].as_str().unwrap_or("updated");
-            let mut noun = first.entity.singular();
-            if let Some(initial) = noun.get_mut(..1) {
-                initial.make_ascii_uppercase();
-            }
             format!("{noun} {name} {action}")
         }
     };

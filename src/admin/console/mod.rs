@@ -22,7 +22,7 @@ use actix_web::http::{StatusCode, Uri};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 
-use crate::admin::access::TokenSource;
+use crate::admin::access::TokenOrigin;
 use crate::admin::response::AdminResponse;
 use crate::admin::transport::{AdminService, is_local_request};
 
@@ -121,7 +121,7 @@ fn prepare(
         // Browsers only let the console's own page send the header of a session, whatever the name
         // of the host is.
         headers.remove(header::ORIGIN);
-        request.extensions_mut().insert(TokenSource::Session(user));
+        request.extensions_mut().insert(TokenOrigin::Session(user));
     }
     request.match_info_mut().get_mut().update(&target);
     request.head_mut().uri = target;

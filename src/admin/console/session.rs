@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use super::{check_caller, restrictions};
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
-use crate::admin::access::{AdminUser, TokenSource, roles};
+use crate::admin::access::{AdminUser, TokenOrigin, roles};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::transport::{AdminService, header_text};
 use crate::catalog::{Catalog, Change, RowKey};
@@ -57,7 +57,7 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     let catalog = service.context.catalog.load_full();
     let mut body = json!({"needs_token": true, "user": null});
     if let Some((token, user)) = token(request.headers(), &catalog) {
-        match authenticate(service, &token, TokenSource::Session(user)).await {
+        match authenticate(service, &token, TokenOrigin::Session(user)).await {
             Ok(user) => {
                 let own = roles::roles_of(&catalog, user.id);
                 body["roles"] = own.filter_map(|id| roles::name_of(&catalog, id)).collect();
@@ -79,7 +79,7 @@ async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> A
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
         .unwrap_or_default();
-    let client = TokenSource::Client(request.peer_addr().map(|client| client.ip()));
+    let client = TokenOrigin::Client(request.peer_addr().map(|client| client.ip()));
     let user = authenticate(service, token, client).await?;
     let session = stored_hash(&service.context.catalog.load(), user.id)
         .and_then(|hash| ConsoleSession::new(token, user.id, &hash, now()))
@@ -127,13 +127,13 @@ async fn sign_out(request: &HttpRequest, service: &AdminService, base: &str) -> 
 async fn authenticate(
     service: &AdminService,
     token: &str,
-    source: TokenSource,
+    origin: TokenOrigin,
 ) -> Result<Arc<AdminUser>, AdminResponse> {
     let context = &service.context;
     let catalog = context.catalog.load_full();
     let counters = &context.services.counters;
     let access = &context.options.access;
-    let user = access.authenticate(Some(token), source, &catalog, counters);
+    let user = access.authenticate(Some(token), origin, &catalog, counters);
     user.await
 }
 

@@ -177,14 +177,30 @@ fn kind(key: &RecordKey) -> &str {
     entities::entity(&key.kind).map_or(&key.kind, |entity| entity.path())
 }
 
-/// The most important problem of this node.
-fn own_error(overview: &Overview) -> Option<String> {
+/// Why this node accepts no writes, unless it is just joining the cluster.
+pub fn write_problem(overview: &Overview) -> Option<String> {
     let status = &overview.status;
-    if let Some(reason) = status.unready.filter(|reason| *reason != Unready::Joining) {
+    let is_lasting = |reason: &Unready| !matches!(reason, Unready::Joining | Unready::Merging);
+    if let Some(reason) = status.unready.filter(is_lasting) {
         return Some(reason.to_string());
     }
     if let Some(reason) = &overview.unstored {
         return Some(format!("changes cannot be stored: {reason}"));
+    }
+    match status.rejection.as_ref()? {
+        Rejection::NotReady => None,
+        rejection => Some(rejection.to_string()),
+    }
+}
+
+/// The most important problem of this node.
+fn own_error(overview: &Overview) -> Option<String> {
+    let status = &overview.status;
+    if let Some(problem) = write_problem(overview) {
+        return Some(problem);
+    }
+    if status.unready == Some(Unready::Merging) {
+        return Some(Unready::Merging.to_string());
     }
     if let Some((key, reason)) = status.unusable.first() {
         return Some(format!("{key}: {reason}"));

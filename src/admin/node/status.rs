@@ -19,7 +19,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 }
 
 /// On the status API, which load balancers and monitoring can reach, only local clients may change
-/// the readiness.
+/// the readiness. Plugins are local clients too, so nobody may once the Admin API needs tokens.
 pub fn protect_readiness(table: &mut EndpointTable) {
     table.set("/status/ready", "POST", handler(drain_from_this_machine));
 }
@@ -134,16 +134,21 @@ async fn ready(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::message(status, message))
 }
 
-/// Whether the body asks to start draining, rather than to stop.
+/// Whether the body asks to start draining, rather than to stop. Logs who asks.
 pub fn asks_to_drain(call: &AdminRequest) -> Result<bool, AdminResponse> {
-    match call.body_field("status").and_then(Value::as_str) {
-        Some("draining") => Ok(true),
-        Some("ready") => Ok(false),
-        _ => Err(AdminResponse::message(
+    let status = call.body_field("status").and_then(Value::as_str);
+    let Some(status @ ("draining" | "ready")) = status else {
+        return Err(AdminResponse::message(
             400,
             "status must be 'draining' or 'ready'",
-        )),
-    }
+        ));
+    };
+    let user = call.user.as_ref().map(|user| user.name.as_str());
+    let client = call.client.map(|client| client.to_string());
+    let client = client.as_deref().unwrap_or("control socket");
+    let path = call.path.as_str();
+    tracing::info!(status, user, client, path, "change of readiness requested");
+    Ok(status == "draining")
 }
 
 async fn drain(call: AdminRequest) -> AdminResult {
@@ -152,6 +157,12 @@ async fn drain(call: AdminRequest) -> AdminResult {
 }
 
 async fn drain_from_this_machine(call: AdminRequest) -> AdminResult {
+    if call.context.options.access.is_enforced(&call.catalog) {
+        return Err(AdminResponse::message(
+            403,
+            "this needs a token; use `troop drain`, or POST /status/ready of the Admin API",
+        ));
+    }
     if !call.local {
         return Err(AdminResponse::message(
             403,

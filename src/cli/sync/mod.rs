@@ -281,9 +281,6 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
                     file.display()
                 ));
             }
-            if options.force {
-                let _ = std::fs::remove_file(file);
-            }
             super::config::write(file, &text)?;
             print_error(&format!("{} entities in {}", rows.len(), file.display()));
         }

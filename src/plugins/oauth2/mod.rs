@@ -120,16 +120,16 @@ pub struct Config {
     #[field(default = 7200, check("not_negative", not_negative))]
     token_expiration: f64,
     /// Enables authorization codes.
-    #[field(default = false)]
+    #[field(default = false, reaches_any_consumer)]
     enable_authorization_code: bool,
     /// Enables the implicit flow. Use authorization codes with PKCE instead if you can.
-    #[field(default = false)]
+    #[field(default = false, reaches_any_consumer)]
     enable_implicit_grant: bool,
     /// Enables tokens for clients that act on their own behalf.
     #[field(default = false)]
     enable_client_credentials: bool,
     /// Enables tokens for usernames and passwords.
-    #[field(default = false)]
+    #[field(default = false, reaches_any_consumer)]
     enable_password_grant: bool,
     /// Removes the access token before the request is proxied.
     #[field(default = false)]

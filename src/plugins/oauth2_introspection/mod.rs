@@ -133,7 +133,11 @@ pub struct Config {
     #[field(default = "", len_min(0), names_entity("consumers"))]
     anonymous: Option<String>,
     /// The claim that identifies the consumer.
-    #[field(default = "username", one_of(&["username", "client_id"]))]
+    #[field(
+        default = "username",
+        one_of(&["username", "client_id"]),
+        reach_by_value(|_| Some(schema::Reach::AnyConsumer("use openid-connect instead")))
+    )]
     consumer_by: String,
     /// Additional headers for the server.
     #[field(default = {}, sensitive)]

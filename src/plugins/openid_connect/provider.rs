@@ -27,6 +27,7 @@ use crate::kit::auth::token_cache::TokenCache;
 use crate::plugin::Services;
 use crate::services::disk_cache::DiskCache;
 use crate::services::http::HttpRequest;
+use crate::services::tunnel::HttpProxy;
 
 /// Maximum size of a discovery document or key set, in bytes.
 const MAX_DOCUMENT: usize = 512 * 1024;
@@ -63,11 +64,14 @@ pub struct ProviderSource {
 }
 
 impl ProviderSource {
-    /// The key on disk. Keys from a server that wasn't verified must not be used for one that is.
+    /// The key on disk. It has all that decides who responds and with what, so that no
+    /// configuration can choose the keys of another.
     fn cache_key(&self) -> String {
-        let (issuer, key_sets) = (&self.issuer, self.key_sets.join(" "));
-        let (has_document, verify) = (self.has_document, self.verify);
-        format!("openid-connect {has_document} {verify} {issuer} {key_sets}")
+        let proxies = [&self.proxies.http, &self.proxies.https];
+        let proxies = proxies.map(|proxy| proxy.as_ref().map(HttpProxy::cache_key));
+        let urls = (&self.issuer, self.has_document, &self.key_sets);
+        let requests = (&self.headers, self.verify, &self.proxies.exceptions);
+        format!("openid-connect {urls:?} {requests:?} {proxies:?}")
     }
 
     fn document_url(&self) -> String {
@@ -438,9 +442,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_url_of_the_document() {
-        let mut source = ProviderSource {
+    fn source() -> ProviderSource {
+        ProviderSource {
             issuer: String::new(),
             has_document: true,
             key_sets: Vec::new(),
@@ -451,7 +454,22 @@ mod tests {
             proxies: ProviderProxies::default(),
             lifetime: Duration::ZERO,
             pause: Duration::ZERO,
-        };
+        }
+    }
+
+    #[test]
+    fn proxies_and_headers_have_their_own_keys_on_disk() {
+        let (mut proxied, mut with_header) = (source(), source());
+        proxied.proxies.https = Some(HttpProxy::at("http://proxy.test"));
+        with_header.headers.push(("Host".into(), "a.test".into()));
+        for other in [proxied, with_header] {
+            assert_ne!(other.cache_key(), source().cache_key());
+        }
+    }
+
+    #[test]
+    fn the_url_of_the_document() {
+        let mut source = source();
         let document = "https://id.test/a/.well-known/openid-configuration";
         for issuer in ["https://id.test/a", "https://id.test/a/", document] {
             source.issuer = issuer.to_owned();

@@ -127,7 +127,7 @@ pub struct Config {
     #[field(referenceable, check("otlp", check_endpoint))]
     traces_endpoint: Option<Url>,
     /// URL to which log messages are sent.
-    #[field(referenceable, check("otlp", check_endpoint))]
+    #[field(referenceable, check("otlp", check_endpoint), reaches_all_services)]
     logs_endpoint: Option<Url>,
     /// Additional headers for the server, such as credentials.
     #[field(keys(|_| HeaderName::field()), values(|value| value.referenceable()), sensitive)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use schema::types::Set;
-use schema::{Field, FieldKind, Object, Record, Value};
+use schema::{Field, FieldKind, Object, Reach, Record, Value};
 use serde::Deserialize;
 
 use super::SessionCookie;
@@ -36,7 +36,12 @@ pub struct Config {
     #[field(auto, referenceable, encrypted, unset_reaches_all_services)]
     pub secret: Option<String>,
     /// Where sessions are stored: `cookie`, or `kong` for the configuration.
-    #[field(optional, default = "cookie", one_of(&["cookie", "kong"]))]
+    #[field(
+        optional,
+        default = "cookie",
+        one_of(&["cookie", "kong"]),
+        reach_by_value(storage_reach)
+    )]
     pub storage: String,
     /// Name of the application. Sessions of others are ignored.
     #[field(optional, default = "default")]
@@ -131,6 +136,11 @@ fn cookie_name(name: &Value) -> Result<(), String> {
         true => Ok(()),
         false => Err("expected the name of a cookie, without spaces and separators".to_owned()),
     }
+}
+
+/// Whoever knows the secret can write any consumer into a cookie, but not into a stored session.
+fn storage_reach(storage: &Value) -> Option<Reach> {
+    (storage.as_str() != Some("kong")).then_some(Reach::AnyConsumer("set it to kong"))
 }
 
 impl Config {

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::balancer::NoPeer;
 use crate::clock;
 use crate::plugin::Exchange;
 use crate::plugin::exchange::{RequestId, ResponseSource};
@@ -198,6 +199,9 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
             return Some(failure.to_owned());
         }
         let message = match &error.message {
+            ReplyBody::Message(message) if message == NoPeer::MESSAGE => {
+                Some("the upstream has no healthy target".to_owned())
+            }
             ReplyBody::Message(message) => Some(message.clone()),
             ReplyBody::Failure(cause) => {
                 Some(format!("{}: {cause}", error.plugin.unwrap_or("Troop")))
@@ -322,6 +326,10 @@ mod tests {
             (ReplyBody::Bytes(json.into()), "Unauthorized here"),
             (ReplyBody::Bytes("[1]".into()), "Unauthorized"),
             (ReplyBody::Default, "Unauthorized"),
+            (
+                ReplyBody::Message(NoPeer::MESSAGE.to_owned()),
+                "the upstream has no healthy target",
+            ),
             (Reply::unexpected("no server").body, "key-auth: no server"),
         ] {
             let x = rejected_by("key-auth", message);

@@ -1,10 +1,15 @@
 //! Checks whether a store can be opened, without changing it.
 
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use redb::{Builder, DatabaseError, ReadableDatabase, ReadableTable, TableError};
+use parking_lot::Mutex;
+use redb::{
+    BackendError, Builder, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend,
+    TableError,
+};
 
 use super::records::{self, CLUSTERED, PREVIOUS_RECORDS, RECORDS};
 use super::{
@@ -14,7 +19,7 @@ use crate::store::{Encryption, StoreError};
 
 impl Embedded {
     /// Fails like [`Embedded::open`] and loading would. `clustered` is true for cluster nodes. A
-    /// missing store is valid, and so is one after a crash, which is repaired when it is opened.
+    /// missing store is valid.
     pub fn inspect(
         prefix: &Path,
         clustered: bool,
@@ -43,40 +48,48 @@ impl Embedded {
             }
             Ok(_) => {}
         }
-        let opened = guarded(&path, || {
-            match Builder::new()
-                .set_cache_size(CACHE)
-                .set_check_integrity_on_open(true)
-                .open_read_only(&path)
-            {
-                Err(DatabaseError::RepairAborted) => Ok(None),
-                opened => Ok(Some(opened?)),
-            }
-        });
-        let Some(database) = opened? else {
-            return Ok(());
-        };
-        check_format(&database, &path)?;
-        let kept_as_records = guarded(&path, || {
-            let facts = database.begin_read()?.open_table(METADATA)?;
-            Ok(facts.get(CLUSTERED)?.is_some_and(|fact| fact.value() == 1))
+        let mut builder = Builder::new();
+        builder
+            .set_cache_size(CACHE)
+            .set_check_integrity_on_open(true);
+        let opened = guarded(&path, || match builder.open_read_only(&path) {
+            Err(DatabaseError::RepairAborted) => Ok(None),
+            opened => Ok(Some(opened?)),
         })?;
-        match (kept_as_records, clustered) {
-            (true, true) => {
-                let keys = guarded(&path, || keys_in_use(&database))?;
-                match encryption.missing(keys) {
-                    Some(id) => Err(StoreError::MissingKey { path, id }),
-                    None => Ok(()),
-                }
-            }
-            (true, false) => Err(StoreError::OfACluster { path }),
-            (false, _) => guarded(&path, || load(&database, encryption)).map(drop),
+        if let Some(database) = opened {
+            return check_contents(&database, &path, clustered, encryption);
         }
+        // the file was not closed, so it can only be read after a repair
+        let overlay = Overlay::of(&path).map_err(StoreError::io(&path))?;
+        let database = guarded(&path, || Ok(builder.create_with_backend(overlay)?))?;
+        check_contents(&database, &path, clustered, encryption)
     }
 
     /// IDs of the keys without which the configuration can't be loaded.
     pub fn keys_in_use(&self) -> Result<BTreeSet<String>, StoreError> {
         self.with(keys_in_use)
+    }
+}
+
+fn check_contents(
+    database: &impl ReadableDatabase,
+    path: &Path,
+    clustered: bool,
+    encryption: &Encryption,
+) -> Result<(), StoreError> {
+    check_format(database, path)?;
+    let kept_as_records = guarded(path, || {
+        let facts = database.begin_read()?.open_table(METADATA)?;
+        Ok(facts.get(CLUSTERED)?.is_some_and(|fact| fact.value() == 1))
+    })?;
+    let path = path.to_owned();
+    match (kept_as_records, clustered) {
+        (true, true) => match encryption.missing(guarded(&path, || keys_in_use(database))?) {
+            Some(id) => Err(StoreError::MissingKey { path, id }),
+            None => Ok(()),
+        },
+        (true, false) => Err(StoreError::OfACluster { path }),
+        (false, _) => guarded(&path, || load(database, encryption)).map(drop),
     }
 }
 
@@ -101,4 +114,80 @@ fn keys_in_use(database: &impl ReadableDatabase) -> Result<BTreeSet<String>, Dat
         }
     }
     Ok(keys)
+}
+
+/// A file whose changes are only kept in memory.
+#[derive(Debug)]
+struct Overlay {
+    file: File,
+    changes: Mutex<OverlayChanges>,
+}
+
+#[derive(Debug)]
+struct OverlayChanges {
+    length: u64,
+    /// How many bytes of the file were never truncated.
+    kept: u64,
+    /// Offsets and data, the oldest first.
+    writes: Vec<(u64, Vec<u8>)>,
+}
+
+impl Overlay {
+    fn of(path: &Path) -> std::io::Result<Self> {
+        let file = File::open(path)?;
+        let length = file.metadata()?.len();
+        let changes = Mutex::new(OverlayChanges {
+            length,
+            kept: length,
+            writes: Vec::new(),
+        });
+        Ok(Self { file, changes })
+    }
+}
+
+/// The number of bytes from `start` to `end`, between 0 and `maximum`.
+fn distance(start: u64, end: u64, maximum: usize) -> usize {
+    usize::try_from(end.saturating_sub(start)).map_or(maximum, |bytes| bytes.min(maximum))
+}
+
+impl StorageBackend for Overlay {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.changes.lock().length)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        let (changes, size) = (self.changes.lock(), out.len());
+        if distance(offset, changes.length, size) < size {
+            return Err(BackendError::Io(std::io::ErrorKind::UnexpectedEof.into()));
+        }
+        let (in_file, added) = out.split_at_mut(distance(offset, changes.kept, size));
+        self.file.read_exact_at(in_file, offset)?;
+        added.fill(0);
+        for (start, data) in &changes.writes {
+            let source = &data[distance(*start, offset, data.len())..];
+            let target = &mut out[distance(offset, *start, size)..];
+            let common = source.len().min(target.len());
+            target[..common].copy_from_slice(&source[..common]);
+        }
+        Ok(())
+    }
+
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        let changes = &mut *self.changes.lock();
+        changes.length = length;
+        changes.kept = changes.kept.min(length);
+        for (start, data) in &mut changes.writes {
+            data.truncate(distance(*start, length, data.len()));
+        }
+        Ok(())
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.changes.lock().writes.push((offset, data.to_vec()));
+        Ok(())
+    }
 }

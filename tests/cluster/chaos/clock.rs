@@ -212,6 +212,10 @@ fn a_node_with_a_wrong_clock_rejects_writes_and_keeps_serving() {
         assert!(error.contains("clock"), "{error}");
         assert!(proxies(off, "/clock"), "the node keeps serving");
         wait_for("the metrics show it", || !accepts_writes(off));
+        wait_for("other nodes show the reason", || {
+            let shows = |path: &str| a.admin.get(path).text().contains("clock differs");
+            shows("/alerts") && shows("/cluster/nodes")
+        });
         let shown = off.metric("troop_cluster_clock_offset_seconds");
         assert!(shown.abs() > 1.0, "{shown}");
         // the other nodes accept writes, which reach this node

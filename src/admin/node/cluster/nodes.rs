@@ -9,7 +9,7 @@ use cluster::id::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::cluster;
+use super::{cluster, write_problem};
 use crate::actors::replication::MeasuredChange;
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::changes::times;
@@ -54,6 +54,7 @@ impl NodeQuery for NodeLoadQuery {
             "ready": readiness == Readiness::Ready,
             "draining": readiness == Readiness::Draining,
             "state": readiness.message(),
+            "write_problem": overview.as_deref().and_then(write_problem),
             "log_level": context.log_levels.current().as_str(),
             "cores": cores,
             "cpu_percent": busy.map(|busy| (1000.0 * busy / cores as f64).round() / 10.0),

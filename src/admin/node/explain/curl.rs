@@ -3,6 +3,13 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::admin::entities::page::escape;
+
+/// What curl calls itself. The version is only an example.
+const USER_AGENT: &str = "curl/8.5.0";
+/// Separates the fields of `--form`.
+const BOUNDARY: &str = "------------------------d74496d66958873e";
+
 /// Options of curl with a value that doesn't change which plugins and route apply.
 const IGNORED_VALUES: &[&str] = &[
     "--cacert",
@@ -48,6 +55,10 @@ pub struct CurlRequest {
     pub url: String,
     pub method: String,
     pub headers: Vec<(String, String)>,
+    /// The headers that curl adds by itself.
+    pub defaults: Vec<(&'static str, String)>,
+    /// `None` if there is none, or if a part of it is in a file.
+    pub body: Option<String>,
 }
 
 /// Parses a command such as `curl -H 'apikey: x' https://a.test/`.
@@ -58,6 +69,7 @@ pub fn parse(command: &str) -> Result<CurlRequest, String> {
     }
     let (mut request, mut data) = (CurlRequest::default(), Vec::new());
     let (mut method, mut is_head, mut is_query) = (None, false, false);
+    let (mut is_json, mut is_form, mut has_file) = (false, false, false);
     while let Some(word) = words.next() {
         let (name, attached) = option(&word);
         if !takes_value(&name) {
@@ -87,13 +99,34 @@ pub fn parse(command: &str) -> Result<CurlRequest, String> {
                 request.add("Authorization", &format!("Basic {credentials}"));
             }
             "--json" => {
-                request.add("Content-Type", "application/json");
+                is_json = true;
+                has_file |= value.starts_with('@');
                 data.push(value);
             }
             "--upload-file" => {
                 method.get_or_insert_with(|| "PUT".to_owned());
             }
-            name if name.starts_with("--data") || name.starts_with("--form") => data.push(value),
+            "--form" | "--form-string" => {
+                let (field, text) = value.split_once('=').unwrap_or((&value, ""));
+                is_form = true;
+                has_file |= name == "--form" && text.starts_with(['@', '<']);
+                data.push(format!(
+                    "--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{field}\"\r\n\r\n\
+                     {text}\r\n"
+                ));
+            }
+            "--data-urlencode" => data.push(match value.split_once('=') {
+                Some(("", text)) => escape(text),
+                Some((field, text)) => format!("{field}={}", escape(text)),
+                None => {
+                    has_file |= value.contains('@');
+                    escape(&value)
+                }
+            }),
+            name if name.starts_with("--data") => {
+                has_file |= name != "--data-raw" && value.starts_with('@');
+                data.push(value);
+            }
             _ => {}
         }
     }
@@ -113,12 +146,38 @@ pub fn parse(command: &str) -> Result<CurlRequest, String> {
         };
         by_default.to_owned()
     });
+    let accepted = if is_json { "application/json" } else { "*/*" };
+    request.add_default("User-Agent", USER_AGENT);
+    request.add_default("Accept", accepted);
+    if !is_query && !data.is_empty() {
+        let multipart = format!("multipart/form-data; boundary={BOUNDARY}");
+        let (media_type, body) = match (is_form, is_json) {
+            (true, _) => (&*multipart, format!("{}--{BOUNDARY}--\r\n", data.concat())),
+            (false, true) => ("application/json", data.concat()),
+            (false, false) => ("application/x-www-form-urlencoded", data.join("&")),
+        };
+        request.add_default("Content-Type", media_type);
+        if !has_file {
+            request.add_default("Content-Length", &body.len().to_string());
+            request.body = Some(body);
+        }
+    }
+    // `-H 'Accept:'` only removes curl's own header
+    request.headers.retain(|(_, value)| !value.is_empty());
     Ok(request)
 }
 
 impl CurlRequest {
     fn add(&mut self, name: &str, value: &str) {
         self.headers.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Adds one of curl's own headers, unless the command has it.
+    fn add_default(&mut self, name: &'static str, value: &str) {
+        let mut given = self.headers.iter();
+        if !given.any(|(given, _)| given.eq_ignore_ascii_case(name)) {
+            self.defaults.push((name, value.to_owned()));
+        }
     }
 }
 
@@ -233,6 +292,25 @@ mod tests {
                 (method, url, headers),
                 "{command}"
             );
+        }
+    }
+
+    #[test]
+    fn bodies_have_the_type_that_curl_gives_them() {
+        for (options, media_type, body) in [
+            (
+                "-d a=b --data-urlencode c=d/e",
+                "urlencoded",
+                Some("a=b&c=d%2Fe"),
+            ),
+            ("--json {}", "application/json", Some("{}")),
+            ("-F a=@file", "multipart/form-data", None),
+        ] {
+            let request = parse(&format!("curl a.test -H Accept: {options}")).expect("a command");
+            assert_eq!(request.body.as_deref(), body);
+            assert_eq!(request.defaults[0].1, USER_AGENT);
+            assert!(request.defaults[1].1.contains(media_type), "{request:?}");
+            assert!(request.headers.is_empty(), "{request:?}");
         }
     }
 

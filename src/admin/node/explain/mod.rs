@@ -23,6 +23,7 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::WriteError;
+use crate::http::Body;
 use crate::http::path::{Ambiguity, normalize};
 use crate::model::{Consumer, Route};
 use crate::plugin::exchange::{Credential, EntityRef, RequestId};
@@ -191,8 +192,9 @@ fn explanation(
             service.set_upstream(x, prefix, entry.rewrite);
         }
         if response.is_none() {
+            let has_body = !matches!(x.request.body, Body::Empty);
             trial = snapshot.try_plugins(x, entry, |plugin| may_run(plugin, user));
-            assumptions.extend(assumed(x, &trial));
+            assumptions.extend(assumed(x, &trial, has_body));
         }
     }
     let entry = entry.as_deref();
@@ -269,7 +271,7 @@ fn may_run(plugin: &Descriptor, user: Option<&AdminUser>) -> bool {
 }
 
 /// What an explanation takes for granted.
-fn assumed(x: &Exchange, trial: &PluginTrial) -> Vec<String> {
+fn assumed(x: &Exchange, trial: &PluginTrial, has_body: bool) -> Vec<String> {
     let mut assumptions = Vec::new();
     if !trial.untried.is_empty() {
         let names = trial.untried.join(", ");
@@ -278,8 +280,9 @@ fn assumed(x: &Exchange, trial: &PluginTrial) -> Vec<String> {
              it, contact other servers, run Lua code or reveal secrets: {names}."
         ));
     }
-    if matches!(x.request.method.as_str(), "POST" | "PUT" | "PATCH") {
-        assumptions.push("The request has no body.".to_owned());
+    if matches!(x.request.method.as_str(), "POST" | "PUT" | "PATCH") && !has_body {
+        let text = "The request has no body. One that curl would read from a file is ignored.";
+        assumptions.push(text.to_owned());
     }
     assumptions
 }

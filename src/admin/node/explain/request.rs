@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::curl;
 use crate::admin::body::DecodedBody;
 use crate::catalog::WriteError;
-use crate::http::{Method, Request};
+use crate::http::{Body, Method, Request};
 use crate::plugin::exchange::{ClientInfo, ClientTls};
 
 /// A request to explain.
@@ -60,15 +60,25 @@ impl ExplainedRequest {
     pub fn sent(self) -> Result<(Request, ClientInfo), WriteError> {
         let mut request = Request::default();
         let (mut url, mut method) = (self.url.unwrap_or_default(), self.method.map(|name| name.0));
+        let mut defaults = Vec::new();
         if let Some(command) = &self.curl {
             let command = curl::parse(command).map_err(|error| violation("curl", &error))?;
             (url, method) = (command.url, Some(command.method));
             for (name, value) in command.headers {
                 request.headers.append(&name, &value);
             }
+            defaults = command.defaults;
+            if let Some(body) = command.body {
+                request.body = Body::Bytes(body.into());
+            }
         }
         for (name, value) in self.headers.iter().flatten() {
             request.headers.append(name, value);
+        }
+        for (name, value) in defaults {
+            if !request.headers.contains(&name.to_ascii_lowercase()) {
+                request.headers.append(name, &value);
+            }
         }
         if url.starts_with('/') {
             url.insert_str(0, "http://localhost");

@@ -35,7 +35,7 @@ pub struct CertificateConfig {
     cache_ttl: f64,
     /// Accepts all valid certificates, without a consumer. The upstream gets the certificate's
     /// names in `X-Client-Cert-Dn` and `X-Client-Cert-San`.
-    #[field(default = false)]
+    #[field(default = false, unset_reaches_any_consumer)]
     skip_consumer_lookup: bool,
     /// Trusts `ca_certificates` that aren't roots, without the certificates of their issuers.
     #[field(default = false)]

@@ -48,6 +48,17 @@ pub struct RevocationOptions {
     pub https_proxy: Option<HttpProxy>,
 }
 
+impl RevocationOptions {
+    /// The key of what a server has responded. Only configurations with the same options share it,
+    /// as a proxy or a short timeout could otherwise spoil it for others.
+    fn key(&self, url: &str) -> ResultKey {
+        let proxies = [&self.http_proxy, &self.https_proxy];
+        let proxies = proxies.map(|proxy| proxy.as_ref().map(HttpProxy::cache_key));
+        let options = (self.timeout, self.refresh, self.verify_server, proxies);
+        result_key(&[url, &format!("{options:?}")])
+    }
+}
+
 /// The proxy with this host and port, if both are configured.
 pub fn proxy(host: Option<Host>, port: Option<u16>) -> Option<HttpProxy> {
     Some(HttpProxy {
@@ -138,11 +149,11 @@ pub struct RevocationChecker {
     shared: Arc<SharedSources>,
 }
 
-/// What all configurations share.
+/// What configurations share, by [`RevocationOptions::key`].
 struct SharedSources {
     lists: RefreshedValues<Arc<RevocationList>>,
     /// Servers that have failed, and when to ask them again.
-    failed: Mutex<LruCache<String, Instant>>,
+    failed: Mutex<LruCache<ResultKey, Instant>>,
 }
 
 impl RevocationChecker {
@@ -210,7 +221,7 @@ impl RevocationChecker {
     }
 
     async fn list(&self, url: &str) -> Result<Arc<RevocationList>, String> {
-        let list = self.shared.lists.get(result_key(&[url]), || async {
+        let list = self.shared.lists.get(self.options.key(url), || async {
             let bytes = self.fetch(url, None, MAX_LIST).await?;
             let parsed = tokio::task::spawn_blocking(move || RevocationList::parse(&bytes)).await;
             let list = parsed.map_err(|error| error.to_string())??;
@@ -221,7 +232,8 @@ impl RevocationChecker {
 
     /// Sends a request and returns the body of a successful response.
     async fn fetch(&self, url: &str, body: Option<Vec<u8>>, most: usize) -> Result<Bytes, String> {
-        if !self.shared.may_ask(url, self.options.timeout) {
+        let key = self.options.key(url);
+        if !self.shared.may_ask(key, self.options.timeout) {
             return Err(format!("{url}: the server has just failed"));
         }
         let mut headers = Vec::new();
@@ -245,7 +257,7 @@ impl RevocationChecker {
             Ok(response) => Err(format!("{url}: status {}", response.status)),
             Err(error) => Err(format!("{url}: {error}")),
         };
-        self.shared.record(url, response.is_ok());
+        self.shared.record(key, response.is_ok());
         if let Err(error) = &response {
             tracing::warn!(
                 error,
@@ -259,9 +271,9 @@ impl RevocationChecker {
 impl SharedSources {
     /// Whether to ask a server. After a failure, only one request at a time tries it again, so that
     /// the others don't have to wait for the timeout.
-    fn may_ask(&self, url: &str, timeout: Duration) -> bool {
+    fn may_ask(&self, key: ResultKey, timeout: Duration) -> bool {
         let (mut failed, now) = (self.failed.lock(), Instant::now());
-        match failed.get_mut(url) {
+        match failed.get_mut(&key) {
             None => true,
             Some(next) if now < *next => false,
             Some(next) => {
@@ -271,12 +283,12 @@ impl SharedSources {
         }
     }
 
-    fn record(&self, url: &str, success: bool) {
+    fn record(&self, key: ResultKey, success: bool) {
         let mut failed = self.failed.lock();
         if success {
-            failed.pop(url);
+            failed.pop(&key);
         } else {
-            failed.put(url.to_owned(), Instant::now() + PAUSE);
+            failed.put(key, Instant::now() + PAUSE);
         }
     }
 }
@@ -341,13 +353,29 @@ mod tests {
             lists: RefreshedValues::new(LISTS),
             failed: Mutex::new(LruCache::new(SERVERS)),
         };
-        let (url, timeout) = ("http://ocsp.test", Duration::from_secs(30));
-        assert!(shared.may_ask(url, timeout) && shared.may_ask(url, timeout));
-        shared.record(url, false);
-        assert!(!shared.may_ask(url, timeout));
-        shared.failed.lock().put(url.to_owned(), Instant::now());
-        assert!(shared.may_ask(url, timeout) && !shared.may_ask(url, timeout));
-        shared.record(url, true);
-        assert!(shared.may_ask(url, timeout) && shared.may_ask(url, timeout));
+        let (key, timeout) = ([0; 32], Duration::from_secs(30));
+        assert!(shared.may_ask(key, timeout) && shared.may_ask(key, timeout));
+        shared.record(key, false);
+        assert!(!shared.may_ask(key, timeout));
+        shared.failed.lock().put(key, Instant::now());
+        assert!(shared.may_ask(key, timeout) && !shared.may_ask(key, timeout));
+        shared.record(key, true);
+        assert!(shared.may_ask(key, timeout) && shared.may_ask(key, timeout));
+    }
+
+    #[test]
+    fn only_the_same_options_share_lists_and_failures() {
+        let url = "http://ca.test/list";
+        let usual = RevocationOptions::default();
+        assert_eq!(usual.key(url), RevocationOptions::default().key(url));
+        let mut others: [RevocationOptions; 5] = Default::default();
+        others[0].timeout = PAUSE;
+        others[1].refresh = PAUSE;
+        others[2].verify_server = true;
+        others[3].http_proxy = Some(HttpProxy::at("http://proxy.test"));
+        others[4].https_proxy = Some(HttpProxy::at("http://proxy.test"));
+        for other in others {
+            assert_ne!(other.key(url), usual.key(url), "{other:?}");
+        }
     }
 }

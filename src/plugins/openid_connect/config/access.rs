@@ -60,7 +60,7 @@ pub struct AccessOptions {
     #[field(optional, default = 0, between(0, 3600))]
     pub leeway: f64,
     /// Path of the claim with the consumer. By default, clients have no consumer.
-    #[field(comma_separated)]
+    #[field(comma_separated, reaches_any_consumer)]
     pub consumer_claim: Option<ClaimPath>,
     /// Fields of consumers to compare the claim with.
     #[field(optional, default = ["username", "custom_id"])]
@@ -69,7 +69,7 @@ pub struct AccessOptions {
     #[field(optional, default = false)]
     pub consumer_optional: bool,
     /// Path of the claim with the names of consumer groups.
-    #[field(comma_separated)]
+    #[field(comma_separated, reaches_any_consumer)]
     pub consumer_groups_claim: Option<ClaimPath>,
     /// Also accepts clients without a consumer group.
     #[field(optional, default = false)]

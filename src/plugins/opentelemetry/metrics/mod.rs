@@ -50,7 +50,7 @@ pub struct MetricsConfig {
     #[field(optional, default = false)]
     enable_latency_metrics: bool,
     /// Sends `kong.upstream.target.status`.
-    #[field(optional, default = false)]
+    #[field(optional, default = false, reaches_all_services)]
     enable_upstream_health_metrics: bool,
     /// Sends `gen_ai.client.token.usage` and `gen_ai.client.operation.duration`, if `ai-proxy` logs
     /// statistics.

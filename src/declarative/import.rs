@@ -1,0 +1,59 @@
+//! What it means to import a document: its entities are added, or replace those with their IDs.
+
+use std::collections::{HashMap, HashSet};
+
+use uuid::Uuid;
+
+use super::{Document, located};
+use crate::catalog::{Catalog, Change};
+
+/// The change that imports a document, and a line for each entity that it replaces although the IDs
+/// differ. Only an export may do that. `text` is that of the document.
+pub fn change(
+    present: &Catalog,
+    document: Document,
+    text: &str,
+) -> Result<(Change, Vec<String>), String> {
+    let conflicts = conflicts(present, &document, text);
+    if document.is_export {
+        Ok((Change::Restore(document.rows), conflicts))
+    } else if conflicts.is_empty() {
+        Ok((Change::Import(document.rows), conflicts))
+    } else {
+        Err(format!(
+            "{}\nTo replace an entity, give it the ID from the store in the file",
+            conflicts.join("\n")
+        ))
+    }
+}
+
+/// Entities of a document that the store has under another ID. Those of an export replace them.
+fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> {
+    let rows = &document.rows;
+    let imported: HashSet<(&str, Uuid)> =
+        rows.iter().map(|row| (row.schema.name, row.id)).collect();
+    let (mut conflicts, mut counted) = (Vec::new(), HashMap::<&str, usize>::new());
+    for row in rows {
+        let nth = counted.entry(row.schema.name).or_default();
+        if let Some(other) = present
+            .conflicting(row)
+            .filter(|other| !imported.contains(&(other.schema.name, other.id)))
+        {
+            let id = other.id;
+            if !document.is_export {
+                let message = format!("the store already has it with the ID {id}");
+                conflicts.push((row.schema.name, *nth, message));
+            } else if row.schema.admin_api {
+                // the IDs of others, such as a group's members, are unknown to everyone
+                let message = format!("replaces the one with the ID {id}");
+                conflicts.push((row.schema.name, *nth, message));
+            }
+        }
+        *nth += 1;
+    }
+    if conflicts.is_empty() {
+        Vec::new()
+    } else {
+        located(text, conflicts)
+    }
+}
