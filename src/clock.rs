@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How far the cluster's time is ahead of this machine's clock, in milliseconds.
 static CORRECTION: AtomicI64 = AtomicI64::new(0);
@@ -16,6 +16,11 @@ pub fn unix_millis(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64)
         .saturating_add_signed(CORRECTION.load(Ordering::Relaxed))
+}
+
+/// The time since the Unix epoch, in the cluster's time.
+pub fn unix_time(time: SystemTime) -> Duration {
+    Duration::from_millis(unix_millis(time))
 }
 
 /// Sets how far this machine's clock is behind the cluster's time, in milliseconds; 0 if it is

@@ -6,6 +6,7 @@ import { untrack } from "svelte";
 export const base = new URL(document.baseURI).pathname;
 
 const SESSION = "troop-session";
+const SESSION_ENDED = "This wasn't done, as you had to sign in first. Try again.";
 const TIMEOUT = 30_000;
 /**
  * The same for what is asked every few seconds, so that it shows soon that the gateway is gone. A
@@ -117,7 +118,11 @@ async function exchange(url: string, options: RequestInit): Promise<[Row, Respon
   // Kong returns a group together with its members
   if (!body.id && body.consumer_group?.id) body = body.consumer_group;
   if (!response.ok) {
-    if (response.status === 401) connection.needsToken = true;
+    if (response.status === 401) {
+      connection.needsToken = true;
+      // people read this after they have signed in again
+      if (connection.user && !url.endsWith("/session")) body = { message: SESSION_ENDED };
+    }
     throw new ApiError(response.status, isJson ? body : {});
   }
   return [body, response];

@@ -2,7 +2,7 @@
 
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
-import { axisValues, minuteOf, weekday } from "./format";
+import { DAY, axisValues, minuteOf, weekday } from "./format";
 
 export interface Line {
   label: string;
@@ -39,7 +39,6 @@ export interface Hover {
 
 /** As in charts.css. */
 const [AXIS, TOP] = [56, 8];
-const DAY = 86_400;
 /** Half the width of a time, in pixels. Others would be cut at the edge. */
 const HALF_TIME = 16;
 /** The shortest time that can be chosen with the mouse, in seconds. */

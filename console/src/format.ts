@@ -2,7 +2,7 @@
 
 import type { Row } from "./api.svelte";
 
-const DAY = 86_400;
+export const DAY = 86_400;
 const dates = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 const years = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", year: "numeric" });
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });

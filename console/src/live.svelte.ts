@@ -40,6 +40,8 @@ class Health {
   nodes: Row[] = $state.raw([]);
   /** Whether there may be other nodes, which this one can't ask: those that share its database. */
   isLocal = $state(false);
+  /** Whether `POST /config` has replaced the configuration from the node's file. */
+  differsFromFile = $state(false);
   /** When this was so, in seconds since the Unix epoch. */
   at = $state(0);
 }
@@ -76,6 +78,7 @@ export async function loadHealth(): Promise<void> {
     isClustered ? allowed(poll("/cluster/status"), {}) : ({} as Row),
   ]);
   if (alerts.at) offset = seconds(alerts.at) - Date.now() / 1000;
+  health.differsFromFile = !!status.differs_from_file;
   health.isLocal = !isClustered && alerts.missing_nodes?.length > 0;
   const nodes: Row[] = cluster.nodes ?? [];
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));

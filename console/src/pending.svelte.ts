@@ -18,6 +18,8 @@ const LIVE = [
 const MEMBERSHIPS = /^\/\w+\/[^/]+\/(consumers|consumer_groups)$/;
 /** Fields for which the gateway makes up a random value. */
 const GENERATED = ["key", "secret", "client_id", "client_secret", "provision_key"];
+/** Fields that change although nobody has changed them. */
+const TIMES = ["created_at", "updated_at", "ttl"];
 const DRY_RUN = "?dry_run=1";
 
 type Answer = [Row, Response];
@@ -31,6 +33,8 @@ class Pending {
   /** Changes are added and applied one after another. */
   private queue: Promise<unknown> = Promise.resolve();
   private reads: Read[] = [];
+  /** Whether `outcome` includes changes by others that the user hasn't reviewed. */
+  private needsReview = false;
   /** The dry run of all changes. Its `rows` are only the first of `total`. */
   outcome: Row = $state.raw({ rows: [], total: 0 });
   private rows = $derived(new Map((this.outcome.rows as Row[]).map((row) => [row.id, row])));
@@ -134,6 +138,8 @@ class Pending {
     const results: Row[] = tried.response?.results ?? [];
     const own = asked.map((request, at) => settled(request, results[at]?.body));
     const requests = [...this.requests, ...own];
+    // the new change must not hide what others have done to the earlier ones
+    if (this.size) await this.planAgain();
     const { config, ...outcome } = await planned(requests);
     this.keep(requests, outcome);
     return [isBatch ? { results } : (results[0]?.body ?? {}), response];
@@ -141,16 +147,45 @@ class Pending {
 
   private keep(requests: BatchedRequest[], outcome: Row = { rows: [], total: 0 }): void {
     [this.requests, this.outcome] = [requests, outcome];
+    if (!requests.length) this.needsReview = false;
     connection.changes++;
   }
 
-  async save(): Promise<void> {
-    download("kong.yml", (await planned(this.requests)).config);
+  /** Updates `outcome`, as others may have changed the configuration. Returns the whole file. */
+  private async planAgain(): Promise<string> {
+    const { config, ...outcome } = await planned(this.requests);
+    this.needsReview ||= basisOf(outcome) !== basisOf(this.outcome);
+    this.outcome = outcome;
+    return config;
   }
 
-  apply(): Promise<void> {
+  /** Call this before `outcome` is shown. Returns whether others have changed it. */
+  review(): Promise<boolean> {
     return this.inTurn(async () => {
-      await send("POST", "/config", { config: (await planned(this.requests)).config });
+      await this.planAgain();
+      const hasChanged = this.needsReview;
+      this.needsReview = false;
+      return hasChanged;
+    });
+  }
+
+  /** Passes the updated file to `use`. Returns false instead if the changes need a review. */
+  private withFile(use: (config: string) => unknown): Promise<boolean> {
+    return this.inTurn(async () => {
+      const config = await this.planAgain();
+      if (this.needsReview) return false;
+      await use(config);
+      return true;
+    });
+  }
+
+  save(): Promise<boolean> {
+    return this.withFile((config) => download("kong.yml", config));
+  }
+
+  apply(): Promise<boolean> {
+    return this.withFile(async (config) => {
+      await send("POST", "/config", { config });
       this.keep([]);
     });
   }
@@ -163,6 +198,15 @@ export const pending = new Pending();
 
 function rejected(error: unknown): never {
   throw rejection(error);
+}
+
+/** What a dry run replaces and makes public. New versions are left out: they have random parts. */
+function basisOf({ rows, total, made_public: opened = [] }: Row): string {
+  const replaced = (rows as Row[]).map(({ entity, action, before }) => [entity, action, before]);
+  const texts = [total, ...replaced, ...opened].map((each) =>
+    JSON.stringify(each, (name, value) => (TIMES.includes(name) ? undefined : value)),
+  );
+  return texts.sort().join();
 }
 
 /** Later changes can refer to a new entity, as it always gets the same ID. */

@@ -335,7 +335,6 @@ test("a team sees what it may not set or read", async () => {
   await page.getByText("second is created").waitFor();
   await page.getByRole("link", { name: "Open route" }).click();
   await page.getByRole("row", { name: /key-auth.*Service second/ }).waitFor();
-  await page.getByText("Your role doesn't include single requests").waitFor();
   await page.getByRole("button", { name: "Delete" }).click();
   await page.getByText("Only an admin can revert this").waitFor();
   await page.goto(`${node.console}/create/consumers`);

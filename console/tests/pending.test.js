@@ -60,6 +60,60 @@ test("an edit starts from the earlier ones, which the page and the review show",
   await close(page);
 });
 
+async function editPaths(page, path) {
+  await press(page, "Edit Paths");
+  await page.locator(".in-place").getByRole("textbox").first().fill(path);
+  await press(page, "Save changes");
+  await waits(page, 1);
+}
+
+test("a deployment is only overwritten after a review that shows it", async (t) => {
+  const [node, page] = await begin(t, "/routes/cart");
+  const deploy = (path) => node.add("/config", { config: FILE.replace("/cart", `/cart, ${path}`) });
+  const review = page.getByRole("dialog", { name: "Changes to apply" });
+  await editPaths(page, "/cart2");
+  await deploy("/checkout");
+  await press(page, "Review");
+  await review.getByText("/checkout").waitFor();
+  await press(page, "Close");
+
+  await deploy("/pay");
+  await press(page, "Apply 1 change");
+  await review.getByText("Nothing was applied.").waitFor();
+  await review.getByText("/pay").waitFor();
+  assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart", "/pay"]);
+  await press(page, "Close");
+  await apply(page);
+  assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart2"]);
+  await close(page);
+});
+
+test("everybody sees that the node differs from its file, until a reload", async (t) => {
+  const [node, page] = await begin(t, "/routes/cart");
+  assert.equal((await node.get("/status")).differs_from_file, undefined);
+  await editPaths(page, "/cart2");
+  await apply(page);
+  const other = await open(browser, node, "/");
+  const note = other.getByText("This node differs from its file.");
+  await note.waitFor();
+  assert.match(await downloaded(other, "Download kong.yml"), /\/cart2/);
+  node.child.kill("SIGHUP");
+  await note.waitFor({ state: "detached" });
+  await Promise.all([page, other].map(close));
+});
+
+test("on a phone, the mark of a pending change leaves room for the name", async (t) => {
+  const [, page] = await begin(t, "/routes/cart");
+  await editPaths(page, "/cart2");
+  await follow(page, "Services & routes");
+  await page.setViewportSize({ width: 390, height: 800 });
+  const name = page
+    .getByRole("row", { name: /cart Not applied/ })
+    .getByRole("link", { name: "cart" });
+  assert.ok(await name.evaluate((link) => link.clientWidth >= link.scrollWidth));
+  await close(page);
+});
+
 test("plugins have their pending values, until these are discarded", async (t) => {
   const [, page] = await begin(t, "/routes/cart");
   await follow(page, "rate-limiting");

@@ -4,7 +4,7 @@
 //!
 //! | authority | used by |
 //! |---|---|
-//! | [`catalog::Configuration`](super::catalog) | a single node, which has its own store |
+//! | [`catalog::Configuration`](super::catalog) | a node with its own store or PostgreSQL |
 //! | [`replication::Replication`](super::replication) | the nodes of a cluster |
 //! | [`Dbless`] | a node with `database = off`: only accepts complete configurations |
 

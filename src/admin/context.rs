@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -52,6 +52,8 @@ pub struct AdminContext {
     pub cluster: Option<Arc<Replication>>,
     /// 32 hexadecimal digits that identify the configuration of a node without a database.
     pub configuration_hash: ArcSwap<String>,
+    /// The same for the configured document, when it was last read. `None` if there is none.
+    pub file_hash: ArcSwapOption<String>,
     /// Held while a declarative configuration is loaded.
     pub loading: tokio::sync::Mutex<()>,
     pub health: Arc<dyn UpstreamHealth>,
@@ -168,6 +170,7 @@ impl AdminContext {
             audit: Arc::default(),
             cluster: self.cluster.clone(),
             configuration_hash: ArcSwap::new(self.configuration_hash.load_full()),
+            file_hash: ArcSwapOption::new(self.file_hash.load_full()),
             loading: tokio::sync::Mutex::default(),
             health: Arc::clone(&self.health),
             log_levels: Arc::clone(&self.log_levels),

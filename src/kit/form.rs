@@ -254,6 +254,26 @@ pub async fn check_body<T: Send + 'static>(
     checked.ok_or_else(|| Reply::status(500))
 }
 
+/// Whether the body has no `Content-Type`, or an empty one.
+fn is_untyped(headers: &Headers) -> bool {
+    headers.get_all("content-type").all(<[u8]>::is_empty)
+}
+
+/// Whether some services, such as those with Rack, read a body as a form even if [`FormKind`]
+/// doesn't know it: one without a type, or one such as `multipart/mixed`.
+pub fn may_be_form(headers: &Headers) -> bool {
+    let mut types = headers.get_all("content-type").map(String::from_utf8_lossy);
+    is_untyped(headers) || types.any(|text| text.to_ascii_lowercase().contains("multipart/"))
+}
+
+/// Tells the upstream that a body without a type is JSON, after a plugin has taken it for that.
+/// Some services would read it as a form, and find other fields in its strings.
+pub fn declare_json(x: &mut Exchange) {
+    if !x.request.body.is_empty() && is_untyped(&x.request.headers) {
+        x.request.headers.set("Content-Type", "application/json");
+    }
+}
+
 /// Replaces the body of a request and updates the headers with its length.
 pub fn replace(x: &mut Exchange, body: Bytes) {
     x.request.headers.remove("transfer-encoding");

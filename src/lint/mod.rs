@@ -105,12 +105,14 @@ pub fn lint(
         linter.missing_entities();
     }
     linter.code_that_never_runs();
+    linter.paths_taken_as_names();
     linter.unavailable_functions();
     if let Some(allowed) = lua_modules {
         linter.forbidden_modules(allowed);
     }
     linter.generated_secrets();
     linter.canaries_without_start();
+    linter.unnoticed_hangs();
     linter.vault_references();
     linter.weak_secrets();
     linter.expiring_certificates(now);

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use schema::Reach;
 use uuid::Uuid;
@@ -13,7 +14,42 @@ use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins;
 
+const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(60);
+
 impl Linter<'_> {
+    /// Services whose failures are counted, but whose clients probably give up before the timeout.
+    pub(super) fn unnoticed_hangs(&mut self) {
+        let snapshot = self.snapshot;
+        let watched = self.routes_where(|_, effective| {
+            let plugins = effective.plugins.iter();
+            let mut running = plugins.filter_map(|plugin| plugin.running.as_ref());
+            running.any(|plugin| match plugin.name.as_str() {
+                "circuit-breaker" => true,
+                "canary" => plugin.config["rollback_error_percentage"].is_number(),
+                _ => false,
+            })
+        });
+        let watched: HashSet<Uuid> = watched.iter().map(|route| route.id).collect();
+        let mut seen = HashSet::new();
+        for entry in snapshot.served_routes() {
+            if watched.contains(&entry.route.id)
+                && let Some(service) = &entry.service
+                && service.timeouts.read == DEFAULT_READ_TIMEOUT
+                && seen.insert(service.service.id)
+                && let Some(row) = snapshot.catalog.get("services", &service.service.id)
+            {
+                let reason = "if it hangs and clients give up first, \
+                    no circuit opens and no release is rolled back";
+                let fix = "set read_timeout below the time that clients wait";
+                self.add(
+                    (FindingLevel::Warning, "default-read-timeout"),
+                    row,
+                    ["has the default read_timeout of 60 seconds", reason, fix],
+                );
+            }
+        }
+    }
+
     pub(super) fn unusable_plugins(&mut self) {
         for problem in self.snapshot.plugin_problems().values() {
             let row = self.snapshot.catalog.get("plugins", &problem.id);
@@ -109,6 +145,36 @@ impl Linter<'_> {
         }
     }
 
+    /// Paths such as `items[*].id` in transformers that take them as the name of one field.
+    pub(super) fn paths_taken_as_names(&mut self) {
+        for (row, plugin) in self.enabled_plugins() {
+            let kind = plugins::plugin(&plugin.name);
+            let Some(kind) = kind.filter(|_| plugin.config["dots_in_keys"] == true) else {
+                continue;
+            };
+            (kind.config)().walk(&plugin.config, "config.", &mut |_, path, value| {
+                let name = value.as_str().and_then(|entry| entry.split(':').next());
+                let name = name.unwrap_or_default();
+                let is_path = match path.rsplit('.').next() {
+                    Some("json") => name.contains("[*]") || has_index(name),
+                    // `items[0]` is a usual name in forms, and `replace.body` may be a whole body
+                    Some("body") => name.contains("[*]") && plugin.name.starts_with("request-"),
+                    _ => false,
+                };
+                if is_path {
+                    let problem = format!("has '{name}' in {path}, which is not read as a path");
+                    let reason = "with dots_in_keys, it is the name of a single field";
+                    let fix = "set config.dots_in_keys to false; the first element is [1]";
+                    self.add(
+                        (FindingLevel::Warning, "path-as-name"),
+                        row,
+                        [&problem, reason, fix],
+                    );
+                }
+            });
+        }
+    }
+
     pub(super) fn plugins_that_never_run(&mut self) {
         let snapshot = self.snapshot;
         let (mut plans, mut running) = (HashSet::new(), HashSet::<Uuid>::new());
@@ -154,4 +220,10 @@ impl Linter<'_> {
 
 fn may_authenticate(plugin: &Descriptor) -> bool {
     plugin.may_identify || matches!(plugin.purpose, Purpose::Authentication(_))
+}
+
+/// Whether a name contains something like `[1]`.
+fn has_index(name: &str) -> bool {
+    let mut brackets = name.split('[').filter_map(|rest| rest.split_once(']'));
+    brackets.any(|(index, _)| index.parse::<usize>().is_ok())
 }

@@ -97,6 +97,26 @@ fn paths_and_methods_behind_other_routes_are_found() {
 }
 
 #[test]
+fn services_whose_failures_count_need_a_read_timeout() {
+    let breaker = json!({"name": "circuit-breaker"});
+    let canary = |percentage: Value| {
+        json!({"name": "canary", "config": {"upstream_port": 81, "percentage": 10,
+            "rollback_error_percentage": percentage}})
+    };
+    for (plugin, timeout, count) in [
+        (breaker.clone(), 60_000, 1),
+        (breaker, 5000, 0),
+        (canary(json!(20)), 60_000, 1),
+        (canary(Value::Null), 60_000, 0),
+    ] {
+        let service = json!({"name": "s", "host": "s.test", "read_timeout": timeout,
+            "plugins": [plugin], "routes": [{"paths": ["/a"]}, {"paths": ["/b"]}]});
+        let found = findings(limited(json!({"services": [service]})));
+        assert_eq!(found, vec!["default-read-timeout service 's'"; count]);
+    }
+}
+
+#[test]
 fn acls_need_authentication() {
     let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
     let service = json!({"name": "s", "host": "s.test", "plugins": [acl], "routes": [
@@ -159,6 +179,17 @@ fn a_disabled_service_is_why_its_plugins_never_run() {
     ]}));
     let unused = found.iter().find(|found| found.rule == "unused-plugin");
     assert_eq!(unused.unwrap().reason, "its service is disabled");
+}
+
+#[test]
+fn paths_need_dots_in_keys_to_be_off() {
+    for (dots_in_keys, count) in [(true, 2), (false, 0)] {
+        let remove = json!({"json": ["a[*].b", "a[1]", "a.b"]});
+        let found = linted(json!({"plugins": [{"name": "response-transformer-advanced",
+            "config": {"dots_in_keys": dots_in_keys, "remove": remove}}]}));
+        let found = found.iter().filter(|found| found.rule == "path-as-name");
+        assert_eq!(found.count(), count);
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@
 //! | [`template`] | text with `$(expression)` |
 //! | [`timer`] | functions that run later |
 //! | [`request_changes`] | changes to requests, with templates as values |
+//! | [`scan`] | finds what code uses, without running it |
 //! | [`source`] | code that workers load |
 //! | [`worker`] | loads and runs code |
 //! | [`current`] | the request whose code is running |
@@ -39,6 +40,7 @@ mod pattern;
 pub mod phases;
 mod regular_expression;
 pub mod request_changes;
+pub mod scan;
 mod source;
 pub mod template;
 mod timer;
@@ -50,6 +52,7 @@ use schema::Violations;
 
 use crate::plugin::{Env, Reply};
 pub use current::LuaOwner;
+pub use native::changed_files;
 
 thread_local! {
     /// Only parses code.
@@ -162,12 +165,6 @@ fn is_in_library(place: &str) -> bool {
 fn source_name(place: &str) -> Option<&str> {
     let (name, line) = place.rsplit_once(':')?;
     (!name.contains(' ') && line.parse::<u32>().is_ok()).then_some(name)
-}
-
-/// Whether this is a function of Kong or OpenResty that Troop doesn't have, such as `ngx.exec`.
-pub fn is_unavailable(name: &str) -> bool {
-    let mut missing = include_str!("library/unavailable.lua").split_whitespace();
-    missing.any(|missing| missing == name) || name.starts_with("ngx.shared.")
 }
 
 #[cfg(test)]

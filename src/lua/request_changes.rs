@@ -50,6 +50,8 @@ pub struct RequestChanges {
     allowed: Option<Vec<JsonPath>>,
     false_field: FalseField,
     appends_parts: bool,
+    /// Whether there are fields of the body that clients must not set.
+    protects_fields: bool,
     owner: LuaOwner,
 }
 
@@ -84,6 +86,9 @@ impl RequestChanges {
             allowed: allowed.map(|allowed| allowed.iter().map(|name| path(name)).collect()),
             false_field: options.false_field,
             appends_parts: options.appends_parts,
+            protects_fields: !options.body.remove.is_empty()
+                || !options.body.rename.is_empty()
+                || !options.body.replace.is_empty(),
             owner: LuaOwner::new(plugin, env),
         }
     }
@@ -99,8 +104,12 @@ impl RequestChanges {
 
     pub async fn apply(&self, x: &mut Exchange) -> PhaseResult {
         let kind = FormKind::of(&x.request.headers);
-        // many services read JSON whatever its type is
-        if self.allowed.is_some() && kind.is_none() && !x.request.body.is_empty() {
+        let is_unknown = kind.is_none() && !x.request.body.is_empty();
+        // many services read JSON whatever its type is, and some read unknown types as forms
+        if is_unknown
+            && (self.allowed.is_some()
+                || self.protects_fields && form::may_be_form(&x.request.headers))
+        {
             return Err(Reply::error(415, "Request body must be JSON or a form"));
         }
         // all templates refer to the original request

@@ -37,7 +37,7 @@ const DONE: LightUserData = LightUserData(std::ptr::dangling_mut());
 const TABLES_LOST: &str = "the request's variables were reset, as Lua code used too much memory";
 
 /// The files of Troop's library in Lua, which `init.lua` puts together.
-const LIBRARY: [(&str, &str); 13] = [
+const LIBRARY: [(&str, &str); 14] = [
     ("limits", include_str!("library/limits.lua")),
     ("strings", include_str!("library/strings.lua")),
     ("ngx", include_str!("library/ngx.lua")),
@@ -46,6 +46,7 @@ const LIBRARY: [(&str, &str); 13] = [
     ("entities", include_str!("library/entities.lua")),
     ("context", include_str!("library/context.lua")),
     ("modules", include_str!("library/modules.lua")),
+    ("jwt", include_str!("library/jwt.lua")),
     ("unavailable", include_str!("library/unavailable.lua")),
     ("sandbox", include_str!("library/sandbox.lua")),
     ("exits", include_str!("library/exits.lua")),

@@ -75,6 +75,15 @@ pub fn ignored_settings(settings: &Settings) {
     for (setting, expired) in settings.expired_certificates() {
         tracing::warn!(setting, expired, "a certificate has expired");
     }
+    for plugin in &settings.plugins {
+        for uses in crate::plugins::unavailable_uses(plugin) {
+            tracing::warn!(
+                plugin,
+                uses,
+                "a plugin uses something that Troop doesn't have"
+            );
+        }
+    }
     for version in settings.unsupported_tls_versions() {
         tracing::warn!(version, "a TLS version in ssl_protocols is not supported");
     }

@@ -20,7 +20,7 @@ pub struct Reloaded {
     pub not_applied: Vec<String>,
     /// Settings whose value in the file has no effect, each with what overrides it.
     pub overridden: Vec<String>,
-    /// Settings without effect, as `check` reports them.
+    /// Settings without effect, as `check` reports them, and Lua files that have changed.
     pub warnings: Vec<String>,
 }
 
@@ -110,8 +110,16 @@ impl Node {
             shown[name] = started[name].clone();
         }
         self.admin.node.configuration.store(Arc::new(shown));
-        let warnings = next.warnings();
+        let mut warnings = next.warnings();
+        for path in crate::plugins::changed_lua_files() {
+            tracing::warn!(path, "Lua file changed; restart the node to apply it");
+            warnings.push(format!(
+                "{path} has changed and takes effect after a restart"
+            ));
+        }
         self.settings = next;
+        let hash = document.as_ref().map(|read| Arc::new(read.hash.clone()));
+        self.admin.file_hash.store(hash);
         if let Some(document) = document {
             self.replace(document).await?;
         }

@@ -366,6 +366,8 @@ impl Node {
             ),
             None => AuditLog::default(),
         };
+        let has_file =
+            settings.declarative_config.is_some() || settings.declarative_config_string.is_some();
         let context = Arc::new(AdminContext {
             node: identity,
             options: AdminOptions {
@@ -381,6 +383,7 @@ impl Node {
             alerts: Arc::default(),
             audit: Arc::new(audit),
             cluster: replication.clone(),
+            file_hash: has_file.then(|| Arc::new(hash.clone())).into(),
             configuration_hash: ArcSwap::from_pointee(hash),
             loading: tokio::sync::Mutex::default(),
             services: Arc::clone(&services),

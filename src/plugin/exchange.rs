@@ -4,7 +4,7 @@ use std::any::{Any, TypeId};
 use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use smallvec::SmallVec;
 use uuid::Uuid;
@@ -368,10 +368,9 @@ impl Timing {
         }
     }
 
-    /// When the request arrived, as time since the Unix epoch.
+    /// When the request arrived, as time since the Unix epoch, in the cluster's time.
     pub fn unix_time(&self) -> Duration {
-        let since = self.started_at.duration_since(UNIX_EPOCH);
-        since.unwrap_or_default()
+        crate::clock::unix_time(self.started_at)
     }
 
     /// The wall-clock time of a step.

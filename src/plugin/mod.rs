@@ -264,7 +264,8 @@ pub const GENERATED: &str = "(generated)";
 pub enum Purpose {
     /// Requires a credential, such as `API key`. With `anonymous`, it is optional.
     Authentication(&'static str),
-    /// Rejects some clients, whatever their credential.
+    /// Decides who has access, whatever the credential. A route's access summary names it, and the
+    /// console asks before it is removed.
     Restriction,
     /// Limits the number of requests.
     RateLimit,

@@ -88,6 +88,10 @@
 //! upload, as in `circuit-breaker`. Requests that an open circuit keeps from the new version count
 //! as failed.
 //!
+//! **Set the service's `read_timeout` below the time that your clients wait.** It is 60 seconds by
+//! default. If clients give up first, a new version that hangs is never rolled back. Disconnects
+//! can't count, or any client could end the release of a slow but healthy version.
+//!
 //! After a rollback, clients can't choose the new version either. To continue the release, change
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
 //!

@@ -297,6 +297,13 @@ fn default_port(scheme: &str) -> Option<u16> {
 
 fn check_origin(value: &Value) -> Result<(), String> {
     let text = value.as_str().unwrap_or_default();
+    if let Some(origin) = text
+        .strip_suffix('/')
+        .map(|rest| rest.trim_end_matches('/'))
+        && check_origin(&origin.into()).is_ok()
+    {
+        return Err(format!("remove the trailing slash: {origin}"));
+    }
     let has_path = text
         .split_once("://")
         .is_none_or(|(_, rest)| rest.contains(['/', '?', '#', ',', ' ']));
@@ -428,6 +435,10 @@ mod tests {
 
     #[test]
     fn invalid_configurations() {
+        assert_eq!(
+            check_origin(&json!("https://app.test/")),
+            Err("remove the trailing slash: https://app.test".to_owned())
+        );
         assert_eq!(
             rejected_config::<Csrf>(json!({"key": "short", "allowed_origins": ["app.test"]})),
             json!({"config": {"key": "length must be at least 16",

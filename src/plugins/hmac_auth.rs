@@ -53,7 +53,7 @@
 //! | 500 | The consumer in `anonymous` doesn't exist |
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::{digest, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -62,6 +62,7 @@ use schema::{Entity, EntitySchema, EntityType, Record, Violations};
 use serde::Deserialize;
 use subtle::ConstantTimeEq;
 
+use crate::clock;
 use crate::http::syntax::same_variable;
 use crate::http::{Headers, Need, Version};
 use crate::kit::auth::header_credentials::{HEADERS, after_scheme};
@@ -266,9 +267,8 @@ impl HmacAuth {
             .get_str(name)
             .and_then(|text| httpdate::parse_http_date(text).ok());
         date.is_some_and(|date| {
-            let away = SystemTime::now()
-                .duration_since(date)
-                .unwrap_or_else(|early| early.duration());
+            let date = date.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let away = clock::unix_time(SystemTime::now()).abs_diff(date);
             // dates have a resolution of one second
             away.as_secs() <= allowed.as_secs()
         })

@@ -27,7 +27,8 @@
 //! All requests with a body are checked, whatever their method and `Content-Type` are, because
 //! upstreams may parse the body as JSON anyway. So bodies of other types are rejected. If the
 //! upstream also expects other types, set `allow_non_json_requests`. It must then reject JSON that
-//! clients declare as something else.
+//! clients declare as something else. JSON without a `Content-Type` is proxied as
+//! `application/json`, because some services would read it as a form.
 //!
 //! Compressed bodies and those in UTF-16 can't be checked and are handled like other threats. The
 //! same applies to bodies over `max_body_size`, or over 16 MiB if it is -1, and to more than 127
@@ -171,7 +172,11 @@ impl Plugin for JsonThreatProtection {
         }
         let limits = Arc::clone(&self.limits);
         let checked = form::check_body(body, LARGE, move |body| limits.check(body)).await?;
-        checked.or_else(|error| self.response.handle(x, &error.to_string()))
+        if let Err(error) = checked {
+            return self.response.handle(x, &error.to_string());
+        }
+        form::declare_json(x);
+        Ok(())
     }
 }
 
@@ -343,6 +348,16 @@ mod tests {
             ("{\x00\"\x00a\x00\"\x00:\x001\x00}\x00", 400),
         ] {
             assert_eq!(status(limits(), &[TYPE], body), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_body_without_a_type_is_proxied_as_json() {
+        let threats = plugin::<JsonThreatProtection>(json!({}));
+        for headers in [&[][..], &[("Content-Type", "")]] {
+            let mut x = exchange_with_body("POST", "/", headers, "{}");
+            assert!(run(threats.access(&mut x)).is_ok());
+            assert_eq!(x.request.headers.get_str("content-type"), Some(TYPE.1));
         }
     }
 

@@ -49,7 +49,7 @@ use std::borrow::Cow;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use aws_lc_rs::signature::ParsedPublicKey;
 use lru::LruCache;
@@ -61,6 +61,7 @@ use serde::Deserialize;
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use crate::clock;
 use crate::http::syntax::same_variable;
 use crate::http::{cookie, query};
 use crate::kit::auth::header_credentials::after_scheme;
@@ -421,9 +422,7 @@ impl Jwt {
 
     /// The errors in the claims, by name.
     fn wrong_claims(&self, claims: &SignedClaims) -> Map<String, Value> {
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| since.as_secs()) as f64;
+        let now = clock::unix_time(SystemTime::now()).as_secs() as f64;
         let mut wrong = Map::new();
         for name in self
             .config

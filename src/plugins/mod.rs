@@ -86,7 +86,9 @@ use std::sync::LazyLock;
 
 use parking_lot::Mutex;
 
+pub use crate::lua::changed_files as changed_lua_files;
 use crate::lua::custom_plugin;
+pub use crate::lua::custom_plugin::unavailable_uses;
 use crate::plugin::{Descriptor, Plugin};
 
 /// The plugins that are part of Troop.

@@ -59,6 +59,10 @@
 //! remove. Bodies of other types are proxied unchanged, or rejected with `allow.body`: many
 //! services read JSON whatever its `Content-Type` is.
 //!
+//! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
+//! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
+//! forms.
+//!
 //! In queries and forms, [other spellings](request-transformer.md#other-spellings) of names that
 //! you remove, rename or replace are removed, such as `user[role]` for `user.role`. Names in JSON
 //! must match exactly: if your service reads `Admin` as `admin`, use `allow.body`.
@@ -73,6 +77,7 @@
 //! | 413 | The body has to be modified, but is larger than 1 MiB |
 //! | 415 | The body has to be modified, but is compressed or in a character set such as UTF-16 |
 //! | 415 | With `allow.body`, the body has another type |
+//! | 415 | Fields have to be removed, renamed or replaced, but the body's type is unclear |
 //! | 500 | A template fails, or the new path doesn't start with `/` |
 
 use schema::types::Set;
@@ -290,6 +295,20 @@ mod tests {
             body(config, JSON, r#"{"old":1}"#).as_deref(),
             Ok(r#"{"old":2,"source":"kong-gateway","n":1.50,"b":true}"#)
         );
+    }
+
+    #[test]
+    fn bodies_that_may_be_forms_cannot_keep_protected_fields() {
+        let remove = json!({"remove": {"body": ["a"]}});
+        let add = json!({"add": {"body": ["a:2"]}});
+        for content_type in ["", "Multipart/Mixed; boundary=B"] {
+            assert_eq!(body(remove.clone(), content_type, "a=1"), Err(415));
+            assert_eq!(body(add.clone(), content_type, "a=1").as_deref(), Ok("a=1"));
+        }
+        let plugin: RequestTransformerAdvanced = plugin(remove);
+        let mut x = exchange_with_body("POST", "/", &[], "a=1");
+        assert!(run(plugin.access(&mut x)).is_err());
+        assert!(run(plugin.access(&mut exchange("GET", "/", &[]))).is_ok());
     }
 
     #[test]

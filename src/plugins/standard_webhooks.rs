@@ -33,13 +33,14 @@
 //! | 400 | A header or the body is missing, the request is too old, or no signature is valid |
 //! | 413 | The body is larger than 1 MiB |
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Record, Violations};
 use serde::Deserialize;
 
+use crate::clock;
 use crate::http::Need;
 use crate::kit::auth::token::decode_base64;
 use crate::kit::form;
@@ -97,9 +98,7 @@ impl Plugin for StandardWebhooks {
         let Some(body) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+        let now = clock::unix_time(SystemTime::now());
         match self.verify(x, &body, now.as_secs()) {
             Ok(()) => {
                 for name in ["webhook-id", "webhook-timestamp", "webhook-signature"] {

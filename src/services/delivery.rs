@@ -173,7 +173,8 @@ impl Deliveries {
             options,
             send,
             stopping: self.stopping.subscribe(),
-            last_logged: Mutex::default(),
+            retry_logged: Mutex::default(),
+            drop_logged: Mutex::default(),
         });
         self.tasks
             .start("log delivery", move || Arc::clone(&delivery).run());
@@ -237,7 +238,9 @@ struct LogDelivery<S> {
     /// The same for each batch.
     batch_permits: Arc<Semaphore>,
     /// When a failure was last logged.
-    last_logged: Mutex<Option<Instant>>,
+    retry_logged: Mutex<Option<Instant>>,
+    /// Separate, so that a retry doesn't hide a loss.
+    drop_logged: Mutex<Option<Instant>>,
 }
 
 impl<S, F> LogDelivery<S>
@@ -322,7 +325,10 @@ where
     }
 
     fn log(&self, error: &str, dropped: Option<u64>) {
-        let mut last_logged = self.last_logged.lock();
+        let mut last_logged = match dropped {
+            Some(_) => self.drop_logged.lock(),
+            None => self.retry_logged.lock(),
+        };
         if last_logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
             return;
         }

@@ -496,6 +496,13 @@ impl Settings {
                 "{name} is set more than once in the file; the last value is used"
             ));
         }
+        for name in &self.plugins {
+            for used in crate::plugins::unavailable_uses(name) {
+                warnings.push(format!(
+                    "plugins: '{name}' uses {used}, which Troop doesn't have; it fails there"
+                ));
+            }
+        }
         for version in self.unsupported_tls_versions() {
             warnings.push(format!(
                 "ssl_protocols: {version} has no effect: it is insecure and not supported"

@@ -299,10 +299,10 @@ settings! {
         = nginx_proxy_large_client_header_buffers [live];
     /// Maximum number of concurrent requests on an HTTP/2 connection.
     nginx_http_http2_max_concurrent_streams: u32 = "128" [live];
-    /// Maximum number of requests with wrong credentials that a client IP address can send per
-    /// minute. After that, all its requests with credentials get 429 for the rest of the minute.
-    /// Each node counts separately, and an IPv6 /64 network counts as one address. 0 means
-    /// unlimited.
+    /// Maximum number of requests per minute from a client IP address whose credentials an
+    /// authentication plugin rejects. After that, all its requests with credentials get 429 for the
+    /// rest of the minute. Each node counts separately, and an IPv6 /64 network counts as one
+    /// address. 0 means unlimited. The Admin API has its own limit of 20 wrong tokens per minute.
     auth_failure_limit: u32 = "0" [live];
     /// Maximum size of request bodies on the Admin API.
     nginx_admin_client_max_body_size: Size = "10m";

@@ -71,3 +71,41 @@ fn unknown_requests_and_filters_get_an_error() {
         assert_eq!(node.admin.get(path).status, status, "{path}");
     }
 }
+
+#[test]
+fn a_team_only_sees_the_requests_of_its_routes() {
+    let node = Node::start(&[]);
+    for name in ["own", "other"] {
+        let service = json!({"name": name, "url": "http://127.0.0.1:1", "tags": [name]});
+        node.admin.add("/services", service);
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        node.admin.add(&format!("/services/{name}/routes"), route);
+    }
+    let other = node.admin.get("/routes/other").expect(200);
+    let other = other["id"].as_str().expect("an ID");
+    node.admin.add("/rbac/roles", json!({"name": "team"}));
+    let everything = json!({"endpoint": "*", "actions": "*"});
+    node.admin.add("/rbac/roles/team/endpoints", everything);
+    let tag = json!({"entity_type": "tags", "entity_id": "own", "actions": "*"});
+    node.admin.add("/rbac/roles/team/entities", tag);
+    let user = json!({"name": "member", "roles": "team"});
+    let user = node.admin.post("/rbac/users", user).expect(201);
+    let token = [(
+        "Kong-Admin-Token",
+        user["user_token"].as_str().expect("a token"),
+    )];
+    let get = |path: &str| node.admin.send("GET", path, &token, "");
+    for (path, status) in [("/own", 200), ("/other", 404)] {
+        let response = node.proxy.get(path);
+        let id = response.header("X-Kong-Request-Id").expect("an ID");
+        assert_eq!(get(&format!("/requests/{id}")).status, status, "{path}");
+    }
+    for query in ["route=own", "service=own"] {
+        let list = get(&format!("/requests?{query}")).expect(200);
+        assert_eq!(list["data"].as_array().map(Vec::len), Some(1));
+        let reason = list["data"][0]["reason"].as_str().unwrap_or_default();
+        assert!(reason.contains("refused"), "{reason}");
+    }
+    get("/requests").expect(403);
+    get(&format!("/requests?route={other}")).expect(403);
+}

@@ -129,6 +129,24 @@ fn aborted_responses_open_a_circuit() {
 }
 
 #[test]
+fn stalled_responses_open_a_circuit() {
+    let upstream = Upstream::serve(|_, connection| {
+        connection.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf");
+        connection.rest();
+        Ok(())
+    });
+    let node = Node::start(&[]);
+    let url = format!("http://{}", upstream.address);
+    let service = json!({"name": "s", "url": url, "read_timeout": 300});
+    node.admin.add("/services", service);
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
+    node.add_plugin("circuit-breaker", json!({"error_threshold": 1}));
+    get_half(&node);
+    wait_for("an open circuit", || has_state(&node, "open"));
+}
+
+#[test]
 fn aborted_responses_end_a_release() {
     let (old, new) = (Upstream::start("old"), crashing_upstream());
     let node = Node::with_route_to(&old, &[]);

@@ -167,6 +167,7 @@ pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<Adm
         alerts: Arc::default(),
         audit: Arc::default(),
         cluster: None,
+        file_hash: None.into(),
         configuration_hash: ArcSwap::from_pointee("0".repeat(32)),
         loading: tokio::sync::Mutex::default(),
         health: Arc::new(FakeBalancers),

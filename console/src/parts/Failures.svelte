@@ -67,6 +67,6 @@
 {:else if isHidden && seesPart()}
   <section class="region">
     <div class="head"><h2>Recent errors</h2></div>
-    <p class="dim">Your role doesn't include single requests and why they have failed</p>
+    <p class="dim">Your role only includes the requests of its routes and services</p>
   </section>
 {:else}<Empty {loading} title="Recent errors" />{/if}

@@ -1,7 +1,7 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { capitalized, elapsed, number, seconds } from "../format";
+  import { DAY, capitalized, elapsed, number, seconds } from "../format";
   import { causedBy } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
   import { ends, loadTraffic, markOf, rates, type Points, type Traffic } from "../traffic";
@@ -12,7 +12,7 @@
   /** What happened to requests after a change. */
   let { change, rows }: { change: Row; rows: Row[] } = $props();
 
-  const [HOUR, DAY, WEEK] = [3_600, 86_400, 604_800];
+  const [HOUR, WEEK] = [3_600, 7 * DAY];
   const SCOPES: Record<string, string> = {
     routes: "route",
     services: "service",

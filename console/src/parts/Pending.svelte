@@ -1,8 +1,10 @@
 <script lang="ts">
-  import { connection } from "../api.svelte";
+  import { connection, get } from "../api.svelte";
   import { madePublic } from "../confirm.svelte";
+  import { download } from "../document";
   import { capitalized, count, nameOf } from "../format";
   import { noun } from "../kinds";
+  import { health, loadHealth } from "../live.svelte";
   import { pending } from "../pending.svelte";
   import { readableVersion } from "../references";
   import { node, say, sayError } from "../state.svelte";
@@ -15,6 +17,10 @@
   const SHOWN = 50;
   let dialog: HTMLDialogElement;
   let isReviewed = $state(false);
+  /** Says in the review that others have changed the same entities. */
+  let warning = $state("");
+  const OVERLAP =
+    "Somebody else has changed the configuration, so your changes have another effect.";
   const { rows, total, made_public: opened = [] } = $derived(pending.outcome);
 
   $effect(() => {
@@ -29,11 +35,18 @@
 
   async function apply() {
     const text = `Applied ${count(pending.size, "change")}`;
-    await pending.apply();
+    if (!(await pending.apply())) return review("Nothing was applied.");
     say({ text });
+    void loadHealth().catch(() => {});
   }
 
-  function review() {
+  async function save() {
+    if (!pending.size) download("kong.yml", (await get("/config")).config);
+    else if (!(await pending.save())) await review("Nothing was downloaded.");
+  }
+
+  async function review(refusal = "") {
+    warning = (await pending.review()) ? `${refusal} ${OVERLAP}` : "";
     isReviewed = true;
     dialog.showModal();
   }
@@ -44,6 +57,11 @@
 </script>
 
 <svelte:window onbeforeunload={protect} />
+{#snippet saveButton()}
+  <button type="button" class="btn" disabled={isBusy} onclick={() => run(save)}>
+    <Icon name="download" />Download kong.yml
+  </button>
+{/snippet}
 {#if pending.size}
   <div class="note pending" role="status">
     <p class="grow">
@@ -53,14 +71,22 @@
         restart.
       </span>
     </p>
-    <button type="button" class="btn" onclick={review}>Review</button>
-    <button type="button" class="btn" disabled={isBusy} onclick={() => run(() => pending.save())}>
-      <Icon name="download" />Download kong.yml
-    </button>
+    <button type="button" class="btn" onclick={() => run(review)}>Review</button>
+    {@render saveButton()}
     <button type="button" class="btn" disabled={isBusy} onclick={() => run(apply)}>
       Apply {count(pending.size, "change")}
     </button>
     <button type="button" class="btn plain" onclick={() => pending.discard()}>Discard</button>
+  </div>
+{:else if health.differsFromFile}
+  <div class="note pending" role="status">
+    <p class="grow">
+      <b class="m">This node differs from its file.</b>
+      <span class="mid">
+        Changes end at the next restart or reload, unless you update the file.
+      </span>
+    </p>
+    {@render saveButton()}
   </div>
 {/if}
 <dialog
@@ -74,6 +100,7 @@
     <button type="button" class="btn plain" onclick={() => dialog.close()}>Close</button>
   </div>
   {#if isReviewed}
+    {#if warning}<p class="note warn" role="alert">{warning}</p>{/if}
     {#if opened.length}<p class="note warn">{madePublic(pending.outcome)}</p>{/if}
     {#each rows.slice(0, SHOWN) as row (row.id)}
       <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b> is {row.action}</p>

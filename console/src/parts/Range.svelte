@@ -1,13 +1,12 @@
 <script lang="ts">
   import { connection } from "../api.svelte";
-  import { elapsed, minuteOf, timeOfDay, weekday } from "../format";
+  import { DAY, elapsed, minuteOf, timeOfDay, weekday } from "../format";
   import { clock, pageAge } from "../live.svelte";
   import { RANGES, showRange, timeRange } from "../range";
   import { DEFAULT_RANGE, go, withQuery } from "../router.svelte";
   import Icon from "./Icon.svelte";
 
   /** How old the figures are, and the time range. */
-  const DAY = 86_400;
   let dialog: HTMLDialogElement;
   let from = $state("");
   let until = $state("");

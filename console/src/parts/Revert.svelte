@@ -24,7 +24,9 @@
 
   /** How many entities and later changes are shown. */
   const SHOWN = 3;
-  const FROM_FILE = "This node is configured from a file (database = off). Revert it there.";
+  const FROM_FILE =
+    "This node is configured from a file (database = off), so changes can't be reverted. " +
+    "Edit the entity, or load the earlier configuration again.";
 
   let dialog: HTMLDialogElement;
   let confirm: HTMLButtonElement;

@@ -302,6 +302,7 @@
             {similar}
           </button>?
         {/if}
+        {#if mayFindKeys()}To find the owner of an API key, paste the key.{/if}
       </p>
     {/if}
   </div>

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { dayOf, elapsed, minuteOf } from "../format";
+  import { DAY, dayOf, elapsed, minuteOf } from "../format";
   import { clock } from "../live.svelte";
   import { timeRange } from "../range";
   import type { Traffic } from "../traffic";
@@ -8,7 +8,6 @@
   let { traffic }: { traffic: Traffic } = $props();
   /** In seconds. Figures are loaded more often. */
   const MAX_AGE = 30;
-  const DAY = 86_400;
   const age = $derived(timeRange().isLive ? clock.now - traffic.until : 0);
 </script>
 

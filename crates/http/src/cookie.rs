@@ -12,7 +12,7 @@ pub fn all(headers: &Headers) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The name and value of a cookie. The value is `None` if there is no `=`.
-fn split(cookie: &[u8]) -> (&[u8], Option<&[u8]>) {
+pub fn split(cookie: &[u8]) -> (&[u8], Option<&[u8]>) {
     let mut parts = cookie.splitn(2, |byte| *byte == b'=');
     let name = parts.next().unwrap_or_default();
     (name.trim_ascii(), parts.next().map(<[u8]>::trim_ascii))

@@ -7,6 +7,7 @@ use serde_json::{Map, Number, Value};
 
 use crate::Object;
 use crate::field::{Field, FieldKind, Rule};
+use crate::hints::incomplete_url;
 use crate::record::{RecordSchema, Replacement, ShorthandMeaning, Subschema};
 use crate::rules;
 use crate::validate::{ValidationContext, check_value};
@@ -83,6 +84,8 @@ pub fn expand(shape: EffectiveSchema, data: &mut Object) -> Result<(), Violation
             continue;
         };
         if let Err(what) = check_value(shape, &shorthand.field, &value) {
+            let hint = incomplete_url(&what).map(|hint| (name.to_owned(), hint));
+            errors.1.extend(hint);
             errors.set(name, what);
             continue;
         }
@@ -105,6 +108,10 @@ pub fn expand(shape: EffectiveSchema, data: &mut Object) -> Result<(), Violation
             && let Some(Value::Object(table)) = data.get_mut(field.name)
             && let Err(found) = expand(inside, table)
         {
+            for (path, hint) in &found.1 {
+                let path = format!("{}.{path}", field.name);
+                errors.1.push((path, hint.clone()));
+            }
             errors.set(field.name, found.into());
         }
     }

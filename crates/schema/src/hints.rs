@@ -36,6 +36,13 @@ pub fn websockets(protocols: &Value) -> Option<String> {
         .then(|| "WebSockets work with the protocols http and https".to_owned())
 }
 
+/// The suggestion for an error about a URL without a scheme or host.
+pub(crate) fn incomplete_url(error: &Value) -> Option<String> {
+    let error = error.as_str()?;
+    matches!(error, "missing host in url" | "missing scheme in url")
+        .then(|| "a URL begins with http:// or https://".to_owned())
+}
+
 fn walk(
     shape: EffectiveSchema,
     wrong: &Map<String, Value>,
@@ -95,14 +102,7 @@ fn walk(
                 ) if what == "value must be null" => {
                     Some("only services with the protocol https or tls can have it".to_owned())
                 }
-                _ if matches!(
-                    what.as_str(),
-                    Some("missing host in url" | "missing scheme in url")
-                ) =>
-                {
-                    Some("a URL begins with http:// or https://".to_owned())
-                }
-                _ => written(field, &path, given),
+                _ => incomplete_url(what).or_else(|| written(field, &path, given)),
             };
             hints.extend(hint.map(|hint| (path, hint)));
         }

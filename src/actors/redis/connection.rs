@@ -17,8 +17,8 @@ use super::connect::{
     ConnectError, ConnectOptions, ConnectionTask, DrivenConnection, ServerAccess, failure, ping,
     text,
 };
-use super::sentinel;
-use crate::services::redis::{RedisAddress, RedisError, RedisLocation, RedisNode, RedisResult};
+use super::sentinel::{self, MasterConnection, NamedMaster};
+use crate::services::redis::{RedisAddress, RedisError, RedisLocation, RedisResult};
 
 /// Maximum number of requests that wait for one server. Others fail immediately.
 const MAX_WAITING: usize = 4096;
@@ -53,7 +53,7 @@ pub struct ServerConnection {
     /// Notified if a request waits for the next attempt.
     connect_requested: Notify,
     /// The last master that the Sentinels have named.
-    master: Mutex<Option<RedisNode>>,
+    master: Mutex<Option<NamedMaster>>,
 }
 
 #[derive(Clone)]
@@ -165,11 +165,17 @@ impl RedisBackend for ServerConnection {
     async fn run(&self) {
         let (mut pause, mut away) = (FIRST_PAUSE, false);
         self.state.send_replace(RedisConnectionState::Connecting);
+        // the connection to a new master
+        let mut next: Option<DrivenConnection> = None;
         loop {
-            let made = tokio::select! {
-                made = timeout(self.address.timeout,
-                    self.connect()) => made.unwrap_or_else(|_| Err(self.timeout_message().into())),
-                () = self.control.closing.notified() => return,
+            let made = match next.take() {
+                Some(driven) => Ok(driven),
+                None => tokio::select! {
+                    made = timeout(self.address.timeout, self.connect()) => {
+                        made.unwrap_or_else(|_| Err(self.timeout_message().into()))
+                    }
+                    () = self.control.closing.notified() => return,
+                },
             };
             let (error, connected, stable) = match made {
                 Ok((connection, driver)) => {
@@ -185,9 +191,25 @@ impl RedisBackend for ServerConnection {
                     };
                     self.state
                         .send_replace(RedisConnectionState::Open(opened.clone()));
-                    let Some(lost) = self.watch(&opened, driver).await else {
+                    let task = driver.0.abort_handle();
+                    let following = async {
+                        next = self.next_master().await;
+                        if next.is_some() {
+                            task.abort();
+                        }
+                        // `watch` ends by itself, so that it never misses the signal to close
+                        std::future::pending::<Option<ConnectError>>().await
+                    };
+                    let lost = tokio::select! {
+                        lost = self.watch(&opened, driver) => lost,
+                        never = following => never,
+                    };
+                    let Some(lost) = lost else {
                         return;
                     };
+                    if next.is_some() {
+                        continue;
+                    }
                     let stable = lost.failed_fast && since.elapsed() >= STABLE_AFTER;
                     (lost, true, stable)
                 }
@@ -338,26 +360,45 @@ impl ServerConnection {
         }
     }
 
-    /// Opens a connection and logs in. Also returns the task that drives it.
-    async fn connect(&self) -> Result<DrivenConnection, ConnectError> {
-        let access = ServerAccess {
+    fn access(&self) -> ServerAccess<'_> {
+        ServerAccess {
             login: self.address.login.as_ref(),
             database: self.address.database,
             tls: self.address.tls.as_ref(),
-        };
+        }
+    }
+
+    /// Opens a connection and logs in. Also returns the task that drives it.
+    async fn connect(&self) -> Result<DrivenConnection, ConnectError> {
+        let access = self.access();
         match &self.address.location {
             RedisLocation::Fixed(node) => self.connect_options.connect(node, access).await,
             RedisLocation::Sentinel(group) => {
-                let (connection, master) =
-                    sentinel::connect(&self.connect_options, group, access).await?;
-                let last = self.master.lock().replace(master.clone());
-                if last.as_ref() != Some(&master) {
-                    let redis = &self.control.failures.name;
-                    tracing::info!(%redis, %master, "connected to a redis master");
-                }
-                Ok(connection)
+                let connected = sentinel::connect(&self.connect_options, group, access).await?;
+                Ok(self.note_master(connected))
             }
         }
+    }
+
+    /// Waits for a failover and connects to the new master. `None` without Sentinels.
+    async fn next_master(&self) -> Option<DrivenConnection> {
+        let RedisLocation::Sentinel(group) = &self.address.location else {
+            return None;
+        };
+        let current = self.master.lock().clone()?;
+        let (options, limit) = (&self.connect_options, self.address.timeout);
+        let next = sentinel::next_master(options, group, self.access(), &current, limit).await?;
+        Some(self.note_master(next))
+    }
+
+    /// Remembers the master, and logs it if it is another one.
+    fn note_master(&self, (connection, master): MasterConnection) -> DrivenConnection {
+        let last = self.master.lock().replace(master.clone());
+        if last.is_none_or(|last| last.node != master.node) {
+            let redis = &self.control.failures.name;
+            tracing::info!(%redis, master = %master.node, "connected to a redis master");
+        }
+        connection
     }
 }
 

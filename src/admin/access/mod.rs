@@ -452,7 +452,7 @@ impl ChangeGuard for AdminUser {
 }
 
 /// Endpoints besides those of entities that only show and change what the user may.
-const GENERAL: [&str; 13] = [
+const GENERAL: [&str; 14] = [
     "",
     "alerts",
     "batch",
@@ -461,6 +461,7 @@ const GENERAL: [&str; 13] = [
     "explain",
     "openapi.json",
     "reachability",
+    "requests",
     "schemas",
     "search",
     "series",

@@ -19,7 +19,6 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use schema::{EntityType, Object};
 use serde_json::json;
-use time::OffsetDateTime;
 use uuid::Uuid;
 
 use super::{check_caller, restrictions};
@@ -160,7 +159,7 @@ fn cipher(key: &[u8], stored_hash: &str) -> Option<RandomizedNonceKey> {
 }
 
 fn now() -> u64 {
-    OffsetDateTime::now_utc().unix_timestamp().unsigned_abs()
+    crate::clock::unix_time(std::time::SystemTime::now()).as_secs()
 }
 
 /// Both parts of a session, in base64 except for the ID.

@@ -44,6 +44,11 @@ async fn list(call: AdminRequest) -> AdminResult {
         before: call.query.get("offset").map(position).transpose()?,
         size: call.query.size()?,
     };
+    if !may_read_requests(&call, filter.route, filter.service) {
+        let message = "your role only includes some entities: add the parameter route or service \
+            with one of them";
+        return Err(AdminResponse::message(403, message));
+    }
     let size = filter.size;
     let (mut found, missing) = find(&call, filter).await?;
     let mut body = json!({"next": null, "missing_nodes": missing});
@@ -69,7 +74,11 @@ async fn one(call: AdminRequest) -> AdminResult {
         ..RequestFilter::default()
     };
     let (mut found, missing) = find(&call, filter).await?;
-    let Some(mut request) = found.pop() else {
+    let found = found.pop().filter(|found| {
+        let id = |field: &str| found[field].as_str().and_then(request::uuid);
+        may_read_requests(&call, id("route"), id("service"))
+    });
+    let Some(mut request) = found else {
         let mut hint = "only recent requests that have failed or were rejected are kept, and a \
             sample of all others"
             .to_owned();
@@ -83,6 +92,23 @@ async fn one(call: AdminRequest) -> AdminResult {
     };
     complete(&call, &mut request);
     Ok(AdminResponse::ok(&request))
+}
+
+/// Whether the user may see the requests to this route or service.
+fn may_read_requests(call: &AdminRequest, route: Option<Uuid>, service: Option<Uuid>) -> bool {
+    let is_visible = |entity: &EntitySchema, id: Option<Uuid>| {
+        id.is_some_and(|id| call.catalog.get(entity.name, &id).is_some())
+    };
+    !is_limited(call)
+        || is_visible(Route::entity(), route)
+        || is_visible(Service::entity(), service)
+}
+
+/// Whether the user's role only includes some entities.
+fn is_limited(call: &AdminRequest) -> bool {
+    call.user
+        .as_ref()
+        .is_some_and(|user| !user.includes_all_rows())
 }
 
 /// The matching requests of all nodes, newest first, and the nodes that did not respond.
@@ -122,6 +148,13 @@ fn complete(call: &AdminRequest, request: &mut Value) {
         let row = call.catalog.get(entity.name, &id);
         let name = row.and_then(|row| row.name());
         request[field] = json!({"id": id, "name": name});
+    }
+    if is_limited(call)
+        && request["outcome"] == "failed"
+        && let Some(plugin) = request["plugin"].as_str()
+    {
+        // the cause can name the servers of a plugin that the user may not read
+        request["reason"] = format!("the plugin {plugin} has failed").into();
     }
     request["at"] = times::format(request["at"].as_u64().unwrap_or_default()).into();
 }

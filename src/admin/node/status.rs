@@ -54,7 +54,12 @@ async fn status(call: AdminRequest) -> AdminResult {
         },
     });
     if call.context.options.dbless {
-        body["configuration_hash"] = call.context.configuration_hash.load().as_str().into();
+        let hash = call.context.configuration_hash.load_full();
+        body["configuration_hash"] = hash.as_str().into();
+        let of_file = call.context.file_hash.load_full();
+        if of_file.is_some_and(|of_file| of_file != hash) {
+            body["differs_from_file"] = true.into();
+        }
     } else {
         body["database"] = json!({"reachable": running.store_reachable()});
     }

@@ -15,8 +15,12 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
+use crate::model::hex;
 use crate::plugin::{Env, Exchange};
 use crate::services::counters::{CounterKey, Moment, Period, Salt};
+
+/// Longer identifiers are hashed in Redis keys, as clients choose them and keys are kept in memory.
+const MAX_IDENTIFIER_BYTES: usize = 256;
 
 /// Whose requests share a counter.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -138,7 +142,14 @@ impl CounterScope {
 
     /// The start of this identifier's keys in Redis. `prefix` is that of Kong's plugin.
     pub fn redis_key(&self, prefix: &str, identifier: &Identifier) -> String {
-        format!("{prefix}:{}:{}:{identifier}", self.route, self.service)
+        let (route, service) = (self.route, self.service);
+        match identifier {
+            Identifier::Text(text) if text.len() > MAX_IDENTIFIER_BYTES => {
+                let digest = hex(&Sha256::digest(text.as_bytes()));
+                format!("{prefix}:{route}:{service}:sha256:{digest}")
+            }
+            _ => format!("{prefix}:{route}:{service}:{identifier}"),
+        }
     }
 }
 
@@ -175,4 +186,19 @@ pub fn check_order(limits: &Map<String, Value>, prefix: &str) -> Result<(), Stri
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_long_identifiers_are_hashed_in_redis_keys() {
+        let scope = CounterScope::named("plugin", "namespace");
+        let key = |text: &str| scope.redis_key("ratelimit", &Identifier::Text(text));
+        let text = "x".repeat(MAX_IDENTIFIER_BYTES);
+        assert!(key(&text).ends_with(&text));
+        let [a, b] = ["a", "b"].map(|end| key(&format!("{text}{end}")));
+        assert!(a != b && a.len() < MAX_IDENTIFIER_BYTES, "{a}");
+    }
 }

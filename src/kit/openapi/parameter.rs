@@ -190,7 +190,9 @@ impl Parameter {
                 let lines = x.request.headers.get_all(&self.name);
                 lines.map(String::from_utf8_lossy).collect()
             }
-            ParameterLocation::Cookie => cookies(x, &self.name),
+            ParameterLocation::Cookie => cookie::values(&x.request.headers, &self.name)
+                .map(cookie_text)
+                .collect(),
         }
     }
 
@@ -287,7 +289,23 @@ impl Parameter {
                     }
                 }
             }
-            ParameterLocation::Path | ParameterLocation::Cookie => {}
+            ParameterLocation::Cookie => {
+                for (name, text) in cookie::all(&x.request.headers).map(cookie::split) {
+                    let is_known = all.iter().chain([self]).any(|parameter| {
+                        parameter.location == ParameterLocation::Cookie
+                            && name == parameter.name.as_bytes()
+                    });
+                    let name = percent::decode(name);
+                    if is_known || !query::may_be(&name, &self.name) {
+                        continue;
+                    }
+                    if name.contains(&b'[') && !self.name.contains('[') {
+                        return Err(MISSPELLED);
+                    }
+                    texts.extend(text.map(cookie_text));
+                }
+            }
+            ParameterLocation::Path => {}
         }
         Ok(texts)
     }
@@ -350,12 +368,10 @@ fn index(name: &str) -> Option<&str> {
     Some(index.trim_start_matches(|c: char| c.is_ascii_digit()))
 }
 
-/// The decoded values of the cookies with this name.
-fn cookies(x: &Exchange, name: &str) -> Vec<Cow<'static, str>> {
-    let values = cookie::values(&x.request.headers, name).map(percent::decode);
-    values
-        .map(|value| String::from_utf8_lossy(&value).into_owned().into())
-        .collect()
+/// The decoded value of a cookie.
+fn cookie_text(value: &[u8]) -> Cow<'_, str> {
+    let value = percent::decode(value);
+    String::from_utf8_lossy(&value).into_owned().into()
 }
 
 /// A part of a value, without percent-encoding.

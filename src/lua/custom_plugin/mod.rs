@@ -16,8 +16,9 @@ use schema::{Value, Violations, json};
 
 use super::current::LuaPhase;
 use super::message;
-use super::native::find_module;
+use super::native::{self, find_module};
 use super::phases::PhaseCode;
+use super::scan::unavailable_names;
 use super::source::LuaHandler;
 use super::worker::LuaWorker;
 use crate::plugin::unusable::NoConfig;
@@ -42,6 +43,26 @@ pub fn load(name: &str, paths: &str) -> Option<Result<Descriptor, String>> {
         [_, Err(tried)] => Some(Err(format!("schema.lua not found: {tried}"))),
         [Ok(_), Ok(_)] => Some(describe(name, paths)),
     }
+}
+
+/// What the loaded files of a plugin use although Troop doesn't have it, each with its file and
+/// line: `ngx.exec at /opt/kong/plugins/mine/handler.lua:3`.
+pub fn unavailable_uses(plugin: &str) -> Vec<String> {
+    let folder = format!("kong/plugins/{plugin}/");
+    let mut files = native::files();
+    files.retain(|path, _| path.contains(&folder));
+    let mut uses = Vec::new();
+    for (path, source) in files {
+        let code = String::from_utf8_lossy(&source);
+        for name in unavailable_names(&code) {
+            // only custom plugins have timers
+            if !name.as_str().starts_with("ngx.timer.") {
+                let line = code[..name.start()].split('\n').count();
+                uses.push(format!("{} at {path}:{line}", name.as_str()));
+            }
+        }
+    }
+    uses
 }
 
 /// The same paths, even if the process changes its directory.

@@ -132,12 +132,10 @@ impl SchemaReader {
 
     fn fields(&self, list: &Value) -> Result<Vec<Field>, String> {
         let mut fields = Vec::new();
-        for entry in items(list) {
-            for (name, attributes) in entry.as_object().into_iter().flatten() {
-                let field = self.field(attributes);
-                let field = field.map_err(|error| format!("{name}: {error}"))?;
-                fields.push(field.named(leak(name)));
-            }
+        for (name, attributes) in entries(list, "fields")? {
+            let field = self.field(attributes);
+            let field = field.map_err(|error| format!("{name}: {error}"))?;
+            fields.push(field.named(leak(name)));
         }
         Ok(fields)
     }
@@ -160,6 +158,13 @@ impl SchemaReader {
         for (name, value) in attributes {
             self.set_attribute(&mut field, name, value)
                 .map_err(|error| format!("{name}: {error}"))?;
+        }
+        if let Some(default) = field.default.as_ref().filter(|value| !value.is_null())
+            && attributes.contains_key("default")
+            && !has_records(&field)
+        {
+            let checked = schema::validate::value(&field, default);
+            checked.map_err(|error| format!("default: {error}"))?;
         }
         Ok(field)
     }
@@ -305,11 +310,9 @@ impl SchemaReader {
 
     fn checks(&self, list: &Value) -> Result<Vec<Check>, String> {
         let mut checks = Vec::new();
-        for entry in items(list) {
-            for (name, value) in entry.as_object().into_iter().flatten() {
-                let check = self.check(name, value);
-                checks.push(check.map_err(|error| format!("{name}: {error}"))?);
-            }
+        for (name, value) in entries(list, "entity_checks")? {
+            let check = self.check(name, value);
+            checks.push(check.map_err(|error| format!("{name}: {error}"))?);
         }
         Ok(checks)
     }
@@ -382,6 +385,29 @@ impl SchemaReader {
 /// The elements of a list. In Lua, an empty list and an empty record are the same.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The names and values in a list such as `{ { a = ... }, { b = ... } }`.
+fn entries<'a>(list: &'a Value, name: &str) -> Result<Vec<(&'a String, &'a Value)>, String> {
+    let is_empty = list.is_null() || list.as_object().is_some_and(Object::is_empty);
+    if !(is_empty || list.is_array() && items(list).iter().all(Value::is_object)) {
+        return Err(format!(
+            "{name}: each entry needs its own braces, as in {{ {{ a = ... }}, {{ b = ... }} }}"
+        ));
+    }
+    let tables = items(list).iter().filter_map(Value::as_object);
+    Ok(tables.flatten().collect())
+}
+
+/// The default of such a field can be incomplete: the fields of records have their own defaults.
+fn has_records(field: &Field) -> bool {
+    match &field.kind {
+        FieldKind::Record(_) => true,
+        FieldKind::Array(of) | FieldKind::Set(of) | FieldKind::Map { values: of, .. } => {
+            has_records(of)
+        }
+        _ => false,
+    }
 }
 
 fn text<'a>(attributes: &'a Object, name: &str) -> Option<&'a str> {

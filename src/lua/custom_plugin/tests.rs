@@ -425,3 +425,69 @@ fn mistakes_are_found_when_files_are_loaded() {
     assert!(found.contains("schema.lua not found: "), "{found}");
     assert!(load("m11", "/nowhere/?.lua").is_none());
 }
+
+#[test]
+fn fields_need_braces_and_valid_defaults() {
+    for (name, fields, error) in [
+        ("f1", "a = { type = 'string' }", "needs its own braces"),
+        (
+            "f2",
+            "{ a = { type = 'integer', default = 'x' } }",
+            "config: a: default: expected an integer",
+        ),
+    ] {
+        let schema = EMPTY_SCHEMA.replace("{}", &format!("{{ {fields} }}"));
+        let files = [("handler.lua", HANDLER), ("schema.lua", &*schema)];
+        let found = loaded(name, &files).err().expect(name);
+        assert!(found.contains(error), "{found}");
+    }
+}
+
+#[test]
+fn unavailable_functions_are_found_with_their_line() {
+    let handler = "return { PRIORITY = 5, VERSION = '1', access = function()
+        ngx.timer.at(0, print) kong.db.consumers:select({}) -- ngx.exec()
+        return kong.configuration.prefix, kong.db.acls end }";
+    let files = [("handler.lua", handler), ("schema.lua", EMPTY_SCHEMA)];
+    assert!(loaded("scanned", &files).is_ok());
+    let uses = unavailable_uses("scanned");
+    assert_eq!(uses.len(), 2, "{uses:?}");
+    assert!(uses[0].starts_with("kong.configuration.prefix at "));
+    assert!(uses[1].starts_with("kong.db.acls at ") && uses[1].ends_with("handler.lua:3"));
+}
+
+#[test]
+fn changed_files_are_found() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let path = file.path().display().to_string();
+    assert!(find_module("any", &path).is_ok());
+    assert!(!native::changed_files().contains(&path));
+    std::fs::write(&path, "return 1").expect("written");
+    assert!(native::changed_files().contains(&path));
+}
+
+#[test]
+fn usual_modules_work_or_say_what_is_missing() {
+    let handler = r#"
+        local parser, uuid = require "kong.plugins.jwt.jwt_parser", require "resty.jit-uuid"
+        uuid.seed()
+        assert(uuid.is_valid(uuid()) and uuid() ~= uuid.generate_v4())
+        local jwt = assert(parser:new(parser.encode({ sub = "a", exp = 1 }, "s")))
+        assert(jwt.header.alg == "HS256" and jwt.claims.sub == "a")
+        assert(jwt:verify_signature("s") and not jwt:verify_signature("x"))
+        local ok, wrong = jwt:verify_registered_claims({ "exp", "nbf" })
+        assert(not ok and wrong.exp == "token expired" and wrong.nbf == "must be a number")
+        assert(jwt:check_maximum_expiration(5) and not parser:new("x"))
+        local public = "-----BEGIN PUBLIC KEY-----"
+        assert(not parser:new(parser.encode({}, public)):verify_signature(public))
+        for text, f in pairs({
+          ["kong.db.acls is not available"] = function() return kong.db.acls end,
+          ["socket.url"] = function() require("resty.http").new():parse_uri("/") end,
+          ["your own code"] = function() require "kong.tools.queue" end,
+        }) do
+          assert(select(2, pcall(f)):find(text, 1, true), text)
+        end
+        return { PRIORITY = 5, VERSION = "1" }"#;
+    let files = [("handler.lua", handler), ("schema.lua", EMPTY_SCHEMA)];
+    assert_eq!(loaded("usual", &files).err(), None);
+}

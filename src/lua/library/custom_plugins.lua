@@ -83,6 +83,8 @@ local function load_file(plugin, file, paths)
     env = setmetatable({ kong = view(kong), ngx = view(globals.ngx) }, { __index = globals })
     env._G, env.require, env.ngx.timer = env, requirer(paths, env), timer
     env.debug = { traceback = function(message) return tostring(message or "") end }
+    -- Penlight reads the directory separator from it.
+    env.package = { config = "/\n;\n?\n!\n-\n" }
     environments[paths] = env
   end
   local loaded = env.require("kong.plugins." .. plugin .. "." .. file)

@@ -163,6 +163,11 @@ modules["kong.tools.uuid"] = {
     return type(text) == "string" and text:find("^" .. groups .. "$") ~= nil
   end,
 }
+modules["resty.jit-uuid"] = setmetatable({
+  generate_v4 = uuid, is_valid = modules["kong.tools.uuid"].is_valid_uuid,
+  -- The random bytes need no seed.
+  seed = function(seed) return seed or native.random() end,
+}, { __call = uuid })
 modules["kong.tools.rand"] = {
   get_rand_bytes = native.random_bytes,
   random_string = function() return to_hex(native.random_bytes(16)) end,
@@ -424,12 +429,19 @@ function client:request_uri(uri, options)
   }
 end
 
-for _, name in ipairs({ "connect", "request", "request_pipeline", "proxy_request" }) do
+for _, name in ipairs({
+  "connect", "connect_proxy", "get_client_body_reader", "get_proxy_uri", "get_reused_times",
+  "parse_uri", "proxy_request", "proxy_response", "read_response", "request", "request_pipeline",
+  "send_request", "set_proxy_options", "ssl_handshake",
+}) do
   client[name] = function()
-    error("httpc:" .. name .. " is not available in Troop; use httpc:request_uri", 2)
+    local instead = name == "parse_uri" and "parse of socket.url" or "httpc:request_uri"
+    error("httpc:" .. name .. " is not available in Troop; use " .. instead, 2)
   end
 end
-modules["resty.http"] = { new = function() return setmetatable({}, client) end }
+modules["resty.http"] = {
+  new = function() return setmetatable({}, client) end, parse_uri = client.parse_uri,
+}
 
 -- Constants
 
@@ -446,6 +458,17 @@ modules["kong.constants"] = {
   },
 }
 
+-- What to do about a module that is missing.
+local function advice(name)
+  if name:find("^pl%.") then
+    return "install Penlight and add its folder to lua_package_path"
+  elseif name:find("^kong%.tools%.") then
+    return "Troop has kong.tools.http, rand, string, table, utils and uuid; "
+      .. "replace the others with your own code"
+  end
+  return "if it is written in Lua, add its folder to lua_package_path"
+end
+
 -- The function `require` for an environment. `paths` is `lua_package_path`.
 local function requirer(paths, env)
   local loaded = {}
@@ -459,7 +482,8 @@ local function requirer(paths, env)
     end
     local text, path = native.module(name, paths)
     if not text then
-      error("module '" .. tostring(name) .. "' is not available in Troop, and not in " .. path, 2)
+      error("module '" .. name .. "' is not available in Troop, and not in " .. path .. "; "
+        .. advice(tostring(name)) .. " (see docs/lua-plugins.md)", 2)
     end
     local chunk, problem = raw_load(text, "@" .. path, "t", env)
     module = (chunk or error(problem, 0))(name)

@@ -133,6 +133,10 @@ local function transform(code, body, fields)
     local change = returned_function(code, i)
     if #fields == 0 then
       body = change(body)
+      if body == nil then
+        ngx.log(ngx.WARN, "functions[", i, "] returned nothing, so the body becomes null; ",
+          "end the function with `return data`")
+      end
     end
     for _, field in ipairs(fields) do
       visit(body, field.path, 1, function(data, key)

@@ -1,5 +1,5 @@
 -- Functions of Kong and OpenResty that Troop doesn't have. Calling one says so.
--- `troop config lint` looks for names in the text of this file.
+-- src/lua/scan.rs looks for names in the text of this file.
 
 local ngx, kong = ...
 local error, rawget, rawset, setmetatable = error, rawget, rawset, setmetatable
@@ -54,11 +54,12 @@ for name in NAMES:gmatch("%S+") do
   end
 end
 
--- A table of which each field says so.
-local function unavailable(path)
-  return setmetatable({}, {
+-- A table of which each missing field says so.
+local function unavailable(path, available)
+  return setmetatable(available or {}, {
     __index = function(_, name) error(path .. "." .. name .. " is not available in Troop", 2) end,
   })
 end
 
 ngx.shared, kong.configuration = unavailable("ngx.shared"), unavailable("kong.configuration")
+unavailable("kong.db", kong.db)

@@ -93,7 +93,8 @@ fn measured(_: &Lua, name: LuaString) -> mlua::Result<Value> {
         let (from, to) = match &*name.as_bytes() {
             b"KONG_PROXIED" => return Ok(sent.map_or(Value::Nil, |_| Value::Boolean(true))),
             b"KONG_PROCESSING_START" => {
-                return Ok(Value::Number(milliseconds(timing.unix_time()) as f64));
+                let started_at = crate::kit::logs::record::milliseconds(timing.started_at);
+                return Ok(Value::Number(started_at as f64));
             }
             b"KONG_PROXY_LATENCY" => (Some(timing.started), sent),
             b"KONG_WAITING_TIME" => (sent, timing.upstream_headers),

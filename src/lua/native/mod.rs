@@ -8,6 +8,7 @@
 //! | [`client`] | the client, its consumer, and other entities |
 //! | [`context`] | what Kong keeps in `ngx.ctx` |
 //! | [`headers`] | request and response headers |
+//! | [`jwt`] | JSON Web Tokens |
 //! | [`messages`] | the request for the upstream, bodies, responses |
 //! | [`modules`] | the files of modules |
 //! | [`text`] | patterns, regular expressions, encodings, digests, JSON |
@@ -16,6 +17,7 @@
 mod client;
 mod context;
 mod headers;
+mod jwt;
 mod messages;
 mod modules;
 mod text;
@@ -28,7 +30,7 @@ use super::json::{ARRAY, ARRAY_FIELD};
 use super::limits;
 
 pub use headers::apply_early;
-pub use modules::{any_file, find as find_module};
+pub use modules::{any_file, changed_files, files, find as find_module};
 
 /// All functions in a table.
 pub fn table(lua: &Lua) -> mlua::Result<Table> {
@@ -43,6 +45,7 @@ pub fn table(lua: &Lua) -> mlua::Result<Table> {
     client::add(lua, &native)?;
     context::add(lua, &native)?;
     headers::add(lua, &native)?;
+    jwt::add(lua, &native)?;
     messages::add(lua, &native)?;
     modules::add(lua, &native)?;
     text::add(lua, &native)?;

@@ -31,6 +31,18 @@ pub fn any_file(check: fn(&[u8]) -> bool) -> bool {
     FILES.lock().values().any(|source| check(source))
 }
 
+/// The files that were read so far, by path.
+pub fn files() -> BTreeMap<String, Arc<[u8]>> {
+    FILES.lock().clone()
+}
+
+/// The paths of the files that have changed since they were read.
+pub fn changed_files() -> Vec<String> {
+    let mut files = files();
+    files.retain(|path, source| std::fs::read(path).is_ok_and(|now| now[..] != source[..]));
+    files.into_keys().collect()
+}
+
 /// The file of a module, such as `kong.plugins.mine.handler`. `paths` is `lua_package_path`. Fails
 /// with the paths where there is none.
 pub fn find(name: &str, paths: &str) -> Result<(String, Arc<[u8]>), String> {

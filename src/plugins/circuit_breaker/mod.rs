@@ -32,13 +32,18 @@
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
 //! It also fails if the upstream aborts its response. An abort doesn't count in a trial, which only
 //! waits for the headers, or after a slow client has kept the upstream waiting for a second.
-//! A stream that is idle for longer than `read_timeout` hasn't failed.
+//! A body with a `Content-Length` that stalls for longer than `read_timeout` counts as aborted.
+//! A stream without one that is idle for that long hasn't failed.
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
 //!
 //! A request is neither a success nor a failure if the client disconnects or sends a broken body
 //! before the upstream has responded, or is still uploading after a second when the upstream
 //! responds or disconnects. In a trial, another request takes its place.
+//!
+//! **Set the service's `read_timeout` below the time that your clients wait.** It is 60 seconds by
+//! default. If clients give up first, an upstream that hangs never opens the circuit. Disconnects
+//! can't count, or any client could open the circuit of a slow but healthy service.
 //!
 //! Each service has a circuit of its own, also if the plugin is global. So has each node of a
 //! cluster, and each host that plugins such as `canary` and `route-by-header` send requests to. To

@@ -105,11 +105,13 @@ impl CostModel {
     }
 }
 
+/// The numbers in variables. `None` for those that are null.
+type VariableNumbers = HashMap<String, Option<f64>>;
+
 /// The costs of an operation's fields and fragments.
 struct DocumentWalk<'a> {
     model: &'a CostModel,
-    /// The numbers in variables.
-    variables: HashMap<String, f64>,
+    variables: VariableNumbers,
     fragments: &'a HashMap<String, cst::FragmentDefinition>,
     /// The costs of fragments. `None` while a fragment is being analyzed.
     known: HashMap<String, Option<f64>>,
@@ -235,13 +237,18 @@ impl<'a> DocumentWalk<'a> {
         known: Option<&GraphqlField>,
         name: &str,
     ) -> Option<f64> {
+        let default = known.and_then(|known| known.defaults.get(name));
         let arguments = field.arguments().into_iter();
         let given = arguments
             .flat_map(|arguments| arguments.arguments())
             .filter(|argument| argument.name().is_some_and(|found| found.text() == name))
-            .filter_map(|argument| number(&argument.value()?, &self.variables))
+            .filter_map(|argument| match argument.value()? {
+                // null replaces the default value, so the service may have no limit
+                value if is_null(&value, &self.variables) => default.map(|_| MAX_COST),
+                value => number(&value, &self.variables),
+            })
             .reduce(f64::max);
-        given.or_else(|| Some(known?.defaults.get(name)?.abs()))
+        given.or_else(|| Some(default?.abs()))
     }
 }
 
@@ -250,10 +257,17 @@ fn amount(number: f64) -> f64 {
     if number < 0.0 { MAX_COST } else { number }
 }
 
-/// The number in a value. Lists count with their length, and objects with their largest number.
-fn number(value: &cst::Value, variables: &HashMap<String, f64>) -> Option<f64> {
+fn is_null(value: &cst::Value, variables: &VariableNumbers) -> bool {
     match value {
-        cst::Value::Variable(variable) => variables.get(&*variable.text()).copied(),
+        cst::Value::Variable(variable) => variables.get(&*variable.text()) == Some(&None),
+        value => matches!(value, cst::Value::NullValue(_)),
+    }
+}
+
+/// The number in a value. Lists count with their length, and objects with their largest number.
+fn number(value: &cst::Value, variables: &VariableNumbers) -> Option<f64> {
+    match value {
+        cst::Value::Variable(variable) => *variables.get(&*variable.text())?,
         cst::Value::IntValue(number) => f64::try_from(number).ok().map(amount),
         cst::Value::FloatValue(number) => f64::try_from(number).ok().map(amount),
         cst::Value::StringValue(text) => text_number(&String::from(text)),
@@ -283,24 +297,24 @@ fn text_number(text: &str) -> Option<f64> {
 }
 
 /// The numbers in an operation's variables: those that the client has sent, and default values.
-fn variables(
-    definition: &cst::OperationDefinition,
-    sent: &Map<String, Value>,
-) -> HashMap<String, f64> {
+fn variables(definition: &cst::OperationDefinition, sent: &Map<String, Value>) -> VariableNumbers {
     let mut numbers = HashMap::new();
     let declared = definition.variable_definitions().into_iter();
     for variable in declared.flat_map(|declared| declared.variable_definitions()) {
         let default = variable.default_value().and_then(|default| default.value());
-        if let (Some(name), Some(default)) = (variable.variable(), default)
-            && let Some(number) = number(&default, &HashMap::new())
-        {
-            numbers.insert(name.text().to_string(), number);
+        if let (Some(name), Some(default)) = (variable.variable(), default) {
+            let number = number(&default, &HashMap::new());
+            if number.is_some() || matches!(default, cst::Value::NullValue(_)) {
+                numbers.insert(name.text().to_string(), number);
+            }
         }
     }
     for (name, value) in sent {
-        // null replaces the default value too
         numbers.remove(name);
-        numbers.extend(json_number(value).map(|number| (name.clone(), number)));
+        let number = json_number(value);
+        if number.is_some() || value.is_null() {
+            numbers.insert(name.clone(), number);
+        }
     }
     numbers
 }

@@ -48,6 +48,10 @@
 //! value in the schema counts, so clients can't save anything by omitting it. If there is no
 //! default, make the argument mandatory in the schema, because the field isn't multiplied.
 //! A negative argument has the highest possible cost, as many services read it as "no limit".
+//! So has `null` if the argument has a default, because the service then doesn't get the default.
+//! Otherwise, `null` counts like a missing argument.
+//!
+//! A body without a `Content-Type` is read and proxied as `application/json`.
 //!
 //! To know the types in a query, Troop asks the service for its schema (introspection) at the
 //! service's own path. The first query after a start waits for the response, for at most 5 seconds.

@@ -120,6 +120,7 @@ async fn body(x: &mut Exchange) -> Result<(Vec<Map<String, Value>>, bool), Reply
         let fields = Map::from_iter([("query".to_owned(), document.into())]);
         return Ok((vec![fields], false));
     }
+    form::declare_json(x);
     match unique_json::parse(&bytes) {
         Ok(Value::Object(fields)) => Ok((vec![fields], false)),
         Ok(Value::Array(batch)) if batch.len() <= MAX_BATCH => {

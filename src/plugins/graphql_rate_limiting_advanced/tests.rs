@@ -161,6 +161,21 @@ fn the_same_query_has_the_same_cost_however_it_is_written() {
 }
 
 #[test]
+fn null_in_place_of_a_default_has_the_highest_cost() {
+    let mut model = model(CostStrategy::Default, &[("Query.allPeople", 1, 1)]);
+    let null = "{allPeople(first:null){people{name}}}";
+    let unlimited = Ok(super::cost::MAX_COST + 1.0);
+    assert_eq!(cost(&model, null), unlimited);
+    let variable = "query($m:Int=null){allPeople(first:$m){people{name}}}";
+    assert_eq!(cost(&model, variable), unlimited);
+    let unset = "query($m:Int){allPeople(first:$m){people{name}}}";
+    assert_eq!(cost(&model, unset), Ok(62.0));
+    // no default is known
+    model.types = None;
+    assert_eq!(cost(&model, null), Ok(4.0));
+}
+
+#[test]
 fn a_null_variable_costs_as_much_as_null() {
     let model = model(CostStrategy::Default, &[("Query.allPeople", 1, 1)]);
     let mut query = operation("query($n:Int=1){allPeople(first:$n){people{name}}}");
@@ -288,6 +303,13 @@ fn documents(target: &str, headers: &[(&str, &str)], body: &str) -> Result<Vec<S
     let found = run(operations::read(&mut x, &PersistedDocuments::default()));
     let found = found.map_err(|reply| reply.status)?;
     Ok(found.into_iter().map(|one| one.document).collect())
+}
+
+#[test]
+fn a_body_without_a_type_is_proxied_as_json() {
+    let mut x = exchange_with_body("POST", "/", &[], r#"{"query":"{a}"}"#);
+    assert!(run(operations::read(&mut x, &PersistedDocuments::default())).is_ok());
+    assert_eq!(x.request.headers.get_str("content-type"), Some(JSON.1));
 }
 
 #[test]

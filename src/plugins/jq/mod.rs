@@ -24,6 +24,10 @@
 //! decompressed first. With `response_jq_program`, clients always get complete bodies, even if
 //! they ask for a part (`Range`).
 //!
+//! Requests with another type or without one are proxied unchanged, as in Kong, and your service
+//! may read them as forms or JSON. If clients must not avoid `request_jq_program`, also add
+//! `request-validator` with a `body_schema`: it only lets `allowed_content_types` pass.
+//!
 //! # Programs
 //! Most programs for jq 1.7 work. These are the known differences:
 //!

@@ -58,6 +58,9 @@
 //! Bodies must have one of the operation's media types. Of these, JSON and forms are validated. If
 //! an operation has no `requestBody`, it accepts any body.
 //!
+//! A body without a `Content-Type` is validated and proxied as `application/json`, because some
+//! services would read it as a form.
+//!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! In forms, `tags[]` and `tags[0]` are elements of a list, and `user[role]` is a field of an
@@ -393,6 +396,7 @@ impl OasValidation {
         }
         let result = match schema {
             BodyFormat::Json(schema) if is_json(headers) => {
+                form::declare_json(x);
                 let schema = Arc::clone(schema);
                 let result = form::check_body(bytes, LARGE, move |body| {
                     let value = unique_json::parse(body);

@@ -78,6 +78,16 @@ fn check(plugin: &OasValidation, cases: Vec<(Exchange, &str)>) {
 }
 
 #[test]
+fn a_body_without_a_type_is_proxied_as_json() {
+    let specification = json!({"openapi": "3.0.3", "paths": {"/a": {"post": {"requestBody": {
+        "content": {"application/json": {"schema": {"type": "object"}}}}}}}});
+    let mut x = exchange_with_body("POST", "/a", &[], r#"{"x":"&role=admin&"}"#);
+    let plugin = validator(&specification, json!({}));
+    assert_eq!(outcome(&plugin, &mut x), (200, String::new()));
+    assert_eq!(x.request.headers.get_str("content-type"), Some(JSON.1));
+}
+
+#[test]
 fn parameters_are_validated() {
     let get = |target: &str, headers: &[(&str, &str)]| exchange("GET", target, headers);
     check(
@@ -110,6 +120,11 @@ fn parameters_are_validated() {
                 get("/pets/1?status=sold", &[("Cookie", "debug=1")]),
                 "cookie 'debug' validation failed",
             ),
+            (
+                get("/pets/1?status=sold", &[("Cookie", "%64ebug=1")]),
+                "cookie 'debug' validation failed",
+            ),
+            (get("/pets/1?status=sold", &[("Cookie", "debug=true")]), ""),
             (get("/pets", &[]), "path and method not found"),
             (
                 exchange("POST", "/pets/1", &[]),

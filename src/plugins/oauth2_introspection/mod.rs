@@ -51,13 +51,14 @@ mod tests;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use schema::types::{HttpUrl, Set};
 use schema::{Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use crate::clock;
 use crate::http::query::{self, QueryValue};
 use crate::http::syntax::is_token;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient, access_token};
@@ -281,9 +282,7 @@ impl OAuth2Introspection {
                     .as_ref()
                     .and_then(|claims| claims.get("exp")?.as_f64());
                 if let Some(expires) = expires {
-                    let now = SystemTime::now()
-                        .duration_since(UNIX_EPOCH)
-                        .unwrap_or_default();
+                    let now = clock::unix_time(SystemTime::now());
                     let left = (expires - now.as_secs_f64()).clamp(0.0, 86_400.0);
                     valid = valid.min(Duration::from_secs_f64(left));
                 }

@@ -48,8 +48,8 @@
 //! ```
 //!
 //! Each node sends its totals every `metrics.push_interval` seconds, with the names of Kong Gateway
-//! 3.13. They include all requests, whether traced or not, and start at 0 after a restart or a
-//! change of the plugin. `kong.nginx.connection.count`, `kong.db.connection.status` and
+//! 3.13. They include all requests, whether traced or not, and start at 0 after a restart.
+//! `kong.nginx.connection.count`, `kong.db.connection.status` and
 //! `kong.shared_dict.*` are always sent.
 //!
 //! Each metric has at most 2,000 combinations of attributes. Further requests are counted with the

@@ -257,6 +257,15 @@ fn the_old_name_of_the_endpoint_works() {
 }
 
 #[test]
+fn the_old_name_of_the_endpoint_gets_hints() {
+    let record = <Config as schema::RecordType>::record();
+    let config = schema::Object::from_iter([("endpoint".to_owned(), json!("jaeger:4318"))]);
+    let errors = schema::validate::record(record, config, &schema::ValidationContext::bare());
+    let hints = errors.expect_err("no scheme").1;
+    assert!(hints[0].1.contains("begins with http://"), "{hints:?}");
+}
+
+#[test]
 fn an_endpoint_is_required() {
     let errors = rejected_config::<OpenTelemetry>(json!({})).to_string();
     assert!(

@@ -83,8 +83,16 @@
 //!           - {host: sentinel-3.example.com, port: 26379}
 //! ```
 //!
-//! With Redis Cluster, `cluster_nodes` contains some of the nodes. They know the others. If one is
-//! down, only counters on this node are affected:
+//! The node asks each Sentinel once per second. In a planned failover, it writes to the old master
+//! for about a second after the first Sentinel names the new one. These writes are lost, including
+//! purges of a cache, and commands that are under way at the switch fail. `sentinel_username` needs
+//! permission for `SENTINEL MASTER`. Without it, the node only switches when the old master is
+//! demoted, about 10 seconds later.
+//!
+//! With Redis Cluster, `cluster_nodes` contains some of the nodes. They know the others. If a
+//! master is down, all requests that need a counter on it are affected. Each window has its own
+//! counter, and a sliding window also needs the previous one, so a request can depend on several
+//! masters:
 //!
 //! ```yaml
 //! plugins:

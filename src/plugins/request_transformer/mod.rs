@@ -36,6 +36,10 @@
 //! rejected: otherwise, clients could send fields that you remove. Other bodies, and JSON that
 //! isn't an object, are proxied unchanged.
 //!
+//! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
+//! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
+//! forms.
+//!
 //! Of the headers that control the connection, only `Host` can be changed, and only with `replace`.
 //!
 //! # Other spellings
@@ -59,6 +63,7 @@
 //! | 400 | The body has to be modified, but is malformed or a form with more than 1,000 fields |
 //! | 413 | The body has to be modified, but is larger than 1 MiB |
 //! | 415 | The body has to be modified, but is compressed, or in a character set such as UTF-16 |
+//! | 415 | Fields have to be removed, renamed or replaced, but the body's type is unclear |
 //! | 500 | A template fails, or the new path doesn't start with `/` |
 
 mod config;

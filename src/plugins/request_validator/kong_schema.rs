@@ -5,6 +5,14 @@ use schema::rules;
 use schema::{Rule, lua, validate};
 use serde_json::{Map, Value};
 
+/// The attributes that fields can have, depending on their type.
+#[rustfmt::skip]
+const ATTRIBUTES: &[&str] = &[
+    "type", "elements", "keys", "values", "fields", "required", "between", "len_eq", "len_min",
+    "len_max", "one_of", "uuid", "timestamp", "starts_with", "match", "not_match", "match_all",
+    "match_none", "match_any",
+];
+
 /// The fields of a body.
 pub struct KongSchema(Vec<(String, KongField)>);
 
@@ -166,7 +174,12 @@ impl KongField {
                 };
                 self.patterns.push(rule.with_error(&value["err"])?);
             }
-            _ => return Err("not supported for this type".to_owned()),
+            _ => {
+                return Err(match schema::closest(name, ATTRIBUTES.iter().copied()) {
+                    Some(meant) if meant != name => format!("unknown; did you mean '{meant}'?"),
+                    _ => "not supported for this type".to_owned(),
+                });
+            }
         }
         Ok(())
     }

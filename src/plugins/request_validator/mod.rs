@@ -55,6 +55,9 @@
 //! of other types in `allowed_content_types` pass as they are. A request with neither a body nor a
 //! `Content-Type` needs no allowed type, but `{}` must match the schema.
 //!
+//! A body without a `Content-Type` is proxied as `application/json`, because some services would
+//! read it as a form.
+//!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! By default, `Content-Type: application/json; charset=utf-8` is not the same type as
@@ -285,6 +288,7 @@ impl Plugin for RequestValidator {
         let Some(body) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
+        form::declare_json(x);
         let schema = Arc::clone(schema);
         let result = form::check_body(body, LARGE, move |body| schema.validate(body, budget));
         result.await?.map_err(|error| match error {

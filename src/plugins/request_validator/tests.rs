@@ -45,6 +45,21 @@ fn bodies_match_a_json_schema() {
 }
 
 #[test]
+fn a_body_without_a_type_is_proxied_as_json() {
+    let validator: RequestValidator = plugin(json!({"version": "draft4", "body_schema": "{}"}));
+    for (mut x, expected) in [
+        (
+            exchange_with_body("POST", "/", &[], r#"{"x":"&role=admin&"}"#),
+            Some("application/json"),
+        ),
+        (exchange("GET", "/", &[]), None),
+    ] {
+        assert!(run(validator.access(&mut x)).is_ok());
+        assert_eq!(x.request.headers.get_str("content-type"), expected);
+    }
+}
+
+#[test]
 fn only_allowed_content_types_pass() {
     let config = json!({"version": "draft4", "body_schema": SCHEMA,
         "allowed_content_types": ["application/json", "text/plain"]});

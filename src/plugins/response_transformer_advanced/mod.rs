@@ -57,6 +57,8 @@
 //! end
 //! ```
 //!
+//! If a function returns nothing, the body becomes `null`, and Troop logs a warning.
+//!
 //! With `transform.json`, a function is called for each of these fields instead, with the table
 //! that contains the field, its key, and the value in `name:value`. It changes the table:
 //!

@@ -204,7 +204,10 @@ impl BodySource for UpstreamBody {
         let polled = self.poll_next(cx);
         self.passed_on = polled.is_ready().then_some(now);
         let is_held_up = is_uploading || self.held_up >= SLOW_CLIENT;
+        let has_length = matches!(self.remaining, RemainingBody::Length(_));
         polled.map_err(|error| match error {
+            // only a stream may be idle
+            BodyError::Timeout if has_length && !is_held_up => BodyError::Incomplete,
             BodyError::Timeout => error,
             _ if is_held_up => std::io::Error::other(HeldUpByClient).into(),
             _ => error,

@@ -463,7 +463,7 @@ impl RequestHandler for ProxyEngine {
             // nginx's status for a client that closed the connection before the response
             x.response.status = 499;
         }
-        x.upstream.has_aborted = end == ExchangeEnd::UpstreamGone;
+        x.upstream.has_aborted |= end == ExchangeEnd::UpstreamGone;
         self.traffic.record(&x);
         self.recorder.record(&x, end);
         self.usage.record(&x);

@@ -107,6 +107,16 @@ impl RequestRecorder {
             _ => limit.takes_error(outcome, now),
         };
         if is_due {
+            if outcome == RequestOutcome::Failed && end == ExchangeEnd::UpstreamGone {
+                tracing::warn!(
+                    service = x
+                        .service
+                        .as_ref()
+                        .and_then(|service| service.name.as_deref()),
+                    request_id = x.request_id.as_str(),
+                    "upstream stalled or closed the connection before the end of its response"
+                );
+            }
             self.recent.add(self.summary(x, end, outcome));
         }
     }

@@ -3,6 +3,7 @@
 use crate::http::Need;
 use crate::plugin::{Exchange, Instance, Phases, Reply};
 use crate::proxy::engine::{ErrorReply, ProxyEngine, ResponseOrigin, response_headers};
+use crate::proxy::handler::ExchangeEnd;
 
 /// Maximum size of a buffered body, in bytes. Larger ones are streamed.
 const MAX_BODY: usize = 1 << 20;
@@ -29,6 +30,7 @@ impl ProxyEngine {
         response_headers::remove_internal(x, &self.options.added, te_trailers);
         if let Err(error) = x.response.body.buffer(MAX_BODY, Need::Optional).await {
             tracing::warn!(%error, request_id = x.request_id.as_str(), "upstream response failed");
+            x.upstream.has_aborted = ExchangeEnd::after(&error) == ExchangeEnd::UpstreamGone;
             *answered = ResponseOrigin::GatewayAfterAttempt;
             return Err(ErrorReply::proxy(Reply::status(502)));
         }

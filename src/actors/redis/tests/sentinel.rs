@@ -1,5 +1,7 @@
 //! Redis Sentinel.
 
+use std::collections::HashMap;
+
 use super::*;
 use crate::services::redis::SentinelGroup;
 
@@ -57,6 +59,42 @@ async fn the_new_master_is_used_after_a_failover() {
     })
     .await;
     assert_eq!(replica.run::<u32>("GET", "k"), 2);
+}
+
+#[actix_rt::test]
+async fn a_planned_failover_is_followed_despite_dead_and_outdated_sentinels() {
+    let (master, former) = (RedisServer::locked("pw"), RedisServer::locked("pw"));
+    let replica = master.replica();
+    eventually("the replica is connected", async || {
+        let info: String = replica.run("INFO", "replication");
+        info.contains("master_link_status:up")
+    })
+    .await;
+    let (sentinel, outdated) = (master.sentinel(), former.sentinel());
+    eventually("the Sentinel can promote the replica", async || {
+        let replicas: Vec<HashMap<String, String>> = sentinel.run("SENTINEL", ("REPLICAS", "main"));
+        replicas
+            .iter()
+            .any(|replica| replica["flags"] == "slave" && replica["master-link-status"] == "ok")
+    })
+    .await;
+    let node = node(Vec::new());
+    let ports = [dead_port(), outdated.port, sentinel.port];
+    let client = node.client(&single(main_of(&ports, "sentinel")));
+    client.execute(ping()).await.unwrap();
+
+    sentinel.run::<()>("SENTINEL", ("FAILOVER", "main"));
+    let mut info = Pipeline::new();
+    info.cmd("INFO").arg("server");
+    let port = format!("tcp_port:{}", replica.port);
+    eventually("the new master is used", async || {
+        let response = client.execute(info.clone()).await;
+        matches!(response.as_deref(), Ok([Value::BulkString(info)])
+            if String::from_utf8_lossy(info).contains(&port))
+    })
+    .await;
+    let info: String = master.run("INFO", "replication");
+    assert!(info.contains("role:master"), "not demoted yet");
 }
 
 #[actix_rt::test]

@@ -81,7 +81,8 @@ pub struct SessionOptions {
     /// Domain for which browsers send the cookie, including subdomains. By default, only the host
     /// of the request.
     pub session_cookie_domain: Option<String>,
-    /// Whether browsers send the cookie with requests from other sites.
+    /// Whether browsers send the cookie with requests from other sites. With `Strict` and
+    /// `login_action: redirect`, logins loop if the provider is on another site.
     #[field(optional, default = "Lax", one_of(&["Strict", "Lax", "None", "Default"]))]
     pub session_cookie_same_site: String,
     /// Hides the cookie from scripts.

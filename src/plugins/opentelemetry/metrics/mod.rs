@@ -4,6 +4,7 @@ mod messages;
 mod node;
 mod series;
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -24,7 +25,7 @@ use crate::plugin::Env;
 use crate::plugin::exchange::ResponseSource;
 use crate::plugins::opentelemetry::spans::nanoseconds;
 use crate::services::delivery::{LastRecords, Outbox};
-use series::{MetricTotals, SeriesLabel, SeriesLabels};
+use series::{Instrument, MetricTotals, SeriesLabel, SeriesLabels};
 
 /// Clients may choose the names of models. Longer ones are cut.
 const MAX_MODEL_NAME: usize = 100;
@@ -58,13 +59,57 @@ pub struct MetricsConfig {
     pub enable_ai_metrics: bool,
 }
 
+impl MetricsConfig {
+    /// The metrics of requests that are enabled.
+    fn instruments(&self) -> Vec<&'static Instrument> {
+        let all = [
+            (self.enable_request_metrics, &series::REQUESTS),
+            (self.enable_bandwidth_metrics, &series::REQUEST_SIZE),
+            (self.enable_bandwidth_metrics, &series::RESPONSE_SIZE),
+            (self.enable_latency_metrics, &series::TOTAL_LATENCY),
+            (self.enable_latency_metrics, &series::OWN_LATENCY),
+            (self.enable_latency_metrics, &series::UPSTREAM_LATENCY),
+            (self.enable_ai_metrics, &series::TOKENS),
+            (self.enable_ai_metrics, &series::MODEL_LATENCY),
+        ];
+        let enabled = all.into_iter().filter(|(is_enabled, _)| *is_enabled);
+        enabled.map(|(_, instrument)| instrument).collect()
+    }
+}
+
+/// What a plugin has counted. It outlasts changes of the plugin: open requests keep the old
+/// configuration running, and both must send the same numbers.
+struct RunningTotals {
+    started: SystemTime,
+    totals: Mutex<MetricTotals>,
+}
+
+/// The totals of all plugins, by their route, service, consumer and consumer group.
+type TotalsByScope = Mutex<HashMap<[Option<Uuid>; 4], Weak<RunningTotals>>>;
+
+impl RunningTotals {
+    fn of(env: &Env) -> Arc<Self> {
+        let all = env.services.shared.get(TotalsByScope::default);
+        let mut all = all.lock();
+        let scope = [env.route, env.service, env.consumer, env.consumer_group];
+        all.get(&scope).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let new = Arc::new(Self {
+                started: SystemTime::now(),
+                totals: Mutex::default(),
+            });
+            all.retain(|_, totals| totals.strong_count() > 0);
+            all.insert(scope, Arc::downgrade(&new));
+            new
+        })
+    }
+}
+
 pub struct MetricsExporter {
     pub config: MetricsConfig,
     outbox: Outbox,
     /// ID of a plugin for consumers. Several of them can count requests to the same route.
     plugin: Option<Uuid>,
-    started: SystemTime,
-    totals: Mutex<MetricTotals>,
+    counted: Arc<RunningTotals>,
     node: Arc<Metrics>,
     health: Option<WantsHealth>,
 }
@@ -77,8 +122,7 @@ impl MetricsExporter {
         let exporter = Arc::new(Self {
             outbox,
             plugin: env.consumer.or(env.consumer_group).map(|_| env.id),
-            started: SystemTime::now(),
-            totals: Mutex::default(),
+            counted: RunningTotals::of(env),
             health: config
                 .enable_upstream_health_metrics
                 .then(|| node.want_health()),
@@ -106,7 +150,7 @@ impl MetricsExporter {
             let name = name_or_id(consumer.username.as_deref(), consumer.id);
             of_consumer.push(("kong.auth.consumer.name", name));
         }
-        let mut totals = self.totals.lock();
+        let mut totals = self.counted.totals.lock();
         if config.enable_latency_metrics {
             count_latencies(&mut totals, &of_route, x);
         }
@@ -141,8 +185,10 @@ impl MetricsExporter {
     }
 
     fn send_totals(&self) {
-        let (start, now) = (nanoseconds(self.started), nanoseconds(SystemTime::now()));
-        let metrics = self.totals.lock().export(start, now);
+        let totals = self.counted.totals.lock();
+        let [start, now] = [self.counted.started, SystemTime::now()].map(nanoseconds);
+        let metrics = totals.export(&self.config.instruments(), start, now);
+        drop(totals);
         for metric in metrics {
             self.outbox.push(metric.encode_to_vec());
         }
@@ -162,7 +208,7 @@ impl LastRecords for MetricsExporter {
     }
 }
 
-/// A changed configuration counts from 0, so the last totals of this one are sent.
+/// Sends the last totals, in case the plugin was deleted.
 impl Drop for MetricsExporter {
     fn drop(&mut self) {
         self.send_totals();

@@ -94,8 +94,9 @@ impl MetricTotals {
     }
 
     /// The times are in nanoseconds since the Unix epoch.
-    pub fn export(&self, start: u64, now: u64) -> Vec<ExportedMetric> {
-        let metrics = self.0.values().map(|totals| ExportedMetric {
+    pub fn export(&self, wanted: &[&Instrument], start: u64, now: u64) -> Vec<ExportedMetric> {
+        let found = wanted.iter().filter_map(|wanted| self.0.get(wanted.name));
+        let metrics = found.map(|totals| ExportedMetric {
             name: totals.instrument.name.to_owned(),
             unit: totals.instrument.unit.to_owned(),
             data: Some(totals.data(start, now)),

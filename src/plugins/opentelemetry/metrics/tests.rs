@@ -4,7 +4,7 @@ use schema::{Value, json};
 
 use super::messages::{ExportedMetric, MetricData};
 use super::*;
-use crate::plugin::testing::{consumer, exchange, plugin, route, via};
+use crate::plugin::testing::{consumer, env, exchange, plugin, plugin_with, route, via};
 use crate::plugin::{Exchange, Plugin};
 use crate::plugins::opentelemetry::OpenTelemetry;
 use crate::plugins::opentelemetry::messages::{AttributeValue, KeyValue};
@@ -17,6 +17,11 @@ fn sent(
     metrics["endpoint"] = json!("http://collector.test:4318/v1/metrics");
     let plugin: OpenTelemetry = plugin(json!({"metrics": metrics}));
     requests.for_each(|mut x| plugin.log(&mut x));
+    last_sent(plugin)
+}
+
+/// The metrics that a plugin sends when it is dropped, by name.
+fn last_sent(plugin: OpenTelemetry) -> BTreeMap<String, MetricData> {
     let outbox = plugin
         .exporter
         .metrics
@@ -64,6 +69,26 @@ fn each_option_enables_its_metrics() {
     ] {
         let sent = sent(json!({option: true}), [request("ann")].into_iter());
         assert_eq!(sent.into_keys().collect::<Vec<_>>().join(" "), names);
+    }
+}
+
+#[test]
+fn old_and_new_configurations_send_the_same_totals() {
+    let env = env();
+    let plugins = [true, false].map(|has_latency| {
+        let metrics = json!({"endpoint": "http://collector.test:4318/v1/metrics",
+            "enable_request_metrics": true, "enable_latency_metrics": has_latency});
+        let plugin: OpenTelemetry = plugin_with(json!({"metrics": metrics}), &env);
+        plugin.log(&mut request("ann"));
+        plugin
+    });
+    let [old, new] = plugins.map(last_sent);
+    assert_eq!((old.len(), new.len()), (4, 1));
+    for sent in [old, new] {
+        let MetricData::Sum(requests) = &sent["http.server.request.count"] else {
+            panic!("expected a sum");
+        };
+        assert_eq!(requests.points[0].value, Some(2));
     }
 }
 

@@ -168,7 +168,7 @@ fn invalid_schemas() {
         ),
         (
             r#"[{"a":{"type":"string","lenmax":1}}]"#,
-            "a: lenmax: not supported",
+            "a: lenmax: unknown; did you mean 'len_max'?",
         ),
         (
             r#"[{"a":{"type":"boolean","len_max":1}}]"#,
@@ -179,4 +179,11 @@ fn invalid_schemas() {
         let found = KongSchema::parse(schema).err().unwrap_or_default();
         assert!(found.starts_with(error), "{schema}: {found}");
     }
+}
+
+#[test]
+fn misspelled_attributes_get_a_suggestion() {
+    let error = KongSchema::parse(r#"[{"a": {"type": "string", "requird": true}}]"#).err();
+    let expected = "a: requird: unknown; did you mean 'required'?";
+    assert_eq!(error.as_deref(), Some(expected));
 }
