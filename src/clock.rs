@@ -23,6 +23,11 @@ pub fn unix_time(time: SystemTime) -> Duration {
     Duration::from_millis(unix_millis(time))
 }
 
+/// The current time since the Unix epoch, in the cluster's time.
+pub fn unix_now() -> Duration {
+    unix_time(SystemTime::now())
+}
+
 /// Sets how far this machine's clock is behind the cluster's time, in milliseconds; 0 if it is
 /// correct or unknown.
 pub fn correct(behind: i64) {

@@ -37,6 +37,8 @@ class Pending {
   private needsReview = false;
   /** The dry run of all changes. Its `rows` are only the first of `total`. */
   outcome: Row = $state.raw({ rows: [], total: 0 });
+  /** The first change that the node now rejects. `outcome` is then from before that. */
+  misfit: { request: BatchedRequest; reason: string } | null = $state.raw(null);
   private rows = $derived(new Map((this.outcome.rows as Row[]).map((row) => [row.id, row])));
   private named = $derived(
     new Set(this.requests.map(({ path, body }) => body?.id ?? path.split("/").at(-1))),
@@ -140,23 +142,38 @@ class Pending {
     const requests = [...this.requests, ...own];
     // the new change must not hide what others have done to the earlier ones
     if (this.size) await this.planAgain();
-    const { config, ...outcome } = await planned(requests);
+    const { config, ...outcome } = await planned(requests).catch(rejected);
     this.keep(requests, outcome);
     return [isBatch ? { results } : (results[0]?.body ?? {}), response];
   }
 
   private keep(requests: BatchedRequest[], outcome: Row = { rows: [], total: 0 }): void {
-    [this.requests, this.outcome] = [requests, outcome];
+    [this.requests, this.outcome, this.misfit] = [requests, outcome, null];
     if (!requests.length) this.needsReview = false;
     connection.changes++;
   }
 
-  /** Updates `outcome`, as others may have changed the configuration. Returns the whole file. */
-  private async planAgain(): Promise<string> {
-    const { config, ...outcome } = await planned(this.requests);
-    this.needsReview ||= basisOf(outcome) !== basisOf(this.outcome);
-    this.outcome = outcome;
-    return config;
+  /** Updates `outcome`, as others may have changed the configuration. Returns the file, if any. */
+  private async planAgain(): Promise<string | null> {
+    try {
+      const { config, ...outcome } = await planned(this.requests);
+      this.needsReview ||= basisOf(outcome) !== basisOf(this.outcome);
+      [this.outcome, this.misfit] = [outcome, null];
+      return config;
+    } catch (error) {
+      const request = this.requests[(error as ApiError).body?.rejected];
+      if (!request) throw error;
+      this.misfit = { request, reason: rejection(error).message };
+      return null;
+    }
+  }
+
+  /** Discards only the change that no longer fits. */
+  dropMisfit(): Promise<void> {
+    return this.inTurn(async () => {
+      const rest = this.requests.filter((each) => each !== this.misfit?.request);
+      this.keep(rest, rest.length ? this.outcome : undefined);
+    });
   }
 
   /** Call this before `outcome` is shown. Returns whether others have changed it. */
@@ -173,7 +190,7 @@ class Pending {
   private withFile(use: (config: string) => unknown): Promise<boolean> {
     return this.inTurn(async () => {
       const config = await this.planAgain();
-      if (this.needsReview) return false;
+      if (config === null || this.needsReview) return false;
       await use(config);
       return true;
     });
@@ -230,7 +247,7 @@ function settled(each: BatchedRequest, made?: Row): BatchedRequest {
 /** The dry run of these changes, with the whole configuration. */
 async function planned(requests: BatchedRequest[]): Promise<Row> {
   const batch = { requests, results: false };
-  const [tried] = await send("POST", `/batch${DRY_RUN}`, batch).catch(rejected);
+  const [tried] = await send("POST", `/batch${DRY_RUN}`, batch);
   if (typeof tried.config === "string") return tried;
   throw new ApiError(403, { message: "You may not replace the configuration of this node" });
 }

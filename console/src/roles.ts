@@ -63,6 +63,12 @@ export function needs(action: Action, path: string): Attachment<HTMLElement> {
 export const needsAllRows: Attachment<HTMLElement> = (element) =>
   blocked(connection.includesAllRows ? "" : "This needs a role that includes all routes")(element);
 
+/** The same for a file of the whole configuration. Importing a part would delete the rest. */
+export const needsWholeConfig: Attachment<HTMLElement> = (element) => {
+  const isPart = seesPart(...connection.hidden.filter((name) => !name.startsWith("rbac_")));
+  return blocked(isPart ? "This needs a role that may read the whole configuration" : "")(element);
+};
+
 /** Whether the user can find the owner of a key. */
 export function mayFindKeys(): boolean {
   return !seesPart("credentials");

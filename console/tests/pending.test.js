@@ -88,6 +88,36 @@ test("a deployment is only overwritten after a review that shows it", async (t) 
   await close(page);
 });
 
+test("a form doesn't overwrite what somebody else has changed meanwhile", async (t) => {
+  const [node, page] = await begin(t, "/routes/cart");
+  await press(page, "Edit Paths");
+  await page.locator(".in-place").getByRole("textbox").first().fill("/mine");
+  await node.add("/config", { config: FILE.replace("/cart", "/theirs") });
+  await press(page, "Save changes");
+  await page.locator(".clashes").getByText("/theirs").waitFor();
+  await close(page);
+});
+
+test("a change that no longer fits is shown, and can be dropped alone", async (t) => {
+  const [node, page] = await begin(t, "/routes/cart");
+  await editPaths(page, "/cart2");
+  await follow(page, "Upstreams");
+  await page.getByRole("link", { name: /^New\s*upstream/ }).click();
+  await page.getByRole("textbox", { name: "Name" }).first().fill("spare");
+  await page.getByRole("button", { name: "Create upstream" }).click();
+  await waits(page, 2);
+  await node.add("/config", { config: FILE.replace("name: cart", "name: basket") });
+  await press(page, "Review");
+  await page.getByText(/no longer fits.*PATCH \/routes/s).waitFor();
+  await press(page, "Drop this change");
+  await waits(page, 1);
+  await page.getByText("Route cart is updated").waitFor({ state: "detached" });
+  await press(page, "Close");
+  await apply(page);
+  assert.equal((await node.get("/upstreams/spare")).name, "spare");
+  await close(page);
+});
+
 test("everybody sees that the node differs from its file, until a reload", async (t) => {
   const [node, page] = await begin(t, "/routes/cart");
   assert.equal((await node.get("/status")).differs_from_file, undefined);

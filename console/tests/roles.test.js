@@ -87,6 +87,16 @@ test("an operator creates a service that needs a key, without a consumer", async
   await close(page);
 });
 
+test("only roles that read everything can download the whole configuration", async () => {
+  for (const [name, isBlocked] of Object.entries({ olga: true, rita: false })) {
+    const page = await openAs(name, "/changes");
+    await page.getByRole("button", { name: "View past config" }).click();
+    const title = await page.getByText("Download with secrets").getAttribute("title");
+    assert.equal(/whole configuration/.test(title), isBlocked, name);
+    await close(page);
+  }
+});
+
 test("a reader sees credentials", async () => {
   const page = await openAs("rita", "/consumers");
   await page.getByRole("row", { name: /anna.*key-auth/ }).waitFor();

@@ -54,7 +54,7 @@ pub struct NodeAccess {
     #[command(flatten)]
     pub location: NodeLocation,
     /// Address of the Admin API, such as http://localhost:8001. By default, that of the node in the
-    /// data directory. Without -c and -p, the variable DECK_KONG_ADDR comes first.
+    /// data directory. Without -p, the variable DECK_KONG_ADDR comes first.
     #[arg(short, long, alias = "kong-addr", value_name = "URL")]
     pub address: Option<String>,
     /// Token for the Admin API, or @FILE to read it from a file.

@@ -55,8 +55,12 @@ pub struct RemoteAddress {
 impl NodeConnection {
     pub fn open(node: &NodeAccess, name: Program) -> anyhow::Result<Self> {
         let variable = std::env::var(ADDRESS_VARIABLE).ok();
-        let is_named = node.location.prefix.is_some() || node.location.conf.is_some();
-        let variable = variable.filter(|_| !is_named);
+        let variable = variable.filter(|_| node.location.prefix.is_none());
+        if variable.is_some() && node.address.is_none() && node.location.conf.is_some() {
+            return fail(format!(
+                "both -c and {ADDRESS_VARIABLE} name a node; choose one with --address or -p"
+            ));
+        }
         if let Some(url) = node.address.clone().or(variable) {
             return RemoteAddress::new(url, node).map(Self::Remote);
         }

@@ -41,7 +41,12 @@ pub fn from(
         (None, None) => settings_file(pid, &read(pid, "cmdline")?),
     };
     let own = working_directory("self");
-    let directory = directory.filter(|directory| Some(directory) != own.as_ref());
+    // as in `cd next-release && troop restart -c kong.conf`
+    let has_moved = location
+        .conf
+        .as_ref()
+        .is_some_and(|conf| conf.is_relative());
+    let directory = directory.filter(|directory| !has_moved && Some(directory) != own.as_ref());
     if environment.is_empty() && conf.is_none() && directory.is_none() {
         return Ok(());
     }
@@ -70,10 +75,7 @@ pub fn from(
         again.arg("-c").arg(conf);
     }
     if let Some(directory) = directory {
-        // the paths on the command line are relative to this shell's directory
-        if let Some(conf) = &location.conf {
-            again.arg("-c").arg(std::path::absolute(conf)?);
-        }
+        // -p may be relative to this shell's directory
         again.arg("-p").arg(prefix).current_dir(directory);
     }
     fail(format!(

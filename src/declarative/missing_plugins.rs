@@ -63,22 +63,23 @@ pub fn load_without<E>(
     let message = "left out; requests that it would reject are now proxied";
     let warnings = warnings(&document, text, is_left_out, message);
     document.warnings.extend(warnings);
-    let unmatched = unmatched(&document, &schemas.without_plugins);
-    document.warnings.extend(unmatched);
+    let misspelled = misspelled(&document, &schemas.without_plugins);
+    document.warnings.extend(misspelled);
     let rows = &mut document.rows;
     rows.retain(|row| !plugin_name(row).is_some_and(|name| is_left_out(&name)));
     Ok(document)
 }
 
-/// A warning for each name that no plugin of a document has, as it may be misspelled.
-fn unmatched(document: &Document, names: &[String]) -> Vec<String> {
+/// A warning for each name that no plugin of a document has, if one has a similar name.
+fn misspelled(document: &Document, names: &[String]) -> Vec<String> {
     let present = document.rows.iter().filter_map(|row| plugin_name(row));
     let present: BTreeSet<String> = present.collect();
     let names: BTreeSet<String> = names.iter().cloned().collect();
-    let warnings = names.difference(&present).map(|name| {
-        let meant = schema::closest(name, present.iter().map(String::as_str));
-        let hint = meant.map_or_else(String::new, |meant| format!("; did you mean '{meant}'?"));
-        format!("there is no plugin '{name}' to leave out{hint}")
+    let warnings = names.difference(&present).filter_map(|name| {
+        let meant = schema::closest(name, present.difference(&names).map(String::as_str))?;
+        Some(format!(
+            "there is no plugin '{name}' to leave out; did you mean '{meant}'?"
+        ))
     });
     warnings.collect()
 }

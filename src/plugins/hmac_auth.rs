@@ -53,7 +53,7 @@
 //! | 500 | The consumer in `anonymous` doesn't exist |
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::{digest, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -62,7 +62,6 @@ use schema::{Entity, EntitySchema, EntityType, Record, Violations};
 use serde::Deserialize;
 use subtle::ConstantTimeEq;
 
-use crate::clock;
 use crate::http::syntax::same_variable;
 use crate::http::{Headers, Need, Version};
 use crate::kit::auth::header_credentials::{HEADERS, after_scheme};
@@ -70,7 +69,9 @@ use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::kit::form;
 use crate::plugin::exchange::CredentialLocation;
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
+use crate::plugin::{
+    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
+};
 
 /// Headers that contain the time of the request.
 const DATES: [&str; 2] = ["x-date", "date"];
@@ -268,7 +269,7 @@ impl HmacAuth {
             .and_then(|text| httpdate::parse_http_date(text).ok());
         date.is_some_and(|date| {
             let date = date.duration_since(UNIX_EPOCH).unwrap_or_default();
-            let away = clock::unix_time(SystemTime::now()).abs_diff(date);
+            let away = unix_now().abs_diff(date);
             // dates have a resolution of one second
             away.as_secs() <= allowed.as_secs()
         })

@@ -49,7 +49,6 @@ use std::borrow::Cow;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use aws_lc_rs::signature::ParsedPublicKey;
 use lru::LruCache;
@@ -61,7 +60,6 @@ use serde::Deserialize;
 use smallvec::SmallVec;
 use uuid::Uuid;
 
-use crate::clock;
 use crate::http::syntax::same_variable;
 use crate::http::{cookie, query};
 use crate::kit::auth::header_credentials::after_scheme;
@@ -72,7 +70,9 @@ use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::model::public_key::PublicKey;
 use crate::plugin::exchange::CredentialLocation;
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
+use crate::plugin::{
+    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
+};
 
 /// Maximum number of cached public keys.
 const KEYS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
@@ -422,7 +422,7 @@ impl Jwt {
 
     /// The errors in the claims, by name.
     fn wrong_claims(&self, claims: &SignedClaims) -> Map<String, Value> {
-        let now = clock::unix_time(SystemTime::now()).as_secs() as f64;
+        let now = unix_now().as_secs() as f64;
         let mut wrong = Map::new();
         for name in self
             .config

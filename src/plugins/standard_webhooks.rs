@@ -33,20 +33,17 @@
 //! | 400 | A header or the body is missing, the request is too old, or no signature is valid |
 //! | 413 | The body is larger than 1 MiB |
 
-use std::time::SystemTime;
-
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Record, Violations};
 use serde::Deserialize;
 
-use crate::clock;
 use crate::http::Need;
 use crate::kit::auth::token::decode_base64;
 use crate::kit::form;
 use crate::plugin::exchange::CredentialLocation;
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
+use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, unix_now};
 
 /// Maximum number of signatures that are checked.
 const MAX_SIGNATURES: usize = 10;
@@ -98,8 +95,7 @@ impl Plugin for StandardWebhooks {
         let Some(body) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
-        let now = clock::unix_time(SystemTime::now());
-        match self.verify(x, &body, now.as_secs()) {
+        match self.verify(x, &body, unix_now().as_secs()) {
             Ok(()) => {
                 for name in ["webhook-id", "webhook-timestamp", "webhook-signature"] {
                     // the service might read an unsigned `webhook_id` instead

@@ -90,9 +90,15 @@ pub(super) fn resolve(
         return names;
     };
     let mut known = texts.clone();
-    known
-        .values
-        .retain(|name, _| !names.contains(name) || is_vault_setting(name));
+    for (name, reference) in wanted.iter().filter(|(name, _)| !is_vault_setting(name)) {
+        // other items of a list may be needed, such as the vault's certificate authority
+        let text = known.values.remove(name).unwrap_or_default();
+        let text = text.replace(reference.as_str(), "");
+        let others = Vec::from_iter(text.split(',').filter(|item| !item.trim().is_empty()));
+        if !others.is_empty() {
+            known.values.insert(name.clone(), others.join(","));
+        }
+    }
     // errors are reported when all settings are read
     let known = Settings::read(known, &mut Vec::new());
     let all: Vec<&str> = wanted.iter().map(|(_, text)| text.as_str()).collect();

@@ -468,7 +468,7 @@ fn a_failed_dump_keeps_the_old_file() {
 }
 
 #[test]
-fn a_settings_file_takes_precedence_over_the_address_of_deck() {
+fn a_settings_file_and_the_address_of_deck_are_ambiguous() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let conf = folder.write("a.conf", format!("prefix = {}\n", node.prefix_text()));
     let done = output(
@@ -477,7 +477,10 @@ fn a_settings_file_takes_precedence_over_the_address_of_deck() {
             .env_clear()
             .env("DECK_KONG_ADDR", "http://127.0.0.1:1"),
     );
-    assert!(done.success, "{done:?}");
+    assert!(
+        !done.success && done.stderr.contains("choose one"),
+        "{done:?}"
+    );
 }
 
 /// An entity without an ID gets another one than the same entity from the Admin API.

@@ -33,9 +33,10 @@ fn check_finds_that_a_new_node_lacks_the_key_of_the_database() {
     node.admin.add("/consumers", json!({"username": "anna"}));
     let (folder, database) = (Folder::create(), server.settings());
     for (key, is_valid) in [(&wrong, false), (&right, true)] {
-        let mut settings = vec![("encryption_keys", key.as_str())];
+        let prefix = folder.path("prefix");
+        let mut settings = vec![("encryption_keys", key.as_str()), ("prefix", &prefix)];
         settings.extend(database.iter().map(|(name, value)| (*name, value.as_str())));
-        let check = troop(&["check", "-p", &folder.path("prefix")], &settings);
+        let check = troop(&["check"], &settings);
         assert_eq!(check.success, is_valid, "{}", check.stderr);
         assert_eq!(check.stderr.contains("which is missing"), !is_valid);
     }

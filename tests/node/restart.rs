@@ -101,8 +101,8 @@ fn a_node_is_not_restarted_without_the_key_of_its_store() {
         let store = || std::fs::read(node.prefix().join("data/troop.redb")).expect("a store");
         let before = store();
         for (key, is_valid) in [(&new, false), (&old, true)] {
-            let given = [settings, &[("encryption_keys", key.as_str())]].concat();
-            let check = node.run_with(&["check"], &given);
+            let given = [("prefix", node.prefix_text()), ("encryption_keys", key)];
+            let check = troop(&["check"], &[settings, &given].concat());
             assert_eq!(check.success, is_valid, "{}", check.stderr);
             assert_eq!(check.stderr.contains(missing), !is_valid);
         }

@@ -27,7 +27,9 @@ fn the_owner_of_a_node_manages_its_users() {
     let service = json!({"name": "s", "host": "h"}).to_string();
     let added = node.admin.send("POST", "/services", &headers, service);
     added.expect(201);
-    assert!(node.log().contains(r#""user":"anna""#), "{}", node.log());
+    wait_for("the log names the user", || {
+        node.log().contains(r#""user":"anna""#)
+    });
     let log = node.prefix().join("logs/admin.log");
     wait_for("the access log names the user", || {
         let text = std::fs::read_to_string(&log).unwrap_or_default();

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { allowed, get, request, type Row } from "../api.svelte";
+  import { confirmed } from "../confirm.svelte";
   import { capitalized, nameOf } from "../format";
   import { kindOf, noun } from "../kinds";
   import { health } from "../live.svelte";
@@ -48,6 +49,7 @@
 
   async function resolve(method: string, address: string, fields: Row) {
     try {
+      if (!(await confirmed("Resolve conflict", [method, address, fields]))) return;
       const [, response] = await request(method, address, fields);
       await saySaved("Resolved", conflict.id, response);
     } catch (failure) {

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { onDestroy, onMount, tick, untrack } from "svelte";
-  import { all, ApiError, connection, get, request, type Row } from "../api.svelte";
+  import { all, ApiError, connection, get, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
   import { curl, deck, needsId, parse, yaml, type Parent } from "../document";
@@ -325,7 +325,16 @@
     return !(decides || stops) || confirmed("Save changes", ["PATCH", path, body], reach);
   }
 
-  async function save() {
+  /** Changes that wait in the browser have no `If-Match`, so this does its work. */
+  async function requireUnchanged() {
+    if (isNew || !writes.divert || pending.creates(id!)) return;
+    // the remaining time changes by itself
+    const { ttl, ...theirs } = changes(fields, before, complete(fields, await get(path)));
+    if (!Object.keys(theirs).length) return;
+    throw new ApiError(412, { message: `Somebody else has changed this ${kind.one}` });
+  }
+
+  async function save(isMerged = false) {
     if (isSaving || !isReady || textError || focusUnreadable()) return;
     isSaving = true;
     [errors, problem, clashes, holder] = [{}, null, [], null];
@@ -333,6 +342,7 @@
       await resolve();
       if (!isNew && !changed) return discard();
       if (!(await isConfirmed())) return;
+      if (!isMerged) await requireUnchanged();
       const headers: Record<string, string> = version ? { "If-Match": version } : {};
       const [row, response] = isNew
         ? await request("POST", creation.path, creation.body)
@@ -369,7 +379,7 @@
     if (!clashes.length) {
       show(format);
       isSaving = false;
-      return save();
+      return save(true);
     }
     // a text wouldn't follow what people choose
     show("form");
@@ -499,7 +509,12 @@
       {#if changed}<Diff before={former} after={yaml(named(visible))} />{/if}
     {/if}
     <div class="row">
-      <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={save}>
+      <button
+        type="button"
+        class="btn solid"
+        disabled={isSaving || !isReady}
+        onclick={() => save()}
+      >
         Save changes
       </button>
       <button type="button" class="btn plain" onclick={discard}>
@@ -616,7 +631,7 @@
     <button type="button" class="btn plain" onclick={discard}>
       {isEdited ? "Discard" : "Cancel"}
     </button>
-    <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={save}>
+    <button type="button" class="btn solid" disabled={isSaving || !isReady} onclick={() => save()}>
       {!isNew ? "Save changes" : `${plugin || !kindOf(kind.path) ? "Add" : "Create"} ${kind.one}`}
       <kbd>Ctrl ↵</kbd>
     </button>

@@ -2,6 +2,7 @@
   import { get } from "../api.svelte";
   import { differences, download } from "../document";
   import { count } from "../format";
+  import { needsWholeConfig } from "../roles";
   import Diff from "./Diff.svelte";
 
   /** The whole configuration at an earlier time, to read, compare or download. */
@@ -58,7 +59,7 @@
   <div class="row wrap between">
     <h2>Past configuration</h2>
     <div class="row">
-      <button type="button" class="btn" disabled={!past} onclick={save}>
+      <button type="button" class="btn" disabled={!past} onclick={save} {@attach needsWholeConfig}>
         Download with secrets
       </button>
       <button type="button" class="btn plain" onclick={() => dialog.close()}>Close</button>

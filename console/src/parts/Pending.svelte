@@ -7,6 +7,7 @@
   import { health, loadHealth } from "../live.svelte";
   import { pending } from "../pending.svelte";
   import { readableVersion } from "../references";
+  import { needsWholeConfig } from "../roles";
   import { node, say, sayError } from "../state.svelte";
   import Diff from "./Diff.svelte";
   import Icon from "./Icon.svelte";
@@ -46,9 +47,15 @@
   }
 
   async function review(refusal = "") {
-    warning = (await pending.review()) ? `${refusal} ${OVERLAP}` : "";
+    warning = (await pending.review()) ? `${refusal} ${OVERLAP}` : refusal;
     isReviewed = true;
     dialog.showModal();
+  }
+
+  async function drop() {
+    await pending.dropMisfit();
+    if (pending.size) await review();
+    else dialog.close();
   }
 
   function protect(event: BeforeUnloadEvent) {
@@ -58,7 +65,13 @@
 
 <svelte:window onbeforeunload={protect} />
 {#snippet saveButton()}
-  <button type="button" class="btn" disabled={isBusy} onclick={() => run(save)}>
+  <button
+    type="button"
+    class="btn"
+    disabled={isBusy}
+    onclick={() => run(save)}
+    {@attach needsWholeConfig}
+  >
     <Icon name="download" />Download kong.yml
   </button>
 {/snippet}
@@ -101,6 +114,21 @@
   </div>
   {#if isReviewed}
     {#if warning}<p class="note warn" role="alert">{warning}</p>{/if}
+    {#if pending.misfit}
+      {@const { request, reason } = pending.misfit}
+      {@const row = pending.of(request.body?.id ?? request.path.split("/").at(-1))}
+      <div class="note bad row wrap" role="alert">
+        <p class="grow">
+          This change no longer fits the configuration:
+          <code>{request.method} {request.path}</code>
+          {#if row}({noun(row.entity)} {nameOf(row)}){/if}
+          <b class="m">{reason}</b>
+        </p>
+        <button type="button" class="btn" disabled={isBusy} onclick={() => run(drop)}>
+          Drop this change
+        </button>
+      </div>
+    {/if}
     {#if opened.length}<p class="note warn">{madePublic(pending.outcome)}</p>{/if}
     {#each rows.slice(0, SHOWN) as row (row.id)}
       <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b> is {row.action}</p>

@@ -159,7 +159,7 @@ fn cipher(key: &[u8], stored_hash: &str) -> Option<RandomizedNonceKey> {
 }
 
 fn now() -> u64 {
-    crate::clock::unix_time(std::time::SystemTime::now()).as_secs()
+    crate::catalog::row::now() / 1000
 }
 
 /// Both parts of a session, in base64 except for the ID.

@@ -90,6 +90,12 @@ pub(super) struct DeepObject(pub Value);
 impl DeepObject {
     /// Builds the object from its values and their keys, which are `a][b` for `filter[a][b]`.
     pub fn read<T: AsRef<str>>(&self, pairs: &[(T, T)]) -> Result<Value, &'static str> {
+        // clients that sort by name send `[10]` before `[2]`
+        let mut pairs = Vec::from_iter(pairs);
+        pairs.sort_by(|(a, _), (b, _)| {
+            let [a, b] = [a, b].map(|keys| keys.as_ref().split("][").map(rank));
+            a.cmp(b)
+        });
         let mut object = Value::Null;
         for (keys, text) in pairs {
             let (mut place, mut schema) = (&mut object, &self.0);
@@ -113,6 +119,11 @@ impl DeepObject {
         }
         Ok(object)
     }
+}
+
+/// Sorts numbers by their value, and `[]` last.
+fn rank(key: &str) -> (bool, usize, &str) {
+    (key.is_empty(), key.len(), key)
 }
 
 fn is_index(key: &str, parts: &[&Value]) -> bool {

@@ -47,16 +47,16 @@ pub fn set(headers: &mut Headers, name: &str, value: impl AsRef<[u8]>) {
 
 /// Removes a header of a request, with its other spellings.
 pub fn remove(headers: &mut Headers, name: &str) {
-    if is_usual_spelling(name) {
-        remove_other_spellings(headers, name);
-    }
+    remove_other_spellings(headers, name);
     headers.remove(name);
 }
 
 /// Removes headers that a service may confuse with this one, such as `X_User` for `X-User`.
 pub fn remove_other_spellings(headers: &mut Headers, name: &str) {
-    let name = name.as_bytes();
-    headers.retain_alike(name, |found, _| same(found, name) || is_framing(found));
+    if is_usual_spelling(name) {
+        let name = name.as_bytes();
+        headers.retain_alike(name, |found, _| same(found, name) || is_framing(found));
+    }
 }
 
 /// Removes other spellings of the headers that are about to be changed. Headers that the changes
@@ -65,26 +65,21 @@ pub fn remove_spellings_of_changed<N: AsRef<str>>(
     headers: &mut Headers,
     changes: &[FieldChange<N, FieldValue<'_>>],
 ) {
-    // each name, and whether it is set
     let names = changes.iter().flat_map(|change| {
-        let name: &str = change.name().as_ref();
-        let (is_set, new) = match change {
-            FieldChange::Remove(_) => (false, None),
-            FieldChange::Rename(_, new) => (false, Some((&*new.text, true))),
-            _ => (true, None),
+        let new = match change {
+            FieldChange::Rename(_, new) => Some(&*new.text),
+            _ => None,
         };
-        std::iter::once((name, is_set)).chain(new)
+        std::iter::once(change.name().as_ref()).chain(new)
     });
-    for (name, is_set) in names.clone() {
-        if is_set || is_usual_spelling(name) {
-            headers.retain_alike(name.as_bytes(), |found, _| {
-                is_framing(found) || names.clone().any(|(own, _)| same(found, own.as_bytes()))
-            });
-        }
+    for name in names.clone().filter(|name| is_usual_spelling(name)) {
+        headers.retain_alike(name.as_bytes(), |found, _| {
+            is_framing(found) || names.clone().any(|own| same(found, own.as_bytes()))
+        });
     }
 }
 
-/// Removing `X_User` must not remove `X-User`, which the gateway may have set.
+/// Changing `X_User` must not remove `X-User`, which the gateway may have set.
 fn is_usual_spelling(name: &str) -> bool {
     name.contains('-')
 }

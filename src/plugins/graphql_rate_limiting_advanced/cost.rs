@@ -219,37 +219,48 @@ impl<'a> DocumentWalk<'a> {
         inside: f64,
     ) -> f64 {
         let mut factor = decoration.mul_constant.unwrap_or(1.0);
-        for name in decoration.mul_arguments.iter().flatten() {
-            factor *= self.argument(field, known, name).unwrap_or(1.0).max(1.0);
+        let multiplied = decoration.mul_arguments.as_deref().unwrap_or_default();
+        for number in self.arguments(field, known, multiplied) {
+            factor *= number.max(1.0);
         }
-        let mut own = decoration.add_constant.unwrap_or(1.0);
-        for name in decoration.add_arguments.iter().flatten() {
-            own += self.argument(field, known, name).unwrap_or(0.0);
-        }
+        let added = decoration.add_arguments.as_deref().unwrap_or_default();
+        let added: f64 = self.arguments(field, known, added).sum();
         // infinity times 0 is no number
-        inside * factor.min(MAX_COST) + own
+        inside * factor.min(MAX_COST) + decoration.add_constant.unwrap_or(1.0) + added
     }
 
-    /// The number in an argument, or else its default value.
-    fn argument(
+    /// The numbers in these arguments, or else their default values.
+    fn arguments(
         &self,
         field: &cst::Field,
         known: Option<&GraphqlField>,
-        name: &str,
-    ) -> Option<f64> {
-        let default = known.and_then(|known| known.defaults.get(name));
-        let arguments = field.arguments().into_iter();
-        let given = arguments
-            .flat_map(|arguments| arguments.arguments())
-            .filter(|argument| argument.name().is_some_and(|found| found.text() == name))
-            .filter_map(|argument| match argument.value()? {
+        names: &[String],
+    ) -> impl Iterator<Item = f64> {
+        let given = move |name: &String| {
+            let numbers = values(field, name).filter_map(|value| number(&value, &self.variables));
+            numbers.reduce(f64::max)
+        };
+        // as in `first: null, last: 10`
+        let has_number = names.iter().any(|name| given(name).is_some());
+        names.iter().filter_map(move |name| {
+            let default = known.and_then(|known| known.defaults.get(name));
+            let is_null = values(field, name).any(|value| is_null(&value, &self.variables));
+            given(name).or(match is_null {
                 // null replaces the default value, so the service may have no limit
-                value if is_null(&value, &self.variables) => default.map(|_| MAX_COST),
-                value => number(&value, &self.variables),
+                true => default.filter(|_| !has_number).map(|_| MAX_COST),
+                false => default.map(|default| default.abs()),
             })
-            .reduce(f64::max);
-        given.or_else(|| Some(default?.abs()))
+        })
     }
+}
+
+/// The values of a field's arguments with this name.
+fn values<'a>(field: &cst::Field, name: &'a str) -> impl Iterator<Item = cst::Value> + use<'a> {
+    let arguments = field.arguments().into_iter();
+    arguments
+        .flat_map(|arguments| arguments.arguments())
+        .filter(move |argument| argument.name().is_some_and(|found| found.text() == name))
+        .filter_map(|argument| argument.value())
 }
 
 /// Many services read a negative number as "no limit".

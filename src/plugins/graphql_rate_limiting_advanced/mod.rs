@@ -49,7 +49,8 @@
 //! default, make the argument mandatory in the schema, because the field isn't multiplied.
 //! A negative argument has the highest possible cost, as many services read it as "no limit".
 //! So has `null` if the argument has a default, because the service then doesn't get the default.
-//! Otherwise, `null` counts like a missing argument.
+//! It doesn't count if there is no default, or if another of these arguments has a number, as in
+//! `first: null, last: 10`.
 //!
 //! A body without a `Content-Type` is read and proxied as `application/json`.
 //!

@@ -71,7 +71,7 @@ fn model(strategy: CostStrategy, decorations: &[(&str, u32, u32)]) -> CostModel 
     let mut config = TestConfig::default();
     for (path, factor, own) in decorations {
         config = config.with::<CostDecoration>(json!({"type_path": path, "mul_constant": factor,
-            "add_constant": own, "mul_arguments": ["first"]}));
+            "add_constant": own, "mul_arguments": ["first", "last"]}));
     }
     CostModel {
         decorations: DecorationCache::default().of(&config.configuration(), None),
@@ -170,6 +170,8 @@ fn null_in_place_of_a_default_has_the_highest_cost() {
     assert_eq!(cost(&model, variable), unlimited);
     let unset = "query($m:Int){allPeople(first:$m){people{name}}}";
     assert_eq!(cost(&model, unset), Ok(62.0));
+    let backward = "{allPeople(first:null,last:10){people{name}}}";
+    assert_eq!(cost(&model, backward), Ok(22.0));
     // no default is known
     model.types = None;
     assert_eq!(cost(&model, null), Ok(4.0));

@@ -1,3 +1,5 @@
+use std::time::SystemTime;
+
 use schema::{Value, json};
 
 use super::*;

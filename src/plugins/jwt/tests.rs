@@ -1,3 +1,5 @@
+use std::time::SystemTime;
+
 use std::time::UNIX_EPOCH;
 
 use aws_lc_rs::rand::SystemRandom;

@@ -51,14 +51,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use schema::types::{HttpUrl, Set};
 use schema::{Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::clock;
 use crate::http::query::{self, QueryValue};
 use crate::http::syntax::is_token;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient, access_token};
@@ -68,7 +67,9 @@ use crate::kit::unique_json;
 use crate::model::Consumer;
 use crate::plugin::exchange::{Credential, CredentialLocation};
 use crate::plugin::listing::Listing;
-use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
+use crate::plugin::{
+    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
+};
 use crate::services::http::{HttpRequest, set_headers};
 
 /// Maximum number of tokens that are remembered.
@@ -282,7 +283,7 @@ impl OAuth2Introspection {
                     .as_ref()
                     .and_then(|claims| claims.get("exp")?.as_f64());
                 if let Some(expires) = expires {
-                    let now = clock::unix_time(SystemTime::now());
+                    let now = unix_now();
                     let left = (expires - now.as_secs_f64()).clamp(0.0, 86_400.0);
                     valid = valid.min(Duration::from_secs_f64(left));
                 }

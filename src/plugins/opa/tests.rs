@@ -172,7 +172,7 @@ fn decisions() {
 
 #[test]
 fn other_spellings_of_the_headers_of_a_policy_are_removed() {
-    for (own, sent) in [("X-Role", "X_Role"), ("X_Role", "X-Role")] {
+    for (own, sent) in [("X-Role", "X_Role"), ("X-Role", "x.role")] {
         let mut x = exchange("GET", "/", &[(sent, "admin")]);
         let allowed = json!({"allow": true, "headers": {own: "user"}});
         assert_eq!(outcome(allowed, &mut x).0, 200);

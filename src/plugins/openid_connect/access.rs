@@ -172,11 +172,16 @@ impl OpenIdConnect {
             let keeps_cookie = !self.config.access.unauthorized_destroy_session
                 || self.may_be_replaced(x, sessions, &session);
             let resumed = async {
+                let id = session.id.clone();
                 let mut identity = self.resume(x, sessions, session).await?;
                 let (method, url) = (AuthMethod::Session, requested_url(x, true));
                 let login = LoginAttempt { method, url };
-                self.authorize(x, &mut identity, Some(&login)).await?;
-                Ok((identity, Some(login)))
+                let authorized = self.authorize(x, &mut identity, Some(&login)).await;
+                if matches!(authorized, Err(OidcFailure::Unauthorized(_))) && !keeps_cookie {
+                    // also for copies of the cookie
+                    sessions.end(&id).await?;
+                }
+                authorized.map(|()| (identity, Some(login)))
             };
             match Box::pin(resumed).await {
                 // The client can log in again. A new login with the same fault is rejected, so

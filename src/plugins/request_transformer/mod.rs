@@ -47,8 +47,8 @@
 //! `user.id`, and `user[role]` as a part of `user`. If you remove, rename or replace a name, such
 //! other spellings of it are removed, except for the new name of a renamed one.
 //!
-//! Likewise, many services read the header `X_User` as `X-User`. If you change a header, its other
-//! spellings are removed. Only removing or renaming a name without `-` affects no others.
+//! Likewise, many services read the header `X_User` as `X-User`. If you change a header with `-` in
+//! its name, its other spellings are removed.
 //!
 //! Names in JSON must match exactly, as in Kong: removing `admin` doesn't remove `Admin`. If your
 //! service ignores case, as those in Go and .NET usually do, list the fields that clients may send

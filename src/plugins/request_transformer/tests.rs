@@ -87,7 +87,7 @@ fn other_spellings_of_headers_that_are_removed_or_set_are_dropped() {
             ("x.user", "client"),
             ("x_old", "kept"),
             ("X_New", "client"),
-            ("Plain-Name", "client"),
+            ("Plain-Name", "kept"),
             ("X_Other", "kept"),
         ],
     );
@@ -98,7 +98,7 @@ fn other_spellings_of_headers_that_are_removed_or_set_are_dropped() {
         .iter()
         .map(|(_, value)| String::from_utf8_lossy(value).into_owned())
         .collect();
-    assert_eq!(left, ["kept", "kept", "gateway", "1"]);
+    assert_eq!(left, ["kept", "kept", "kept", "gateway", "1"]);
 }
 
 #[test]

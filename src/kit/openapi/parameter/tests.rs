@@ -152,6 +152,7 @@ fn deep_objects_are_nested_as_services_read_them() {
         ("p[id][]=x", Some(json!({"id": ["x"]}))),
         ("p[not][id]=1", Some(json!({"not": {"id": 1}}))),
         ("p[ids][0]=1&p[ids][]=2", Some(json!({"ids": [1, 2]}))),
+        ("p[ids][1]=2&p[ids][0]=1", Some(json!({"ids": [1, 2]}))),
         ("p[ids][9]=1", None),
         ("p[ID]=x", None),
         ("p[not][ID]=x", None),
