@@ -20,7 +20,13 @@ pub fn unix_millis(time: SystemTime) -> u64 {
 
 /// The time since the Unix epoch, in the cluster's time.
 pub fn unix_time(time: SystemTime) -> Duration {
-    Duration::from_millis(unix_millis(time))
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let behind = CORRECTION.load(Ordering::Relaxed);
+    let correction = Duration::from_millis(behind.unsigned_abs());
+    match behind < 0 {
+        true => since.saturating_sub(correction),
+        false => since.saturating_add(correction),
+    }
 }
 
 /// The current time since the Unix epoch, in the cluster's time.

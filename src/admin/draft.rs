@@ -23,7 +23,8 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::MethodHandler;
 use crate::catalog::history::{ChangedRow, same};
-use crate::catalog::{Catalog, Change, Schemas, WriteError, Written};
+use crate::catalog::{Catalog, Change, Schemas, WriteError, Written, is_access_control};
+use crate::entities::ENTITIES;
 use crate::snapshot::reach;
 
 /// Maximum number of rows in the response to a dry run.
@@ -168,9 +169,12 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         tried["response"] = body_of(&response);
     }
     // others may not see or replace all of it
-    let may_replace = user
-        .as_ref()
-        .is_none_or(|user| user.may_import() && user.may_get(&["config"]));
+    let may_replace = user.as_ref().is_none_or(|user| {
+        let mut replaced = ENTITIES.iter().filter(|entity| !is_access_control(entity));
+        user.may_import()
+            && user.may_get(&["config"])
+            && replaced.all(|entity| user.may_read(entity.name))
+    });
     if is_file && may_replace && !has_assumed {
         let mut catalog = draft.context.catalog.load_full();
         if let Some(user) = &user {
