@@ -291,7 +291,7 @@ test("the secrets of credentials are hidden until they are asked for", async () 
   ]) {
     const { id } = await node.add(`/consumers/signer/${path}`, { [field]: "hush", ...rest });
     const page = await open(browser, node, `/edit/${path}/${id}?consumers=signer&schema=${schema}`);
-    await page.locator(`#${field}[type=password]`).waitFor();
+    await page.locator(`[id="entity.${field}"][type=password]`).waitFor();
     assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
     await close(page);
   }

@@ -93,7 +93,7 @@ test("group memberships only make a route public after a question", async (t) =>
   await node.send("PATCH", `/plugins/${acl.id}`, { config: { deny: null, allow: ["gold"] } });
   await page.getByRole("combobox", { name: "Add to group" }).selectOption("acls");
   await page.getByRole("textbox", { name: /group/i }).first().fill("gold");
-  await page.keyboard.press("Enter");
+  await page.getByRole("button", { name: "Add ACL group" }).click();
   await warning.waitFor();
   assert.equal((await node.get("/consumers/guest/acls")).data.length, 1);
   await close(page);
