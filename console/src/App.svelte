@@ -18,8 +18,6 @@
   import Collection from "./pages/Collection.svelte";
   import Entity from "./pages/Entity.svelte";
   import Overview from "./pages/Overview.svelte";
-  import Plugins from "./pages/Plugins.svelte";
-  import Request from "./pages/Request.svelte";
   import Services from "./pages/Services.svelte";
   import SignIn from "./pages/SignIn.svelte";
   import Confirm from "./parts/Confirm.svelte";
@@ -57,6 +55,8 @@
   ]);
   /** Pages that read the query only when they open. */
   const PREFILLED = ["explain", "create", "edit"];
+  /** The pages in `forms.ts`. */
+  const LOADED_LATER = ["changes", "cluster", "create", "edit", "explain", "new", "requests"];
   const DOCK = ["", "services", "changes", "cluster"];
 
   const first = $derived(place.segments[0] ?? "");
@@ -264,14 +264,14 @@
       {#key page}
         {#if first === ""}<Overview />
         {:else if first === "services" && isList}<Services />
-        {:else if first === "plugins" && isList}<Plugins />
-        {:else if first === "requests"}<Request />
-        {:else if ["changes", "cluster", "explain", "new", "create", "edit"].includes(first)}
+        {:else if LOADED_LATER.includes(first) || (first === "plugins" && isList)}
           {#await import("./forms") then forms}
             {#if first === "explain"}<forms.Explain />
             {:else if first === "changes"}<forms.Changes />
             {:else if first === "cluster"}<forms.Cluster />
             {:else if first === "new"}<forms.New />
+            {:else if first === "plugins"}<forms.Plugins />
+            {:else if first === "requests"}<forms.Request />
             {:else}<forms.Create />{/if}
           {:catch}{@render outdated()}{/await}
         {:else if kindOf(first) && isList}<Collection kind={kindOf(first)!} />

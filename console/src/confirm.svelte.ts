@@ -159,7 +159,7 @@ export async function effectsOfRevert(tried: Row): Promise<string[]> {
   );
   const unseen = tried.total - rows.length;
   return [
-    texts.length ? `This deletes ${texts.join(", ")}.` : "",
+    texts.length ? `This deletes ${unseen ? "at least " : ""}${texts.join(", ")}.` : "",
     ...(await effectsOf(tried)),
     unseen ? `It also changes or deletes ${count(unseen, "other entity", "other entities")}.` : "",
   ].filter(Boolean);

@@ -341,7 +341,7 @@ test("targets and keys are edited where they belong", async () => {
   assert.equal(targets.data[0].weight, 7);
   await page.goto(`${gateway.console}/consumers/client-8`);
   await page.getByRole("combobox", { name: "Add credential" }).selectOption("key-auth");
-  await page.locator("#key[type=password]").fill("a-key-from-elsewhere");
+  await page.locator('[id="entity.key"][type=password]').fill("a-key-from-elsewhere");
   await page.getByRole("button", { name: "Add API key" }).click();
   await page.getByText("Added API key").waitFor();
   const keys = await (await fetch(`${gateway.admin}/consumers/client-8/key-auth`)).json();

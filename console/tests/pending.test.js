@@ -82,8 +82,9 @@ test("a deployment is only overwritten after a review that shows it", async (t) 
   await review.getByText("Nothing was applied.").waitFor();
   await review.getByText("/pay").waitFor();
   assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart", "/pay"]);
-  await press(page, "Close");
-  await apply(page);
+  await review.getByText("Reloading or closing this page discards").waitFor();
+  await review.getByRole("button", { name: "Apply 1 change" }).click();
+  await review.waitFor({ state: "hidden" });
   assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart2"]);
   await close(page);
 });

@@ -74,10 +74,9 @@ pub struct NodeIdentity {
 
 impl NodeIdentity {
     pub fn of(settings: &Settings, id: Uuid) -> Self {
-        let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Self {
             id,
-            hostname: hostname.trim().to_owned(),
+            hostname: crate::services::hostname(),
             configuration: Arc::new(ArcSwap::from_pointee(configuration(settings))),
         }
     }

@@ -193,11 +193,15 @@ fn revert_in(
         options.dry_run
     );
     let done = call(node, "POST", &path)?;
+    if done["rows"].as_array().is_none_or(Vec::is_empty) {
+        print_line(
+            "there is nothing to restore: these changes cancel each other out, or what they \
+             deleted has expired",
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
     if options.dry_run {
-        print_line(match done["rows"].as_array().is_none_or(Vec::is_empty) {
-            true => "this would change nothing: these changes cancel each other out",
-            false => "this would change:",
-        });
+        print_line("this would change:");
     }
     for row in done["rows"].as_array().into_iter().flatten() {
         print_line(&described(row));

@@ -236,19 +236,21 @@ fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult 
         process::must_not_be(&running, &[Readiness::Joining, Readiness::Removed])?;
         running_rows::all(&NodeConnection::Local(Box::new(running)))?
     } else {
-        let settings = with_store(location)?;
-        if settings.database == Database::Postgres {
-            let rows = all(&load(&node::connect(&settings, None)?)?);
-            write(file, &declarative::export(&rows))?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        must_have_store(&settings, name)?;
-        all(&as_owner(&settings.prefix, || {
-            Ok(load(&open_store(&settings)?.not_clustered()?)?)
-        })?)
+        stored_rows(&with_store(location)?, name)?
     };
     write(file, &declarative::export(&rows))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The rows in PostgreSQL, or in the store of a node that isn't running.
+pub fn stored_rows(settings: &Settings, name: Program) -> anyhow::Result<Vec<Arc<Row>>> {
+    if settings.database == Database::Postgres {
+        return Ok(all(&load(&node::connect(settings, None)?)?));
+    }
+    must_have_store(settings, name)?;
+    Ok(all(&as_owner(&settings.prefix, || {
+        Ok(load(&open_store(settings)?.not_clustered()?)?)
+    })?))
 }
 
 /// The schemas of a node with these settings, also those of the user's own plugins.

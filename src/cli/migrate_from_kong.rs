@@ -1,18 +1,26 @@
 //! Copies the configuration of a Kong database.
 
+use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::args::KongMigration;
 use super::config::{
-    all_schemas, import_document, must_accept_import, read_text, with_store, write,
+    all_schemas, import_document, must_accept_import, read_text, stored_rows, with_store, write,
 };
-use super::{CommandResult, Program, fail, print_error, print_line, settings};
+use super::connection::NodeConnection;
+use super::{
+    CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
+};
+use crate::catalog::{Row, is_access_control};
 use crate::declarative;
 use crate::node;
+use crate::settings::Settings;
+use crate::settings::value::Database;
 use crate::store::postgres::{KongDatabase, PostgresStore};
 
 /// Maximum time for connecting and for each query.
@@ -61,16 +69,61 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
     };
     if options.dry_run {
         print_line("the configuration is valid; nothing was copied");
+        // a dry run needs no store
+        if let Ok(present) = present_rows(settings, name) {
+            not_in_kong(&present, &document.rows, name);
+        }
     } else if let Some(file) = &options.output {
         write(file, &declarative::export(&document.rows))?;
         print_line(&format!("saved to {}", file.display()));
         not_exported(&kong, file);
     } else {
-        let missing = &options.missing;
+        let (missing, copied) = (&options.missing, document.rows.clone());
         import_document(document, &text, missing, &settings, &schemas, name)?;
         print_line("migration successful");
+        match present_rows(settings, name) {
+            Ok(present) => not_in_kong(&present, &copied, name),
+            Err(error) => print_error(&format!(
+                "cannot look for entities that Kong's database doesn't have: {error}"
+            )),
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The rows in the configured store.
+fn present_rows(settings: Settings, name: Program) -> anyhow::Result<Vec<Arc<Row>>> {
+    if settings.database == Database::Off {
+        return Ok(Vec::new());
+    }
+    if settings.database != Database::Postgres && process::running(&settings)?.is_some() {
+        return running_rows::all(&NodeConnection::Local(Box::new(settings)));
+    }
+    stored_rows(&settings, name)
+}
+
+/// Warns about entities that only the store has, such as keys that were revoked in Kong since an
+/// earlier migration.
+fn not_in_kong(present: &[Arc<Row>], copied: &[Arc<Row>], name: Program) {
+    let copied: HashSet<_> = copied.iter().map(|row| (row.schema.name, row.id)).collect();
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for row in present {
+        let entity = row.schema;
+        let is_synced = entity.admin_api && entity.is_configuration() && !is_access_control(entity);
+        if is_synced && !copied.contains(&(entity.name, row.id)) {
+            *counts.entry(entity.name).or_default() += 1;
+        }
+    }
+    if counts.is_empty() {
+        return;
+    }
+    let counts = counts.iter().map(|(entity, n)| format!("{entity}: {n}"));
+    let (counts, command) = (counts.collect::<Vec<_>>().join(", "), name.command);
+    print_error(&format!(
+        "warning: the store has entities that Kong's database doesn't have, and keeps them \
+         ({counts}). To see them, repeat this command with '-o kong.yml' and run '{command} config \
+         diff kong.yml'. '{command} config sync kong.yml' deletes them"
+    ));
 }
 
 /// Removes the line numbers from errors, as there is no file.

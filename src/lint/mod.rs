@@ -100,6 +100,7 @@ pub fn lint(
     if coverage.has_all_routes {
         linter.plugins_that_never_run();
         linter.acls_without_authentication();
+        linter.routes_without_service();
     }
     if coverage.has_all_entities {
         linter.missing_entities();
@@ -115,6 +116,7 @@ pub fn lint(
     linter.unnoticed_hangs();
     linter.vault_references();
     linter.weak_secrets();
+    linter.weak_plugin_secrets();
     linter.expiring_certificates(now);
     linter
         .findings

@@ -103,21 +103,21 @@ impl Linter<'_> {
             || key.is_some_and(|key| catalog.find(entity, key, name).is_some())
     }
 
-    /// `acl` on routes where no plugin identifies the client.
+    /// `acl` on routes where no plugin provides a consumer or groups.
     pub(super) fn acls_without_authentication(&mut self) {
         let closed = self.routes_where(|_, plugins| {
-            let mut running = plugins.descriptors().map(|(_, plugin)| plugin);
+            let mut running = plugins.descriptors();
             plugins.descriptors().any(|(row, _)| row.name == "acl")
-                && !running.any(may_authenticate)
+                && !running.any(|(row, plugin)| may_satisfy_acl(row, plugin))
         });
         for row in closed {
             self.add(
                 (FindingLevel::Warning, "acl-without-authentication"),
                 row,
                 [
-                    "has acl, but no authentication plugin",
-                    "acl rejects all requests with 401, because they have no consumer",
-                    "add an authentication plugin such as key-auth",
+                    "has acl, but no plugin that provides a consumer or groups",
+                    "acl rejects all requests",
+                    "add a plugin such as key-auth, or set consumer_claim in openid-connect",
                 ],
             );
         }
@@ -218,8 +218,18 @@ impl Linter<'_> {
     }
 }
 
-fn may_authenticate(plugin: &Descriptor) -> bool {
-    plugin.may_identify || matches!(plugin.purpose, Purpose::Authentication(_))
+/// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.
+fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor) -> bool {
+    let config = &row.config;
+    let has_anonymous = matches!(config["anonymous"].as_str(), Some(name) if !name.is_empty());
+    let identifies = match plugin.name {
+        "openid-connect" => ["consumer_claim", "authenticated_groups_claim"]
+            .into_iter()
+            .any(|claim| config[claim].get(0).is_some()),
+        _ => !plugin.entities.is_empty() || config.get("consumer_by").is_some(),
+    };
+    let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
+    plugin.may_identify || authenticates && (has_anonymous || identifies)
 }
 
 /// Whether a name contains something like `[1]`.

@@ -11,8 +11,8 @@ use crate::catalog::Row;
 use crate::http::path::normalize;
 use crate::http::{Method, Request};
 use crate::model::{Route, Service};
-use crate::plugin::Exchange;
 use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
+use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
 use crate::plugins::plugin;
 use crate::services::config_view::EmptyConfig;
 
@@ -141,6 +141,29 @@ impl Linter<'_> {
         }
     }
 
+    pub(super) fn routes_without_service(&mut self) {
+        let snapshot = self.snapshot;
+        for entry in snapshot.served_routes() {
+            let planned = entry.plan.plugins.iter();
+            let instances = planned.flat_map(|planned| planned.instances());
+            let mut running = instances.chain(snapshot.rewriters());
+            if entry.service.is_none()
+                && !running.any(|instance| may_respond(instance.descriptor))
+                && let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
+            {
+                self.add(
+                    (FindingLevel::Warning, "no-service"),
+                    row,
+                    [
+                        "has no service, and no plugin that responds",
+                        "requests that aren't rejected get 503",
+                        "set its service, or add a plugin such as request-termination",
+                    ],
+                );
+            }
+        }
+    }
+
     pub(super) fn upstreams_without_targets(&mut self) {
         let catalog = &self.snapshot.catalog;
         for service in catalog.rows("services") {
@@ -177,6 +200,14 @@ impl Linter<'_> {
                 );
             }
         }
+    }
+}
+
+/// False for plugins that only log, authenticate, restrict or limit, and have no endpoints.
+fn may_respond(plugin: &Descriptor) -> bool {
+    match plugin.name {
+        "oauth2" | "openid-connect" => true,
+        _ => plugin.purpose == Purpose::Other && plugin.phases != Phases::LOG,
     }
 }
 

@@ -17,6 +17,12 @@ const HASHED: &[(&str, &str)] = &[
     ("basicauth_credentials", "password"),
     ("keyauth_enc_credentials", "key"),
 ];
+/// Fields of plugins with secrets that sign or encrypt. `csrf` rejects short ones itself.
+const PLUGIN_SECRETS: &[(&str, &str)] = &[
+    ("openid-connect", "session_secret"),
+    ("session", "secret"),
+    ("standard-webhooks", "secret_v1"),
+];
 /// Minimum length. Those that the gateway generates have 32 characters.
 const MIN_LENGTH: usize = 16;
 /// Passwords that attackers try first.
@@ -51,11 +57,7 @@ impl Linter<'_> {
                     && body.get("algorithm").is_some_and(|name| {
                         name.as_str().is_some_and(|name| !name.starts_with("HS"))
                     });
-                if !is_signed_otherwise
-                    && secret.is_some_and(|secret| {
-                        secret.len() < MIN_LENGTH && !secret.starts_with("{vault://")
-                    })
-                {
+                if !is_signed_otherwise && secret.is_some_and(is_short) {
                     self.weak_secret(row, &format!("has a {} that is short", readable(field)));
                 }
             }
@@ -72,6 +74,22 @@ impl Linter<'_> {
         }
     }
 
+    pub(super) fn weak_plugin_secrets(&mut self) {
+        for (row, plugin) in self.enabled_plugins() {
+            for &(name, field) in PLUGIN_SECRETS {
+                if plugin.name == name && plugin.config[field].as_str().is_some_and(is_short) {
+                    let problem = format!("has a short secret in config.{field}");
+                    let fix = "set it to a long random value";
+                    self.add(
+                        (FindingLevel::Warning, "weak-secret"),
+                        row,
+                        [&problem, "attackers can guess it", fix],
+                    );
+                }
+            }
+        }
+    }
+
     fn weak_secret(&mut self, row: &Row, problem: &str) {
         self.add(
             (FindingLevel::Warning, "weak-secret"),
@@ -83,6 +101,10 @@ impl Linter<'_> {
             ],
         );
     }
+}
+
+fn is_short(secret: &str) -> bool {
+    secret.len() < MIN_LENGTH && !secret.starts_with("{vault://")
 }
 
 fn readable(field: &str) -> String {

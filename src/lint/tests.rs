@@ -128,6 +128,51 @@ fn acls_need_authentication() {
 }
 
 #[test]
+fn acls_need_a_consumer_or_groups() {
+    let acl = json!({"name": "acl", "config": {"deny": ["guests"]}});
+    let ldap = json!({"ldap_host": "l.test", "base_dn": "dc=a", "attribute": "uid"});
+    let oidc = |claim: &str| json!({"issuer": "https://i.test", claim: ["a"]});
+    for (name, config, is_closed) in [
+        ("ldap-auth", ldap, true),
+        ("standard-webhooks", json!({"secret_v1": "a"}), true),
+        ("openid-connect", oidc("groups_claim"), true),
+        ("openid-connect", oidc("consumer_claim"), false),
+        ("openid-connect", oidc("authenticated_groups_claim"), false),
+    ] {
+        let mut login = json!({"name": name, "config": config});
+        if name == "openid-connect" {
+            login["config"]["auth_methods"] = json!(["bearer"]);
+        }
+        let found = linted(json!({"routes": [{"paths": ["/"], "plugins": [acl, login]}]}));
+        let mut rules = found.iter().map(|found| found.rule);
+        let warns = rules.any(|rule| rule == "acl-without-authentication");
+        assert_eq!(warns, is_closed, "{login}");
+    }
+}
+
+#[test]
+fn routes_need_a_service_or_a_plugin_that_responds() {
+    let routes = json!([
+        {"name": "key", "paths": ["/a"], "plugins": [{"name": "key-auth"}]},
+        {"name": "fixed", "paths": ["/b"], "plugins": [{"name": "request-termination"}]},
+    ]);
+    let found = findings(limited(json!({"routes": routes})));
+    assert_eq!(found, ["no-service route 'key'"]);
+}
+
+#[test]
+fn short_secrets_of_plugins_are_found() {
+    for (secret, count) in [("a", 2), ("a-secret-that-is-long-enough", 0)] {
+        let found = linted(json!({"plugins": [
+            {"name": "session", "config": {"secret": secret}},
+            {"name": "standard-webhooks", "config": {"secret_v1": secret}},
+        ]}));
+        let found = found.iter().filter(|found| found.rule == "weak-secret");
+        assert_eq!(found.count(), count);
+    }
+}
+
+#[test]
 fn open_routes_are_found() {
     let service = json!({"name": "s", "host": "s.test", "routes": [
         {"name": "open", "paths": ["/a"]},

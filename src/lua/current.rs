@@ -159,10 +159,18 @@ impl<'short, 'long: 'short> ReborrowMut<'short> for CurrentRequest<'long> {
 
 scoped_thread_local!(static mut CURRENT: for<'a> CurrentRequest<'a>);
 
+/// The error of functions that are called while the files of a plugin are checked.
+pub const NO_REQUEST: &str = "only available during a request";
+
+/// Whether code runs in a node's worker. Otherwise, [`with`] fails.
+pub fn is_set() -> bool {
+    CURRENT.is_set()
+}
+
 /// Access for the functions that Lua code can call.
 pub fn with<T>(action: impl FnOnce(&mut CurrentRequest) -> mlua::Result<T>) -> mlua::Result<T> {
     if !CURRENT.is_set() {
-        return Err(mlua::Error::runtime("only available during a request"));
+        return Err(mlua::Error::runtime(NO_REQUEST));
     }
     CURRENT.with(|mut current| action(&mut current))
 }

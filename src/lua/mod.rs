@@ -115,9 +115,11 @@ fn check_permission(env: &Env) -> Result<(), Violations> {
 fn message(error: &mlua::Error) -> String {
     match error {
         mlua::Error::CallbackError { cause, traceback }
-            if matches!(**cause, mlua::Error::BadArgument { .. }) =>
+            if matches!(**cause, mlua::Error::BadArgument { .. })
+                || matches!(&**cause, mlua::Error::RuntimeError(text)
+                    if text == current::NO_REQUEST) =>
         {
-            format!("{}{cause}", calling_line(traceback).unwrap_or_default())
+            calling_line(traceback).unwrap_or_default() + &message(cause)
         }
         mlua::Error::CallbackError { cause, .. } | mlua::Error::WithContext { cause, .. } => {
             message(cause)

@@ -310,7 +310,7 @@ pub enum CredentialLocation {
     /// A header that only contains a credential.
     Header(String),
     /// A header that may contain a credential with this scheme, in lower case.
-    Scheme(String, &'static str),
+    Scheme(String, String),
     /// A query parameter.
     Argument(String),
     Cookie(String),

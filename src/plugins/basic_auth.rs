@@ -139,7 +139,7 @@ impl Plugin for BasicAuth {
         let challenge = auth::challenge("Basic", Some(&config.realm));
         let credential_locations = Arc::new([CredentialLocation::Scheme(
             "Authorization".to_owned(),
-            "basic",
+            "basic".into(),
         )]);
         Ok(Self {
             config,

@@ -162,7 +162,7 @@ impl Plugin for HmacAuth {
         let challenge = auth::challenge("hmac", config.realm.as_deref());
         let credential_locations = Arc::new([CredentialLocation::Scheme(
             "Authorization".to_owned(),
-            "hmac",
+            "hmac".into(),
         )]);
         Ok(Self {
             config,

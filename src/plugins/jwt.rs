@@ -218,7 +218,7 @@ impl Plugin for Jwt {
         let headers = config
             .header_names
             .iter()
-            .map(|name| CredentialLocation::Scheme(name.clone(), "bearer"));
+            .map(|name| CredentialLocation::Scheme(name.clone(), "bearer".into()));
         let arguments = config
             .uri_param_names
             .iter()

@@ -1,7 +1,7 @@
 //! The plugins, in a file or folder each, and the table of all of them.
 //!
-//! To add or remove a plugin, only change its file or folder, its `mod` and its line in
-//! [`INCLUDED`].
+//! Each plugin has a `mod` and a line in [`INCLUDED`]. `CONTRIBUTING.md` lists all steps to add
+//! one.
 
 mod acl;
 mod acme;

@@ -193,6 +193,12 @@ impl TracingOptions {
     }
 }
 
+/// The name of this machine.
+pub fn hostname() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    name.trim().to_owned()
+}
+
 /// Identifies the node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeInfo {

@@ -165,6 +165,7 @@ impl Embedded {
         &self,
         database: &Database,
         changes: &[StoredChange],
+        order: history::HistoryOrder,
         first: impl FnOnce(&WriteTransaction) -> Result<(), DatabaseFailure>,
     ) -> Result<(), DatabaseFailure> {
         let write = database.begin_write()?;
@@ -205,7 +206,7 @@ impl Embedded {
             }
             facts.insert("rows", count)?;
         }
-        history::save(&write, past, &self.history, &self.encryption)?;
+        history::save(&write, past, order, &self.history, &self.encryption)?;
         Ok(write.commit()?)
     }
 }
@@ -218,7 +219,8 @@ impl Store for Embedded {
     }
 
     fn commit(&self, changes: &[StoredChange]) -> Result<(), StoreError> {
-        self.write(|database| self.save(database, changes, |_| Ok(())))
+        let order = history::HistoryOrder::AsSaved;
+        self.write(|database| self.save(database, changes, order, |_| Ok(())))
     }
 
     fn name(&self) -> &'static str {

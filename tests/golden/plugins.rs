@@ -11,6 +11,11 @@ use troop::plugins::{self, PLUGINS};
 
 /// Phases that only one of Troop's and Kong's plugin uses, and why.
 const OTHER_PHASES: &[(&str, &str, &str)] = &[
+    (
+        "ai-proxy",
+        "log",
+        "counts the tokens of streams that end early",
+    ),
     ("acme", "access", "challenges don't need a route"),
     ("acme", "rewrite", "challenges don't need a route"),
     (

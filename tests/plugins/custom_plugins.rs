@@ -130,6 +130,13 @@ fn files_can_configure_it() {
     assert!(sync.success, "{}", sync.stderr);
     let plugins = node.admin.get("/plugins").expect(200);
     assert_eq!(plugins["data"][0]["name"], "tokens");
+    // another machine needs the files
+    let address = format!("http://{}", node.admin);
+    let remote = ["config", "diff", &file, "--address", &address];
+    let error = troop(&remote, &[]).stderr;
+    assert!(error.contains("lacks their files: tokens."), "{error}");
+    assert!(!error.contains("--without-plugins"), "{error}");
+    assert!(troop(&remote, &settings).success);
     let lint = troop(&["config", "lint", &file], &settings);
     assert!(lint.success, "{}{}", lint.stdout, lint.stderr);
 }

@@ -379,7 +379,8 @@ pub enum Rejection {
     NotReady,
     #[error("the node was removed from the cluster")]
     Removed,
-    #[error("the node's clock differs from the cluster's by {0} ms")]
+    /// How far the cluster's clock is ahead of the node's, in milliseconds.
+    #[error("the node's clock is {} the cluster's", clock_difference(*.0))]
     WrongClock(i64),
     #[error("too many pending changes")]
     Busy,
@@ -490,4 +491,10 @@ pub struct NodeStatus {
     pub unusable: Vec<(RecordKey, String)>,
     pub peers: Vec<PeerStatus>,
     pub counters: EngineCounters,
+}
+
+/// `2.5 s behind` for a clock that is 2500 milliseconds behind, `2.5 s ahead of` for -2500.
+fn clock_difference(behind: i64) -> String {
+    let direction = if behind < 0 { "ahead of" } else { "behind" };
+    format!("{} s {direction}", behind.unsigned_abs() as f64 / 1000.0)
 }

@@ -58,7 +58,7 @@
     return [
       { label: "Successful", values: all, shown: others, color: "--c-2xx", fill: "--c-2xx" },
       { label: "4xx", values: both, shown: errors, color: "--c-4xx", fill: "--c-4xx" },
-      { label: "5xx", values: failed, color: "--c-5xx", fill: "--c-5xx" },
+      { label: "Failed", values: failed, color: "--c-5xx", fill: "--c-5xx" },
     ];
   });
   const latencies: Line[] = $derived(

@@ -53,7 +53,9 @@
   }, 10);
   keepFresh(async () => {
     const host = service?.host;
-    upstream = host
+    // an upstream's name can't be an IP address
+    const isName = host && !/^\d+(\.\d+){3}$|:/.test(host);
+    upstream = isName
       ? await get(`/upstreams/${encodeURIComponent(host)}?details=1`).catch(() => null)
       : null;
   }, 15);

@@ -37,6 +37,7 @@
   async function apply() {
     const text = `Applied ${count(pending.size, "change")}`;
     if (!(await pending.apply())) return review("Nothing was applied.");
+    dialog.close();
     say({ text });
     void loadHealth().catch(() => {});
   }
@@ -75,6 +76,11 @@
     <Icon name="download" />Download kong.yml
   </button>
 {/snippet}
+{#snippet applyButton()}
+  <button type="button" class="btn" disabled={isBusy} onclick={() => run(apply)}>
+    Apply {count(pending.size, "change")}
+  </button>
+{/snippet}
 {#if pending.size}
   <div class="note pending" role="status">
     <p class="grow">
@@ -86,9 +92,7 @@
     </p>
     <button type="button" class="btn" onclick={() => run(review)}>Review</button>
     {@render saveButton()}
-    <button type="button" class="btn" disabled={isBusy} onclick={() => run(apply)}>
-      Apply {count(pending.size, "change")}
-    </button>
+    {@render applyButton()}
     <button type="button" class="btn plain" onclick={() => pending.discard()}>Discard</button>
   </div>
 {:else if health.differsFromFile}
@@ -135,5 +139,12 @@
       <Diff before={readableVersion(row.before, rows)} after={readableVersion(row.after, rows)} />
     {:else}<p class="mid">These changes cancel each other out.</p>{/each}
     {#if total > SHOWN}<p class="dim">and {count(total - SHOWN, "other")}</p>{/if}
+    <div class="row wrap">
+      <p class="grow mid">
+        Reloading or closing this page discards these changes. The browser doesn't store them, as
+        they can contain secrets.
+      </p>
+      {@render applyButton()}
+    </div>
   {/if}
 </dialog>

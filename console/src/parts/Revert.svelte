@@ -112,6 +112,9 @@
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
   <h2 class="big">Revert this change?</h2>
+  {#if !isReady && !problem}
+    <p class="mid" role="status">{total ? "Reverting…" : "Checking what this changes…"}</p>
+  {/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#each restored.slice(0, SHOWN) as row (row.id)}
     <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b></p>

@@ -358,7 +358,7 @@ impl AdminPermissions {
             let rank = rule.precedence(action, &id, &tags)?;
             Some((rank, rule.negative))
         });
-        let parents = row.parents();
+        let parents = parents(row.schema, &fields);
         let affects_all = action != AdminAction::Read && is_for_all_services(row, &parents);
         match applying.max() {
             Some((_, true)) => false,

@@ -80,7 +80,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlertRule {
-    /// A route has too many responses with a status of 500 or more.
+    /// A route has too many responses that are aborted or have a status of 500 or more.
     Failures,
     /// Since a change, the requests of a route get errors from another route, or match none.
     LostRequests,

@@ -83,8 +83,13 @@ impl ChangeGroups {
 }
 
 /// The ID of the part of a group that a change was stored with. `None` if it has no group, or that
-/// of a command, which is never split and has no random ID.
+/// of a command, which is never split and has no random ID. Also `None` if it was made after the
+/// clock was set back: such changes share one position in time, however long the pauses were.
 pub fn part_of(change: &PastChange) -> Option<Uuid> {
+    let made = change.origin.get("at").and_then(|at| at.as_u64());
+    if made.is_some_and(|made| change.position.0.saturating_sub(made) > MAX_PAUSE) {
+        return None;
+    }
     let id: Uuid = change.text("group")?.parse().ok()?;
     (id.get_version() == Some(Version::Random)).then_some(id)
 }
@@ -231,6 +236,20 @@ mod tests {
             origin.group
         });
         assert_ne!(script, console);
+    }
+
+    #[test]
+    fn changes_are_not_joined_after_the_clock_was_set_back() {
+        let group = Uuid::new_v4();
+        let origin = serde_json::json!({"group": group, "at": 10_000});
+        let saved_at = |at| PastChange {
+            position: (at, 0),
+            origin: serde_json::from_value(origin.clone()).expect("an object"),
+            rows: Default::default(),
+            bytes: 0,
+        };
+        assert_eq!(part_of(&saved_at(10_001)), Some(group));
+        assert_eq!(part_of(&saved_at(7_200_000)), None);
     }
 
     #[test]

@@ -41,8 +41,9 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         let hint = "to revert the part that it knows, add ?force=1 (--force)";
         return Err(AdminResponse::message(409, PARTIAL).hint(hint));
     }
-    let rows = found.rows.iter().cloned();
-    let rows: Vec<ChangedRow> = rows.map(reversed).collect();
+    let mut rows: Vec<ChangedRow> = found.rows.iter().cloned().map(reversed).collect();
+    // deleted rows that have expired since
+    rows.retain(|row| row.before.is_some() || row.after.is_some());
     let restored = call.context.validate(|_, context| {
         let restored = rows.into_iter().map(|row| current(row, context));
         restored.collect::<Result<Vec<_>, _>>()

@@ -270,9 +270,8 @@ fn bootstrap(state: &MigrationState, name: Program) -> String {
     );
     if state.has_only_kong {
         text.push_str(&format!(
-            "\n\nThe database contains Kong's tables, which {} doesn't change. After \
-                bootstrapping, copy their configuration with '{command} migrate-from-kong'.",
-            name.title
+            "\n\nThe database contains Kong's tables, which Troop doesn't change. After \
+                bootstrapping, copy their configuration with '{command} migrate-from-kong'."
         ));
     }
     text

@@ -15,7 +15,7 @@ use schema::Object;
 use super::args::{DumpCommand, NodeAccess, SyncOptions};
 use super::config::all_schemas;
 use super::connection::NodeConnection;
-use super::missing_plugins::accepting_kept;
+use super::missing_plugins::{accepting_kept, lacking_files, only_on_node};
 use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
@@ -41,6 +41,8 @@ const MAX_NAMED: usize = 10;
 pub struct ConfiguredNode {
     connection: NodeConnection,
     pub schemas: Schemas,
+    /// The node's plugins that this machine doesn't have.
+    only_on_node: Vec<String>,
     /// Whether the node only accepts whole configurations.
     dbless: bool,
     /// Whether the node can make several changes at once.
@@ -96,6 +98,7 @@ impl ConfiguredNode {
             }),
             has_batch: root["troop_version"].is_string(),
             schemas: accepting_kept(&schemas, &catalog, &root),
+            only_on_node: only_on_node(&root),
             catalog,
             forbidden,
             connection,
@@ -105,7 +108,10 @@ impl ConfiguredNode {
     /// The desired configuration.
     fn load(&self, document: &StateDocument, options: &SyncOptions) -> anyhow::Result<StateFile> {
         let schemas = options.left_out.added_to(&self.schemas);
-        let mut file = document.load(&self.catalog, &schemas)?;
+        let mut file = document.load(&self.catalog, &schemas).map_err(|error| {
+            let load = |schemas: &Schemas| drop(document.load(&self.catalog, schemas));
+            lacking_files(&self.only_on_node, &schemas, load).map_or(error, anyhow::Error::msg)
+        })?;
         file.ignore_unmanaged();
         let mut rows = file.rows.iter();
         if self.has_batch && rows.any(|row| self.forbidden.contains(&row.schema.name)) {

@@ -115,17 +115,17 @@ mod tests {
                 ("1,BASIC x,a=1; t=2,t =3,4", query),
             ),
             (
-                CredentialLocation::Scheme("Authorization".to_owned(), "basic"),
+                CredentialLocation::Scheme("Authorization".to_owned(), "basic".into()),
                 false,
                 ("1,2,a=1; t=2,t =3,4", query),
             ),
             (
-                CredentialLocation::Scheme("Authorization".to_owned(), "basic"),
+                CredentialLocation::Scheme("Authorization".to_owned(), "basic".into()),
                 true,
                 (fields, query),
             ),
             (
-                CredentialLocation::Scheme("Authorization".to_owned(), "bearer"),
+                CredentialLocation::Scheme("Authorization".to_owned(), "bearer".into()),
                 false,
                 (fields, query),
             ),

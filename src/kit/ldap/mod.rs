@@ -53,20 +53,16 @@ impl LdapLogin {
             "ldap" => "LDAP",
             other => other,
         };
-        let location = match options.header_type.to_ascii_lowercase().as_str() {
-            "ldap" => Some("ldap"),
-            "basic" => Some("basic"),
-            _ => None,
-        };
+        let location = CredentialLocation::Scheme(
+            "Authorization".to_owned(),
+            options.header_type.to_ascii_lowercase(),
+        );
         Self {
             challenge: auth::challenge(scheme, options.realm.as_deref()),
             directory: Directory::new(options.server.clone(), network),
             results: SharedResults::new(CACHE),
             salt: hex(&rand::random::<[u8; 32]>()),
-            credential_locations: location
-                .map(|scheme| CredentialLocation::Scheme("Authorization".to_owned(), scheme))
-                .into_iter()
-                .collect(),
+            credential_locations: Arc::new([location]),
             options,
         }
     }
@@ -201,6 +197,18 @@ mod tests {
             let _ = auth::limit_guesses(&x, &services, false);
         }
         assert_eq!(asked.get(), 2);
+    }
+
+    #[test]
+    fn unverified_credentials_with_a_custom_header_type_are_removed() {
+        let mut options = login().options;
+        options.header_type = "Corp".to_owned();
+        let login = LdapLogin::new(options, env().services.network.clone());
+        let mut x = exchange("GET", "/", &[("Authorization", "corp YWRtaW46eA==")]);
+        for location in login.credential_locations.iter() {
+            location.clear(&mut x, false);
+        }
+        assert!(!x.request.headers.contains("authorization"));
     }
 
     #[test]

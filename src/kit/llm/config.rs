@@ -85,7 +85,7 @@ impl fmt::Debug for LlmAuthConfig {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct LlmModelConfig {
-    /// Provider of the model: `openai`, `azure`, `anthropic`, `mistral` or `llama2`.
+    /// Provider of the model. `bedrock`, `cohere`, `gemini` and `huggingface` are not supported.
     #[field(one_of(&["openai", "azure", "anthropic", "cohere", "mistral", "llama2", "gemini",
         "bedrock", "huggingface"]), check("provider", check_provider))]
     pub provider: String,

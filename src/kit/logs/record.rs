@@ -64,14 +64,13 @@ impl Latencies {
             };
         };
         let answered = timing.upstream_headers.unwrap_or(finished);
-        let receive = timing.upstream_finished.map_or(Duration::ZERO, |end| {
-            end.saturating_duration_since(answered)
-        });
+        // a response that is cut ends with the request
+        let received = timing.upstream_finished.unwrap_or(finished);
         Self {
             kong: ms(asked.saturating_duration_since(timing.started)),
             proxy: i64::try_from(ms(answered.saturating_duration_since(asked))).unwrap_or(i64::MAX),
             request: ms(whole),
-            receive: ms(receive),
+            receive: ms(received.saturating_duration_since(answered)),
         }
     }
 }

@@ -385,6 +385,25 @@ fn mistakes_are_found_when_files_are_loaded() {
             "handler.lua:1: module 'resty.redis' is not available in Troop",
         ),
         (
+            "no-request",
+            "local id, name, pid = kong.node.get_id(), kong.node.get_hostname(), ngx.worker.pid()\n\
+             local host = ngx.var.host",
+            EMPTY_SCHEMA,
+            "handler.lua:2: only available during a request",
+        ),
+        (
+            "no-validators",
+            "local all = require('kong.db.schema').validators",
+            EMPTY_SCHEMA,
+            "handler.lua:1: kong.db.schema.validators is not available in Troop",
+        ),
+        (
+            "no-prefix",
+            "ngx.config.prefix()",
+            EMPTY_SCHEMA,
+            "handler.lua:1: ngx.config.prefix is not available in Troop",
+        ),
+        (
             "m6",
             "return { PRIORITY = 1, VERSION = '1', response = print, log = print, \
              header_filter = print }",

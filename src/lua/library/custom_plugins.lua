@@ -1,7 +1,7 @@
 -- Custom plugins: `kong/plugins/<name>/handler.lua` and `schema.lua`. Unlike code in
 -- configurations, these files are as trusted as Troop itself.
 
-local native, kong, modules, requirer, view = ...
+local native, kong, modules, requirer, view, unavailable = ...
 local globals = _G
 local error, ipairs, pairs, setmetatable, tostring, type =
   error, ipairs, pairs, setmetatable, tostring, type
@@ -31,7 +31,8 @@ local typedefs = setmetatable({}, {
 for _, name in ipairs(native.typedefs) do
   typedefs[name] = define({ typedef = name })
 end
-modules["kong.db.schema.typedefs"], modules["kong.db.schema"] = typedefs, { define = define }
+modules["kong.db.schema.typedefs"] = typedefs
+modules["kong.db.schema"] = unavailable("kong.db.schema", { define = define })
 
 local MAX_DEPTH = 50
 

@@ -31,11 +31,11 @@ files.entities(native, kong)
 files.context(native, state, kong, common)
 local modules, requirer = files.modules(native, state, wait, ngx, kong)
 files.jwt(native, ngx, modules)
-files.unavailable(ngx, kong)
+local unavailable = files.unavailable(ngx, kong)
 local library = files.sandbox(native, state, yield, WAIT, ngx, kong, requirer)
 library.state, library.exit = state, files.exits(native, state, library.returned_function)
 local callouts = files.callouts(state)
 library.set_callout, library.callout = callouts.set_callout, callouts.callout
 library.describe, library.validate, library.handler =
-  files.custom_plugins(native, kong, modules, requirer, library.view)
+  files.custom_plugins(native, kong, modules, requirer, library.view, unavailable)
 return library

@@ -384,7 +384,7 @@ end
 
 kong.node = {
   get_id = function() return native.node_id() end,
-  get_hostname = function() return native.variable("hostname") end,
+  get_hostname = function() return native.hostname() end,
   get_memory_stats = function()
     local worker = { http_allocated_gc = collectgarbage("count") * 1024, pid = ngx.worker.pid() }
     return { lua_shared_dicts = {}, workers_lua_vms = { worker } }

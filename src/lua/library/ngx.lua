@@ -282,7 +282,7 @@ ngx.resp = {
 }
 
 ngx.worker = {
-  pid = function() return tonumber(native.variable("pid")) end,
+  pid = function() return native.pid() end,
   exiting = function() return false end,
   -- each worker has its own values, so each is the only one
   id = function() return 0 end,

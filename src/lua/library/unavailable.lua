@@ -31,6 +31,7 @@ local NAMES = [[
   kong.tracing.set_should_sample kong.tracing.start_span
   kong.vault.parse_reference kong.vault.try kong.vault.update kong.vault.warmup
   kong.worker_events.post kong.worker_events.register
+  ngx.config.nginx_configure ngx.config.prefix
   ngx.crc32_long ngx.crc32_short ngx.exec ngx.location.capture ngx.location.capture_multi
   ngx.on_abort ngx.quote_sql_str ngx.req.append_body ngx.req.discard_body ngx.req.finish_body
   ngx.req.init_body ngx.req.raw_header ngx.req.set_body_file ngx.req.set_uri ngx.req.socket
@@ -63,3 +64,5 @@ end
 
 ngx.shared, kong.configuration = unavailable("ngx.shared"), unavailable("kong.configuration")
 unavailable("kong.db", kong.db)
+
+return unavailable

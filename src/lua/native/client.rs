@@ -12,7 +12,7 @@ use super::set;
 use crate::kit::auth::client_certificate::text::pem;
 use crate::kit::auth::{self, AuthenticatedClient};
 use crate::kit::limits;
-use crate::lua::current::with;
+use crate::lua::current::{self, with};
 use crate::lua::json::{self, Nulls};
 use crate::model::{Consumer, Route, Service, Upstream};
 use crate::plugin::Exchange;
@@ -40,6 +40,8 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "secret", secret)?;
     set(lua, native, "trusted", trusted)?;
     set(lua, native, "plugin_id", plugin_id)?;
+    set(lua, native, "pid", |_, ()| Ok(std::process::id()))?;
+    set(lua, native, "hostname", hostname)?;
     set(lua, native, "node_id", node_id)
 }
 
@@ -279,6 +281,17 @@ fn plugin_id(_: &Lua, (): ()) -> mlua::Result<String> {
     with(|current| Ok(current.owner.id.to_string()))
 }
 
+fn hostname(_: &Lua, (): ()) -> mlua::Result<String> {
+    if !current::is_set() {
+        return Ok(crate::services::hostname());
+    }
+    with(|current| Ok(current.owner.services.node.hostname.clone()))
+}
+
 fn node_id(_: &Lua, (): ()) -> mlua::Result<String> {
+    // Files are checked before the node has an ID. Workers run them again.
+    if !current::is_set() {
+        return Ok(Uuid::nil().to_string());
+    }
     with(|current| Ok(current.owner.services.node.id.to_string()))
 }

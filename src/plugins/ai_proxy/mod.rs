@@ -69,6 +69,10 @@
 //! With `log_statistics`, log records contain the model, the number of tokens and the cost, as
 //! `ai.proxy`. With `ai_metrics`, the [prometheus](prometheus.md) plugin counts them.
 //!
+//! If the client or the provider ends a stream early, it counts with the tokens that the provider
+//! has reported so far. This can be less than you pay for: Anthropic reports the prompt's tokens
+//! at the start and the answer's at the end, while OpenAI and Ollama report both at the end.
+//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!
@@ -134,7 +138,7 @@ struct LlmExchange {
     streams: bool,
     sends_usage: bool,
     usage: LlmUsage,
-    /// Set when the response begins, if it has to be read.
+    /// Set when the response begins, if it has to be read. Removed when it ends.
     stream: Option<LlmStream>,
 }
 
@@ -178,7 +182,8 @@ impl Plugin for AiProxy {
     const PRIORITY: i32 = 770;
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)
-        .or(Phases::BODY_FILTER);
+        .or(Phases::BODY_FILTER)
+        .or(Phases::LOG);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
@@ -267,13 +272,13 @@ impl Plugin for AiProxy {
         };
         *chunk = stream.push(chunk, last).into();
         if last {
-            let (usage, text) = (stream.usage.clone(), stream.text.take());
-            let text = text.map(|text| {
-                let message = json!({"role": "assistant", "content": text});
-                json!({"choices": [{"message": message}]}).to_string()
-            });
-            self.finish(x, usage, text);
+            self.finish_stream(x);
         }
+    }
+
+    /// A stream that is cut has no last chunk. This runs before the plugins that log and count.
+    fn log(&self, x: &mut Exchange) {
+        self.finish_stream(x);
     }
 }
 
@@ -402,6 +407,18 @@ impl AiProxy {
         let payload = converted.clone().unwrap_or_else(|| text.to_owned());
         self.finish(x, usage, Some(payload));
         Ok(converted)
+    }
+
+    /// Logs what is known about a stream, once.
+    fn finish_stream(&self, x: &mut Exchange) {
+        let Some(stream) = self.state.get(x).and_then(|state| state.stream.take()) else {
+            return;
+        };
+        let text = stream.text.map(|text| {
+            let message = json!({"role": "assistant", "content": text});
+            json!({"choices": [{"message": message}]}).to_string()
+        });
+        self.finish(x, stream.usage, text);
     }
 
     /// Logs what a request has cost.

@@ -211,3 +211,32 @@ fn the_model_and_payloads_are_shown_if_configured() {
         assert_eq!(record["ai"]["proxy"]["payload"], payload);
     }
 }
+
+#[test]
+fn streams_are_counted_however_they_end() {
+    assert!(AiProxy::PHASES.has(Phases::LOG));
+    let event = json!({"choices": [{"delta": {"content": "Hel"}}], "usage": {"prompt_tokens": 4}});
+    for is_complete in [true, false] {
+        let logging = json!({"logging": {"log_statistics": true, "log_payloads": true}});
+        let plugin = proxy(json!({"provider": "openai", "name": "gpt"}), logging);
+        let mut x = request(&json!({"messages": [], "stream": true}), &[]);
+        run(plugin.access(&mut x)).expect("it is proxied");
+        x.source = ResponseSource::Upstream;
+        x.response.status = 200;
+        x.response.headers.set("Content-Type", "text/event-stream");
+        plugin.header_filter(&mut x);
+        let mut chunk = Bytes::from(format!("data: {event}\n\n"));
+        plugin.body_filter(&mut x, &mut chunk, is_complete);
+        plugin.log(&mut x);
+
+        let usage = x.find_shared::<LlmUsage>();
+        assert_eq!(usage.map(|usage| usage.prompt_tokens), Some(4));
+        let record = FinishedRequest::of(&mut x).record(&Redactor::default());
+        let record: Value = serde_json::from_slice(&record).expect("JSON");
+        let logged = &record["ai"]["proxy"];
+        assert_eq!(logged["usage"]["prompt_tokens"], 4);
+        assert_eq!(logged["meta"]["request_model"], "gpt");
+        let response = logged["payload"]["response"].as_str();
+        assert!(response.is_some_and(|text| text.contains("Hel")));
+    }
+}

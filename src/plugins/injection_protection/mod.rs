@@ -38,9 +38,10 @@
 //! # Locations
 //! Parameters, path segments, headers, the fields of multipart forms and the strings in JSON bodies
 //! are checked one by one. Paths, and bodies that aren't valid JSON, are also checked as one text.
-//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded first, also if
-//! they are nested. Bodies in UTF-16 or UTF-32 without a `charset` are decoded too. Custom patterns
-//! see the text both before and after decoding.
+//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded first. Nested
+//! encodings are decoded three levels deep, so an injection that is encoded more often can pass.
+//! Bodies in UTF-16 or UTF-32 without a `charset` are decoded too. Custom patterns see the text
+//! both before and after decoding.
 //!
 //! If the `Content-Type` is missing or that of a URL-encoded form, the body's parameters are also
 //! checked one by one.

@@ -200,7 +200,7 @@ impl Plugin for OAuth2 {
         let secret_names = ["provision_key", &header];
         env.services.redactor.add(secret_names.into_iter());
         let header = if header.eq_ignore_ascii_case("authorization") {
-            CredentialLocation::Scheme(header, "bearer")
+            CredentialLocation::Scheme(header, "bearer".into())
         } else {
             CredentialLocation::Header(header)
         };

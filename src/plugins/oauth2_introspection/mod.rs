@@ -163,7 +163,7 @@ impl Plugin for OAuth2Introspection {
             config,
             services: Arc::clone(&env.services),
             credential_locations: Arc::new([
-                CredentialLocation::Scheme("Authorization".to_owned(), "bearer"),
+                CredentialLocation::Scheme("Authorization".to_owned(), "bearer".into()),
                 CredentialLocation::Argument(ACCESS_TOKEN.to_owned()),
             ]),
             results: SharedResults::new(MAX_TOKENS),

@@ -34,14 +34,14 @@ pub fn credential_locations(
 ) -> Arc<[CredentialLocation]> {
     let authorization = "Authorization".to_owned();
     let mut locations = vec![
-        CredentialLocation::Scheme(authorization.clone(), "bearer"),
+        CredentialLocation::Scheme(authorization.clone(), "bearer".into()),
         CredentialLocation::Argument(ACCESS_TOKEN.to_owned()),
     ];
     if [AuthMethod::Password, AuthMethod::ClientCredentials]
         .iter()
         .any(|method| methods.contains(method))
     {
-        locations.push(CredentialLocation::Scheme(authorization, "basic"));
+        locations.push(CredentialLocation::Scheme(authorization, "basic".into()));
     }
     let in_header = ParamType::Header;
     if methods.contains(&AuthMethod::RefreshToken)
@@ -429,7 +429,7 @@ impl OpenIdConnect {
         let in_header = identity.place == Some(ParamType::Header);
         for location in self.credential_locations.iter() {
             let is_verified = match location {
-                CredentialLocation::Scheme(name, "bearer") => {
+                CredentialLocation::Scheme(name, scheme) if scheme == "bearer" => {
                     let value = x.request.headers.get(name);
                     value.and_then(|value| credential(value, "bearer")) == Some(token.as_bytes())
                 }

@@ -22,7 +22,7 @@
 //! - name: session
 //!   service: demo
 //!   config:
-//!     secret: my-secret
+//!     secret: a-long-random-secret
 //! ```
 //!
 //! A session starts when another authentication plugin has identified the consumer. That plugin

@@ -107,8 +107,14 @@ impl TrafficRecorder {
             target: x.attempts.last().map(|attempt| target(x, attempt)),
             counts: TrafficCounts::default(),
         });
-        let by_gateway = x.source == ResponseSource::Gateway;
-        cell.counts.count(x.response.status, by_gateway);
+        let status = x.response.status;
+        // after 101, the connection ends when one side closes it
+        if x.upstream.has_aborted && (200..500).contains(&status) {
+            cell.counts.count_aborted();
+        } else {
+            let by_gateway = x.source == ResponseSource::Gateway;
+            cell.counts.count(status, by_gateway);
+        }
         let timing = &x.timing;
         let weight = weight(cell.counts.requests);
         if weight > 0
@@ -261,6 +267,20 @@ mod tests {
         assert_eq!(counted(&traffic, target(2)), [3, 0]);
         assert_eq!(counted(&traffic, TrafficKey::Route(ROUTE)), [3, 0]);
         assert_eq!(counted(&traffic, TrafficKey::Node), [4, 0]);
+    }
+
+    #[test]
+    fn aborted_responses_count_as_failed() {
+        for (status, failed) in [(101, 0), (200, 1), (404, 1), (502, 1)] {
+            let traffic = Arc::new(TrafficHistory::new(1 << 20));
+            let recorder = TrafficRecorder::new(Arc::clone(&traffic));
+            let mut x = exchange("GET", "/", &[]);
+            x.response.status = status;
+            x.upstream.has_aborted = true;
+            recorder.record(&x);
+            drop(recorder);
+            assert_eq!(counted(&traffic, TrafficKey::Node), [1, failed], "{status}");
+        }
     }
 
     #[test]

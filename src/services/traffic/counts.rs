@@ -27,7 +27,7 @@ pub struct TrafficCounts {
     pub client_errors: u64,
     /// Those that the gateway has sent itself.
     pub rejected: u64,
-    /// Responses with a status of 500 or more.
+    /// Responses with a status of 500 or more, and those that the upstream has aborted.
     pub failed: u64,
     /// Those with a status in [`FAILURES`].
     pub failures: [u64; FAILURES.len()],
@@ -98,6 +98,12 @@ impl TrafficCounts {
         if by_gateway && status != 499 {
             self.rejected += 1;
         }
+    }
+
+    /// Counts a response with a status below 500 that the upstream has aborted.
+    pub fn count_aborted(&mut self) {
+        self.requests += 1;
+        self.failed += 1;
     }
 
     /// Counts the time until an upstream was contacted, and the time until its response headers.

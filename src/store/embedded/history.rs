@@ -297,7 +297,7 @@ pub(super) fn save_applied(
     if gap {
         restart(write)?;
     }
-    save(write, saved, limits, encryption)
+    save(write, saved, HistoryOrder::ByTime, limits, encryption)
 }
 
 /// Makes the history start now, as earlier changes may be missing.
@@ -306,10 +306,20 @@ pub(super) fn restart(write: &WriteTransaction) -> Result<(), DatabaseFailure> {
     Ok(())
 }
 
+/// Where new changes are placed in the history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HistoryOrder {
+    /// After all others, even if the clock was set back. For a single node.
+    AsSaved,
+    /// At the time of their origin, which is the same on all nodes.
+    ByTime,
+}
+
 /// Adds changes to the history and deletes old ones.
 pub(super) fn save(
     write: &WriteTransaction,
     changes: Vec<ChangeInProgress>,
+    order: HistoryOrder,
     limits: &HistoryLimits,
     encryption: &Encryption,
 ) -> Result<(), DatabaseFailure> {
@@ -321,6 +331,9 @@ pub(super) fn save(
             .retain(|row| row.missed || !row.is_unchanged(encryption));
         if !change.rows.is_empty() {
             added += change.rows.len() as u64;
+            if order == HistoryOrder::AsSaved {
+                change.fields.at = change.fields.at.max(history.newest_time()?);
+            }
             history.add(&change)?;
         }
     }
@@ -418,6 +431,11 @@ impl<'t> HistoryTables<'t> {
             deleted += 1 + self.delete(at, number, &header)?;
         }
         Ok(deleted > 0)
+    }
+
+    /// The time of the newest change; 0 if there is none.
+    fn newest_time(&self) -> Result<u64, DatabaseFailure> {
+        Ok(self.changes.last()?.map_or(0, |(key, _)| key.value().0))
     }
 
     fn first(&self) -> Result<Option<(u64, u64, Option<StoredHeader>)>, DatabaseFailure> {

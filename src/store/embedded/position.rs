@@ -61,7 +61,7 @@ impl Embedded {
         position: Position,
     ) -> Result<(), StoreError> {
         self.write(|database| {
-            self.save(database, changes, |write| {
+            self.save(database, changes, history::HistoryOrder::ByTime, |write| {
                 if let Some(shared) = history {
                     clear(write)?;
                     history::save_shared(write, shared, &self.history, &self.encryption)?;

@@ -334,6 +334,18 @@ mod tests {
     }
 
     #[test]
+    fn the_order_is_kept_if_the_clock_is_set_back() {
+        let (directory, store) = store();
+        let now = row::now();
+        rename(&store, "admin_api", "a", now + 7_200_000);
+        rename(&store, "admin_api", "b", now + 1);
+        drop(store);
+        let store = Embedded::open(directory.path()).expect("the same store");
+        rename(&store, "admin_api", "c", now);
+        assert_eq!(names(&store), ["c", "b", "a"]);
+    }
+
+    #[test]
     fn old_changes_are_deleted_and_the_history_says_so() {
         let (_directory, store) = store();
         let now = row::now();

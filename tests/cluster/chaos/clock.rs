@@ -194,7 +194,7 @@ fn a_node_with_a_wrong_clock_rejects_writes_and_keeps_serving() {
     wait_for("the node serves the route", || proxies(off, "/clock"));
     assert_eq!(write(off, "before").status, 200);
 
-    for offset in ["+2", "-3"] {
+    for (offset, reason) in [("+2", "s ahead of the"), ("-3", "s behind the")] {
         std::fs::write(&clock, offset).expect("written");
         let begin = Instant::now();
         let mut error = String::new();
@@ -213,7 +213,7 @@ fn a_node_with_a_wrong_clock_rejects_writes_and_keeps_serving() {
         assert!(proxies(off, "/clock"), "the node keeps serving");
         wait_for("the metrics show it", || !accepts_writes(off));
         wait_for("other nodes show the reason", || {
-            let shows = |path: &str| a.admin.get(path).text().contains("clock differs");
+            let shows = |path: &str| a.admin.get(path).text().contains(reason);
             shows("/alerts") && shows("/cluster/nodes")
         });
         let shown = off.metric("troop_cluster_clock_offset_seconds");

@@ -247,6 +247,23 @@ fn bootstrapping_warns_until_the_configuration_is_copied() {
 }
 
 #[test]
+fn a_second_copy_counts_what_kong_has_deleted() {
+    let kong = UsedByKong::create();
+    let address = kong.server.address("kong");
+    let bootstrap = ["migrations", "bootstrap", "-p", &kong.folder.path("prefix")];
+    assert!(troop(&bootstrap, &[]).success);
+    let first = kong.copy(&[&address], &[EXPRESSIONS]);
+    assert!(first.success, "{first:?}");
+    assert!(!first.stderr.contains("keeps them"), "{first:?}");
+    kong.server.query("DELETE FROM keyauth_credentials");
+    for options in [&[&*address, "--dry-run"][..], &[&*address][..]] {
+        let again = kong.copy(options, &[EXPRESSIONS]);
+        let warning = "keeps them (keyauth_credentials: ";
+        assert!(again.success && again.stderr.contains(warning), "{again:?}");
+    }
+}
+
+#[test]
 fn a_table_that_the_user_may_not_read_is_an_error() {
     let kong = UsedByKong::create();
     kong.server.query(

@@ -186,9 +186,41 @@ fn large_bodies_are_streamed_through_small_windows() {
 }
 
 #[test]
+fn the_body_is_discarded_after_an_early_response() {
+    on_worker(async {
+        let site = site(ClientLimits {
+            streams: 1,
+            discarded: 1000,
+            lingering_timeout: std::time::Duration::from_secs(60),
+            ..ClientLimits::default()
+        });
+        let mut frames = Frames::open(site.address).await;
+        frames.send(post(1, "/ignore", &[])).await;
+        frames.until(|f| f.stream == 1 && f.ends_stream()).await;
+        site.until("the request is logged", |s| s.seen()[0].end.is_some())
+            .await;
+        // the stream is not reset, and still counts
+        frames.send(get(3, "/ignore")).await;
+        let reset = frames.until(|f| f.kind == RST_STREAM).await;
+        assert_eq!((reset.stream, reset.code()), (3, REFUSED_STREAM));
+        frames.send(frame(DATA, END_STREAM, 1, [b'x'; 1000])).await;
+        frames.send(post(5, "/ignore", &[])).await;
+        let next = frames.until(|f| f.kind == RST_STREAM || f.ends_stream());
+        assert_eq!(next.await.kind, DATA);
+        // a body above the limit is not awaited
+        frames.send(frame(DATA, 0, 5, [b'x'; 1001])).await;
+        let reset = frames.until(|f| f.kind == RST_STREAM).await;
+        assert_eq!((reset.stream, reset.code()), (5, NO_ERROR));
+    });
+}
+
+#[test]
 fn an_early_response_closes_only_its_stream() {
     on_worker(async {
-        let site = site(ClientLimits::default());
+        let site = site(ClientLimits {
+            lingering_timeout: std::time::Duration::from_millis(50),
+            ..ClientLimits::default()
+        });
         let mut frames = Frames::open(site.address).await;
         frames
             .send([post(1, "/ignore", &[]), frame(DATA, 0, 1, [b'x'; 1000])].concat())

@@ -208,6 +208,13 @@ fn what_is_not_known_is_not_there() {
 }
 
 #[test]
+fn a_response_that_is_cut_is_received_until_the_request_ends() {
+    let mut x = answered();
+    x.timing.upstream_finished = None;
+    assert_eq!(logged(&mut x)["latencies"]["receive"], 3);
+}
+
+#[test]
 fn a_plugin_answered() {
     let mut x = answered();
     x.attempts.clear();

@@ -22,7 +22,6 @@ pub mod response;
 pub mod stream_stats;
 pub mod trailers;
 
-use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
@@ -40,6 +39,7 @@ use crate::proxy::server::worker::{ConnectionMonitor, Direction};
 use crate::proxy::server::{ClientLimits, Worker};
 use crate::proxy::stream::Stream;
 use io::Http2Io;
+use request::Incoming;
 use response::{ResponseSender, has_body, head_of};
 use stream_stats::{OpenStream, StreamStats};
 
@@ -189,9 +189,10 @@ async fn exchange<H: RequestHandler>(
     let limits = &worker.shared.limits;
     let handler = &worker.handler;
     let stats = Rc::clone(open.stats());
-    let received = Rc::new(Cell::new(0));
+    let (parts, stream) = request.into_parts();
+    let incoming = Incoming::of(stream);
     let mut x = handler.empty();
-    let read = request::read(request, &mut x.request, limits, &stats, &received);
+    let read = request::read(parts, &mut x.request, limits, &stats, incoming.as_ref());
     let head = x.request.method == Method::Head;
     if let Err(rejection) = read {
         let mut response = handler.reject(
@@ -208,9 +209,13 @@ async fn exchange<H: RequestHandler>(
             stats: &stats,
             limit: limits.send_timeout,
         };
-        sender
+        let end = sender
             .send(head_of(&response), head, body, |_, _| true)
             .await;
+        drop((x, response));
+        if let Some(stream) = unread(incoming, end) {
+            Box::pin(discard(&worker, stream, &open)).await;
+        }
         return;
     }
     if !open.set_header_bytes(x.request.memory()) {
@@ -269,9 +274,50 @@ async fn exchange<H: RequestHandler>(
             })
             .await
     };
-    x.size.request = request_size + received.get();
+    x.size.request = request_size + incoming.as_ref().map_or(0, |body| body.received.get());
     x.size.response += x.size.response_body;
     handler.finish(x, end);
+    if let Some(stream) = unread(incoming, end) {
+        Box::pin(discard(&worker, stream, &open)).await;
+    }
+}
+
+/// The stream of a request that has its complete response, but whose body was not read to the end.
+fn unread(incoming: Option<Rc<Incoming>>, end: ExchangeEnd) -> Option<RecvStream> {
+    incoming
+        .filter(|_| end == ExchangeEnd::Complete)?
+        .into_unread()
+}
+
+/// Discards the rest of a body, with the same limits as HTTP/1. The stream is only reset if they
+/// are exceeded, as some clients (curl 7.88) drop a response that arrives together with a reset.
+/// Until then, the stream counts as open.
+async fn discard<H: RequestHandler>(worker: &Worker<H>, mut stream: RecvStream, open: &OpenStream) {
+    let limits = &worker.shared.limits;
+    // the request was freed
+    open.set_header_bytes(0);
+    let mut left = limits.discarded;
+    let mut shutdown = pin!(async {
+        worker.shared.drained().await;
+        tokio::time::sleep(limits.drain_grace).await;
+    });
+    let rest = poll_fn(|cx| {
+        while let Poll::Ready(chunk) = stream.poll_data(cx) {
+            match chunk {
+                Some(Ok(chunk)) if (chunk.len() as u64) <= left => {
+                    left -= chunk.len() as u64;
+                    open.stats().useful(chunk.len());
+                }
+                _ => return Poll::Ready(()),
+            }
+        }
+        let window = stream.flow_control();
+        let used = window.used_capacity();
+        // only fails if the stream is closed
+        let _ = window.release_capacity(used);
+        shutdown.as_mut().poll(cx)
+    });
+    let _ = tokio::time::timeout(limits.lingering_timeout, rest).await;
 }
 
 /// Headers up to this size are not freed before the response is complete.

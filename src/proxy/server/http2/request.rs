@@ -1,6 +1,6 @@
 //! Reads requests. Their headers are validated as strictly as with HTTP/1.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -16,19 +16,44 @@ use crate::proxy::deadline::Deadline;
 use crate::proxy::server::ClientLimits;
 use crate::proxy::server::http2::stream_stats::StreamStats;
 
-/// Parses the headers of a request. `received` counts the bytes of the body.
+/// The receiving side of a stream with a body. The exchange shares it with the request's body, so
+/// that it can discard what was not read.
+pub struct Incoming {
+    stream: RefCell<RecvStream>,
+    /// Bytes of the body that were read.
+    pub received: Cell<u64>,
+}
+
+impl Incoming {
+    /// `None` if the request has no body.
+    pub fn of(stream: RecvStream) -> Option<Rc<Self>> {
+        (!stream.is_end_stream()).then(|| {
+            Rc::new(Self {
+                stream: RefCell::new(stream),
+                received: Cell::new(0),
+            })
+        })
+    }
+
+    /// The stream, if its end was not read and nothing else can read it anymore.
+    pub fn into_unread(self: Rc<Self>) -> Option<RecvStream> {
+        let stream = Rc::into_inner(self)?.stream.into_inner();
+        (!stream.is_end_stream()).then_some(stream)
+    }
+}
+
+/// Parses the headers of a request.
 ///
 /// The h2 crate has already checked that names are in lower case, that there are no connection
 /// headers, that pseudo-header fields come first, are unique and valid for requests (but not in
 /// trailers), and that a Content-Length is valid and matches the body.
 pub fn read(
-    request: http::Request<RecvStream>,
+    parts: http::request::Parts,
     parsed: &mut Request,
     limits: &ClientLimits,
     stats: &Rc<StreamStats>,
-    received: &Rc<Cell<u64>>,
+    incoming: Option<&Rc<Incoming>>,
 ) -> Result<(), HttpError> {
-    let (parts, body) = request.into_parts();
     parsed.version = Version::Http2;
     parsed.method = Method::parse(parts.method.as_str());
     parsed.headers.clear();
@@ -87,14 +112,14 @@ pub fn read(
         parsed.headers.append_checked(b"cookie", &cookies);
     }
     stats.useful(size);
-    parsed.body = match body.is_end_stream() {
-        true => Body::Empty,
-        false => Body::Stream(Box::new(StreamBody {
+    parsed.body = match incoming {
+        None => Body::Empty,
+        Some(incoming) => Body::Stream(Box::new(StreamBody {
             left: parts
                 .headers
                 .get(http::header::CONTENT_LENGTH)
                 .and_then(|v| v.to_str().ok()?.parse().ok()),
-            stream: body,
+            incoming: Rc::clone(incoming),
             taken: 0,
             state: BodyState::Open,
             trailers: None,
@@ -102,7 +127,6 @@ pub fn read(
             deadline: None,
             waiting: false,
             stats: Rc::clone(stats),
-            received: Rc::clone(received),
         })),
     };
     Ok(())
@@ -135,7 +159,7 @@ fn host<'a>(
 
 /// The body of a request. Taking a chunk opens the client's flow-control window again.
 struct StreamBody {
-    stream: RecvStream,
+    incoming: Rc<Incoming>,
     /// Remaining Content-Length.
     left: Option<u64>,
     /// Bytes that were taken, but not yet released to the window.
@@ -148,7 +172,6 @@ struct StreamBody {
     /// Whether the deadline belongs to the current wait.
     waiting: bool,
     stats: Rc<StreamStats>,
-    received: Rc<Cell<u64>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -168,17 +191,20 @@ impl StreamBody {
     }
 
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        let incoming = Rc::clone(&self.incoming);
+        let received = &incoming.received;
+        let mut stream = incoming.stream.borrow_mut();
         loop {
             match self.state {
                 BodyState::Done => return Poll::Ready(None),
                 BodyState::Broken => return Poll::Ready(Some(Err(BodyError::Incomplete))),
-                BodyState::Data => match ready!(self.stream.poll_trailers(cx)) {
+                BodyState::Data => match ready!(stream.poll_trailers(cx)) {
                     Ok(trailers) => {
                         let came = self
                             .stats
                             .trailers
                             .borrow_mut()
-                            .take_count(self.stream.stream_id().as_u32())
+                            .take_count(stream.stream_id().as_u32())
                             .unwrap_or_default();
                         if came != trailers.as_ref().map_or(0, http::HeaderMap::len) {
                             return self.broken(BodyError::Malformed("pseudo field in trailers"));
@@ -188,14 +214,14 @@ impl StreamBody {
                     }
                     Err(error) => return self.broken(reason(&error)),
                 },
-                BodyState::Open => match ready!(self.stream.poll_data(cx)) {
+                BodyState::Open => match ready!(stream.poll_data(cx)) {
                     Some(Ok(chunk)) if chunk.is_empty() => {}
                     Some(Ok(chunk)) => {
                         self.taken = chunk.len();
                         self.left = self
                             .left
                             .map(|left| left.saturating_sub(chunk.len() as u64));
-                        self.received.set(self.received.get() + chunk.len() as u64);
+                        received.set(received.get() + chunk.len() as u64);
                         self.stats.useful(chunk.len());
                         return Poll::Ready(Some(Ok(chunk)));
                     }
@@ -227,7 +253,9 @@ impl BodySource for StreamBody {
         if self.taken > 0 {
             // only fails if the stream is closed
             let _ = self
+                .incoming
                 .stream
+                .borrow_mut()
                 .flow_control()
                 .release_capacity(std::mem::take(&mut self.taken));
         }
