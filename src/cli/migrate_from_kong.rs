@@ -16,7 +16,7 @@ use super::connection::NodeConnection;
 use super::{
     CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
 };
-use crate::catalog::{Row, is_access_control};
+use crate::catalog::{Catalog, Row, is_access_control};
 use crate::declarative;
 use crate::node;
 use crate::settings::Settings;
@@ -105,12 +105,16 @@ fn present_rows(settings: Settings, name: Program) -> anyhow::Result<Vec<Arc<Row
 /// Warns about entities that only the store has, such as keys that were revoked in Kong since an
 /// earlier migration.
 fn not_in_kong(present: &[Arc<Row>], copied: &[Arc<Row>], name: Program) {
-    let copied: HashSet<_> = copied.iter().map(|row| (row.schema.name, row.id)).collect();
+    // in a dry run, the store still has those with the same name and another ID
+    let store = Catalog::of(present.iter().cloned());
+    let namesakes = copied.iter().filter_map(|row| store.conflicting(row));
+    let mut known: HashSet<_> = namesakes.map(|row| (row.schema.name, row.id)).collect();
+    known.extend(copied.iter().map(|row| (row.schema.name, row.id)));
     let mut counts = BTreeMap::<&str, usize>::new();
     for row in present {
         let entity = row.schema;
         let is_synced = entity.admin_api && entity.is_configuration() && !is_access_control(entity);
-        if is_synced && !copied.contains(&(entity.name, row.id)) {
+        if is_synced && !known.contains(&(entity.name, row.id)) {
             *counts.entry(entity.name).or_default() += 1;
         }
     }

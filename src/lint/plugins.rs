@@ -8,6 +8,7 @@ use schema::Reach;
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
+use crate::catalog::Catalog;
 use crate::catalog::vault::is_reference;
 use crate::entities;
 use crate::model::PluginRow;
@@ -108,7 +109,8 @@ impl Linter<'_> {
         let closed = self.routes_where(|_, plugins| {
             let mut running = plugins.descriptors();
             plugins.descriptors().any(|(row, _)| row.name == "acl")
-                && !running.any(|(row, plugin)| may_satisfy_acl(row, plugin))
+                && !running
+                    .any(|(row, plugin)| may_satisfy_acl(row, plugin, &self.snapshot.catalog))
         });
         for row in closed {
             self.add(
@@ -219,13 +221,17 @@ impl Linter<'_> {
 }
 
 /// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.
-fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor) -> bool {
+fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Catalog) -> bool {
     let config = &row.config;
     let has_anonymous = matches!(config["anonymous"].as_str(), Some(name) if !name.is_empty());
     let identifies = match plugin.name {
-        "openid-connect" => ["consumer_claim", "authenticated_groups_claim"]
-            .into_iter()
-            .any(|claim| config[claim].get(0).is_some()),
+        "openid-connect" => {
+            let mut claims = ["consumer_claim", "authenticated_groups_claim"].into_iter();
+            let mut methods = config["auth_methods"].as_array().into_iter().flatten();
+            claims.any(|claim| config[claim].get(0).is_some())
+                || methods.any(|method| method == "kong_oauth2")
+                    && catalog.rows("oauth2_credentials").next().is_some()
+        }
         _ => !plugin.entities.is_empty() || config.get("consumer_by").is_some(),
     };
     let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));

@@ -190,7 +190,7 @@ impl OpenIdConnect {
                     tracing::debug!(reason, "session ended");
                     if !keeps_cookie {
                         let cookies = sessions.cookie(x).clear_parts(x);
-                        self.change_response(x).cookies.extend(cookies);
+                        self.delete_cookies(x, cookies);
                     }
                 }
                 outcome => return outcome,
@@ -562,6 +562,15 @@ impl OpenIdConnect {
                 tracing::warn!(error, "session not ended");
             }
         }
-        self.change_response(x).cookies.extend(cookies);
+        self.delete_cookies(x, cookies);
+    }
+
+    /// Deletes the session's cookies, also if this request has already extended the session.
+    fn delete_cookies(&self, x: &mut Exchange, deletions: Vec<String>) {
+        let changes = self.change_response(x);
+        if changes.extended.take().is_some() {
+            changes.cookies.clear();
+        }
+        changes.cookies.extend(deletions);
     }
 }

@@ -39,6 +39,9 @@ const ROW_OVERHEAD: u64 = 100;
 /// Minimum number of rows to delete per commit if the history is too long. More are deleted if the
 /// commit adds more.
 const PRUNED: u64 = 1_000;
+/// How far the clock can be set back without changing the order of changes, in milliseconds.
+/// Without a limit, one change from a distant future would give all later ones its time.
+const MAX_SETBACK: u64 = 86_400_000;
 /// Sources of changes that are not part of the history: tokens and sessions that plugins create,
 /// the deletion of expired rows, copying a whole database, and ended sessions of the console.
 const LEFT_OUT: &[&str] = &["plugin", "expiry", "copy", "sign_out"];
@@ -332,7 +335,8 @@ pub(super) fn save(
         if !change.rows.is_empty() {
             added += change.rows.len() as u64;
             if order == HistoryOrder::AsSaved {
-                change.fields.at = change.fields.at.max(history.newest_time()?);
+                let latest = change.fields.at + MAX_SETBACK;
+                change.fields.at = change.fields.at.max(history.newest_time(latest)?);
             }
             history.add(&change)?;
         }
@@ -433,9 +437,10 @@ impl<'t> HistoryTables<'t> {
         Ok(deleted > 0)
     }
 
-    /// The time of the newest change; 0 if there is none.
-    fn newest_time(&self) -> Result<u64, DatabaseFailure> {
-        Ok(self.changes.last()?.map_or(0, |(key, _)| key.value().0))
+    /// The time of the newest change before `end`; 0 if there is none.
+    fn newest_time(&self, end: u64) -> Result<u64, DatabaseFailure> {
+        let newest = self.changes.range(..(end, 0))?.next_back().transpose()?;
+        Ok(newest.map_or(0, |(key, _)| key.value().0))
     }
 
     fn first(&self) -> Result<Option<(u64, u64, Option<StoredHeader>)>, DatabaseFailure> {

@@ -343,6 +343,10 @@ mod tests {
         let store = Embedded::open(directory.path()).expect("the same store");
         rename(&store, "admin_api", "c", now);
         assert_eq!(names(&store), ["c", "b", "a"]);
+        // a time that is days ahead doesn't spread
+        rename(&store, "admin_api", "d", now + 200_000_000);
+        rename(&store, "admin_api", "e", now);
+        assert_eq!(names(&store), ["d", "e", "c", "b", "a"]);
     }
 
     #[test]
