@@ -119,8 +119,8 @@
   {#if isReviewed}
     {#if warning}<p class="note warn" role="alert">{warning}</p>{/if}
     {#if pending.misfit}
-      {@const { request, reason } = pending.misfit}
-      {@const row = pending.of(request.body?.id ?? request.path.split("/").at(-1))}
+      {const { request, reason } = $derived(pending.misfit)}
+      {const row = $derived(pending.of(request.body?.id ?? request.path.split("/").at(-1)))}
       <div class="note bad row wrap" role="alert">
         <p class="grow">
           This change no longer fits the configuration:
