@@ -18,7 +18,7 @@ use crate::plugins;
 const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Linter<'_> {
-    /// Services whose failures are counted, but whose clients probably give up before the timeout.
+    /// Services with a circuit breaker or canary whose clients probably time out first.
     pub(super) fn unnoticed_hangs(&mut self) {
         let snapshot = self.snapshot;
         let watched = self.routes_where(|_, effective| {

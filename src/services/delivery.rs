@@ -237,9 +237,9 @@ struct LogDelivery<S> {
     record_permits: Arc<Semaphore>,
     /// The same for each batch.
     batch_permits: Arc<Semaphore>,
-    /// When a failure was last logged.
+    /// When a retry was last logged.
     retry_logged: Mutex<Option<Instant>>,
-    /// Separate, so that a retry doesn't hide a loss.
+    /// When dropped records were last logged. A retry's warning must not suppress that error.
     drop_logged: Mutex<Option<Instant>>,
 }
 

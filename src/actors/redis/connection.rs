@@ -30,7 +30,7 @@ const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection that lasted this long is reopened immediately.
 const STABLE_AFTER: Duration = Duration::from_millis(100);
 /// Error codes of a server that temporarily rejects writes.
-pub const NOT_READY: [&str; 8] = [
+const NOT_READY: [&str; 8] = [
     "BUSY",
     "CLUSTERDOWN",
     "LOADING",
@@ -112,12 +112,16 @@ pub fn result_of(response: Value) -> RedisResult {
     };
     let details = error.details().unwrap_or_default();
     let message = format!("{} {details}", error.code());
-    // before Redis 7, the code of an error in a script is in the details
-    let mut codes = NOT_READY.iter();
-    match codes.any(|code| error.code() == *code || details.contains(&format!("-{code} "))) {
+    match NOT_READY.contains(&error.code()) || code_in_script(details).is_some() {
         true => Err(RedisError::NotReady(message.into())),
         false => Err(RedisError::Rejected(message.into())),
     }
+}
+
+/// The code of a temporary error in a script. Before Redis 7, it is only in the message.
+pub fn code_in_script(message: &str) -> Option<&'static str> {
+    let mut codes = NOT_READY.into_iter();
+    codes.find(|code| message.contains(&format!("-{code} ")))
 }
 
 /// The kind of error, if the response is one.

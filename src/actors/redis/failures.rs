@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::connection::NOT_READY;
+use super::connection::code_in_script;
 use crate::services::redis::{RedisError, RedisResult};
 
 /// Minimum time between two log messages about the same servers.
@@ -137,12 +137,7 @@ impl FailureLog {
 
 /// The code of a server's error message. The rest can quote keys and values, which may be secret.
 fn error_code(message: &str) -> &str {
-    // before Redis 7, the code of an error in a script is in the details
-    let mut codes = NOT_READY.into_iter();
-    match codes.find(|code| message.contains(&format!("-{code} "))) {
-        Some(code) => code,
-        None => message.split(' ').next().unwrap_or_default(),
-    }
+    code_in_script(message).unwrap_or_else(|| message.split(' ').next().unwrap_or_default())
 }
 
 #[cfg(test)]

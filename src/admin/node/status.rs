@@ -19,7 +19,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 }
 
 /// On the status API, which load balancers and monitoring can reach, only local clients may change
-/// the readiness. Plugins are local clients too, so nobody may once the Admin API needs tokens.
+/// the readiness. Plugins are local clients too, so it is disabled once the Admin API needs tokens.
 pub fn protect_readiness(table: &mut EndpointTable) {
     table.set("/status/ready", "POST", handler(drain_from_this_machine));
 }

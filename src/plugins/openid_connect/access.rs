@@ -178,7 +178,7 @@ impl OpenIdConnect {
                 let login = LoginAttempt { method, url };
                 let authorized = self.authorize(x, &mut identity, Some(&login)).await;
                 if matches!(authorized, Err(OidcFailure::Unauthorized(_))) && !keeps_cookie {
-                    // also for copies of the cookie
+                    // so that copies of the cookie stop working too
                     sessions.end(&id).await?;
                 }
                 authorized.map(|()| (identity, Some(login)))

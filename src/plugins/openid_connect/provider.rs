@@ -64,8 +64,8 @@ pub struct ProviderSource {
 }
 
 impl ProviderSource {
-    /// The key on disk. It has all that decides who responds and with what, so that no
-    /// configuration can choose the keys of another.
+    /// The key on disk. It includes every option that affects the response, so that one
+    /// configuration can't poison the cached keys of another.
     fn cache_key(&self) -> String {
         let proxies = [&self.proxies.http, &self.proxies.https];
         let proxies = proxies.map(|proxy| proxy.as_ref().map(HttpProxy::cache_key));

@@ -49,8 +49,8 @@ pub struct RevocationOptions {
 }
 
 impl RevocationOptions {
-    /// The key of what a server has responded. Only configurations with the same options share it,
-    /// as a proxy or a short timeout could otherwise spoil it for others.
+    /// The cache key for a server's response. Only configurations with the same options share it,
+    /// so that one plugin's proxy or short timeout can't poison the cache for others.
     fn key(&self, url: &str) -> ResultKey {
         let proxies = [&self.http_proxy, &self.https_proxy];
         let proxies = proxies.map(|proxy| proxy.as_ref().map(HttpProxy::cache_key));
