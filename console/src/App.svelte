@@ -15,7 +15,6 @@
     pageAge,
     startClock,
   } from "./live.svelte";
-  import Collection from "./pages/Collection.svelte";
   import Entity from "./pages/Entity.svelte";
   import Overview from "./pages/Overview.svelte";
   import Services from "./pages/Services.svelte";
@@ -55,7 +54,7 @@
   ]);
   /** Pages that read the query only when they open. */
   const PREFILLED = ["explain", "create", "edit"];
-  /** The pages in `forms.ts`. */
+  /** The pages in `forms.ts`, besides the lists of entities. */
   const LOADED_LATER = ["changes", "cluster", "create", "edit", "explain", "new", "requests"];
   const DOCK = ["", "services", "changes", "cluster"];
 
@@ -264,7 +263,7 @@
       {#key page}
         {#if first === ""}<Overview />
         {:else if first === "services" && isList}<Services />
-        {:else if LOADED_LATER.includes(first) || (first === "plugins" && isList)}
+        {:else if LOADED_LATER.includes(first) || (kindOf(first) && isList)}
           {#await import("./forms") then forms}
             {#if first === "explain"}<forms.Explain />
             {:else if first === "changes"}<forms.Changes />
@@ -272,9 +271,9 @@
             {:else if first === "new"}<forms.New />
             {:else if first === "plugins"}<forms.Plugins />
             {:else if first === "requests"}<forms.Request />
+            {:else if kindOf(first)}<forms.Collection kind={kindOf(first)!} />
             {:else}<forms.Create />{/if}
           {:catch}{@render outdated()}{/await}
-        {:else if kindOf(first) && isList}<Collection kind={kindOf(first)!} />
         {:else if kindOf(first)}<Entity kind={kindOf(first)!} />
         {:else}
           <div class="void">

@@ -231,6 +231,11 @@ export async function allowed<T>(reading: Promise<T>, otherwise: T): Promise<T> 
   }
 }
 
+/** The same for what is about all entities. Roles that only include some would be rejected. */
+export async function ofAllRows<T>(read: () => Promise<T>, otherwise: T): Promise<T> {
+  return connection.includesAllRows ? allowed(read(), otherwise) : otherwise;
+}
+
 /** Finds out who is signed in. */
 export async function checkSession(): Promise<void> {
   const [state] = await exchange(`${base}session`, { headers: sessionHeader() });

@@ -1,6 +1,6 @@
 // What is wrong now: alerts, nodes that don't respond, and plugins that can't be used.
 
-import { allowed, base, connection, poll, sessionHeader, type Row } from "./api.svelte";
+import { allowed, base, connection, ofAllRows, poll, sessionHeader, type Row } from "./api.svelte";
 import { seconds } from "./format";
 import { kindOf, pageOf } from "./kinds";
 import { to } from "./router.svelte";
@@ -75,7 +75,7 @@ export async function loadHealth(): Promise<void> {
   const [alerts, status, cluster] = await Promise.all([
     allowed(poll("/alerts"), {}),
     allowed(poll("/status"), {}),
-    isClustered ? allowed(poll("/cluster/status"), {}) : ({} as Row),
+    isClustered ? ofAllRows(() => poll("/cluster/status"), {}) : ({} as Row),
   ]);
   if (alerts.at) offset = seconds(alerts.at) - Date.now() / 1000;
   health.differsFromFile = !!status.differs_from_file;
@@ -192,6 +192,11 @@ export function otherConsole(): { name: string; address: string } | undefined {
   return { name: other.name ?? other.id, address };
 }
 
+/** Whether the problem is that a route's requests get no proper response. */
+export function isFailing({ rule }: Problem): boolean {
+  return ["failures", "unanswered", "lost_requests"].includes(rule);
+}
+
 /** The worst problem of an entity. */
 export function problemOf(id: string): Problem | undefined {
   return health.problems.find((problem) => problem.entity === id);
@@ -221,6 +226,7 @@ export function followEvents(): () => void {
   }
 
   async function follow(signal: AbortSignal): Promise<number> {
+    if (!connection.includesAllRows) return LATER;
     const headers = { ...sessionHeader(), Accept: "text/event-stream" };
     const response = await fetch(`${base}api/events`, { headers, signal });
     if (!response.ok || !response.body) return LATER;

@@ -18,8 +18,6 @@ const LIVE = [
 const MEMBERSHIPS = /^\/\w+\/[^/]+\/(consumers|consumer_groups)$/;
 /** Fields for which the gateway makes up a random value. */
 const GENERATED = ["key", "secret", "client_id", "client_secret", "provision_key"];
-/** Fields that change although nobody has changed them. */
-const TIMES = ["created_at", "updated_at", "ttl"];
 const DRY_RUN = "?dry_run=1";
 
 type Answer = [Row, Response];
@@ -157,7 +155,7 @@ class Pending {
   private async planAgain(): Promise<string | null> {
     try {
       const { config, ...outcome } = await planned(this.requests);
-      this.needsReview ||= basisOf(outcome) !== basisOf(this.outcome);
+      this.needsReview ||= outcome.config_etag !== this.outcome.config_etag;
       [this.outcome, this.misfit] = [outcome, null];
       return config;
     } catch (error) {
@@ -202,8 +200,12 @@ class Pending {
 
   apply(): Promise<boolean> {
     return this.withFile(async (config) => {
-      await send("POST", "/config", { config });
+      await send("POST", "/config", { config }, { "If-Match": this.outcome.config_etag });
       this.keep([]);
+    }).catch((error) => {
+      // somebody else was faster; the review shows the new outcome
+      if ((error as ApiError).status === 412) return false;
+      throw error;
     });
   }
 
@@ -215,15 +217,6 @@ export const pending = new Pending();
 
 function rejected(error: unknown): never {
   throw rejection(error);
-}
-
-/** What a dry run replaces and makes public. New versions are left out: they have random parts. */
-function basisOf({ rows, total, made_public: opened = [] }: Row): string {
-  const replaced = (rows as Row[]).map(({ entity, action, before }) => [entity, action, before]);
-  const texts = [total, ...replaced, ...opened].map((each) =>
-    JSON.stringify(each, (name, value) => (TIMES.includes(name) ? undefined : value)),
-  );
-  return texts.sort().join();
 }
 
 /** Later changes can refer to a new entity, as it always gets the same ID. */

@@ -1,7 +1,8 @@
 // What several pages need: the node, counts for the navigation, messages.
 
 import { onDestroy } from "svelte";
-import { allowed, connection, get, post, writes, type ApiError, type Row } from "./api.svelte";
+import { allowed, connection, get, ofAllRows, post, writes } from "./api.svelte";
+import type { ApiError, Row } from "./api.svelte";
 import { accepted, effectsOfRevert } from "./confirm.svelte";
 import { nameOf } from "./format";
 import { summary } from "./parts/changes";
@@ -29,7 +30,7 @@ export async function loadCounts(): Promise<void> {
     }),
   );
   const midnight = new Date().setHours(0, 0, 0, 0) / 1000;
-  const today = await allowed(get(`/changes?size=100&after=${midnight}`), { data: [] });
+  const today = await ofAllRows(() => get(`/changes?size=100&after=${midnight}`), { data: [] });
   node.changesToday = today.data.length ? `${today.data.length}${today.next ? "+" : ""} today` : "";
 }
 
@@ -66,7 +67,7 @@ export async function saySaved(what: string, id: string, response?: Response): P
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
-  const changes = await allowed(get(`/changes?size=1&id=${id}`), { data: [] });
+  const changes = await ofAllRows(() => get(`/changes?size=1&id=${id}`), { data: [] });
   last = { change: changes.data[0], user: connection.user };
   say({ text, undo: !!last.change });
 }

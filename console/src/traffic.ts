@@ -1,6 +1,6 @@
 // Requests over time, and the changes that were made meanwhile.
 
-import { allowed, get, type Row } from "./api.svelte";
+import { get, ofAllRows, type Row } from "./api.svelte";
 import { seconds } from "./format";
 import { author, summary } from "./parts/changes";
 import { timeRange, type TimeRange } from "./range";
@@ -64,9 +64,10 @@ export function ends(
   return Array.from({ length }, (_, at) => Math.min(from + (at + 1) * step, until));
 }
 
-/** Counts per second. Unknown for the last interval if it has only begun. */
-export function rates({ from, until, step }: Traffic, points: Points = []): Points {
+/** Counts per second. Unknown before Troop started, and for an interval that has only begun. */
+export function rates({ from, until, step, recordedSince }: Traffic, points: Points = []): Points {
   return points.map((count, at) => {
+    if (from + (at + 1) * step <= recordedSince) return null;
     const length = Math.min(step, until - from - at * step);
     return count === null || length < step / 2 ? null : count / length;
   });
@@ -139,7 +140,7 @@ export async function loadMarks(entities: string[] = []): Promise<Mark[]> {
   const times = `size=${MAX_MARKS}&after=${Math.floor(from)}${isLive ? "" : `&before=${Math.ceil(until)}`}`;
   const filters = entities.length ? entities.map((id) => `&id=${id}`) : [""];
   const pages = await Promise.all(
-    filters.map((filter) => allowed(get(`/changes?${times}${filter}`), { data: [] })),
+    filters.map((filter) => ofAllRows(() => get(`/changes?${times}${filter}`), { data: [] })),
   );
   const marks = new Map<string, Mark>();
   for (const change of pages.flatMap((page) => page.data as Row[])) {

@@ -120,6 +120,12 @@ test("the first view is small", async () => {
   await close(page);
 });
 
+test("charts show nothing for the time before the node started", async () => {
+  const page = await open("/");
+  assert.equal(await page.locator(".lanes td").first().textContent(), "–");
+  await close(page);
+});
+
 test("a developer gets from N to a working request in a few steps, by keyboard", async () => {
   const page = await open("/");
   await page.locator("h2.big").waitFor();

@@ -118,6 +118,19 @@ test("a team isn't told that there is nothing else", async () => {
   await close(page);
 });
 
+test("a team's overview asks for neither history nor events, and has no empty column", async () => {
+  const page = await open(browser, node, "/");
+  const asked = [];
+  page.on("request", (request) => asked.push(request.url()));
+  await page.getByLabel("Token").fill("the-token-of-bob-for-tests");
+  await page.keyboard.press("Enter");
+  await page.getByText("Your role doesn't include all traffic").waitFor();
+  await page.getByText("All healthy").waitFor();
+  assert.doesNotMatch(asked.join(), /api\/(changes|events)/);
+  assert.equal(await page.locator(".both").count(), 0);
+  await close(page);
+});
+
 test("a user who may read nothing can sign out", async () => {
   const page = await openAs("nora", "/");
   await page.getByRole("button", { name: "Try again" }).waitFor();

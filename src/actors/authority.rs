@@ -203,7 +203,7 @@ impl Authority for Dbless {
         origin: ChangeOrigin,
         concern: WriteConcern,
     ) -> Result<(Written, Option<WriteReceipt>), WriteError> {
-        if matches!(change, Change::Replace(_)) || change.is_access_control() {
+        if change.replaces_all() || change.is_access_control() {
             return self.authority.decide(change, origin, concern).await;
         }
         let unsupported = unsupported(&change);

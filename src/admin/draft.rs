@@ -176,14 +176,10 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
             && replaced.all(|entity| user.may_read(entity.name))
     });
     if is_file && may_replace && !has_assumed {
-        let mut catalog = draft.context.catalog.load_full();
-        if let Some(user) = &user {
-            catalog = user.visible(&catalog).await?;
-        }
-        let document =
-            actix_web::rt::task::spawn_blocking(move || config::document(&catalog, includes_users));
-        let document = document.await.map_err(|_| AdminResponse::unexpected())?;
+        let (after, before) = (draft.context.catalog.load_full(), &draft.authority.before);
+        let (document, tag) = config::export(&after, before, user.as_ref(), includes_users).await?;
         tried["config"] = document.into();
+        tried["config_etag"] = tag.into();
     }
     Ok(AdminResponse::ok(&tried))
 }

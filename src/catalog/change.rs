@@ -49,7 +49,7 @@ pub enum Change {
     /// Complete rows with known content. Rejected if one of them is not as it was before, unless
     /// `force` is true.
     Exact { rows: Vec<ChangedRow>, force: bool },
-    /// A change that depends on the version of the row that it is about.
+    /// A change that depends on the version of the row or configuration that it replaces.
     If(Precondition, Box<Change>),
     /// Deletes expired rows.
     Sweep,
@@ -72,6 +72,14 @@ impl Change {
             }
             Self::If(_, change) => change.is_access_control(),
             Self::Import(_) | Self::Restore(_) | Self::Replace(_) | Self::Sweep => false,
+        }
+    }
+
+    /// Whether it replaces the whole configuration.
+    pub fn replaces_all(&self) -> bool {
+        match self {
+            Self::If(_, change) => change.replaces_all(),
+            change => matches!(change, Self::Replace(_)),
         }
     }
 

@@ -1,5 +1,9 @@
 //! Versions of rows as entity tags, and changes that depend on them (RFC 9110, section 13).
 
+use std::sync::LazyLock;
+
+use aws_lc_rs::hmac;
+use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Catalog, Change, Row, WriteError};
@@ -48,12 +52,16 @@ impl EntityTags {
     }
 }
 
+/// Random, so that nobody can test guesses of a secret against [`Catalog::configuration_tag`].
+static TAG_KEY: LazyLock<hmac::Key> =
+    LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, Uuid::new_v4().as_bytes()));
+
 impl Precondition {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Checks the row that a change is about.
+    /// Checks the row that a change is about, or the configuration that it replaces.
     pub fn check(&self, catalog: &Catalog, change: &Change) -> Result<(), WriteError> {
         let (entity, key, scope) = match change {
             Change::Upsert {
@@ -63,9 +71,18 @@ impl Precondition {
                 entity, key, scope, ..
             }
             | Change::Delete { entity, key, scope } => (entity, key, scope),
+            Change::Replace(_) if self.if_none_match.is_none() => {
+                let mut tags = self.if_match.iter();
+                if tags.all(|tags| tags.contains(&catalog.configuration_tag())) {
+                    return Ok(());
+                }
+                let message = "the configuration was changed in the meantime";
+                return Err(WriteError::precondition(message));
+            }
             _ => {
                 return Err(WriteError::precondition(
-                    "If-Match and If-None-Match only apply to changes of a single entity",
+                    "If-Match and If-None-Match only apply to changes of a single entity, and \
+                     If-Match to POST /config",
                 ));
             }
         };
@@ -94,6 +111,20 @@ impl Precondition {
 }
 
 impl Catalog {
+    /// The version of all rows, for the header `ETag`. Only valid in this process. Takes long for
+    /// many rows.
+    pub fn configuration_tag(&self) -> String {
+        let mut hash = hmac::Context::with_key(&TAG_KEY);
+        for row in self.tables().flat_map(|table| table.rows.values()) {
+            hash.update(row.schema.name.as_bytes());
+            hash.update(row.text().as_bytes());
+            hash.update(&row.expires().unwrap_or_default().to_le_bytes());
+        }
+        let mut start = [0; 16];
+        start.copy_from_slice(&hash.sign().as_ref()[..16]);
+        format!("\"{:032x}\"", u128::from_be_bytes(start))
+    }
+
     /// The version of a row, for the header `ETag`. Does not depend on its remaining time.
     pub fn entity_tag(&self, row: &Row) -> String {
         let mut hash = Xxh3::new();
@@ -111,7 +142,6 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use schema::json;
-    use uuid::Uuid;
 
     use super::*;
     use crate::catalog::{RowKey, Schemas};

@@ -16,8 +16,8 @@ use super::connection::NodeConnection;
 use super::{
     CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
 };
-use crate::catalog::{Catalog, Row, is_access_control};
-use crate::declarative;
+use crate::catalog::{Catalog, Row};
+use crate::declarative::{self, diff::Ownership};
 use crate::node;
 use crate::settings::Settings;
 use crate::settings::value::Database;
@@ -111,9 +111,10 @@ fn not_in_kong(present: &[Arc<Row>], copied: &[Arc<Row>], name: Program) {
     let mut known: HashSet<_> = namesakes.map(|row| (row.schema.name, row.id)).collect();
     known.extend(copied.iter().map(|row| (row.schema.name, row.id)));
     let mut counts = BTreeMap::<&str, usize>::new();
+    let synced = Ownership { tags: &[] };
     for row in present {
         let entity = row.schema;
-        let is_synced = entity.admin_api && entity.is_configuration() && !is_access_control(entity);
+        let is_synced = entity.admin_api && synced.includes(row, &store);
         if is_synced && !known.contains(&(entity.name, row.id)) {
             *counts.entry(entity.name).or_default() += 1;
         }

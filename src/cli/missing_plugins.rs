@@ -1,17 +1,19 @@
 //! The options for files with plugins that Troop doesn't have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::args::WithoutPlugins;
+use super::connection::NodeConnection;
 use super::print_error;
 use crate::catalog::{Catalog, Schemas};
 use crate::declarative::Document;
 use crate::declarative::missing_plugins::{accepting, is_missing, plugin_name};
 use crate::declarative::present::label;
+use crate::lua::custom_plugin::described_schema;
 
 /// How commands leave out plugins. Their names follow.
 pub const LEAVE_OUT: &str = "add --without-plugins ";
@@ -37,15 +39,34 @@ pub fn accepting_kept(schemas: &Schemas, catalog: &Catalog, root: &Value) -> Sch
     accepting(schemas, move |name| kept.contains(name))
 }
 
-/// The plugins that a node has, but this machine doesn't. `root` is its response to `GET /`.
-pub fn only_on_node(root: &Value) -> Vec<String> {
+/// Adds the schemas of the plugins that a node has, but this machine doesn't. Returns the names of
+/// those whose schema can't be read. `root` is the node's response to `GET /`.
+pub fn add_from_node(
+    schemas: &mut Schemas,
+    connection: &NodeConnection,
+    root: &Value,
+) -> anyhow::Result<Vec<String>> {
     let available = root["plugins"]["available_on_server"].as_object();
     let names = available.into_iter().flat_map(|all| all.keys());
-    names.filter(|name| is_missing(name)).cloned().collect()
+    let (mut read, mut unreadable) = (HashMap::new(), Vec::new());
+    for name in names.filter(|name| is_missing(name)) {
+        let path = format!("/schemas/plugins/{name}");
+        let described = connection.call("GET", &path, "")?.json(&path).ok();
+        match described.and_then(|described| described_schema(name, &described).ok()) {
+            Some(subschema) => drop(read.insert(name.clone(), subschema)),
+            None => unreadable.push(name.clone()),
+        }
+    }
+    let known = Arc::clone(&schemas.find_subschema);
+    schemas.find_subschema = Arc::new(move |entity, name| match read.get(name) {
+        Some(subschema) if entity == "plugins" => Some(subschema.clone()),
+        _ => known(entity, name),
+    });
+    Ok(unreadable)
 }
 
-/// The error for a document that uses plugins of [`only_on_node`]. Leaving these out would delete
-/// them from the node.
+/// The error for a document that uses plugins whose schema [`add_from_node`] can't read. Leaving
+/// these out would delete them from the node.
 pub fn lacking_files(
     only_on_node: &[String],
     schemas: &Schemas,
@@ -65,9 +86,9 @@ pub fn lacking_files(
     let names = Vec::from_iter(used).join(",");
     (!names.is_empty()).then(|| {
         format!(
-            "the gateway has these plugins, but this machine lacks their files: {names}. Copy \
-             their folders to DIR/kong/plugins/, and set TROOP_PLUGINS=bundled,{names} and \
-             TROOP_LUA_PACKAGE_PATH='DIR/?.lua'"
+            "cannot read the schemas of these plugins from the gateway: {names}. Get permission \
+             for /schemas/plugins/*, or copy their folders to DIR/kong/plugins/ and set \
+             TROOP_PLUGINS=bundled,{names} and TROOP_LUA_PACKAGE_PATH='DIR/?.lua'"
         )
     })
 }

@@ -220,7 +220,8 @@ pub fn is_encoded(headers: &Headers) -> bool {
 /// Reads the body of a request and leaves it in place. `None` if it is larger than `limit`, or
 /// there is no memory for an optional read; it can still be proxied then.
 pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<Bytes>, Reply> {
-    match x.request.body.buffer(limit, need).await {
+    let client = Some(x.client.network());
+    match x.request.body.buffer(limit, need, client).await {
         Ok(()) => {}
         Err(BodyError::Timeout) => return Err(Reply::status(408)),
         Err(BodyError::TooLarge(_)) => return Err(Reply::status(413)),

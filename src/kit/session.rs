@@ -349,6 +349,23 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_clock_that_is_behind_neither_ends_nor_shortens_a_session() {
+        let timeouts = SessionTimeouts {
+            idling: 900.0,
+            rolling: 3600.0,
+            absolute: 86_400.0,
+        };
+        let times = SessionTimes::starting(1_000_000.0);
+        for now in [999_999.0, 0.0] {
+            assert!(timeouts.is_valid(&times, now), "{now}");
+            // these would write the earlier time into the session
+            assert!(!timeouts.is_to_be_touched(&times, now), "{now}");
+            assert!(!timeouts.is_to_be_renewed(&times, now), "{now}");
+        }
+        assert!(!timeouts.is_valid(&times, 1_000_900.0));
+    }
+
     fn settings() -> CookieSettings {
         let scope = CookieScope {
             domain: Some("app.test"),

@@ -205,10 +205,7 @@ impl Linter<'_> {
 
 /// False for plugins that only log, authenticate, restrict or limit, and have no endpoints.
 fn may_respond(plugin: &Descriptor) -> bool {
-    match plugin.name {
-        "oauth2" | "openid-connect" => true,
-        _ => plugin.purpose == Purpose::Other && plugin.phases != Phases::LOG,
-    }
+    plugin.serves_requests || plugin.purpose == Purpose::Other && plugin.phases != Phases::LOG
 }
 
 /// A path of a route that looks like a regular expression, but doesn't start with `~`.

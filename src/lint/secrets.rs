@@ -4,6 +4,7 @@ use schema::{EntitySchema, Object};
 
 use super::{FindingLevel, Linter};
 use crate::catalog::Row;
+use crate::plugins;
 
 /// Fields with secrets that clients send or sign with.
 const SECRETS: &[(&str, &str)] = &[
@@ -16,12 +17,6 @@ const SECRETS: &[(&str, &str)] = &[
 const HASHED: &[(&str, &str)] = &[
     ("basicauth_credentials", "password"),
     ("keyauth_enc_credentials", "key"),
-];
-/// Fields of plugins with secrets that sign or encrypt. `csrf` rejects short ones itself.
-const PLUGIN_SECRETS: &[(&str, &str)] = &[
-    ("openid-connect", "session_secret"),
-    ("session", "secret"),
-    ("standard-webhooks", "secret_v1"),
 ];
 /// Minimum length. Those that the gateway generates have 32 characters.
 const MIN_LENGTH: usize = 16;
@@ -76,9 +71,12 @@ impl Linter<'_> {
 
     pub(super) fn weak_plugin_secrets(&mut self) {
         for (row, plugin) in self.enabled_plugins() {
-            for &(name, field) in PLUGIN_SECRETS {
-                if plugin.name == name && plugin.config[field].as_str().is_some_and(is_short) {
-                    let problem = format!("has a short secret in config.{field}");
+            let Some(kind) = plugins::plugin(&plugin.name) else {
+                continue;
+            };
+            (kind.config)().walk(&plugin.config, "config.", &mut |field, path, value| {
+                if field.weak_if_short && value.as_str().is_some_and(is_short) {
+                    let problem = format!("has a short secret in {path}");
                     let fix = "set it to a long random value";
                     self.add(
                         (FindingLevel::Warning, "weak-secret"),
@@ -86,7 +84,7 @@ impl Linter<'_> {
                         [&problem, "attackers can guess it", fix],
                     );
                 }
-            }
+            });
         }
     }
 

@@ -25,13 +25,14 @@ fn is_unavailable(name: &str) -> bool {
     let mut missing = include_str!("library/unavailable.lua").split_whitespace();
     match name.split('.').collect::<Vec<_>>()[..] {
         ["ngx", "shared", ..] | ["kong", "configuration", ..] => true,
-        ["kong", "db", entity, ..] if !ENTITIES.contains(&entity) => true,
+        ["kong", "db", entity, ..] if !has_entity(entity) => true,
         _ => missing.any(|missing| missing == name),
     }
 }
 
-/// Those in `library/entities.lua`.
-const ENTITIES: [&str; 4] = ["consumers", "routes", "services", "upstreams"];
+fn has_entity(name: &str) -> bool {
+    include_str!("library/entities.lua").contains(&format!(" {name} = finder("))
+}
 
 fn captured<'c>(pattern: &Regex, code: &'c str) -> Vec<Match<'c>> {
     let found = pattern.captures_iter(code);

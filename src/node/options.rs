@@ -81,6 +81,14 @@ pub fn engine(settings: &Settings, services: &Services) -> Result<ProxyOptions, 
         )?,
         redactor: Arc::clone(&services.redactor),
         rejections: Rejections::new(&services.metrics),
+        aborted_responses: services
+            .metrics
+            .counter(
+                "troop_responses_aborted_total",
+                "Responses that the upstream aborted midway",
+                &[],
+            )
+            .with_label_values(&[] as &[&str]),
         recent_requests: Arc::clone(&services.recent_requests),
         usage: Arc::clone(&services.usage),
         traffic: Arc::clone(&services.traffic),

@@ -116,6 +116,10 @@ impl Node {
             replication.stop().await;
         }
         self.actors.stop();
+        // other threads still refer to it; unfinished work could hold it for a long time
+        if ended {
+            self.store.close();
+        }
         ended
     }
 

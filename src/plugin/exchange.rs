@@ -123,6 +123,16 @@ pub struct ClientInfo {
     pub tls: Option<Arc<ClientTls>>,
 }
 
+impl ClientInfo {
+    /// The client's address. For IPv6, the /64 network, as a client can use all of its addresses.
+    pub fn network(&self) -> IpAddr {
+        match self.ip.to_canonical() {
+            IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
+            ip => ip,
+        }
+    }
+}
+
 impl Default for ClientInfo {
     fn default() -> Self {
         let ip = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);

@@ -40,6 +40,8 @@ pub struct Descriptor {
     pub admission: Option<AdmissionCheck>,
     /// See [`Plugin::MAY_IDENTIFY`].
     pub may_identify: bool,
+    /// See [`Plugin::SERVES_REQUESTS`].
+    pub serves_requests: bool,
     /// See [`Plugin::preview`].
     pub preview: fn(&Object, &mut Exchange) -> AccessPreview,
     pub changes_body: bool,
@@ -76,6 +78,7 @@ impl Descriptor {
             limits: P::LIMITS,
             admission: P::ADMISSION,
             may_identify: P::MAY_IDENTIFY,
+            serves_requests: P::SERVES_REQUESTS,
             preview: P::preview,
             changes_body: P::CHANGES_BODY,
             shares_route: P::SHARES_ROUTE,

@@ -13,6 +13,9 @@
 //! in the request's `Host`, or one of `allowed_origins`. Requests without any of these headers
 //! don't come from a browser and pass.
 //!
+//! If the request uses HTTPS, the `http://` version of its host counts as another website. Behind a
+//! load balancer in `trusted_ips`, `X-Forwarded-Proto` tells whether it does.
+//!
 //! # Tokens
 //! For a second line of defense, set `key` to a secret. Requests that can change something then
 //! need a token, which the plugin sends in a cookie:
@@ -51,7 +54,8 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::http::{Headers, Method, cookie, host};
+use crate::http::{Method, cookie, host};
+use crate::plugin::forwarded::is_forwarded_tls;
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 use crate::services::counters::Moment;
@@ -130,7 +134,7 @@ impl Plugin for Csrf {
         if is_safe && !is_websocket {
             return Ok(());
         }
-        if !self.is_allowed_site(&x.request.headers) {
+        if !self.is_allowed_site(x) {
             return self.reject("Requests from this website are not allowed");
         }
         match &self.tokens {
@@ -154,7 +158,8 @@ impl Csrf {
     }
 
     /// Whether a request comes from this website, from an allowed one, or not from a browser.
-    fn is_allowed_site(&self, headers: &Headers) -> bool {
+    fn is_allowed_site(&self, x: &Exchange) -> bool {
+        let headers = &x.request.headers;
         let site = headers.get("sec-fetch-site");
         if matches!(site, Some(b"same-origin" | b"none")) {
             return true;
@@ -167,7 +172,7 @@ impl Csrf {
         let Some(source) = source else {
             return false;
         };
-        let is_own = site.is_none() && source.is_host(headers.get_str("host").unwrap_or_default());
+        let is_own = site.is_none() && source.is_target_of(x);
         is_own || self.allowed_origins.contains(&source)
     }
 }
@@ -279,10 +284,14 @@ impl WebOrigin {
         })
     }
 
-    /// Whether this is the website in a `Host` header. A proxy in front of Troop may have changed
-    /// the scheme.
-    fn is_host(&self, header: &str) -> bool {
-        let (host, port) = host::parts(header);
+    /// Whether a request is for this website. One that arrives over HTTP can be for an HTTPS
+    /// website, as a proxy in front of Troop may have terminated TLS.
+    fn is_target_of(&self, x: &Exchange) -> bool {
+        let is_https = is_forwarded_tls(x).unwrap_or(x.client.scheme == "https");
+        if is_https && self.scheme != "https" {
+            return false;
+        }
+        let (host, port) = host::parts(x.request.headers.get_str("host").unwrap_or_default());
         self.host == host && self.port == port.or(default_port(&self.scheme))
     }
 }
@@ -374,6 +383,27 @@ mod tests {
         }
         let websocket = [("Upgrade", "websocket"), ("Origin", "https://evil.test")];
         assert_eq!(status(&plugin, "GET", &websocket), 403);
+    }
+
+    #[test]
+    fn an_https_website_does_not_trust_its_http_version() {
+        let plugin = plugin::<Csrf>(json!({}));
+        for (origin, scheme, forwarded, is_allowed) in [
+            ("http://shop.test", "https", None, false),
+            ("http://shop.test", "http", Some("https"), false),
+            ("http://shop.test", "https", Some("http"), true),
+            ("https://shop.test", "https", None, true),
+            ("https://shop.test", "http", None, true),
+        ] {
+            let mut x = exchange("POST", "/", &[("Host", "shop.test"), ("Origin", origin)]);
+            x.client.scheme = scheme;
+            if let Some(forwarded) = forwarded {
+                x.client.trusted = true;
+                x.request.headers.append("X-Forwarded-Proto", forwarded);
+            }
+            let passes = run(plugin.access(&mut x)).is_ok();
+            assert_eq!(passes, is_allowed, "{origin} {scheme} {forwarded:?}");
+        }
     }
 
     /// The token in the cookie of a response to this client.

@@ -88,7 +88,8 @@ impl RecordType for Config {
     admin_name = "key-auths-enc",
     nested_name = "key-auth-enc",
     ttl,
-    always_transform(&["key"], hash_key),
+    transform(&["key"], hash_key),
+    transform_exports,
 )]
 #[entity(noun = "API key")]
 pub struct KeyAuthEncCredential {

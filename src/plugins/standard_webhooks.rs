@@ -57,7 +57,7 @@ pub struct StandardWebhooks {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// Secret of the sender.
-    #[field(referenceable, encrypted)]
+    #[field(referenceable, encrypted, weak_if_short)]
     secret_v1: String,
     /// Maximum difference between the sender's clock and that of the gateway, in seconds.
     #[field(default = 300, gt(-1.0))]

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use crate::catalog::Catalog;
 use crate::model::PluginRow;
+use crate::plugin::listing::Listing;
 use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
@@ -35,7 +36,7 @@ pub struct EffectivePlugin {
 /// Who can call a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteAccess {
-    /// Whether clients need no credential.
+    /// Whether clients need no credential, unless Lua code asks for one.
     pub is_public: bool,
     /// `API key`, `public`
     pub summary: String,
@@ -120,6 +121,14 @@ impl Snapshot {
         let mut access = RouteAccess::of(plugins.descriptors(), terminates);
         if !access.is_public && plugins.skips_preflight() {
             access.summary.push_str(", except for OPTIONS");
+        }
+        let code: Vec<&str> = plugins.deciding_code().collect();
+        if access.is_public && !code.is_empty() {
+            let names = code.join(" and ");
+            access.summary = format!(
+                "up to the Lua code of {names}, otherwise {}",
+                access.summary
+            );
         }
         for restriction in plugins.summaries(Purpose::Restriction) {
             access.summary.push_str(&format!("; {restriction}"));
@@ -212,6 +221,22 @@ impl EffectivePlugins {
     pub fn descriptors(&self) -> impl Iterator<Item = (&PluginRow, &'static Descriptor)> {
         let running = self.plugins.iter().filter_map(|each| each.running.as_ref());
         running.filter_map(|row| Some((&**row, plugin(&row.name)?)))
+    }
+
+    /// The plugins whose Lua code can reject requests, for example to authenticate them.
+    pub fn deciding_code(&self) -> impl Iterator<Item = &'static str> {
+        let deciding = self.descriptors().filter(|(row, descriptor)| {
+            let has_code = |phase: &str| {
+                let code = row.config.get(phase).and_then(Value::as_array);
+                code.is_some_and(|code| !code.is_empty())
+            };
+            match descriptor.listing {
+                Listing::Functions(_) => has_code("rewrite") || has_code("access"),
+                // only custom plugins have a version
+                _ => descriptor.version.is_some() && descriptor.can_reject(),
+            }
+        });
+        deciding.map(|(_, descriptor)| descriptor.name)
     }
 
     /// Whether no plugin authenticates `OPTIONS` requests.

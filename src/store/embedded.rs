@@ -93,6 +93,11 @@ impl Embedded {
         self
     }
 
+    /// Closes the file, so that it doesn't look like after a crash. Later calls reopen it.
+    pub fn close(&self) {
+        *self.database.lock() = None;
+    }
+
     /// Whether a prefix has a store.
     pub fn exists(prefix: &Path) -> bool {
         prefix.join("data").join(FILE).is_file()

@@ -171,13 +171,33 @@ fn a_node_without_a_database_remembers_its_configurations() {
 }
 
 #[test]
-fn a_whole_configuration_with_a_precondition_is_rejected() {
+fn a_whole_configuration_only_replaces_the_expected_version() {
     let node = Node::start(&[("database", "off")]);
     let headers = [JSON[0], ("If-Match", "\"1\"")];
     let document = json!({"_format_version": "3.0", "consumers": [{"username": "anna"}]});
     let sent = (node.admin).send("POST", "/config", &headers, document.to_string());
     sent.expect(412);
     node.admin.get("/consumers/anna").expect(404);
+
+    let version = || {
+        let read = node.admin.get("/config");
+        read.header("ETag").expect("a version").to_owned()
+    };
+    let deploy = |key: &str, tag: &str| {
+        let document = json!({"_format_version": "3.0", "consumers": [{"username": "anna",
+            "keyauth_credentials": [{"id": "3b9f6c1e-5a52-4f0b-9d67-0c2f4e8a7b11", "key": key}]}]});
+        let headers = [JSON[0], ("If-Match", tag)];
+        let sent = (node.admin).send("POST", "/config", &headers, document.to_string());
+        sent.status
+    };
+    assert_eq!(deploy("first", &version()), 201);
+    let tag = version();
+    let tried = node
+        .admin
+        .post("/consumers?dry_run=1", json!({"username": "bob"}));
+    assert_eq!(tried.expect(200)["config_etag"], tag);
+    assert_eq!(deploy("second", &tag), 201);
+    assert_eq!(deploy("third", &tag), 412);
 }
 
 fn run(node: &Node, arguments: &[&str]) -> Output {

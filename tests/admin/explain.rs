@@ -34,6 +34,20 @@ fn shop(service: &str) -> Node {
 }
 
 #[test]
+fn lua_code_may_decide_about_access() {
+    let node = shop("http://127.0.0.1:9");
+    let summary = || {
+        let route = node.admin.get("/routes/fallback?details=1").expect(200);
+        route["details"]["access"]["summary"].clone()
+    };
+    node.add_plugin("post-function", json!({"log": ["local a = 1"]}));
+    assert_eq!(summary(), "public");
+    node.add_plugin("pre-function", json!({"access": ["local a = 1"]}));
+    let expected = "up to the Lua code of pre-function, otherwise public";
+    assert_eq!(summary(), expected);
+}
+
+#[test]
 fn plugins_get_what_curl_would_send() {
     let node = shop("http://127.0.0.1:9");
     node.add_plugin("key-auth", json!({"key_in_body": true}));

@@ -1,10 +1,13 @@
 //! Compares plugins with those of Kong: priorities, phases, scopes, protocols, defaults, and errors
-//! for an empty configuration.
+//! for an empty configuration. For Enterprise plugins, only priorities and defaults.
 
 use std::collections::BTreeMap;
 
-use schema::{Object, ValidationContext, Value, Violations, json, validate};
+use schema::{
+    FieldKind, Object, RecordSchema, ValidationContext, Value, Violations, json, validate,
+};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use troop::entities;
 use troop::plugin::{Descriptor, Phases};
 use troop::plugins::{self, PLUGINS};
@@ -45,6 +48,30 @@ const OTHER_PHASES: &[(&str, &str, &str)] = &[
     ),
 ];
 
+/// Enterprise plugins with another priority than in Kong. `docs/differences.md` says why.
+const OTHER_PRIORITIES: &[(&str, i32)] = &[
+    ("canary", 101),
+    ("degraphql", 940),
+    ("graphql-proxy-cache-advanced", 98),
+    ("header-cert-auth", 1010),
+    ("key-auth-enc", 1249),
+    ("ldap-auth-advanced", 1201),
+    ("proxy-cache-advanced", 99),
+    ("rate-limiting-advanced", 909),
+    ("response-transformer-advanced", 799),
+];
+
+/// Defaults of Enterprise plugins that Kong 3.12 doesn't have. Except for `openid-connect`, it
+/// doesn't have these fields either.
+const OTHER_DEFAULTS: &[&str] = &[
+    "canary: rollback_minimum_requests = 20",
+    "canary: rollback_window = 60",
+    "header-cert-auth: ssl_verify = true",
+    "json-threat-protection: allow_non_json_requests = false",
+    "mtls-auth: ssl_verify = true",
+    "openid-connect: ssl_verify = true",
+];
+
 const PHASES: [(&str, Phases); 7] = [
     ("certificate", Phases::CERTIFICATE),
     ("rewrite", Phases::REWRITE),
@@ -77,10 +104,25 @@ struct ExpectedError {
     message: String,
 }
 
-/// The plugins that Troop and Kong have.
+/// From Kong Gateway Enterprise 3.12.
+#[derive(Deserialize)]
+struct EnterpriseFacts {
+    priority: i32,
+    /// By path, such as `redis.port`.
+    defaults: Object,
+}
+
+/// The plugins that Troop and Kong's open-source edition have.
 fn both() -> Vec<(&'static Descriptor, Facts)> {
-    let mut facts: BTreeMap<String, Facts> =
-        serde_json::from_str(include_str!("plugins.json")).unwrap();
+    with_facts(include_str!("plugins.json"))
+}
+
+fn enterprise() -> Vec<(&'static Descriptor, EnterpriseFacts)> {
+    with_facts(include_str!("enterprise-plugins.json"))
+}
+
+fn with_facts<F: DeserializeOwned>(text: &str) -> Vec<(&'static Descriptor, F)> {
+    let mut facts: BTreeMap<String, F> = serde_json::from_str(text).unwrap();
     let both: Vec<_> = PLUGINS
         .iter()
         .filter_map(|plugin| Some((plugin, facts.remove(plugin.name)?)))
@@ -212,8 +254,7 @@ fn plugins_have_the_defaults_of_kong() {
             let default = field
                 .and_then(|field| field.default.clone())
                 .unwrap_or_default();
-            let is_record =
-                field.is_some_and(|field| matches!(field.kind, schema::FieldKind::Record(_)));
+            let is_record = field.is_some_and(|field| matches!(field.kind, FieldKind::Record(_)));
             // such as a random key
             let is_generated = field.is_some_and(|field| field.auto);
             let is_shorthand = record
@@ -237,4 +278,49 @@ fn plugins_have_the_defaults_of_kong() {
             plugin.name
         );
     }
+}
+
+#[test]
+fn enterprise_plugins_have_the_priorities_of_kong() {
+    let mut other = Vec::new();
+    for (plugin, facts) in enterprise() {
+        if plugin.priority != facts.priority {
+            other.push((plugin.name, plugin.priority));
+        }
+    }
+    other.sort_unstable();
+    assert_eq!(other, OTHER_PRIORITIES);
+}
+
+/// The defaults of all fields except records, by path. Null for those that have none.
+fn defaults_by_path(record: &RecordSchema, within: &str) -> Object {
+    let mut found = Object::new();
+    for field in &record.fields {
+        let path = format!("{within}{}", field.name);
+        let inner = match &field.kind {
+            FieldKind::Array(of) | FieldKind::Set(of) => &of.kind,
+            kind => kind,
+        };
+        if let FieldKind::Record(inner) = inner {
+            found.extend(defaults_by_path(inner, &format!("{path}.")));
+        }
+        if !matches!(field.kind, FieldKind::Record(_)) {
+            found.insert(path, field.default.clone().unwrap_or_default());
+        }
+    }
+    found
+}
+
+#[test]
+fn enterprise_plugins_have_the_defaults_of_kong() {
+    let mut other = Vec::new();
+    for (plugin, facts) in enterprise() {
+        for (path, default) in defaults_by_path((plugin.config)(), "") {
+            if default != *facts.defaults.get(&path).unwrap_or(&Value::Null) {
+                other.push(format!("{}: {path} = {default}", plugin.name));
+            }
+        }
+    }
+    other.sort_unstable();
+    assert_eq!(other, OTHER_DEFAULTS);
 }

@@ -130,12 +130,16 @@ fn files_can_configure_it() {
     assert!(sync.success, "{}", sync.stderr);
     let plugins = node.admin.get("/plugins").expect(200);
     assert_eq!(plugins["data"][0]["name"], "tokens");
-    // another machine needs the files
+    // another machine gets the schema from the node, with its defaults
     let address = format!("http://{}", node.admin);
     let remote = ["config", "diff", &file, "--address", &address];
-    let error = troop(&remote, &[]).stderr;
-    assert!(error.contains("lacks their files: tokens."), "{error}");
-    assert!(!error.contains("--without-plugins"), "{error}");
+    let same = troop(&[&remote[..], &["--non-zero-exit-code"]].concat(), &[]);
+    assert!(same.success, "{}{}", same.stdout, same.stderr);
+    std::fs::write(&file, document.replace("issuer", "other")).expect("written");
+    let sync = troop(&["config", "sync", &file, "--address", &address], &[]);
+    assert!(sync.success, "{}{}", sync.stdout, sync.stderr);
+    let plugins = node.admin.get("/plugins").expect(200);
+    assert_eq!(plugins["data"][0]["config"]["url"], "http://other.test");
     assert!(troop(&remote, &settings).success);
     let lint = troop(&["config", "lint", &file], &settings);
     assert!(lint.success, "{}{}", lint.stdout, lint.stderr);

@@ -120,6 +120,16 @@ fn get_half(node: &Node) {
 }
 
 #[test]
+fn aborted_responses_are_counted() {
+    let upstream = crashing_upstream();
+    let node = Node::with_route_to(&upstream, &[]);
+    get_half(&node);
+    wait_for("the response is counted", || {
+        node.metric("troop_responses_aborted_total") == 1.0
+    });
+}
+
+#[test]
 fn aborted_responses_open_a_circuit() {
     let upstream = crashing_upstream();
     let node = Node::with_route_to(&upstream, &[]);

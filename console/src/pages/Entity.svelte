@@ -3,13 +3,12 @@
   import { confirmed } from "../confirm.svelte";
   import { nameOf, timeOfDay } from "../format";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
-  import { problemOf } from "../live.svelte";
+  import { isFailing, problemOf } from "../live.svelte";
   import Access from "../parts/Access.svelte";
   import Activity from "../parts/Activity.svelte";
   import Balancing from "../parts/Balancing.svelte";
   import Callers from "../parts/Callers.svelte";
   import Credentials from "../parts/Credentials.svelte";
-  import Declared from "../parts/Declared.svelte";
   import Delete from "../parts/Delete.svelte";
   import EntityTabs from "../parts/EntityTabs.svelte";
   import Facts from "../parts/Facts.svelte";
@@ -20,7 +19,6 @@
   import Members from "../parts/Members.svelte";
   import PluginTable from "../parts/PluginTable.svelte";
   import Range from "../parts/Range.svelte";
-  import Replace from "../parts/Replace.svelte";
   import ServiceRoutes from "../parts/ServiceRoutes.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
@@ -140,7 +138,7 @@
       {:else if isPlugin}<span class="dim">on all routes</span>{/if}
       <Waiting id={row.id} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
-      {#if problem?.rule === "failures" || problem?.rule === "lost_requests"}
+      {#if problem && isFailing(problem)}
         <a class="chip bad" href={to()}>Failing since {timeOfDay(problem.since)}</a>
       {/if}
       {#if row.details?.targets && row.details.available_targets < row.details.targets}
@@ -170,7 +168,7 @@
         </button>
       {/if}
       {#if kind.path === "certificates" && !isEdited}
-        <Replace {row} />
+        {#await import("../forms") then { Replace }}<Replace {row} />{/await}
       {/if}
       {#if !isEdited && restriction("update", path) && SHARED.includes(kind.path)}
         <a class="btn" href={to(kind.path, key, "edit")}><Icon name="edit" />Suggest an edit</a>
@@ -201,7 +199,8 @@
     <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
   {:else if hasTabs && action === "consumers"}<Callers scope={SCOPES[kind.path]} id={row.id} />
   {:else if hasTabs && action === "changes"}<History {ids} {owned} size={100} isAlone />
-  {:else if hasTabs && action === "yaml"}<Declared path={kind.path} {row} />
+  {:else if hasTabs && action === "yaml"}
+    {#await import("../forms") then { Declared }}<Declared path={kind.path} {row} />{/await}
   {:else}
     {#if hasTraffic}
       <div class="rule"><Activity scope={SCOPES[kind.path]} {row} /></div>

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, connection } from "../api.svelte";
+  import { connection, ofAllRows } from "../api.svelte";
   import { count } from "../format";
   import { noun } from "../kinds";
   import { health, isCurrent, outage, ownName } from "../live.svelte";
@@ -26,7 +26,7 @@
 
   const loading = keepFresh(async () => {
     const measure = "requests,failed,rejected,p95,gateway_p95";
-    traffic = await allowed(loadTraffic("all", { measure }), null);
+    traffic = await ofAllRows(() => loadTraffic("all", { measure }), null);
     isCounted = traffic !== null;
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
@@ -35,13 +35,14 @@
   const answer = $derived.by(() => {
     if (connection.lostAt) return `${ownName()} ${outage()}`;
     if (!isCurrent()) return "Overview";
-    const failing = new Map<string, number>();
-    for (const { is, kind } of health.problems) {
-      if (is === "bad") failing.set(kind, (failing.get(kind) ?? 0) + 1);
+    const failing = new Map<string, Set<string>>();
+    for (const { is, kind, entity } of health.problems) {
+      if (is === "bad") failing.set(kind, (failing.get(kind) ?? new Set<string>()).add(entity));
     }
     const warnings = health.problems.filter((problem) => problem.is === "warn").length;
     const parts = [...failing].map(
-      ([kind, size]) => `${count(size, noun(kind))} ${kind === "nodes" ? "unhealthy" : "failing"}`,
+      ([kind, { size }]) =>
+        `${count(size, noun(kind))} ${kind === "nodes" ? "unhealthy" : "failing"}`,
     );
     if (warnings) parts.push(count(warnings, "warning"));
     return parts.join(", ") || "All healthy";
@@ -77,7 +78,7 @@
 {:else if seesPart()}
   <p class="region dim">Your role doesn't include all traffic. Each route has its own charts.</p>
 {/if}
-<div class="cols wide-left rule fill">
+<div class={["rule fill", { "cols wide-left": connection.includesAllRows }]}>
   {#if node.counts.routes === 0}
     <section class="region">
       <div class="head"><h2>Next steps</h2></div>
@@ -91,9 +92,11 @@
       </ul>
     </section>
   {:else}<TopRoutes />{/if}
-  <div class="both">
-    <History size={6} />
-    <Review />
-  </div>
+  {#if connection.includesAllRows}
+    <div class="both">
+      <History size={6} />
+      <Review />
+    </div>
+  {/if}
 </div>
 {#if health.nodes.length}<Nodes />{/if}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { allowed, get, ofAllRows, type Row } from "../api.svelte";
   import { seesPart } from "../roles";
   import { place, to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
@@ -21,7 +21,7 @@
       row.details?.plugins?.length ?? (seesPart() ? undefined : total("plugins")),
       ...[row.id, row.service?.id]
         .filter(Boolean)
-        .map((id) => allowed(get(`/changes?size=${MAX_CHANGES}&id=${id}`), null)),
+        .map((id) => ofAllRows(() => get(`/changes?size=${MAX_CHANGES}&id=${id}`), null)),
     ]);
     const ids = pages.flatMap((page) => page?.data.map((change: Row) => change.id) ?? []);
     counts.plugins = plugins;

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { get, ofAllRows, type Row } from "../api.svelte";
   import { causedBy } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
@@ -26,7 +26,7 @@
     const filters = ids.length ? ids.map((id) => `&id=${id}`) : [""];
     for (const id of ids) filters.unshift(`&parent=${id}${owned ? `&entity=${owned}` : ""}`);
     const pages = await Promise.all(
-      filters.map((filter) => allowed(get(`/changes?size=${size}${filter}`), null)),
+      filters.map((filter) => ofAllRows(() => get(`/changes?size=${size}${filter}`), null)),
     );
     const own = pages.flatMap((page) => (page?.data ?? []) as Row[]);
     const found = new Map(own.map((each) => [each.id, each]));

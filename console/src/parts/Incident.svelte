@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { allowed, get, ofAllRows, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, seconds, timeOfDay, utc } from "../format";
   import { clock, type Problem } from "../live.svelte";
@@ -82,7 +82,7 @@
     if (id === asked) return;
     [asked, edited] = [id, null];
     if (!id) return;
-    void allowed(get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
+    void ofAllRows(() => get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
       async ({ rows: [row], total }: Row) => {
         if (total !== 1 || !row.before || !row.after) return;
         // the summary of a plugin also says where it is

@@ -18,10 +18,10 @@
   const SHOWN = 50;
   let dialog: HTMLDialogElement;
   let isReviewed = $state(false);
-  /** Says in the review that others have changed the same entities. */
+  /** Says in the review that others have changed the configuration. */
   let warning = $state("");
   const OVERLAP =
-    "Somebody else has changed the configuration, so your changes have another effect.";
+    "Somebody else has changed the configuration, so your changes may have another effect.";
   const { rows, total, made_public: opened = [] } = $derived(pending.outcome);
 
   $effect(() => {

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { tick } from "svelte";
-  import { allowed, get, post, request, writes, type ApiError, type Row } from "../api.svelte";
+  import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
   import { effectsOfRevert } from "../confirm.svelte";
   import { capitalized, nameOf, timeOfDay } from "../format";
   import { noun } from "../kinds";
@@ -55,7 +55,7 @@
   async function described({ changes, entities }: Row): Promise<Row[]> {
     const pages = (entities as Row[])
       .slice(0, SHOWN)
-      .map(({ id }) => allowed(get(`/changes?size=20&id=${id}`), { data: [] }));
+      .map(({ id }) => ofAllRows(() => get(`/changes?size=20&id=${id}`), { data: [] }));
     const known: Row[] = (await Promise.all(pages)).flatMap((page) => page.data);
     return changes.map((change: Row) => known.find(({ id }) => id === change.id) ?? change);
   }

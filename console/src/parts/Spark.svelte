@@ -8,15 +8,16 @@
   const MAX_POINTS = 24;
 
   const path = $derived.by(() => {
-    const known = values.filter((value) => value !== null);
-    const every = Math.ceil(known.length / MAX_POINTS);
-    const points = [];
-    for (let at = 0; at < known.length; at += every) {
-      const part = known.slice(at, at + every);
-      points.push(part.reduce((sum, value) => sum + value, 0) / part.length);
+    const past = values.slice(0, values.findLastIndex((value) => value !== null) + 1);
+    const every = Math.ceil(past.length / MAX_POINTS);
+    const points: Points = [];
+    for (let at = 0; at < past.length; at += every) {
+      const part = past.slice(at, at + every).filter((value) => value !== null);
+      points.push(part.length ? part.reduce((sum, value) => sum + value, 0) / part.length : null);
     }
-    const max = Math.max(...points) || 1;
-    const places = points.map((value, at) => {
+    const max = Math.max(...points.map((value) => value ?? 0)) || 1;
+    const places = points.flatMap((value, at) => {
+      if (value === null) return [];
       const x = (at * WIDTH) / Math.max(1, points.length - 1);
       return `${x.toFixed(1)} ${(HEIGHT - (value * HEIGHT) / max).toFixed(1)}`;
     });

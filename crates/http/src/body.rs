@@ -1,6 +1,7 @@
 //! A message body: empty, complete in memory, or a stream of chunks.
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -164,15 +165,22 @@ impl Body {
     }
 
     /// Reads the body into memory. If it is larger than `limit`, or there is no memory for a body
-    /// that could be streamed, the rest is still streamed.
-    pub async fn buffer(&mut self, limit: usize, need: Need) -> Result<(), BodyError> {
+    /// that could be streamed, the rest is still streamed. The memory counts toward the share of
+    /// `client`.
+    pub async fn buffer(
+        &mut self,
+        limit: usize,
+        need: Need,
+        client: Option<IpAddr>,
+    ) -> Result<(), BodyError> {
         let Self::Stream(source) = self else {
             return Ok(());
         };
         if source.length().is_some_and(|n| n > limit as u64) {
             return Ok(());
         }
-        let (mut read, mut memory) = (BytesMut::new(), Reservation::new(&BODY_MEMORY));
+        let mut read = BytesMut::new();
+        let mut memory = Reservation::for_client(&BODY_MEMORY, client);
         let started = (need == Need::Required).then(Instant::now);
         while read.len() <= limit {
             match poll_fn(|cx| source.poll_chunk(cx)).await {

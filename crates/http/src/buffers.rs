@@ -1,6 +1,9 @@
 //! Limits the memory for request bodies that are buffered before they are proxied.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
@@ -11,12 +14,17 @@ pub static BODY_MEMORY: BodyMemoryBudget = BodyMemoryBudget::new(256 << 20);
 const UNCHARGED: usize = 16 * 1024;
 /// Memory is reserved in steps of this size, to update the shared counter less often.
 const STEP: usize = 64 * 1024;
+/// A client is heavy if its other bodies use more than the budget divided by this. It can't use the
+/// last quarter of the budget, so that its stalled uploads leave memory for other clients.
+const HEAVY_DIVISOR: usize = 64;
 
 /// How much memory buffered bodies may use together, and how much they use.
 pub struct BodyMemoryBudget {
     used: AtomicUsize,
     limit: AtomicUsize,
     rejected: AtomicU64,
+    /// Bytes in use by each client that uses any.
+    clients: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
 /// Why a body is buffered.
@@ -35,7 +43,12 @@ impl BodyMemoryBudget {
             used: AtomicUsize::new(0),
             limit: AtomicUsize::new(limit),
             rejected: AtomicU64::new(0),
+            clients: Mutex::new(BTreeMap::new()),
         }
+    }
+
+    fn clients(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn set_limit(&self, bytes: u64) {
@@ -59,12 +72,30 @@ impl BodyMemoryBudget {
 /// The part of the budget that a body uses, until it is dropped.
 pub struct Reservation {
     budget: &'static BodyMemoryBudget,
+    /// Who sends the body, if it counts toward a client's share.
+    client: Option<IpAddr>,
     bytes: usize,
 }
 
 impl Reservation {
     pub fn new(budget: &'static BodyMemoryBudget) -> Self {
-        Self { budget, bytes: 0 }
+        Self::for_client(budget, None)
+    }
+
+    /// A reservation that counts toward this client's share.
+    pub fn for_client(budget: &'static BodyMemoryBudget, client: Option<IpAddr>) -> Self {
+        Self {
+            budget,
+            client,
+            bytes: 0,
+        }
+    }
+
+    /// Bytes in use by the client's other bodies.
+    fn other_bodies(&self) -> usize {
+        self.client
+            .and_then(|client| self.budget.clients().get(&client).copied())
+            .map_or(0, |used| used - self.bytes)
     }
 
     /// Reserves memory for `bytes` in total. Returns false if this would exceed the limit.
@@ -75,10 +106,10 @@ impl Reservation {
         let bytes = bytes.next_multiple_of(STEP);
         let more = bytes - self.bytes;
         let limit = self.budget.limit.load(Ordering::Relaxed);
-        let limit = if need == Need::Required {
-            limit
-        } else {
-            limit / 2
+        let limit = match need {
+            Need::Optional => limit / 2,
+            Need::Required if self.other_bodies() > limit / HEAVY_DIVISOR => limit / 4 * 3,
+            Need::Required => limit,
         };
         if self
             .budget
@@ -92,6 +123,9 @@ impl Reservation {
                 self.budget.rejected.fetch_add(1, Ordering::Relaxed);
             }
             return false;
+        }
+        if let Some(client) = self.client {
+            *self.budget.clients().entry(client).or_default() += more;
         }
         self.bytes = bytes;
         true
@@ -122,8 +156,16 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        if self.bytes == 0 {
+            return;
+        }
+        self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        if let Some(client) = self.client {
+            let mut clients = self.budget.clients();
+            let left = clients.remove(&client).map_or(0, |used| used - self.bytes);
+            if left > 0 {
+                clients.insert(client, left);
+            }
         }
     }
 }
@@ -165,5 +207,22 @@ mod tests {
         assert_eq!((MEMORY.used(), copy.as_ref()), (5 * STEP, &b"ody"[..]));
         drop(copy);
         assert_eq!(MEMORY.used(), 0);
+    }
+
+    #[test]
+    fn one_client_leaves_memory_for_others() {
+        static BUDGET: BodyMemoryBudget = BodyMemoryBudget::new(8 * STEP);
+        let upload = |client: u8, steps: usize| {
+            let client = IpAddr::from([10, 0, 0, client]);
+            let mut memory = Reservation::for_client(&BUDGET, Some(client));
+            let fits = (1..=steps).all(|step| memory.grow(step * STEP, Need::Required));
+            fits.then_some(memory)
+        };
+        assert!(upload(1, 8).is_some(), "a single body can use all of it");
+        let stalled: Vec<_> = (0..8).filter_map(|_| upload(1, 1)).collect();
+        assert_eq!(stalled.len(), 6);
+        assert!(upload(2, 2).is_some());
+        drop(stalled);
+        assert_eq!((BUDGET.used(), BUDGET.clients().len()), (0, 0));
     }
 }

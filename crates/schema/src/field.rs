@@ -32,6 +32,8 @@ pub struct Field {
     pub encrypted: bool,
     /// May contain a secret, although Kong doesn't encrypt it. Hidden like those that it does.
     pub sensitive: bool,
+    /// A plugin's secret that signs or encrypts. Short ones are valid, but `lint` warns about them.
+    pub weak_if_short: bool,
     /// What the value affects besides its own entity.
     pub reach: ReachRule,
     /// Can't be changed after the row was created.
@@ -146,6 +148,7 @@ impl Field {
             referenceable: false,
             encrypted: false,
             sensitive: false,
+            weak_if_short: false,
             reach: ReachRule::Never,
             immutable: false,
             transient: false,
@@ -280,6 +283,11 @@ impl Field {
 
     pub fn sensitive(mut self) -> Self {
         self.sensitive = true;
+        self
+    }
+
+    pub fn weak_if_short(mut self) -> Self {
+        self.weak_if_short = true;
         self
     }
 

@@ -197,6 +197,8 @@ pub struct EntitySchema {
     pub selector: Option<SubschemaSelector>,
     /// Changes to rows before they are stored, such as hashing passwords.
     pub transforms: Vec<Transform>,
+    /// See [`EntitySchema::transform_exports`].
+    pub transforms_exports: bool,
     /// If [`EntitySchema::transforms`] create salted hashes, which are always different: puts the
     /// hash in a stored row in place of the same secret in an input.
     pub keep_hash: Option<fn(&mut Map<String, Value>, &Map<String, Value>)>,
@@ -230,8 +232,6 @@ pub struct Subschema {
 pub struct Transform {
     pub fields: &'static [&'static str],
     pub apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
-    /// Whether it is also applied to exports.
-    pub always: bool,
 }
 
 /// A row as its entity's struct.
@@ -263,6 +263,7 @@ impl EntitySchema {
             ttl: false,
             selector: None,
             transforms: Vec::new(),
+            transforms_exports: false,
             keep_hash: None,
         }
     }
@@ -367,26 +368,14 @@ impl EntitySchema {
         fields: &'static [&'static str],
         apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
     ) -> Self {
-        self.transforms.push(Transform {
-            fields,
-            apply,
-            always: false,
-        });
+        self.transforms.push(Transform { fields, apply });
         self
     }
 
-    /// Like [`Self::transform`], for a change that Kong doesn't make, so that its exports need it
-    /// too. It must leave values alone that it has already changed.
-    pub fn always_transform(
-        mut self,
-        fields: &'static [&'static str],
-        apply: fn(&mut Map<String, Value>) -> Result<(), Violations>,
-    ) -> Self {
-        self.transforms.push(Transform {
-            fields,
-            apply,
-            always: true,
-        });
+    /// For transforms that Kong doesn't make, so that its exports need them too. They must leave
+    /// values alone that they have already changed.
+    pub fn transform_exports(mut self) -> Self {
+        self.transforms_exports = true;
         self
     }
 

@@ -151,7 +151,7 @@ fn finish(
         strip_foreign_key(row.get_mut(field.name));
     }
     for transform in &schema.transforms {
-        let applies = shape.context.transform || transform.always;
+        let applies = shape.context.transform || schema.transforms_exports;
         if applies && transform.fields.iter().any(|f| written(f)) {
             (transform.apply)(&mut row)?;
         }

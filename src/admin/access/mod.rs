@@ -408,16 +408,22 @@ impl AdminUser {
         if self.permissions.includes_all_rows() {
             return Ok(Arc::new(catalog.without(&self.hidden)));
         }
-        if let Some((source, visible)) = &*self.visible.lock()
+        let last = self.visible.lock().clone();
+        if let Some((source, visible)) = &last
             && Arc::ptr_eq(source, catalog)
         {
             return Ok(Arc::clone(visible));
         }
         // takes long for many rows
-        let (user, source) = (Arc::clone(self), Arc::clone(catalog));
+        let (user, next) = (Arc::clone(self), Arc::clone(catalog));
         let filtered = actix_web::rt::task::spawn_blocking(move || {
-            let rows = user.permissions.covered(&source, &user.hidden);
-            Arc::new(Catalog::of(rows))
+            let (permissions, hidden) = (&user.permissions, &user.hidden);
+            Arc::new(match last {
+                Some((source, visible)) => {
+                    visible.edited(&permissions.covered_edits(&source, &visible, &next, hidden))
+                }
+                None => Catalog::of(permissions.covered(&next, hidden)),
+            })
         });
         let visible = filtered.await.map_err(|_| AdminResponse::unexpected())?;
         *self.visible.lock() = Some((Arc::clone(catalog), Arc::clone(&visible)));

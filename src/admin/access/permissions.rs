@@ -259,6 +259,40 @@ impl AdminPermissions {
         covered.cloned().collect()
     }
 
+    /// The edits that turn `visible`, which the user can read of `source`, into what they can read
+    /// of `catalog`. Only looks at changed rows, and at those that inherit permissions from them.
+    pub fn covered_edits(
+        &self,
+        source: &Catalog,
+        visible: &Catalog,
+        catalog: &Catalog,
+        hidden: &HashSet<&'static str>,
+    ) -> Vec<Edit> {
+        let mut pending: Vec<(&'static EntitySchema, Uuid)> = Vec::new();
+        for &entity in ENTITIES.iter() {
+            if !catalog.same_rows(source, entity.name) {
+                for (id, _) in catalog.changes(source, entity.name) {
+                    pending.push((entity, id));
+                }
+            }
+        }
+        let (mut done, mut edits) = (HashSet::new(), Vec::new());
+        while let Some((entity, id)) = pending.pop() {
+            if !done.insert((entity.name, id)) {
+                continue;
+            }
+            let children = catalog.referring_to(entity, id);
+            pending.extend(children.map(|child| (child.schema, child.id)));
+            let row = catalog.get(entity.name, &id).filter(|row| {
+                !hidden.contains(entity.name) && self.covers(AdminAction::Read, row, catalog)
+            });
+            if row != visible.get_including_expired(entity.name, &id) {
+                edits.push(row.map_or(Edit::Remove(entity, id), |row| Edit::Put(Arc::clone(row))));
+            }
+        }
+        edits
+    }
+
     /// The first row of a change that the user may not change, and how it would be.
     pub fn violation<'a>(
         &self,

@@ -312,6 +312,30 @@ fn entity_permissions_hide_other_rows() {
 }
 
 #[test]
+fn a_change_only_updates_the_visible_rows_that_it_affects() {
+    let team = with_entity(custom(&[("*", ALL, false)]), "tags", "a");
+    let (before, hidden) = (catalog(), HashSet::new());
+    let visible = Catalog::of(team.covered(&before, &hidden));
+    for (change, count) in [
+        (update("services", 1, json!({"host": "x"})), 1),
+        // its route is hidden with it
+        (update("services", 1, json!({"tags": null})), 2),
+        (update("services", 3, json!({"host": "x"})), 0),
+        (update("routes", 2, json!({"service": {"id": id(3)}})), 1),
+        (delete("routes", 2), 1),
+    ] {
+        let plan = before.plan(change, &Schemas::bare().context());
+        let after = plan.expect("a valid change").next;
+        let edits = team.covered_edits(&before, &visible, &after, &hidden);
+        assert_eq!(edits.len(), count, "{edits:?}");
+        let updated = visible.edited(&edits);
+        let rows = updated.rows("services").chain(updated.rows("routes"));
+        let rows: Vec<_> = rows.cloned().collect();
+        assert_eq!(rows, team.covered(&after, &hidden));
+    }
+}
+
+#[test]
 fn a_plugin_for_all_requests_needs_more_than_a_tag() {
     let team = with_entity(custom(&[("*", ALL, false)]), "tags", "a");
     let before = catalog();

@@ -7,7 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`report`] | what each node knows |
-//! | [`requests`] | routes with too many failed or rejected requests |
+//! | [`requests`] | routes with too many failed, unanswered or rejected requests |
 //! | [`lost`] | routes that have lost their requests in a change |
 //! | [`routing`] | the changes that affect which requests a route matches |
 //! | [`strays`] | where the requests of a route get errors now |
@@ -82,6 +82,8 @@ pub fn endpoints(table: &mut EndpointTable) {
 pub enum AlertRule {
     /// A route has too many responses that are aborted or have a status of 500 or more.
     Failures,
+    /// Most clients of a route give up while they wait for its upstream.
+    Unanswered,
     /// Since a change, the requests of a route get errors from another route, or match none.
     LostRequests,
     /// The gateway rejects more requests to a route than usual.
@@ -112,6 +114,7 @@ impl AlertRule {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Failures => "failures",
+            Self::Unanswered => "unanswered",
             Self::LostRequests => "lost_requests",
             Self::Rejections => "rejections",
             Self::Canary => "canary",

@@ -1,6 +1,5 @@
 //! What each node knows about current problems.
 
-use std::cmp::max_by_key;
 use std::collections::BTreeMap;
 
 use prometheus::core::Collector;
@@ -8,6 +7,7 @@ use schema::{EntityType, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::requests;
 use crate::actors::vaults::{FailingSecret, FailingSecrets};
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
@@ -74,7 +74,7 @@ pub struct RouteTraffic {
     /// During the current step of 10 seconds and the one before.
     #[serde(default)]
     pub current: RequestTotals,
-    /// During the day before.
+    /// During the day before, without outages.
     pub usual: RequestTotals,
 }
 
@@ -164,17 +164,15 @@ fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {
         let TrafficKey::Route(id) = key else { return };
         let recent = series.totals(0, last.saturating_sub((WINDOW / short.step) as u32), last);
         if recent.requests > 0 {
+            // a young route has too few steps of 5 minutes
+            let [hour, day] = [1, 2].map(|at| series.totals(at, 0, end(at)).requests);
+            let at = if hour >= day { 1 } else { 2 };
+            let earlier = series.step_totals(at, 0, end(at));
             let traffic = RouteTraffic {
                 recent,
                 latest: series.totals(0, last.saturating_sub((END / short.step) as u32), last),
                 current: series.totals(0, last.saturating_sub(1), last),
-                usual: match series.totals(2, 0, end(2)) {
-                    // a new route has no whole step of 5 minutes yet
-                    day if day.requests < MIN_USUAL => {
-                        max_by_key(day, series.totals(1, 0, end(1)), |totals| totals.requests)
-                    }
-                    day => day,
-                },
+                usual: requests::without_outages(earlier.collect()),
             };
             routes.push((*id, traffic));
         }

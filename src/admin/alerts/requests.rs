@@ -1,4 +1,4 @@
-//! Routes with too many failed or rejected requests.
+//! Routes with too many failed, unanswered or rejected requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +36,8 @@ const MAX_CANDIDATES: usize = 100;
 const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
+/// The same for unanswered requests, which any client can cause on a slow route.
+const MIN_UNANSWERED_SHARE: f64 = 0.5;
 /// A failure rate above this is always a problem.
 const MAX_FAILED_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
@@ -58,6 +60,7 @@ struct UnusualRoute<'a> {
 fn counted(rule: AlertRule, totals: &RequestTotals) -> u64 {
     match rule {
         AlertRule::Rejections => totals.rejected,
+        AlertRule::Unanswered => totals.unanswered,
         _ => totals.failed,
     }
 }
@@ -86,22 +89,45 @@ fn usual_share(rule: AlertRule, totals: &RequestTotals) -> f64 {
     }
 }
 
+/// The sum of earlier steps. Outages are left out, or the next one would seem usual.
+pub fn without_outages(mut steps: Vec<RequestTotals>) -> RequestTotals {
+    for rule in [AlertRule::Failures, AlertRule::Unanswered] {
+        let is_enough = |step: &RequestTotals| counted(rule, step) >= MIN_FAILED;
+        if steps.iter().any(is_enough) {
+            // not the median, as a young route can have failed for most of its life
+            let quartile = (steps.len() - 1) / 4;
+            let order =
+                |a: &RequestTotals, b: &RequestTotals| share(rule, a).total_cmp(&share(rule, b));
+            steps.select_nth_unstable_by(quartile, order);
+            let limit = limit(rule, share(rule, &steps[quartile]));
+            steps.retain(|step| !is_enough(step) || share(rule, step) <= limit);
+        }
+    }
+    let mut sum = RequestTotals::default();
+    for step in steps {
+        sum.add(step);
+    }
+    sum
+}
+
 fn outcome(rule: AlertRule) -> RequestOutcome {
     match rule {
         AlertRule::Rejections => RequestOutcome::Rejected,
+        AlertRule::Unanswered => RequestOutcome::Canceled,
         _ => RequestOutcome::Failed,
     }
 }
 
 /// The part of requests above which there is a problem.
 fn limit(rule: AlertRule, usual: f64) -> f64 {
-    let (factor, max) = match rule {
-        AlertRule::Rejections => (2.0, 1.0),
-        _ => (5.0, MAX_FAILED_SHARE),
+    let (factor, min, max) = match rule {
+        AlertRule::Rejections => (2.0, MIN_SHARE, 1.0),
+        AlertRule::Unanswered => (5.0, MIN_UNANSWERED_SHARE, MAX_FAILED_SHARE),
+        _ => (5.0, MIN_SHARE, MAX_FAILED_SHARE),
     };
     // many failures can be usual, but not twice as many as requests
     let limit = (usual * factor).min((1.0 + usual) / 2.0);
-    limit.clamp(MIN_SHARE, max)
+    limit.clamp(min, max)
 }
 
 /// Whether there is a problem. `is_known` is true if there was one already.
@@ -115,11 +141,13 @@ fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: boo
     let limit = limit(rule, usual);
     // it may be over already, but must not come and go all the time
     let latest_limit = if is_known { limit / 2.0 } else { limit };
+    let has_latest = relevant(rule, latest.requests, latest.rejected) >= MIN_REQUESTS;
+    // clients that wait send few requests, so that earlier ones would outweigh them for long
+    let is_latest_enough = has_latest && rule == AlertRule::Unanswered;
     is_enough
         && relevant(rule, recent.requests, recent.rejected) >= MIN_REQUESTS
-        && share(rule, recent) > limit
-        && (relevant(rule, latest.requests, latest.rejected) < MIN_REQUESTS
-            || share(rule, latest) > latest_limit)
+        && (is_latest_enough || share(rule, recent) > limit)
+        && (!has_latest || share(rule, latest) > latest_limit)
 }
 
 pub async fn alerts(
@@ -134,7 +162,11 @@ pub async fn alerts(
         let Some(row) = catalog.get(Route::entity().name, id) else {
             continue;
         };
-        for rule in [AlertRule::Failures, AlertRule::Rejections] {
+        for rule in [
+            AlertRule::Failures,
+            AlertRule::Unanswered,
+            AlertRule::Rejections,
+        ] {
             if counted(rule, &traffic.recent) == 0 {
                 continue;
             }
@@ -165,6 +197,7 @@ pub async fn alerts(
             requests: route.traffic.recent.requests,
             rejected: route.traffic.recent.rejected,
             failed: route.traffic.recent.failed,
+            unanswered: route.traffic.recent.unanswered,
             ..TrafficCounts::default()
         });
         describe(route, &counts)
@@ -196,7 +229,7 @@ async fn find_starts(
         resolution: 0,
         first: last.saturating_sub(RESOLUTIONS[0].steps as u32),
         last,
-        with_steps: true,
+        steps_before: u32::MAX,
     };
     let (series, _) = series::collect(context, query).await;
     let onset_after = |route: &UnusualRoute<'_>, changed: &[u64]| {
@@ -309,7 +342,7 @@ fn start(series: &FoundSeries, rule: AlertRule, usual: f64, changed: &[u64]) -> 
     let limit = limit(rule, usual);
     let (mut start, mut better) = (None, 0);
     for (step, counts) in series.steps.iter().rev() {
-        if share(rule, &totals_of(counts)) > limit {
+        if share(rule, &RequestTotals::from(counts)) > limit {
             (start, better) = (Some(*step), 0);
         } else if let Some(bad) = start {
             better += 1;
@@ -321,14 +354,6 @@ fn start(series: &FoundSeries, rule: AlertRule, usual: f64, changed: &[u64]) -> 
         }
     }
     start
-}
-
-fn totals_of(counts: &TrafficCounts) -> RequestTotals {
-    RequestTotals {
-        requests: counts.requests,
-        rejected: counts.rejected,
-        failed: counts.failed,
-    }
 }
 
 /// The requests since each problem began, by alert. Some are missing if there are many problems.
@@ -351,6 +376,13 @@ async fn totals(
     // all at once, as each takes long if a node doesn't respond
     let queries = groups.into_iter().take(MAX_QUERIES);
     let queries = queries.map(|((resolution, first), routes)| async move {
+        let step = RESOLUTIONS[resolution].step;
+        // workers send their counts late, so that the next step can have earlier requests too
+        let last_start = routes.iter().map(|route| route.alert.since / 1000).max();
+        let counted_at = last_start.unwrap_or(now) + 2 * traffic::INTERVAL.as_secs();
+        let whole = counted_at / step + 1;
+        let begin = u64::from(first) * step * 1000;
+        let end = row::now().min(whole * step * 1000);
         let ids = routes.iter().map(|route| route.row.id.to_string());
         let query = TrafficQuery {
             of: TrafficSubject::Route,
@@ -359,16 +391,42 @@ async fn totals(
             resolution,
             first,
             last: u32::MAX,
-            with_steps: false,
+            steps_before: whole as u32,
         };
         let (series, _) = series::collect(context, query).await;
         let totals = routes.into_iter().filter_map(move |route| {
             let found = series.get(&route.row.id.to_string())?;
-            Some((route.alert.id.clone(), found.total))
+            let after = end.saturating_sub(route.alert.since) as f64;
+            let part = after / end.saturating_sub(begin).max(1) as f64;
+            let counts = since_start(route.rule, found, part);
+            Some((route.alert.id.clone(), counts))
         });
         totals.collect::<Vec<_>>()
     });
     join_all(queries).await.into_iter().flatten().collect()
+}
+
+/// The total of a series, without an estimate of the requests before the problem. Its `steps` are
+/// those in which the problem began, and `part` is how much of their time came after that.
+fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCounts {
+    let mut mixed = TrafficCounts::default();
+    for counts in series.steps.values() {
+        mixed.add(counts);
+    }
+    let [(count, requests), (all_count, all_requests)] = [&mixed, &series.total].map(|counts| {
+        let requests = relevant(rule, counts.requests, counts.rejected);
+        (counted(rule, &RequestTotals::from(counts)), requests)
+    });
+    let estimate = match all_count.saturating_sub(count) {
+        0 => requests as f64 * part,
+        // the same share as in later steps
+        later => count as f64 * all_requests.saturating_sub(requests) as f64 / later as f64,
+    };
+    let earlier = requests.saturating_sub(count.max(estimate.round() as u64));
+    TrafficCounts {
+        requests: series.total.requests.saturating_sub(earlier),
+        ..series.total
+    }
 }
 
 fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
@@ -379,7 +437,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
         mut alert,
         ..
     } = route;
-    let totals = totals_of(counts);
+    let totals = RequestTotals::from(counts);
     let requests = relevant(rule, totals.requests, totals.rejected);
     let (count, percent) = (counted(rule, &totals), percent(share(rule, &totals)));
     // an alert outlasts its problem, so that it doesn't come and go
@@ -392,6 +450,12 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
             let message = format!("{name} {tense} rejecting {percent}% of requests");
             alert.extent = json!({"rejected": count});
             (message, "rejected")
+        }
+        AlertRule::Unanswered => {
+            let message = format!("{name} {tense} not responding to {percent}% of requests");
+            alert.severity = AlertSeverity::Failing;
+            alert.extent = json!({"unanswered": count});
+            (message, "canceled after waiting for the upstream")
         }
         _ => {
             let statuses = statuses(counts);
@@ -453,6 +517,7 @@ mod tests {
         };
         match rule {
             AlertRule::Rejections => totals.rejected = count,
+            AlertRule::Unanswered => totals.unanswered = count,
             _ => totals.failed = count,
         }
         totals
@@ -482,6 +547,44 @@ mod tests {
     }
 
     #[test]
+    fn a_route_hangs_if_most_clients_give_up() {
+        let rule = AlertRule::Unanswered;
+        assert!(finds(rule, (9000, 20), (22, 20), false), "just begun");
+        assert!(finds(rule, (12, 11), (3, 3), false), "little traffic");
+        assert!(!finds(rule, (1000, 300), (250, 75), false), "most succeed");
+        assert!(!finds(rule, (1000, 700), (250, 0), true), "it is over");
+    }
+
+    #[test]
+    fn an_earlier_outage_is_not_usual() {
+        for rule in [AlertRule::Failures, AlertRule::Unanswered] {
+            let usual = |counts: [u64; 5]| {
+                let steps = counts.map(|count| totals(rule, (100, count)));
+                usual_share(rule, &without_outages(steps.to_vec()))
+            };
+            assert_eq!(usual([0, 60, 100, 100, 0]), 0.0);
+            assert_eq!(usual([8, 12, 100, 9, 11]), 0.1);
+        }
+    }
+
+    #[test]
+    fn requests_before_a_problem_do_not_count() {
+        let counts = |(requests, failed): (u64, u64)| TrafficCounts {
+            requests,
+            failed,
+            ..TrafficCounts::default()
+        };
+        for (total, expected) in [((1000, 50), 100), ((1200, 250), 250), ((1200, 100), 400)] {
+            let series = FoundSeries {
+                total: counts(total),
+                steps: BTreeMap::from([(7, counts((1000, 50)))]),
+            };
+            let found = since_start(AlertRule::Failures, &series, 0.1);
+            assert_eq!((found.requests, found.failed), (expected, total.1));
+        }
+    }
+
+    #[test]
     fn a_total_outage_is_never_usual() {
         let rule = AlertRule::Failures;
         for (earlier, expected) in [((1, 1), 0.0), ((1000, 1000), 1.0)] {
@@ -503,6 +606,7 @@ mod tests {
             requests: 100_000,
             rejected: 99_900,
             failed: 90,
+            unanswered: 0,
         };
         let traffic = RouteTraffic {
             recent: flood,

@@ -40,7 +40,10 @@ impl ReportTimes {
         for alert in &known.alerts {
             let is_about_requests = matches!(
                 alert.rule,
-                AlertRule::Failures | AlertRule::LostRequests | AlertRule::Rejections
+                AlertRule::Failures
+                    | AlertRule::Unanswered
+                    | AlertRule::LostRequests
+                    | AlertRule::Rejections
             );
             let is_incomplete = self.0.values().any(|node| {
                 node.reported >= alert.since

@@ -10,11 +10,12 @@ use actix_web::rt::time::timeout;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
+use crate::admin::access::AdminUser;
 use crate::admin::body::DecodedBody;
 use crate::admin::changes::past;
 use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
-use crate::admin::response::{AdminResponse, AdminResult};
+use crate::admin::response::{AdminResponse, AdminResult, ETAG};
 use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::{Catalog, Change, Row, Schemas, is_access_control};
 use crate::declarative::missing_plugins::load_without;
@@ -61,16 +62,33 @@ async fn get(call: AdminRequest) -> AdminResult {
             "the node is not ready and may not have the whole configuration yet; try again later",
         ));
     }
-    let document = document(&call.catalog, call.client.is_none());
-    Ok(AdminResponse::ok(&json!({"config": document})))
+    let (catalog, includes_users) = (call.context.catalog.load_full(), call.client.is_none());
+    let exported = export(&catalog, &catalog, call.user.as_ref(), includes_users);
+    let (document, tag) = exported.await?;
+    Ok(AdminResponse::ok(&json!({"config": document})).header(ETAG, tag))
 }
 
-/// A configuration in YAML. With `database = off`, users are not part of it.
-pub fn document(catalog: &Catalog, includes_users: bool) -> String {
-    let entities = ENTITIES
-        .iter()
-        .filter(|entity| includes_users || !is_access_control(entity));
-    declarative::export(entities.flat_map(|entity| catalog.rows(entity.name)))
+/// What a user may read of `catalog` in YAML, and the `ETag` of the configuration that it is based
+/// on. With `database = off`, users are not part of it.
+pub async fn export(
+    catalog: &Arc<Catalog>,
+    basis: &Arc<Catalog>,
+    user: Option<&Arc<AdminUser>>,
+    includes_users: bool,
+) -> Result<(String, String), AdminResponse> {
+    let catalog = match user {
+        Some(user) => user.visible(catalog).await?,
+        None => Arc::clone(catalog),
+    };
+    let basis = Arc::clone(basis);
+    let exported = actix_web::rt::task::spawn_blocking(move || {
+        let entities = ENTITIES
+            .iter()
+            .filter(|entity| includes_users || !is_access_control(entity));
+        let document = declarative::export(entities.flat_map(|entity| catalog.rows(entity.name)));
+        (document, basis.configuration_tag())
+    });
+    exported.await.map_err(|_| AdminResponse::unexpected())
 }
 
 /// A document as it was sent.

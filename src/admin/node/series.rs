@@ -109,8 +109,8 @@ pub struct TrafficQuery {
     pub resolution: usize,
     pub first: u32,
     pub last: u32,
-    /// Whether to return the counts of each step, too.
-    pub with_steps: bool,
+    /// The counts of each step before this one are returned, too.
+    pub steps_before: u32,
 }
 
 /// A series, or the part of it that a node knows.
@@ -154,7 +154,7 @@ impl NodeQuery for TrafficQuery {
             let mut result = FoundSeries::default();
             for (step, counts) in series.steps(self.resolution, self.first, self.last) {
                 result.total.add(&counts);
-                if self.with_steps {
+                if step < self.steps_before {
                     result.steps.insert(step, counts);
                 }
             }
@@ -306,7 +306,7 @@ async fn series(call: AdminRequest) -> AdminResult {
         resolution: period.resolution,
         first: period.first,
         last: period.last,
-        with_steps: false,
+        steps_before: 0,
     };
     let _turn = all_nodes::turn().await?;
     // first only the totals, to find out which series have to be returned
@@ -339,7 +339,7 @@ async fn series(call: AdminRequest) -> AdminResult {
         if of != TrafficSubject::Node {
             query.ids = Some(chosen.iter().map(|each| each.id.clone()).collect());
         }
-        query.with_steps = true;
+        query.steps_before = u32::MAX;
         let (mut found, later) = collect(&call.context, query).await;
         for each in &mut chosen {
             // with the totals of the same moment

@@ -167,6 +167,13 @@ fn operation(method: &str, path: &str, entity: Option<EntityEndpoint>) -> Value 
         .filter(|(of, ..)| *of == path)
         .map(|(_, name, kind, description)| query_parameter(name, kind, description))
         .collect();
+    if (method, path) == ("POST", "/config") {
+        let description = "The ETag of GET /config. 412 if the configuration has changed since.";
+        parameters.push(
+            json!({"name": "If-Match", "in": "header", "description": description,
+            "schema": {"type": "string"}}),
+        );
+    }
     let responses = &mut operation["responses"];
     match (entity, method) {
         (Some(EntityEndpoint::Collection(entity)), "GET") => {

@@ -15,7 +15,7 @@ use schema::Object;
 use super::args::{DumpCommand, NodeAccess, SyncOptions};
 use super::config::all_schemas;
 use super::connection::NodeConnection;
-use super::missing_plugins::{accepting_kept, lacking_files, only_on_node};
+use super::missing_plugins::{accepting_kept, add_from_node, lacking_files};
 use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
@@ -41,7 +41,7 @@ const MAX_NAMED: usize = 10;
 pub struct ConfiguredNode {
     connection: NodeConnection,
     pub schemas: Schemas,
-    /// The node's plugins that this machine doesn't have.
+    /// The node's plugins that this machine doesn't have, and whose schemas it can't read.
     only_on_node: Vec<String>,
     /// Whether the node only accepts whole configurations.
     dbless: bool,
@@ -79,6 +79,7 @@ impl ConfiguredNode {
         {
             schemas.without_plugins.extend(names);
         }
+        let only_on_node = add_from_node(&mut schemas, &connection, &root)?;
         let progress = Progress::start(&format!("reading {}", connection.target()), None);
         let dbless = configuration["database"] == "off";
         // a new configuration replaces everything there, so it must contain what it should keep
@@ -98,7 +99,7 @@ impl ConfiguredNode {
             }),
             has_batch: root["troop_version"].is_string(),
             schemas: accepting_kept(&schemas, &catalog, &root),
-            only_on_node: only_on_node(&root),
+            only_on_node,
             catalog,
             forbidden,
             connection,

@@ -50,12 +50,9 @@ pub fn consumer(x: &Exchange) -> Identifier<'_> {
     }
 }
 
-/// The client's address. For IPv6, the /64 network, as a client can use all of its addresses.
+/// The client's address, or its network for IPv6.
 pub fn address(x: &Exchange) -> Identifier<'static> {
-    Identifier::Address(match x.client.ip.to_canonical() {
-        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
-        ip => ip,
-    })
+    Identifier::Address(x.client.network())
 }
 
 /// The counters are not available. The reason is already logged.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustls::sign::CertifiedKey;
-use schema::{Value, Violations, json};
+use schema::{Subschema, Value, Violations, json};
 
 use super::current::LuaPhase;
 use super::message;
@@ -23,7 +23,7 @@ use super::source::LuaHandler;
 use super::worker::LuaWorker;
 use crate::plugin::unusable::NoConfig;
 use crate::plugin::{Descriptor, Env, Exchange, PhaseResult, Phases, Plugin};
-use schema_file::{PluginFiles, SchemaReader};
+use schema_file::{CustomSchema, PluginFiles, SchemaReader};
 
 /// A configured custom plugin.
 pub struct CustomPlugin(PhaseCode);
@@ -111,12 +111,29 @@ fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
     descriptor.version = Some(leak(version));
     descriptor.priority = priority;
     descriptor.phases = PhaseCode::needed_for(phases);
+    Ok(with_schema(descriptor, schema))
+}
+
+/// The schema of another node's plugin, from its response to `GET /schemas/plugins/{name}`. It has
+/// the types and defaults; the node checks the rest.
+pub fn described_schema(name: &str, described: &Value) -> Result<Subschema, String> {
+    let mut fields = described["fields"].clone();
+    schema_file::keep_structure(&mut fields);
+    let files = PluginFiles {
+        plugin: leak(name),
+        paths: "",
+    };
+    let schema = SchemaReader(files).read(&json!({"fields": fields}))?;
+    Ok(with_schema(Descriptor::of::<CustomPlugin>(), schema).subschema())
+}
+
+fn with_schema(mut descriptor: Descriptor, schema: CustomSchema) -> Descriptor {
     descriptor.scopes = schema.scopes;
     descriptor.protocols = schema.protocols;
     descriptor.allowed_protocols = schema.allowed_protocols;
     descriptor.config = Box::leak(Box::new(move || schema.config));
     descriptor.checks = Box::leak(Box::new(move || schema.checks.clone()));
-    Ok(descriptor)
+    descriptor
 }
 
 /// Plugins are loaded once per process and never removed.

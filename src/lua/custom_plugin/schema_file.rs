@@ -382,6 +382,36 @@ impl SchemaReader {
     }
 }
 
+/// Reduces fields from `GET /schemas` to the attributes that decide how values are stored. Others
+/// can depend on functions, which the response doesn't have.
+pub fn keep_structure(fields: &mut Value) {
+    let entries = fields.as_array_mut().into_iter().flatten();
+    for entry in entries.filter_map(Value::as_object_mut) {
+        entry.values_mut().for_each(keep_structure_of_field);
+    }
+}
+
+fn keep_structure_of_field(field: &mut Value) {
+    let Value::Object(attributes) = field else {
+        return;
+    };
+    // unlike in `schema.lua`, a record is optional without this
+    attributes.entry("required").or_insert(Value::Bool(false));
+    attributes.retain(|name, value| match name.as_str() {
+        "fields" => {
+            keep_structure(value);
+            true
+        }
+        "elements" | "keys" | "values" => {
+            keep_structure_of_field(value);
+            true
+        }
+        "type" | "required" | "default" | "auto" | "reference" | "referenceable" | "encrypted"
+        | "len_min" | "eq" | "one_of" => true,
+        _ => false,
+    });
+}
+
 /// The elements of a list. In Lua, an empty list and an empty record are the same.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)

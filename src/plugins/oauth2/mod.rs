@@ -189,6 +189,7 @@ impl Plugin for OAuth2 {
         OAuth2Token::entity,
     ];
     const PURPOSE: Purpose = Purpose::Authentication("OAuth 2.0 token");
+    const SERVES_REQUESTS: bool = true;
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -172,14 +172,16 @@ impl OpenIdConnect {
             let keeps_cookie = !self.config.access.unauthorized_destroy_session
                 || self.may_be_replaced(x, sessions, &session);
             let resumed = async {
-                let id = session.id.clone();
                 let mut identity = self.resume(x, sessions, session).await?;
                 let (method, url) = (AuthMethod::Session, requested_url(x, true));
                 let login = LoginAttempt { method, url };
                 let authorized = self.authorize(x, &mut identity, Some(&login)).await;
-                if matches!(authorized, Err(OidcFailure::Unauthorized(_))) && !keeps_cookie {
+                if matches!(authorized, Err(OidcFailure::Unauthorized(_)))
+                    && !keeps_cookie
+                    && let Some(id) = &identity.session
+                {
                     // so that copies of the cookie stop working too
-                    sessions.end(&id).await?;
+                    sessions.end(id).await?;
                 }
                 authorized.map(|()| (identity, Some(login)))
             };

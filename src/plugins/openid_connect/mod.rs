@@ -207,6 +207,7 @@ impl Plugin for OpenIdConnect {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const MESSAGES: Option<&'static str> = Some("openid-connect");
     const PURPOSE: Purpose = Purpose::Authentication("OpenID Connect");
+    const SERVES_REQUESTS: bool = true;
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -33,7 +33,13 @@ use crate::kit::session::{CookieScope, CookieSettings, SessionTimeouts};
 pub struct Config {
     /// Encrypts sessions. Plugins with the same secret, audience and cookie name share sessions.
     /// If it is removed, sessions are only valid on the same node until it stops.
-    #[field(auto, referenceable, encrypted, unset_reaches_all_services)]
+    #[field(
+        auto,
+        referenceable,
+        encrypted,
+        weak_if_short,
+        unset_reaches_all_services
+    )]
     pub secret: Option<String>,
     /// Where sessions are stored: `cookie`, or `kong` for the configuration.
     #[field(

@@ -36,7 +36,7 @@ impl ProxyEngine {
         if buffers {
             let body = &mut x.request.body;
             if let Err(error) = body
-                .buffer(self.options.request_buffer, Need::Optional)
+                .buffer(self.options.request_buffer, Need::Optional, None)
                 .await
             {
                 x.upstream.inconclusive = true;

@@ -41,6 +41,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use prometheus::IntCounter;
 
 use crate::clock;
 use crate::http::message::path_of;
@@ -91,6 +92,8 @@ pub struct ProxyOptions {
     pub access_log: Option<Arc<LogFile>>,
     pub redactor: Arc<Redactor>,
     pub rejections: Rejections,
+    /// Counts responses that the upstream aborted midway.
+    pub aborted_responses: IntCounter,
     pub recent_requests: Arc<RecentRequests>,
     pub usage: Arc<UsageLog>,
     pub traffic: Arc<TrafficHistory>,
@@ -463,7 +466,13 @@ impl RequestHandler for ProxyEngine {
             // nginx's status for a client that closed the connection before the response
             x.response.status = 499;
         }
-        x.upstream.has_aborted |= end == ExchangeEnd::UpstreamGone;
+        if end == ExchangeEnd::UpstreamGone {
+            x.upstream.has_aborted = true;
+            // after 101, the connection ends when one side closes it
+            if x.response.status != 101 {
+                self.options.aborted_responses.inc();
+            }
+        }
         self.traffic.record(&x);
         self.recorder.record(&x, end);
         self.usage.record(&x);

@@ -28,7 +28,7 @@ impl ProxyEngine {
         }
         let te_trailers = x.request.headers.contains("te");
         response_headers::remove_internal(x, &self.options.added, te_trailers);
-        if let Err(error) = x.response.body.buffer(MAX_BODY, Need::Optional).await {
+        if let Err(error) = x.response.body.buffer(MAX_BODY, Need::Optional, None).await {
             tracing::warn!(%error, request_id = x.request_id.as_str(), "upstream response failed");
             x.upstream.has_aborted = ExchangeEnd::after(&error) == ExchangeEnd::UpstreamGone;
             *answered = ResponseOrigin::GatewayAfterAttempt;

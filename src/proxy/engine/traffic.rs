@@ -26,6 +26,8 @@ const MEASURED: u64 = 32;
 const SAMPLED: u64 = 7;
 /// Stands for attempts that were followed by another one. They only count for their target.
 const RETRIED: usize = 1;
+/// If a client leaves sooner, that says nothing about the upstream.
+const MIN_WAIT: Duration = Duration::from_secs(2);
 
 /// Counts the requests of one worker.
 pub struct TrafficRecorder {
@@ -114,6 +116,9 @@ impl TrafficRecorder {
         } else {
             let by_gateway = x.source == ResponseSource::Gateway;
             cell.counts.count(status, by_gateway);
+            if status == 499 && is_unanswered(x) {
+                cell.counts.unanswered += 1;
+            }
         }
         let timing = &x.timing;
         let weight = weight(cell.counts.requests);
@@ -160,6 +165,17 @@ impl Drop for TrafficRecorder {
     fn drop(&mut self) {
         self.send();
     }
+}
+
+/// Whether a client that has left had waited long for the upstream's response headers.
+#[cold]
+fn is_unanswered(x: &Exchange) -> bool {
+    let (Some(first), Some(left)) = (x.attempts.first(), x.timing.finished) else {
+        return false;
+    };
+    x.timing.upstream_headers.is_none()
+        && !x.upstream.inconclusive
+        && left.saturating_duration_since(first.started) >= MIN_WAIT
 }
 
 /// How many requests the latency of this one stands for; 0 if it isn't measured.
@@ -280,6 +296,26 @@ mod tests {
             recorder.record(&x);
             drop(recorder);
             assert_eq!(counted(&traffic, TrafficKey::Node), [1, failed], "{status}");
+        }
+    }
+
+    #[test]
+    fn a_request_is_unanswered_if_its_client_has_waited_long_for_the_upstream() {
+        for (seconds, is_slow_upload, expected) in [(5, false, 1), (1, false, 0), (5, true, 0)] {
+            let traffic = Arc::new(TrafficHistory::new(1 << 20));
+            let recorder = TrafficRecorder::new(Arc::clone(&traffic));
+            let mut x = exchange("GET", "/", &[]);
+            x.response.status = 499;
+            x.upstream.inconclusive = is_slow_upload;
+            x.attempts.push(attempt(1, None));
+            x.timing.finished = Some(x.attempts[0].started + Duration::from_secs(seconds));
+            recorder.record(&x);
+            drop(recorder);
+            let mut found = None;
+            traffic.visit(Some(&[TrafficKey::Node]), |_, series| {
+                found = Some(series.totals(0, 0, u32::MAX).unanswered);
+            });
+            assert_eq!(found, Some(expected), "{seconds} {is_slow_upload}");
         }
     }
 

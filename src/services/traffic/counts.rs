@@ -31,6 +31,8 @@ pub struct TrafficCounts {
     pub failed: u64,
     /// Those with a status in [`FAILURES`].
     pub failures: [u64; FAILURES.len()],
+    /// Requests whose client has left after waiting long for an upstream's response.
+    pub unanswered: u64,
     pub gateway: [u64; GATEWAY_BUCKETS],
     pub upstream: [u64; UPSTREAM_BUCKETS],
     /// The slowest response of an upstream, in milliseconds.
@@ -39,7 +41,7 @@ pub struct TrafficCounts {
 
 /// Without names, as nodes send many of them to each other.
 type CountsTuple = (
-    [u64; 4],
+    [u64; 5],
     [u64; FAILURES.len()],
     [u64; GATEWAY_BUCKETS],
     [u64; UPSTREAM_BUCKETS],
@@ -54,24 +56,26 @@ impl From<TrafficCounts> for CountsTuple {
             rejected,
             failed,
             failures,
+            unanswered,
             gateway,
             upstream,
             slowest,
         } = counts;
-        let totals = [requests, client_errors, rejected, failed];
+        let totals = [requests, client_errors, rejected, failed, unanswered];
         (totals, failures, gateway, upstream, slowest)
     }
 }
 
 impl From<CountsTuple> for TrafficCounts {
     fn from((totals, failures, gateway, upstream, slowest): CountsTuple) -> Self {
-        let [requests, client_errors, rejected, failed] = totals;
+        let [requests, client_errors, rejected, failed, unanswered] = totals;
         Self {
             requests,
             client_errors,
             rejected,
             failed,
             failures,
+            unanswered,
             gateway,
             upstream,
             slowest,
@@ -123,6 +127,7 @@ impl TrafficCounts {
             rejected,
             failed,
             failures,
+            unanswered,
             gateway,
             upstream,
             slowest,
@@ -132,6 +137,7 @@ impl TrafficCounts {
         *client_errors = client_errors.saturating_add(other.client_errors);
         *rejected = rejected.saturating_add(other.rejected);
         *failed = failed.saturating_add(other.failed);
+        *unanswered = unanswered.saturating_add(other.unanswered);
         add_all(failures, &other.failures);
         add_all(gateway, &other.gateway);
         add_all(upstream, &other.upstream);
@@ -176,7 +182,7 @@ fn percentile(buckets: &[u64], bounds: &[f64], max: f64, proportion: f64) -> Opt
     Some(lower)
 }
 
-/// The counts of a step that has ended, in 52 bytes. Latencies and statuses are at most 6% off.
+/// The counts of a step that has ended, in 56 bytes. Latencies and statuses are at most 6% off.
 #[derive(Clone, Copy, Debug)]
 pub struct TrafficPoint {
     /// When the step began, divided by its length.
@@ -185,6 +191,7 @@ pub struct TrafficPoint {
     client_errors: u32,
     pub rejected: u32,
     pub failed: u32,
+    pub unanswered: u32,
     slowest: u16,
     failures: [u8; FAILURES.len()],
     gateway: [u8; GATEWAY_BUCKETS],
@@ -199,6 +206,7 @@ impl TrafficPoint {
             client_errors: saturated(counts.client_errors),
             rejected: saturated(counts.rejected),
             failed: saturated(counts.failed),
+            unanswered: saturated(counts.unanswered),
             slowest: u16::try_from(counts.slowest).unwrap_or(u16::MAX),
             failures: counts.failures.map(shorten),
             gateway: counts.gateway.map(shorten),
@@ -207,12 +215,19 @@ impl TrafficPoint {
     }
 
     pub fn counts(&self) -> TrafficCounts {
+        // rounded up, the statuses could be more than all failures
+        let mut failures = self.failures.map(lengthen);
+        let known: u64 = failures.iter().sum();
+        if let Some(largest) = failures.iter_mut().max() {
+            *largest = largest.saturating_sub(known.saturating_sub(self.failed.into()));
+        }
         TrafficCounts {
             requests: self.requests.into(),
             client_errors: self.client_errors.into(),
             rejected: self.rejected.into(),
             failed: self.failed.into(),
-            failures: self.failures.map(lengthen),
+            failures,
+            unanswered: self.unanswered.into(),
             gateway: self.gateway.map(lengthen),
             upstream: self.upstream.map(lengthen),
             slowest: self.slowest.into(),
@@ -314,7 +329,17 @@ mod tests {
         counts.count(504, true);
         counts.count_latency(Duration::ZERO, Duration::from_millis(3001), 1);
         assert_eq!(TrafficPoint::new(7, &counts).counts(), counts);
-        assert!(size_of::<TrafficPoint>() <= 52);
+        assert!(size_of::<TrafficPoint>() <= 56);
+    }
+
+    #[test]
+    fn statuses_are_never_more_than_all_failures() {
+        let mut counts = TrafficCounts::default();
+        for status in [502, 504, 504].repeat(64) {
+            counts.count(status, true);
+            let stored = TrafficPoint::new(7, &counts).counts();
+            assert!(stored.failures.iter().sum::<u64>() <= stored.failed);
+        }
     }
 
     #[test]
@@ -322,7 +347,7 @@ mod tests {
         let mut counts = TrafficCounts::default();
         counts.count(200, false);
         let text = serde_json::to_string(&counts).expect("plain data");
-        assert!(text.starts_with("[[1,0,0,0],"), "{text}");
+        assert!(text.starts_with("[[1,0,0,0,0],"), "{text}");
         let read: TrafficCounts = serde_json::from_str(&text).expect("as written");
         assert_eq!(read, counts);
     }

@@ -40,6 +40,18 @@ pub struct RequestTotals {
     pub requests: u64,
     pub rejected: u64,
     pub failed: u64,
+    pub unanswered: u64,
+}
+
+impl From<&TrafficCounts> for RequestTotals {
+    fn from(counts: &TrafficCounts) -> Self {
+        Self {
+            requests: counts.requests,
+            rejected: counts.rejected,
+            failed: counts.failed,
+            unanswered: counts.unanswered,
+        }
+    }
 }
 
 impl RequestTotals {
@@ -48,6 +60,7 @@ impl RequestTotals {
         self.requests = self.requests.saturating_add(other.requests);
         self.rejected = self.rejected.saturating_add(other.rejected);
         self.failed = self.failed.saturating_add(other.failed);
+        self.unanswered = self.unanswered.saturating_add(other.unanswered);
     }
 }
 
@@ -132,27 +145,35 @@ impl TrafficSeries {
             .filter(move |(step, counts)| (first..=last).contains(step) && counts.requests > 0)
     }
 
-    /// The sum of the steps from `first` to `last`. Much cheaper than to add up [`Self::steps`].
+    /// The totals of each of these steps. Much cheaper than [`Self::steps`].
+    pub fn step_totals(
+        &self,
+        resolution: usize,
+        first: u32,
+        last: u32,
+    ) -> impl Iterator<Item = RequestTotals> {
+        let level = self.levels.get(resolution);
+        let past = level.into_iter().flat_map(|level| &level.past);
+        let past = past.map(|point| {
+            let totals = RequestTotals {
+                requests: point.requests.into(),
+                rejected: point.rejected.into(),
+                failed: point.failed.into(),
+                unanswered: point.unanswered.into(),
+            };
+            (point.step, totals)
+        });
+        let current = level.map(|level| (level.step, RequestTotals::from(&level.current)));
+        past.chain(current)
+            .filter(move |(step, totals)| (first..=last).contains(step) && totals.requests > 0)
+            .map(|(_, totals)| totals)
+    }
+
+    /// Their sum.
     pub fn totals(&self, resolution: usize, first: u32, last: u32) -> RequestTotals {
         let mut totals = RequestTotals::default();
-        let Some(level) = self.levels.get(resolution) else {
-            return totals;
-        };
-        if (first..=last).contains(&level.step) {
-            totals.add(RequestTotals {
-                requests: level.current.requests,
-                rejected: level.current.rejected,
-                failed: level.current.failed,
-            });
-        }
-        for point in &level.past {
-            if (first..=last).contains(&point.step) {
-                totals.add(RequestTotals {
-                    requests: point.requests.into(),
-                    rejected: point.rejected.into(),
-                    failed: point.failed.into(),
-                });
-            }
+        for step in self.step_totals(resolution, first, last) {
+            totals.add(step);
         }
         totals
     }

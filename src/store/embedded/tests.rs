@@ -36,6 +36,15 @@ fn ids(store: &Embedded) -> Vec<u128> {
     ids
 }
 
+#[test]
+fn a_closed_file_needs_no_repair() {
+    let prefix = tempfile::tempdir().unwrap();
+    let store = Embedded::open(prefix.path()).unwrap();
+    commit(&store, &[put(1)]);
+    store.close();
+    assert!(Builder::new().open_read_only(store.path()).is_ok());
+}
+
 /// A closed store of 200 rows: its directory and its file.
 fn stored() -> (tempfile::TempDir, PathBuf) {
     let prefix = tempfile::tempdir().unwrap();

@@ -5,7 +5,8 @@ use uuid::Uuid;
 
 use super::provider::{ANNA, IdentityProvider, value};
 use super::{Browser, configure, expired_session, gateway, location};
-use crate::support::{Node, Upstream};
+use crate::support::redis::RedisServer;
+use crate::support::{Node, Response, Upstream, wait_for};
 
 /// Options for users who log in with a password. The next configuration accepts their sessions.
 fn config(more: Value) -> Value {
@@ -166,6 +167,27 @@ fn rejected_users_lose_their_session() {
         let deleted = deleted.is_some_and(|cookie| cookie.ends_with("; Max-Age=0"));
         assert_eq!((response.status, deleted), (status, ends), "{options}");
     }
+}
+
+/// The request refreshes the tokens, which extends the session, and is then rejected.
+#[test]
+fn a_session_that_ends_keeps_the_cookie_of_the_next_login() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let server = RedisServer::start();
+    let (node, cookie) = expired_session(&provider, &upstream, Some(&server));
+    let mut options = node.admin.get("/plugins").expect(200)["data"][0]["config"].clone();
+    options["auth_methods"] = json!(["authorization_code", "session"]);
+    options["max_age"] = 60.into();
+    configure(&node, &provider, options);
+    let mut response = Response::default();
+    wait_for("a new login", || {
+        response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+        response.status == 302
+    });
+    let cookies = response.header_values("Set-Cookie");
+    assert_eq!(cookies.len(), 2, "{cookies:?}");
+    assert!(cookies[0].starts_with("session=;"), "{cookies:?}");
+    assert!(cookies[1].starts_with("authorization="), "{cookies:?}");
 }
 
 #[test]

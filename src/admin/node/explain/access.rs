@@ -75,6 +75,9 @@ fn of_route(
             restrict(plugin.name, ConsumerAdmission::Conditional);
         }
     }
+    for plugin in plugins.deciding_code() {
+        restrict(plugin, ConsumerAdmission::Conditional);
+    }
     json!({
         "route": shown::reference(snapshot, "routes", entry.route.id),
         "result": match admission {

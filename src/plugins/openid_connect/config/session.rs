@@ -51,7 +51,7 @@ impl FieldType for SessionBinding {
 pub struct SessionOptions {
     /// Encrypts sessions. Plugins with the same secret, issuer, clients, audience and cookie name
     /// share sessions.
-    #[field(auto, referenceable, encrypted)]
+    #[field(auto, referenceable, encrypted, weak_if_short)]
     pub session_secret: String,
     /// Name of the application. Sessions of others are ignored.
     #[field(optional, default = "default")]
