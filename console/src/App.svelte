@@ -3,7 +3,7 @@
   import { checkSession, connection, signOut, watchConnection, ApiError } from "./api.svelte";
   import { accepted } from "./confirm.svelte";
   import { capitalized, count, elapsed, number, timeOfDay } from "./format";
-  import { kindOf, kinds } from "./kinds";
+  import { formAt, kindOf, kinds } from "./kinds";
   import {
     followEvents,
     health,
@@ -26,6 +26,7 @@
   import Search from "./parts/Search.svelte";
   import Shortcuts from "./parts/Shortcuts.svelte";
   import Status from "./parts/Status.svelte";
+  import Top from "./parts/Top.svelte";
   import Verbatim from "./parts/Verbatim.svelte";
   import { pending } from "./pending.svelte";
   import { needsAllRows } from "./roles";
@@ -54,8 +55,8 @@
   ]);
   /** Pages that read the query only when they open. */
   const PREFILLED = ["explain", "create", "edit"];
-  /** The pages in `forms.ts`, besides the lists of entities. */
-  const LOADED_LATER = ["changes", "cluster", "create", "edit", "explain", "new", "requests"];
+  /** The pages in `forms.ts`, besides the forms and the lists of entities. */
+  const LOADED_LATER = ["changes", "cluster", "explain", "new", "requests"];
   const DOCK = ["", "services", "changes", "cluster"];
 
   const first = $derived(place.segments[0] ?? "");
@@ -65,6 +66,9 @@
     const parent = kinds.find((kind) => place.query[kind.path]);
     return (parent ?? kindOf(place.segments[1]))?.section;
   });
+  const form = $derived(
+    first === "create" || first === "edit" ? formAt(place.segments, place.query) : null,
+  );
   const isList = $derived(place.segments.length === 1);
   /** What is built anew when it changes. Tabs and the chosen change are parts of a page. */
   const page = $derived(
@@ -263,7 +267,13 @@
       {#key page}
         {#if first === ""}<Overview />
         {:else if first === "services" && isList}<Services />
-        {:else if LOADED_LATER.includes(first) || (kindOf(first) && isList)}
+        {:else if first === "changes" && !connection.includesAllRows}
+          <Top title="Changes" />
+          <div class="void">
+            <h2>Your role doesn't include the history</h2>
+            <p class="mid">It covers all entities, and your role only includes some.</p>
+          </div>
+        {:else if form || LOADED_LATER.includes(first) || (kindOf(first) && isList)}
           {#await import("./forms") then forms}
             {#if first === "explain"}<forms.Explain />
             {:else if first === "changes"}<forms.Changes />
@@ -272,7 +282,7 @@
             {:else if first === "plugins"}<forms.Plugins />
             {:else if first === "requests"}<forms.Request />
             {:else if kindOf(first)}<forms.Collection kind={kindOf(first)!} />
-            {:else}<forms.Create />{/if}
+            {:else if form}<forms.Create {form} />{/if}
           {:catch}{@render outdated()}{/await}
         {:else if kindOf(first)}<Entity kind={kindOf(first)!} />
         {:else}

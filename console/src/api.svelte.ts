@@ -77,6 +77,26 @@ export function sessionHeader(): Record<string, string> {
   return session ? { "X-Troop-Session": session } : {};
 }
 
+/**
+ * A tag for paths of the Admin API that escapes each value, so that it stays one segment or
+ * parameter. Needed for all names, and for all that comes from the page's address or from a form.
+ */
+export function apiPath(texts: TemplateStringsArray, ...values: string[]): string {
+  return String.raw(texts, ...values.map(encodeURIComponent));
+}
+
+/** Browsers resolve `.` and `..`, even if they are escaped. */
+export function isPathSegment(name: string): boolean {
+  return !/^(\.|%2e){0,2}$/i.test(name);
+}
+
+/** The URL of a path. Throws an error if the request would go to another endpoint. */
+function urlOf(path: string): string {
+  const segments = path.split("?")[0].split("/").slice(1);
+  if (path === "/" || segments.every(isPathSegment)) return `${base}api${path}`;
+  throw new ApiError(404, { message: "Not found" });
+}
+
 /** The ticks since the last response. Unlike the clock, they pause while the page is busy. */
 let silence = 0;
 
@@ -167,7 +187,7 @@ export async function send(
     options.headers = { ...options.headers, "Content-Type": "application/json" };
     options.body = JSON.stringify(body);
   }
-  const answer = await exchange(`${base}api${path}`, options);
+  const answer = await exchange(urlOf(path), options);
   if (!onlyReads(method, path)) connection.changes++;
   return answer;
 }
@@ -179,7 +199,7 @@ export async function get(path: string): Promise<Row> {
 /** Like `get`, for what is asked regularly. */
 export async function poll(path: string): Promise<Row> {
   const signal = AbortSignal.timeout(POLL_TIMEOUT);
-  return (await exchange(`${base}api${path}`, { headers: sessionHeader(), signal }))[0];
+  return (await exchange(urlOf(path), { headers: sessionHeader(), signal }))[0];
 }
 
 export async function post(path: string, body: unknown): Promise<Row> {

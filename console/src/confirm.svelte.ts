@@ -1,6 +1,6 @@
 // Asks before a change has more effects than the page shows.
 
-import { all, allowed, get, request, type Row } from "./api.svelte";
+import { all, allowed, apiPath, get, request, type Row } from "./api.svelte";
 import { count, nameOf, number, rate } from "./format";
 import { noun } from "./kinds";
 import { loadTraffic, RECENT } from "./traffic";
@@ -16,7 +16,9 @@ export const asked = $state({ question: null as Question | null });
 /** How many entities are named. */
 const NAMED = 5;
 
-function listed(names: string[]): string {
+/** Names each once, as plugins and credentials share their names. */
+function listed(repeated: string[]): string {
+  const names = [...new Set(repeated)];
   return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
 }
 
@@ -24,6 +26,13 @@ function listed(names: string[]): string {
 export function madePublic({ made_public: names = [] }: Row): string {
   if (!names.length) return "";
   return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
+}
+
+/** Says on which routes `acl` rejects everybody after a dry run. Empty if there are none. */
+export function madeClosed({ made_closed: names = [] }: Row): string {
+  if (!names.length) return "";
+  const routes = `${count(names.length, "route")}: ${listed(names)}`;
+  return `Without an authentication plugin, acl rejects all requests to ${routes}`;
 }
 
 /** Whether the row of a dry run is deleted or disabled. */
@@ -57,12 +66,11 @@ async function stopped(rows: Row[]): Promise<string[]> {
   return Promise.all(texts);
 }
 
-/** Whether the plugin of a dry run gets another scope that isn't global, or loses a protocol. */
+/** Whether the plugin of a dry run gets another scope that isn't global. */
 function narrows({ before, after }: Row): boolean {
   if (!before?.enabled || !after) return false;
-  return (
-    Object.keys(after).some((field) => after[field]?.id && after[field].id !== before[field]?.id) ||
-    before.protocols.some((protocol: string) => !after.protocols.includes(protocol))
+  return Object.keys(after).some(
+    (field) => after[field]?.id && after[field].id !== before[field]?.id,
   );
 }
 
@@ -77,7 +85,7 @@ async function unrestricted(rows: Row[]): Promise<string> {
   const kinds = [...new Set(lifted)];
   // a plugin that the node lacks has no schema, and can still be deleted
   const schemas = await Promise.all(
-    kinds.map((name) => get(`/schemas/plugins/${name}?details=1`).catch(() => null)),
+    kinds.map((name) => get(apiPath`/schemas/plugins/${name}?details=1`).catch(() => null)),
   );
   const names = kinds.filter((_, at) => schemas[at]?.restricts);
   if (!names.length) return "";
@@ -144,7 +152,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
   const rest = isPartial
     ? `Only the first ${number(rows.length)} entities were checked for requests.`
     : "";
-  return [madePublic(tried), ...texts.flat(), rest].filter(Boolean);
+  return [madePublic(tried), madeClosed(tried), ...texts.flat(), rest].filter(Boolean);
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */

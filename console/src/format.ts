@@ -127,8 +127,8 @@ export function capitalized(text: string): string {
   return text.replace(/^./, (letter) => letter.toUpperCase());
 }
 
-/** Certificates are amber from this many days on. */
-const SOON = 30;
+/** Certificates and credentials expire soon if fewer days than this are left. */
+export const SOON = 30;
 
 /** How long a certificate is valid. */
 export function expiry(certificate: Row): {
@@ -139,7 +139,7 @@ export function expiry(certificate: Row): {
   const days = Math.floor((certificate.details?.not_after - Date.now() / 1000) / DAY);
   if (Number.isNaN(days)) return { is: "off", label: "in a vault", days };
   if (days < 0) return { is: "bad", label: "expired", days };
-  return days <= SOON
+  return days < SOON
     ? { is: "warn", label: "expires soon", days }
     : { is: "ok", label: "valid", days };
 }

@@ -1,6 +1,6 @@
 // The entities that the console has pages for. Their fields come from the gateway's schemas.
 
-import type { Row } from "./api.svelte";
+import { isPathSegment, type Row } from "./api.svelte";
 import { UUID } from "./keys";
 import { to } from "./router.svelte";
 
@@ -53,13 +53,65 @@ export function kindOf(pathOrSchema: string): Kind | undefined {
   return kinds.find((kind) => kind.path === pathOrSchema || kind.schema === pathOrSchema);
 }
 
+/** A collection that has a form. */
+interface FormKind {
+  path: string;
+  schema: string;
+  /** The collections that it can be below. */
+  parents: string[];
+}
+
+const PARENTS: Record<string, string[]> = {
+  routes: ["services"],
+  plugins: ["services", "routes", "consumers", "consumer_groups"],
+};
+
+/** All that an address can open a form for. */
+export const formKinds: FormKind[] = [
+  ...kinds.map(({ path, schema }) => ({ path, schema, parents: PARENTS[path] ?? [] })),
+  ...[
+    ["targets", "targets", "upstreams"],
+    ["acls", "acls", "consumers"],
+    ["basic-auth", "basicauth_credentials", "consumers"],
+    ["header-cert-auth", "header_cert_auth_credentials", "consumers"],
+    ["hmac-auth", "hmacauth_credentials", "consumers"],
+    ["jwt", "jwt_secrets", "consumers"],
+    ["key-auth", "keyauth_credentials", "consumers"],
+    ["key-auth-enc", "keyauth_enc_credentials", "consumers"],
+    ["mtls-auth", "mtls_auth_credentials", "consumers"],
+    ["oauth2", "oauth2_credentials", "consumers"],
+    // only the search leads to these
+    ["graphql-rate-limiting-advanced/costs", "graphql_ratelimiting_cost_decorations"],
+    ["rbac/roles", "rbac_roles"],
+    ["rbac/users", "rbac_users"],
+    ["sessions", "sessions"],
+  ].map(([path, schema, ...parents]) => ({ path, schema, parents })),
+];
+
+/** What a form creates or edits. */
+export interface FormSubject extends Omit<FormKind, "parents"> {
+  parent?: Kind;
+}
+
+/** The subject of the form at `/create/…` or `/edit/…`. Null if there is no such form. */
+export function formAt(
+  [action, path, last, ...rest]: string[],
+  query: Record<string, string>,
+): FormSubject | null {
+  const form = formKinds.find((each) => each.path === path);
+  const parent = kinds.find((kind) => query[kind.path]);
+  if (!form || rest.length) return null;
+  const hasPage = !!kindOf(path);
+  const fitsParent = parent
+    ? form.parents.includes(parent.path) && isPathSegment(query[parent.path])
+    : hasPage || (action === "edit" && !form.parents.length);
+  const fitsLast =
+    action === "edit" ? !hasPage && UUID.test(last ?? "") : !last || path === "plugins";
+  return fitsParent && fitsLast ? { path: form.path, schema: form.schema, parent } : null;
+}
+
 /** Edits of these can be shared as a link. Others have keys, which must not be in addresses. */
 export const SHARED = ["services", "routes", "upstreams", "plugins"];
-
-/** Browsers resolve `.` and `..`, even if they are escaped. */
-export function isPathSegment(name: string): boolean {
-  return !/^\.{0,2}$/.test(name);
-}
 
 /** What stands for a row in paths: its name if possible, or else its ID. */
 export function keyOf(pathOrSchema: string, row: Row): string {

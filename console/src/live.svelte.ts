@@ -89,23 +89,27 @@ export async function loadHealth(): Promise<void> {
     const member = rule === "lag" && nodes.find(({ id }) => id === entity.id);
     return !member || (member.alive && extent?.reachable !== false);
   });
-  // affected requests are more urgent than, for example, a certificate that expires
-  others.sort((a, b) => Number(b.entity.kind === "routes") - Number(a.entity.kind === "routes"));
   const found: Problem[] = [
     ...others.map(ofAlert),
-    // after failing requests, as the other nodes take over
-    ...lost.map(ofNode),
     ...(status.unusable_plugins ?? []).map(ofPlugin),
+    // after failing requests, as the other nodes take over
+    ...lost.map((member) => ofNode(member, alerts.data ?? [])),
   ];
-  found.sort(failuresFirst);
+  found.sort(worstFirst);
   // a new list draws all charts again
   if (JSON.stringify(found) !== JSON.stringify(health.problems)) health.problems = found;
   // without the alerts, nobody knows that all is well
   if (alerts.data) health.at = clock.now = Date.now() / 1000 + offset;
 }
 
-export function failuresFirst(a: Problem, b: Problem): number {
-  return Number(b.is === "bad") - Number(a.is === "bad");
+/** As in `/alerts`: what is wrong now, then what has ended, then what will expire. */
+function rank({ is, rule, hasEnded }: Problem): number {
+  if (is === "warn" && ["certificate", "credential"].includes(rule)) return 4;
+  return (hasEnded ? 2 : 0) + (is === "bad" ? 0 : 1);
+}
+
+export function worstFirst(a: Problem, b: Problem): number {
+  return rank(a) - rank(b);
 }
 
 function ofAlert(alert: Row): Problem {
@@ -135,8 +139,10 @@ function ofAlert(alert: Row): Problem {
   };
 }
 
-function ofNode(member: Row): Problem {
+function ofNode(member: Row, alerts: Row[]): Problem {
   const name = member.name ?? member.id;
+  // it follows a few seconds later, and says when the node last responded
+  const alert = alerts.find(({ rule, entity }) => rule === "lag" && entity.id === member.id);
   return {
     id: `node:${member.id}`,
     is: "bad",
@@ -148,7 +154,7 @@ function ofNode(member: Row): Problem {
     section: "cluster",
     message: `${name} doesn't respond`,
     detail: member.last_error ?? "",
-    since: 0,
+    since: alert ? seconds(alert.since) : 0,
     change: null,
   };
 }

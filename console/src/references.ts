@@ -1,23 +1,23 @@
 // References to other entities. Until a typed name is found, a document has `{ name }` instead of
 // `{ id }`, so that it is never saved as if it had no reference.
 
-import { ApiError, get, type Row } from "./api.svelte";
+import { ApiError, apiPath, get, type Row } from "./api.svelte";
 import { plain } from "./document";
 import { nameOf } from "./format";
-import { isPathSegment, kindOf, noun } from "./kinds";
+import { kindOf, noun } from "./kinds";
 import { nameBy } from "./state.svelte";
 
 /** The entities that contain a text. */
 export async function candidates(reference: string, text: string): Promise<Row[]> {
   const path = kindOf(reference)?.path ?? reference;
-  return (await get(`/${path}?size=20&total=1&q=${encodeURIComponent(text)}`)).data;
+  return (await get(apiPath`/${path}?size=20&total=1&q=${text}`)).data;
 }
 
 /** The entity with this name or ID. Throws an error with a message for people. */
 export async function lookUp(reference: string, name: string): Promise<{ id: string }> {
   try {
-    const path = `/${kindOf(reference)?.path ?? reference}/${encodeURIComponent(name)}`;
-    if (isPathSegment(name)) return { id: (await get(path)).id };
+    const path = apiPath`/${kindOf(reference)?.path ?? reference}/${name}`;
+    return { id: (await get(path)).id };
   } catch (error) {
     if (!(error instanceof ApiError && [400, 404].includes(error.status))) throw error;
   }

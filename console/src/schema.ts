@@ -1,6 +1,6 @@
 // Kong's schemas, which describe the fields of all entities and plugins, with Troop's details.
 
-import { get, type Row } from "./api.svelte";
+import { apiPath, get, type Row } from "./api.svelte";
 import { duration, grouped } from "./format";
 
 export interface Field {
@@ -110,9 +110,9 @@ export function schemaOf(entity: string, name?: string): Promise<Field[]> {
 }
 
 async function load(entity: string, name?: string): Promise<Field[]> {
-  const fields = fieldsOf(await get(`/schemas/${entity}?details=1`));
+  const fields = fieldsOf(await get(apiPath`/schemas/${entity}?details=1`));
   if (!name) return fields;
-  const own = await get(`/schemas/${entity}/${encodeURIComponent(name)}?details=1`);
+  const own = await get(apiPath`/schemas/${entity}/${name}?details=1`);
   const hidden = own.fields.flatMap((entry: Row) =>
     Object.entries(entry).filter(([, definition]) => "eq" in (definition as Row)),
   );

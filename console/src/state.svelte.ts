@@ -1,7 +1,7 @@
 // What several pages need: the node, counts for the navigation, messages.
 
 import { onDestroy } from "svelte";
-import { allowed, connection, get, ofAllRows, post, writes } from "./api.svelte";
+import { allowed, apiPath, connection, get, ofAllRows, post, writes } from "./api.svelte";
 import type { ApiError, Row } from "./api.svelte";
 import { accepted, effectsOfRevert } from "./confirm.svelte";
 import { nameOf } from "./format";
@@ -99,7 +99,7 @@ export function nameBy(path: string, id: string, field = "name"): string {
   const { changes } = connection;
   if (asked.get(id) !== changes) {
     asked.set(id, changes);
-    get(`/${path}/${id}`)
+    get(apiPath`/${path}/${id}`)
       .catch((): Row => ({}))
       .then((row) => {
         if (names[id] && asked.get(id) !== changes) return;

@@ -14,6 +14,13 @@ async function gateway(t, settings) {
   return node;
 }
 
+/** Creates a consumer with a change that is a group of its own. */
+function addAlone(node, username) {
+  const headers = { "X-Troop-Command": crypto.randomUUID() };
+  const body = new URLSearchParams({ username });
+  return fetch(`${node.admin}/consumers`, { method: "POST", headers, body });
+}
+
 /** Opens a page on which the gateway has this alert. */
 async function openWithAlert(node, path, alert) {
   const page = await open(browser, node, path);
@@ -56,12 +63,28 @@ test("a problem's change is named with its references, and its group counts once
 test("the export has all changes that match, not only those that are loaded", async (t) => {
   const node = await gateway(t);
   await node.add("/services", { host: "a.test" });
-  for (let at = 0; at < 101; at++) await node.add("/consumers", { username: `user-${at}` });
-  const page = await open(browser, node, "/changes?entity=consumers&view=manual");
+  for (let at = 0; at < 101; at++) await addAlone(node, `user-${at}`);
+  const page = await open(browser, node, "/changes?entity=consumers");
   await page.getByRole("button", { name: "Earlier changes" }).waitFor();
   const lines = async () => (await downloaded(page, "Export CSV")).trim().split("\n").length - 1;
   assert.equal(await lines(), 101);
   await page.goto(`${node.console}/changes`);
   assert.equal(await lines(), 102);
+  await close(page);
+});
+
+test("an import takes one line, and earlier changes stay when a new one comes", async (t) => {
+  const node = await gateway(t);
+  for (let at = 0; at < 105; at++) await addAlone(node, `early-${at}`);
+  for (let at = 0; at < 250; at++) await node.add("/consumers", { username: `user-${at}` });
+  const page = await open(browser, node, "/changes");
+  const rows = page.locator(".master [data-row]");
+  await rows.getByText("250 consumers created").waitFor();
+  assert.equal(await rows.count(), 100);
+  await page.getByRole("button", { name: "Earlier changes" }).click();
+  await rows.getByText("early-0").waitFor();
+  await addAlone(node, "latest");
+  await rows.getByText("latest").waitFor();
+  assert.equal(await rows.count(), 107);
   await close(page);
 });

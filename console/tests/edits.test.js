@@ -218,7 +218,7 @@ test("a CSV file has all columns, and a selection is exported as it is now", asy
 
 test("a file for decK keeps the fields of a parent, and the scopes of a selection", async () => {
   await node.add("/upstreams", { name: "tuned", algorithm: "least-connections" });
-  const page = await open(browser, node, "/create/targets?upstreams=tuned&schema=targets");
+  const page = await open(browser, node, "/create/targets?upstreams=tuned");
   await page.locator("[id='entity.target']").fill("a.test:80");
   assert.deepEqual((await copiedForDeck(page)).upstreams, [
     { name: "tuned", algorithm: "least-connections", targets: [{ target: "a.test:80" }] },
@@ -284,13 +284,13 @@ test("a late response doesn't stay in place of a newer one", async () => {
 
 test("the secrets of credentials are hidden until they are asked for", async () => {
   await node.add("/consumers", { username: "signer" });
-  for (const [path, schema, field, rest] of [
-    ["jwt", "jwt_secrets", "secret"],
-    ["hmac-auth", "hmacauth_credentials", "secret", { username: "signer" }],
-    ["key-auth", "keyauth_credentials", "key"],
+  for (const [path, field, rest] of [
+    ["jwt", "secret"],
+    ["hmac-auth", "secret", { username: "signer" }],
+    ["key-auth", "key"],
   ]) {
     const { id } = await node.add(`/consumers/signer/${path}`, { [field]: "hush", ...rest });
-    const page = await open(browser, node, `/edit/${path}/${id}?consumers=signer&schema=${schema}`);
+    const page = await open(browser, node, `/edit/${path}/${id}?consumers=signer`);
     await page.locator(`[id="entity.${field}"][type=password]`).waitFor();
     assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
     await close(page);

@@ -236,13 +236,13 @@ test("what is copied for decK has the forms that it expects", async (t) => {
     "/consumer_groups/gold/edit",
     "/key-sets/signing/edit",
     "/vaults/own/edit",
-    `/edit/targets/${target.id}?upstreams=pool&schema=targets`,
+    `/edit/targets/${target.id}?upstreams=pool`,
   ]) {
     await copied(path);
   }
   async function credential(path, schema, body) {
     const { id } = await node.add(`/consumers/anna/${path}`, body);
-    const file = await copied(`/edit/${path}/${id}?consumers=${consumer.id}&schema=${schema}`);
+    const file = await copied(`/edit/${path}/${id}?consumers=${consumer.id}`);
     assert.equal(file.consumers[0].username, "anna");
     return file.consumers[0][schema][0];
   }
@@ -323,13 +323,11 @@ test("narrowing a restriction asks first", async (t) => {
   const node = await gateway(t);
   const { id } = await node.add("/plugins", { name: "acl", config: { allow: ["staff"] } });
   const route = await node.get("/routes/checkout");
-  for (const edit of [{ route: { id: route.id } }, { protocols: ["https"] }]) {
-    const page = await open(browser, node, `/plugins/${id}/edit`);
-    await page.getByRole("button", { name: "YAML" }).click();
-    const text = page.getByRole("textbox", { name: /YAML/ });
-    await text.fill(JSON.stringify({ ...load(await text.inputValue()), ...edit }));
-    await page.getByRole("button", { name: /^Save/ }).click();
-    await page.getByText("This can let in requests that are now rejected by acl.").waitFor();
-    await close(page);
-  }
+  const page = await open(browser, node, `/plugins/${id}/edit`);
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: /YAML/ });
+  await text.fill(JSON.stringify({ ...load(await text.inputValue()), route: { id: route.id } }));
+  await page.getByRole("button", { name: /^Save/ }).click();
+  await page.getByText("This can let in requests that are now rejected by acl.").waitFor();
+  await close(page);
 });

@@ -83,7 +83,6 @@ test("the errors of a new service appear at their fields, in plain words", async
     ["Host", "a*b*", "The host must be a name"],
     ["Path", "/a//b", "can't contain //"],
     ["Path", "~/a(", "regular expression: missing closing parenthesis"],
-    ["First consumer", "known", "A consumer has this name"],
     ["First consumer", "login", "A credential has this name"],
   ]) {
     const before = await input(name).inputValue();
@@ -96,6 +95,28 @@ test("the errors of a new service appear at their fields, in plain words", async
     assert.doesNotMatch(await page.locator("main").innerText(), /violation/);
     await input(name).fill(before);
   }
+  await close(page);
+});
+
+test("a new service can have an existing consumer, and hosts are split at commas", async () => {
+  await node.add("/consumers", { username: "regular" });
+  const page = await open(browser, node, "/new");
+  const input = (name) => page.getByRole("textbox", { name, exact: true });
+  await input("Service URL").fill("http://loyalty.test");
+  await input("Path").fill("/loyalty");
+  await input("First consumer").fill("regular");
+  await page.getByText("regular already exists, and gets a new key.").waitFor();
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("link", { name: "Open route" }).waitFor();
+  assert.equal((await node.get("/consumers/regular/key-auth")).data.length, 1);
+
+  await page.goto(`${node.console}/services?q=loyalty`);
+  await page.getByText("1 service, 1 route").waitFor();
+
+  await node.send("PATCH", "/routes/loyalty", { hosts: ["old.test"] });
+  await page.goto(`${node.console}/routes/loyalty/edit`);
+  await input("Hosts 1").fill("a.test, b.test");
+  assert.equal(await input("Hosts 2").inputValue(), "b.test");
   await close(page);
 });
 

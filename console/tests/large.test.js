@@ -66,7 +66,7 @@ test("filters respond within 100 ms", async () => {
   const page = await open(browser, node, "/services?flat=1");
   await page.getByText("50 services, 500 routes").waitFor();
   const worked = await stopwatch(page);
-  await filter(page, "route-49", "50 services, 11 routes");
+  await filter(page, "route-49", "2 services, 11 routes");
   const work = await worked();
   assert.ok(work < 100, `${work} ms for routes, which the page filters`);
   await page.goto(`${node.console}/consumers`);

@@ -125,7 +125,7 @@ test("searches can be saved as views of the page", async () => {
   await page.keyboard.press("Enter");
   await page.goto(`${node.console}/services`);
   await page.getByRole("link", { name: "Old routes" }).click();
-  await page.getByText("2 services, 2 routes").waitFor();
+  await page.getByText("1 service, 2 routes").waitFor();
   await page.getByRole("button", { name: "Delete view Old routes" }).click();
   await page.getByRole("button", { name: "+ Save view" }).waitFor();
   await close(page);

@@ -37,6 +37,27 @@ async function hold(page, pattern, respond = (route) => route.continue()) {
   return resolve;
 }
 
+test("a save whose response was lost isn't somebody else's change", async () => {
+  await node.add("/services", { name: "lossy", url: "http://first.test" });
+  const page = await open(browser, node, "/services/lossy/edit");
+  const host = page.getByRole("textbox", { name: "Host" });
+  await host.fill("second.test");
+  await page.route("**/api/services/*", async (route) => {
+    if (route.request().postDataJSON()?.host !== "second.test") return route.continue();
+    await node.send("PATCH", "/services/lossy", { host: "second.test" });
+    await route.abort();
+  });
+  const failed = page.waitForEvent("requestfailed");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await failed;
+  await host.fill("third.test");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.waitForURL(/lossy$/);
+  assert.equal((await node.get("/services/lossy")).host, "third.test");
+  await node.send("DELETE", "/services/lossy");
+  await close(page);
+});
+
 test("a plugin for a route is never saved as a global one", async () => {
   const page = await open(browser, node, "/create/plugins/request-termination");
   const everywhere = page.getByText("Global: all 3 routes").first();

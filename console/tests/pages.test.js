@@ -69,7 +69,7 @@ const PAGES = [
   "/plugins?view=used",
   "/create/plugins/openid-connect",
   "/create/upstreams",
-  "/create/key-auth?consumers=client-7&schema=keyauth_credentials",
+  "/create/key-auth?consumers=client-7",
   "/certificates",
   "/vaults",
   "/keys",

@@ -126,8 +126,10 @@ test("a team's overview asks for neither history nor events, and has no empty co
   await page.keyboard.press("Enter");
   await page.getByText("Your role doesn't include all traffic").waitFor();
   await page.getByText("All healthy").waitFor();
-  assert.doesNotMatch(asked.join(), /api\/(changes|events)/);
   assert.equal(await page.locator(".both").count(), 0);
+  await page.getByRole("link", { name: "Changes" }).first().click();
+  await page.getByText("Your role doesn't include the history").waitFor();
+  assert.doesNotMatch(asked.join(), /api\/(changes|events)/);
   await close(page);
 });
 

@@ -33,7 +33,7 @@ mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -73,6 +73,7 @@ const SWEEP_BATCH: usize = 1_000;
 /// The cluster, as seen by the rest of the program.
 pub struct Replication {
     handle: Handle,
+    name: String,
     advertised: String,
     configuration: Configuration,
     overview: ArcSwapOption<Overview>,
@@ -114,6 +115,7 @@ impl Replication {
         config.engine.quarantine = quarantine::RULES;
         let has_configuration = !clustered && !rows.is_empty();
         config.engine.has_configuration = has_configuration;
+        let name = config.engine.name.clone();
         let advertised = config.mesh.advertise.clone();
         let handle = cluster::start(config, Arc::new(storage)).await?;
         if has_applied.wait_for(|applied| *applied).await.is_err() {
@@ -125,6 +127,7 @@ impl Replication {
         let limits = Arc::new(SharedLimits::new(handle.leases().clone()));
         let replication = Arc::new(Self {
             handle,
+            name,
             advertised,
             configuration,
             overview: ArcSwapOption::empty(),
@@ -151,6 +154,11 @@ impl Replication {
     /// Whether the node is synchronized with its peers.
     pub fn is_ready(&self) -> bool {
         self.handle.is_ready()
+    }
+
+    /// Whether the node's own configuration is still being merged into the cluster.
+    pub fn is_migrating(&self) -> bool {
+        self.migrating.load(Ordering::Acquire)
     }
 
     /// Becomes true when the node is synchronized with its peers.
@@ -204,6 +212,9 @@ impl Replication {
 
     /// A node's `node_name`, or its host name.
     async fn given_name(&self, node: NodeId, overview: Option<&Overview>) -> Option<String> {
+        if node == self.node() {
+            return Some(self.name.clone());
+        }
         if let Some(member) = overview.and_then(|seen| seen.alive.get(&node)) {
             return Some(member.name.clone());
         }

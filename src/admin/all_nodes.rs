@@ -20,6 +20,7 @@ use crate::admin::alerts::onset::OnsetQuery;
 use crate::admin::alerts::pause::PauseQuery;
 use crate::admin::alerts::report::ReportQuery;
 use crate::admin::alerts::strays::StrayQuery;
+use crate::admin::changes::copy::{HistoryPageQuery, HistoryStartQuery};
 use crate::admin::context::AdminContext;
 use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
 use crate::admin::node::dry_run::LimitQuery;
@@ -57,6 +58,8 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<NodeLoadQuery>(),
     QueryEntry::of::<DrainCommand>(),
     QueryEntry::of::<LogLevelChange>(),
+    QueryEntry::of::<HistoryStartQuery>(),
+    QueryEntry::of::<HistoryPageQuery>(),
 ];
 
 /// Something that all nodes know a part of, or that each of them can do.

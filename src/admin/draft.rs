@@ -161,9 +161,11 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
-    let public = made_public(&draft, user.clone()).await?;
-    if !public.is_empty() {
-        tried["made_public"] = public.into();
+    let [opened, closed] = opened_and_closed(&draft, user.clone()).await?;
+    for (field, names) in [("made_public", opened), ("made_closed", closed)] {
+        if !names.is_empty() {
+            tried[field] = names.into();
+        }
     }
     if response.body.len() <= MAX_RESPONSE {
         tried["response"] = body_of(&response);
@@ -184,11 +186,11 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     Ok(AdminResponse::ok(&tried))
 }
 
-/// The names of the routes that no longer need a credential in a draft.
-async fn made_public(
+/// The names of the routes that a draft makes public, and of those that it closes to everybody.
+async fn opened_and_closed(
     draft: &DraftNode,
     user: Option<Arc<AdminUser>>,
-) -> Result<Vec<String>, AdminResponse> {
+) -> Result<[Vec<String>; 2], AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
     let deciding = [
@@ -200,16 +202,18 @@ async fn made_public(
         "consumer_group_consumers",
     ];
     if deciding.iter().all(|name| before.same_rows(&after, name)) {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     }
     let names = actix_web::rt::task::spawn_blocking(move || {
-        let routes = reach::made_public(&before, &after).into_iter();
-        let mut names: Vec<String> = routes
-            .filter(|route| user.iter().all(|user| user.may_read_row(route, &after)))
-            .map(|route| route.name().unwrap_or_else(|| route.id.to_string()))
-            .collect();
-        names.sort();
-        names
+        reach::opened_and_closed(&before, &after).map(|routes| {
+            let mut names: Vec<String> = routes
+                .into_iter()
+                .filter(|route| user.iter().all(|user| user.may_read_row(route, &after)))
+                .map(|route| route.name().unwrap_or_else(|| route.id.to_string()))
+                .collect();
+            names.sort();
+            names
+        })
     });
     names.await.map_err(|_| AdminResponse::unexpected())
 }

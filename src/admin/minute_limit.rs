@@ -6,8 +6,8 @@ use crate::services::counters::{CounterKey, Counters, Moment, Period, Salt};
 /// How often a user can do something per minute. As long as there are no users, it is how often an
 /// address can.
 pub struct MinuteLimit {
-    /// What is counted, as the error calls it.
-    pub subject: &'static str,
+    /// The error's message. Each limit needs its own, as it also identifies the counters.
+    pub message: &'static str,
     pub max: i64,
 }
 
@@ -22,9 +22,8 @@ impl MinuteLimit {
         if counters.read(self.key(sender), now)[Period::Minute as usize] < self.max {
             return Ok(());
         }
-        let message = format!("too many {} within a minute; try again later", self.subject);
         let seconds = now.reset(Period::Minute).to_string();
-        Err(AdminResponse::message(429, message).header("Retry-After", seconds))
+        Err(AdminResponse::message(429, self.message).header("Retry-After", seconds))
     }
 
     pub fn count(&self, counters: &Counters, sender: &str, now: Moment) {
@@ -32,7 +31,7 @@ impl MinuteLimit {
     }
 
     fn key(&self, sender: &str) -> CounterKey {
-        Salt::new(&[self.subject.as_bytes()]).key(&[sender.as_bytes()])
+        Salt::new(&[self.message.as_bytes()]).key(&[sender.as_bytes()])
     }
 }
 
@@ -43,7 +42,7 @@ mod tests {
     #[test]
     fn each_user_has_a_limit_per_minute() {
         let limit = MinuteLimit {
-            subject: "guesses",
+            message: "too many guesses",
             max: 3,
         };
         let (counters, now) = (Counters::default(), Moment(0));

@@ -65,15 +65,10 @@ impl QueryParams {
     /// Whether to only try a change. Rejects misspelled names and unknown values, as the change
     /// would be made. Other unknown parameters are ignored, as in Kong.
     pub fn dry_run(&self) -> Result<bool, WriteError> {
+        self.reject_misspelled(DRY_RUN)?;
         let mut is_on = false;
-        for (name, value) in &self.0 {
-            if name != DRY_RUN {
-                if schema::closest(name, [DRY_RUN]).is_some() {
-                    return Err(WriteError::invalid_option(name, "did you mean dry_run?"));
-                }
-                continue;
-            }
-            let value = value.as_deref().unwrap_or_default().to_ascii_lowercase();
+        for value in self.all(DRY_RUN) {
+            let value = value.to_ascii_lowercase();
             is_on |= match value.as_str() {
                 "1" | "true" | "on" | "yes" => true,
                 "0" | "false" | "off" | "no" => false,
@@ -81,6 +76,17 @@ impl QueryParams {
             };
         }
         Ok(is_on)
+    }
+
+    /// Rejects parameters whose name is almost `known`.
+    pub fn reject_misspelled(&self, known: &str) -> Result<(), WriteError> {
+        for (name, _) in &self.0 {
+            if name != known && name.len() > 1 && schema::closest(name, [known]).is_some() {
+                let hint = format!("did you mean {known}?");
+                return Err(WriteError::invalid_option(name, &hint));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects all other parameters, where an ignored filter would mislead.
@@ -219,6 +225,12 @@ mod tests {
         ] {
             assert_eq!(query(text).dry_run().ok(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_misspelled_short_name_is_rejected() {
+        assert!(query("att=1h").reject_misspelled("at").is_err());
+        assert!(query("at=1h&t=1").reject_misspelled("at").is_ok());
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The audit log, as the store keeps it.
 
+use uuid::Uuid;
+
 use super::WriteError;
 use super::history::HistoryPosition;
 
@@ -19,6 +21,10 @@ pub struct AuditRecord {
     /// Milliseconds since the Unix epoch.
     pub at: u64,
     pub text: String,
+    /// Who has caused it; nil without a user.
+    pub user: Uuid,
+    /// The same for similar entries, such as those of one endpoint.
+    pub topic: u64,
 }
 
 /// Entries, newest first.
@@ -32,7 +38,9 @@ pub struct AuditPage {
 /// Keeps the audit log. Calls block, so they need a blocking thread.
 pub trait AuditStorage: Send + Sync {
     /// Saves entries, and deletes those from before `oldest`, in milliseconds since the Unix epoch.
-    fn append(&self, records: &[AuditRecord], oldest: u64) -> Result<(), WriteError>;
+    /// If the log is full, deletes the oldest entries of the largest topic of the user who takes
+    /// the most space, so that a flood of entries only replaces itself. Returns the user of each.
+    fn append(&self, records: &[AuditRecord], oldest: u64) -> Result<Vec<Uuid>, WriteError>;
 
     /// At most `size` entries of a time span, from its start to before its end, starting before a
     /// position.

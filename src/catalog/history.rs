@@ -48,6 +48,16 @@ pub struct AppliedChange {
     pub rows: Vec<ChangedRow>,
 }
 
+/// The history of another node of the cluster.
+pub struct CopiedHistory {
+    /// In the order in which they took effect.
+    pub changes: Vec<AppliedChange>,
+    /// Since when they are complete, in milliseconds since the Unix epoch.
+    pub since: u64,
+    /// Whether older changes were left out because of their size.
+    pub is_truncated: bool,
+}
+
 /// A change in the history, without its rows.
 #[derive(Clone, Debug)]
 pub struct PastChange {
@@ -67,6 +77,8 @@ pub type HistoryPosition = (u64, u64);
 /// A field in the origin of changes that a node of a cluster has received late. Later changes may
 /// have replaced some of their rows by then.
 pub const LATE: &str = "late";
+/// A field in the origin of changes that a node only knows from the history of another.
+pub const COPIED: &str = "copied";
 
 /// Stands for changes that no known tool has made.
 pub const NO_TOOL: &str = "none";
@@ -146,7 +158,17 @@ pub trait ChangeHistory: Send + Sync {
     fn find(&self, first: Uuid, last: Uuid) -> Result<Vec<(Uuid, PastChange)>, WriteError>;
 
     /// The first rows of a change.
-    fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError>;
+    fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError> {
+        self.rows_from(change, 0, size)
+    }
+
+    /// At most `size` rows of a change, starting with the one that has the number `first`.
+    fn rows_from(
+        &self,
+        change: &PastChange,
+        first: u32,
+        size: usize,
+    ) -> Result<Vec<ChangedRow>, WriteError>;
 
     /// The row of a change that has this ID.
     fn row(&self, change: &PastChange, id: Uuid) -> Result<Option<ChangedRow>, WriteError>;

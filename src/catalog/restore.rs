@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use schema::{EntitySchema, Value};
+use schema::{EntitySchema, Object, Value};
 
 use super::delete::children;
 use super::plan::CatalogDraft;
@@ -34,6 +34,9 @@ impl CatalogDraft<'_> {
         for entity in ENTITIES.iter() {
             self.redirect(entity, &mut replaced);
             for row in by_entity.remove(entity.name).into_iter().flatten() {
+                if self.has_equal_link(&row) {
+                    continue;
+                }
                 while let Some(other) = self.catalog.conflicting(&row) {
                     self.catalog.remove(entity, &other.id);
                     if is_referenced(entity) {
@@ -56,6 +59,16 @@ impl CatalogDraft<'_> {
                 .extend(changes.filter_map(|(_, row)| Some(Edit::Put(Arc::clone(row?)))));
         }
         Ok(())
+    }
+
+    /// Whether a row such as a group member exists with another ID. The Admin API doesn't show
+    /// these IDs, so the export of a running node has made-up ones.
+    fn has_equal_link(&self, row: &Arc<Row>) -> bool {
+        if row.schema.admin_api || is_referenced(row.schema) {
+            return false;
+        }
+        let other = self.catalog.conflicting(row);
+        other.is_some_and(|other| other.expires() == row.expires() && given(&other) == given(row))
     }
 
     /// Replaces references to rows that are gone. If this makes two rows the same, such as two
@@ -82,6 +95,15 @@ impl CatalogDraft<'_> {
             }
         }
     }
+}
+
+/// The values of a row, without its ID and timestamps.
+fn given(row: &Row) -> Object {
+    let mut body = row.object();
+    body.retain(|name, value| {
+        !value.is_null() && !matches!(name.as_str(), "id" | "created_at" | "updated_at")
+    });
+    body
 }
 
 /// Whether other rows can contain the ID of one of this entity.
@@ -177,6 +199,16 @@ mod tests {
         assert_eq!(ids, [1, 2, 14, 3]);
         let later = next.get("routes", &Uuid::from_u128(14)).expect("a route");
         assert_eq!(later.object()["service"]["id"], id(1));
+    }
+
+    #[test]
+    fn links_keep_their_ids() {
+        let with_link = |number| {
+            let link = json!({"user": {"id": id(1)}, "role": id(2), "created_at": number});
+            let user = row("rbac_users", 1, json!({"name": "anna"}));
+            vec![user, row("rbac_user_roles", number, link)]
+        };
+        assert!(restore(with_link(3), with_link(4)).edits.is_empty());
     }
 
     #[test]

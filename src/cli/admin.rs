@@ -44,7 +44,10 @@ fn call(
     }
     let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     match (response.status, body["message"].as_str()) {
-        (404, _) => fail("there is no such user; 'troop admin list' shows all"),
+        (404, _) => match body["hint"].as_str() {
+            Some(hint) if hint.contains("did you mean") => fail(hint),
+            _ => fail("there is no such user; 'troop admin list' shows all"),
+        },
         (409, _) => fail("the user exists already; 'troop admin token' creates another token"),
         (_, Some(message)) => match body["hint"].as_str() {
             Some(hint) => fail(format!("{message}; {hint}")),

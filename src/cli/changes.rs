@@ -195,8 +195,8 @@ fn revert_in(
     let done = call(node, "POST", &path)?;
     if done["rows"].as_array().is_none_or(Vec::is_empty) {
         print_line(
-            "there is nothing to restore: these changes cancel each other out, or what they \
-             deleted has expired",
+            "there is nothing to restore: these changes were already reverted or cancel each other \
+             out, or what they deleted has expired",
         );
         return Ok(ExitCode::SUCCESS);
     }

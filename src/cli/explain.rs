@@ -17,8 +17,17 @@ const METHODS: [&str; 9] = [
 
 pub fn run(options: &ExplainOptions, name: Program) -> CommandResult {
     let request = request(options)?;
-    let connection = NodeConnection::open(&options.node, name)?;
-    let response = connection.call("POST", "/explain", &request.to_string())?;
+    let response = NodeConnection::open(&options.node, name)
+        .and_then(|connection| connection.call("POST", "/explain", &request.to_string()));
+    let response = match response {
+        Err(error) if has_node_option(&options.words) => {
+            return fail(format!(
+                "{error:#}\nEverything after 'curl' is for curl: put options such as -c and -p \
+                 before it"
+            ));
+        }
+        response => response?,
+    };
     let explanation = response.json("POST /explain")?;
     if options.json {
         print_line(&format!("{explanation:#}"));
@@ -26,6 +35,21 @@ pub fn run(options: &ExplainOptions, name: Program) -> CommandResult {
         print_line(text(&explanation).trim_end());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether a curl command has an option that may be meant to select the node.
+fn has_node_option(words: &[String]) -> bool {
+    let options = [
+        "-c",
+        "--conf",
+        "-p",
+        "--prefix",
+        "-a",
+        "--address",
+        "--token",
+    ];
+    let mut names = words.iter().filter_map(|word| word.split('=').next());
+    names.any(|name| options.contains(&name))
 }
 
 /// Separates the options of a curl command from those of `troop`.
@@ -258,6 +282,12 @@ fn scope(plugin: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn options_for_the_node_are_noticed_after_curl() {
+        let words = ["curl", "a.test", "-c", "troop.conf"].map(str::to_owned);
+        assert!(has_node_option(&words) && !has_node_option(&words[..2]));
+    }
 
     #[test]
     fn columns_are_aligned() {

@@ -13,7 +13,7 @@ use crate::catalog::{Catalog, Schemas};
 use crate::declarative::Document;
 use crate::declarative::missing_plugins::{accepting, is_missing, plugin_name};
 use crate::declarative::present::label;
-use crate::lua::custom_plugin::described_schema;
+use crate::plugins::described_schema;
 
 /// How commands leave out plugins. Their names follow.
 pub const LEAVE_OUT: &str = "add --without-plugins ";

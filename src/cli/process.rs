@@ -299,6 +299,11 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         "{process}.......running\n\n{} {state}",
         name.title
     ));
+    if let Some(reason) = status["store_problem"].as_str()
+        && status["outdated"].is_null()
+    {
+        print_line(&format!("It can't save changes: {reason}"));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

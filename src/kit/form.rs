@@ -19,7 +19,7 @@ use crate::plugin::{Exchange, Reply};
 
 /// Maximum size of bodies whose fields are read.
 pub const MAX_BODY: usize = 1024 * 1024;
-/// Maximum number of fields in a form.
+/// Maximum number of fields in a form, and of parameters in a query that a plugin changes.
 const MAX_FIELDS: usize = crate::http::multipart::MAX_PARTS;
 
 /// The fields of a body. JSON and URL-encoded text is parsed only as far as necessary.
@@ -139,8 +139,7 @@ impl FormBody {
                     .ok_or_else(|| Reply::error(400, NOT_JSON))
             }
             FormKind::Urlencoded => {
-                let text = text
-                    .filter(|text| memchr::memchr_iter(b'&', text.as_bytes()).count() < MAX_FIELDS);
+                let text = text.filter(|text| !has_too_many_fields(text));
                 text.map(|text| Some(Form::Urlencoded(text.into())))
                     .ok_or_else(bad_form)
             }
@@ -149,6 +148,20 @@ impl FormBody {
                 .ok_or_else(bad_form),
         }
     }
+}
+
+/// Empty fields count too, as in Express.
+fn has_too_many_fields(text: &str) -> bool {
+    memchr::memchr_iter(b'&', text.as_bytes()).count() >= MAX_FIELDS
+}
+
+/// Checks a query that a plugin has changed. Express and PHP ignore parameters after the first
+/// 1,000, so clients could hide those of the plugin with padding.
+pub fn check_changed_query(query: &str) -> Result<(), Reply> {
+    if has_too_many_fields(query) {
+        return Err(Reply::error(400, "Query has more than 1,000 parameters"));
+    }
+    Ok(())
 }
 
 const NOT_JSON: &str = "Request body is not valid JSON";
@@ -193,6 +206,32 @@ impl Form<'_> {
             Self::Json(fields) => drop(fields.remove(name)),
             Self::Urlencoded(text) => *text = query::without(text, name).into(),
             Self::Multipart(form) => form.parts.retain(|part| part.name != name),
+        }
+    }
+
+    /// Removes the other fields of a form that a service may take for the one with this name.
+    /// Returns whether there were any.
+    pub fn remove_other_spellings(&mut self, name: &str) -> bool {
+        match self {
+            Self::Json(_) => false,
+            Self::Urlencoded(text) => {
+                let is_kept = |field: &query::Argument| {
+                    field.name == name || !query::may_name(field.raw, name)
+                };
+                if query::arguments(text).all(|field| is_kept(&field)) {
+                    return false;
+                }
+                let kept = query::arguments(text).filter(is_kept);
+                let kept = kept.map(|field| field.raw).collect::<Vec<_>>().join("&");
+                *text = kept.into();
+                true
+            }
+            Self::Multipart(form) => {
+                let before = form.parts.len();
+                form.parts
+                    .retain(|part| part.name == name || !query::may_be(part.name.as_bytes(), name));
+                form.parts.len() < before
+            }
         }
     }
 
@@ -346,6 +385,14 @@ mod tests {
             });
             assert_eq!(checked, Ok(()));
         }
+    }
+
+    #[test]
+    fn other_spellings_of_a_field_are_removed() {
+        let mut form = Form::Urlencoded("K=1&k=2&k[]=3&a=%7e".into());
+        assert!(form.remove_other_spellings("k"));
+        assert!(!form.remove_other_spellings("k"));
+        assert_eq!(form.into_bytes(), "k=2&a=%7e");
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | [`aws`] | Amazon Web Services: credentials, signatures |
 //! | [`cache`] | caching plugins: cached responses and their keys |
 //! | [`durations`] | durations in configurations |
+//! | [`failure_window`] | requests and failures in a sliding window |
 //! | [`form`] | request bodies with named fields |
 //! | [`functions`] | plugins that call functions of cloud providers |
 //! | [`graphql`] | GraphQL requests |
@@ -36,6 +37,7 @@ pub mod auth;
 pub mod aws;
 pub mod cache;
 pub mod durations;
+pub mod failure_window;
 pub mod form;
 pub mod functions;
 pub mod graphql;

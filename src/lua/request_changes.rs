@@ -156,7 +156,12 @@ impl RequestChanges {
             arguments = Some(all);
         }
         x.upstream.composed |= matches!(self.uri, Some(ConfiguredText::Template(_)));
-        set_target(x, uri.as_deref(), arguments).map_err(|error| self.failed(x, &error))
+        let changes_query = arguments.is_some();
+        set_target(x, uri.as_deref(), arguments).map_err(|error| self.failed(x, &error))?;
+        if changes_query {
+            form::check_changed_query(x.query())?;
+        }
+        Ok(())
     }
 
     fn render<'a, N>(

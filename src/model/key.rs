@@ -86,6 +86,11 @@ fn check_jwk(jwk: &str, row: &Object) -> Result<(), &'static str> {
     if jwk.get("kid") != row.get("kid") {
         return Err("kid in jwk.kid must be equal to keys.kid");
     }
+    check_jwk_fields(&jwk)
+}
+
+/// Checks that a JSON Web Key has the fields that its type needs.
+pub fn check_jwk_fields(jwk: &Object) -> Result<(), &'static str> {
     let required: &[&str] = match jwk.get("kty").and_then(Value::as_str) {
         Some("RSA") => &["n", "e"],
         Some("EC") => &["crv", "x", "y"],
@@ -105,16 +110,25 @@ fn check_jwk(jwk: &str, row: &Object) -> Result<(), &'static str> {
 }
 
 fn check_pem(pair: &Object) -> Result<(), Violations> {
-    let [private, public] = ["private_key", "public_key"].map(|name| {
+    if halves(pair) == [None, None] {
+        return Err(Violations::entity(
+            "need to supply a PEM formatted public and/or private key.",
+        ));
+    }
+    check_pem_pair(pair).map_err(|wrong| Violations::field("pem", wrong))
+}
+
+fn halves(pair: &Object) -> [Option<&str>; 2] {
+    ["private_key", "public_key"].map(|name| {
         let text = pair.get(name).and_then(Value::as_str);
         text.filter(|text| !text.is_empty())
-    });
+    })
+}
+
+/// Checks that the keys in a [`PemPair`] can be loaded and belong together.
+pub fn check_pem_pair(pair: &Object) -> Result<(), &'static str> {
+    let [private, public] = halves(pair);
     let wrong = match (private, public) {
-        (None, None) => {
-            return Err(Violations::entity(
-                "need to supply a PEM formatted public and/or private key.",
-            ));
-        }
         (Some(text), _) | (_, Some(text)) if is_reference(text) => return Ok(()),
         (_, Some(public)) if !pem::is_public_key(public) => "could not load public key",
         (Some(private), _) if !pem::is_private_key(private) => "could not load private key",
@@ -125,5 +139,5 @@ fn check_pem(pair: &Object) -> Result<(), Violations> {
         }
         _ => return Ok(()),
     };
-    Err(Violations::field("pem", wrong))
+    Err(wrong)
 }

@@ -1,5 +1,6 @@
 //! The gateway's own entities, in one file each. Plugins can have more: `crate::entities` has all.
 
+pub mod anchors;
 mod certificate;
 mod consumer;
 mod enterprise;
@@ -23,14 +24,14 @@ use schema::{EntitySchema, EntityType};
 pub use certificate::{CaCertificate, Certificate, Sni};
 pub use consumer::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
 pub use enterprise::remove_enterprise_fields;
-pub use key::{Key, KeySet, PemPair};
+pub use key::{Key, KeySet, PemPair, check_jwk_fields, check_pem_pair};
 pub use plugin::PluginRow;
 pub use rbac::{
     BUILT_IN_ROLES, RBAC_ACTIONS, RbacEndedSession, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
     RbacUser, RbacUserRole, token_ident,
 };
 pub use regex::{pattern_error, patterns_error};
-pub use route::{AddressAndPort, EXPRESSIONS, Route, TRADITIONAL};
+pub use route::{AddressAndPort, EXPRESSIONS, Route, TRADITIONAL, route_host, route_path};
 pub use service::Service;
 pub use tag::TaggedEntity;
 pub use target::Target;

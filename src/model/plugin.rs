@@ -39,7 +39,7 @@ pub struct PluginRow {
     /// Configuration of the plugin; its schema is the plugin's.
     #[field(subschema)]
     pub config: Value,
-    /// Protocols of requests for which the plugin runs.
+    /// As in Kong, this doesn't tell HTTP from HTTPS: the plugin runs for both.
     #[field(comma_separated)]
     pub protocols: Set<String>,
     /// A disabled plugin does not run.

@@ -89,10 +89,10 @@ pub struct Route {
     pub methods: Option<Set<String>>,
     /// An array of strings representing hosts. A valid host is a string containing one or more
     /// labels separated by periods, with at most one wildcard label ('*')
-    #[field(elements(host), cost(at_most::<10_000>))]
+    #[field(elements(route_host), cost(at_most::<10_000>))]
     pub hosts: Option<Vec<String>>,
     /// An array of strings representing router paths.
-    #[field(elements(path), cost(check_paths), separated_before(is_path))]
+    #[field(elements(route_path), cost(check_paths), separated_before(is_path))]
     pub paths: Option<Vec<String>>,
     /// A map of header names to arrays of header values.
     #[field(keys(header), cost(check_headers))]
@@ -279,7 +279,8 @@ fn protocol(element: Field) -> Field {
         .one_of(PROTOCOLS)
 }
 
-fn host(element: Field) -> Field {
+/// Adds the rules for one of `hosts`.
+pub fn route_host(element: Field) -> Field {
     element
         .match_all(&[(
             "^[^*]*%*?[^*]*$",
@@ -300,7 +301,8 @@ fn is_path(after_comma: &str) -> bool {
     after_comma.trim_start().starts_with(['/', '~'])
 }
 
-fn path(element: Field) -> Field {
+/// Adds the rules for one of `paths`.
+pub fn route_path(element: Field) -> Field {
     element
         .doc(
             "A string representing a router path. It must start with a forward slash ('/') for a \

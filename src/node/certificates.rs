@@ -11,9 +11,11 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 
+use crate::model::anchors::TrustAnchors;
 use crate::model::pem;
 use crate::node::StartError;
 use crate::node::check::writable;
+use crate::node::client_verifier::AdminClientVerifier;
 use crate::settings::files::create_directory;
 use crate::settings::value::ClientVerification;
 use crate::settings::{Settings, files};
@@ -94,6 +96,7 @@ pub fn client_verifier(
     let text = read(setting, entry.unwrap_or_default())?;
     let authorities = pem::authorities(&text)
         .map_err(|error| StartError::Settings(format!("{setting}: {error}")))?;
+    let anchors = TrustAnchors::of(&authorities);
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -104,8 +107,8 @@ pub fn client_verifier(
         builder
     };
     let verifier = builder.build();
-    let verifier = verifier.map_err(|error| StartError::Settings(format!("{setting}: {error}")))?;
-    Ok(Some(verifier))
+    let inner = verifier.map_err(|error| StartError::Settings(format!("{setting}: {error}")))?;
+    Ok(Some(Arc::new(AdminClientVerifier { inner, anchors })))
 }
 
 /// Finds errors that would prevent a start, for each listener with TLS. Does not create

@@ -76,6 +76,9 @@ pub fn ignored_settings(settings: &Settings) {
         tracing::warn!(setting, expired, "a certificate has expired");
     }
     for plugin in &settings.plugins {
+        for why in crate::plugins::handler_warnings(plugin) {
+            tracing::warn!(plugin, why, "a plugin's handler may have a mistake");
+        }
         for uses in crate::plugins::unavailable_uses(plugin) {
             tracing::warn!(
                 plugin,

@@ -9,12 +9,14 @@
 //! | [`encrypt_again`] | encrypts the configuration with new keys |
 //! | [`expiry`] | deletes expired changes and audit log entries |
 //! | [`first_user`] | creates the first user of the Admin API |
+//! | [`history_gaps`] | fills gaps in the history of changes from another node |
 //! | [`options`] | converts settings to the options of each module |
 //! | [`start`] | starts a node |
 //! | [`serve`] | runs a node until it is told to stop, and shuts it down |
 //! | [`listeners`] | sockets and their TLS configuration |
 //! | [`check`] | finds errors that would prevent a start |
 //! | [`certificates`] | the node's certificates |
+//! | [`client_verifier`] | verifies the certificates of the Admin API's clients |
 //! | [`cluster`] | cluster options |
 //! | [`proxy`] | the proxy's workers, and their replacement during reloads |
 //! | [`workers`] | the threads that serve requests |
@@ -30,6 +32,7 @@
 
 mod certificates;
 pub mod check;
+mod client_verifier;
 mod cluster;
 pub mod control;
 mod crash;
@@ -39,6 +42,7 @@ mod descriptors;
 mod encrypt_again;
 mod expiry;
 mod first_user;
+mod history_gaps;
 mod listeners;
 mod local_node;
 pub mod log;

@@ -43,6 +43,7 @@ use crate::node::database;
 use crate::node::declared::{DeclaredConfig, store_declared};
 use crate::node::encrypt_again::encrypt_again;
 use crate::node::first_user::FirstUser;
+use crate::node::history_gaps;
 use crate::node::local_node::{LocalNode, watch};
 use crate::node::metrics::NodeMetrics;
 use crate::node::pid_file::PidFile;
@@ -136,7 +137,7 @@ impl Node {
         let dbless = settings.database == Database::Off;
         let membership = ClusterIdentity::of(&settings)?;
         let encryption = options::encryption(&settings)?;
-        let keys = encryption.key_ids().join(", ");
+        let keys = encryption.describe();
         let mut store = Embedded::open(&store_directory(&settings))?.encrypted_with(encryption);
         if membership.is_none() {
             store = store.not_clustered()?;
@@ -364,6 +365,7 @@ impl Node {
                 Arc::clone(&history) as Arc<_>,
                 Arc::clone(&history) as Arc<_>,
                 schemas.clone(),
+                services.metrics.log_records_dropped(),
             ),
             None => AuditLog::default(),
         };
@@ -396,6 +398,7 @@ impl Node {
         all_nodes::serve(&context);
         alerts::start(&context);
         events::start(&context);
+        history_gaps::start(&context, &encrypted);
         expiry::start(&encrypted, postgres.as_deref(), &settings);
         usage::start(&context, Arc::clone(&save_usage));
         if !settings.encryption_keys.is_empty() {

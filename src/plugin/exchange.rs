@@ -124,12 +124,17 @@ pub struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// The client's address. For IPv6, the /64 network, as a client can use all of its addresses.
+    /// See [`client_network`].
     pub fn network(&self) -> IpAddr {
-        match self.ip.to_canonical() {
-            IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
-            ip => ip,
-        }
+        client_network(self.ip)
+    }
+}
+
+/// A client's address. For IPv6, the /64 network, as a client can use all of its addresses.
+pub fn client_network(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
+        ip => ip,
     }
 }
 

@@ -22,6 +22,7 @@
 //!
 //! All messages of the user are checked together. With `allow_all_conversation_history`, only the
 //! latest one is. With `match_all_roles`, those of the system and the assistant are checked too.
+//! For completions, `prompt` and `suffix` are checked together.
 //!
 //! The patterns can't have look-around and backreferences. Clients can express the same in many
 //! ways, so don't rely on patterns alone to protect data.
@@ -167,7 +168,11 @@ impl AiPromptGuard {
     /// The text to check. `None` if the request has no prompt.
     fn prompt(&self, request: &Map<String, Value>) -> Option<String> {
         let Some(messages) = request.get("messages") else {
-            return request.get("prompt")?.as_str().map(str::to_owned);
+            let prompt = request.get("prompt")?.as_str()?;
+            return Some(match request.get("suffix").map(llm::text) {
+                Some(suffix) if !suffix.is_empty() => format!("{prompt} {suffix}"),
+                _ => prompt.to_owned(),
+            });
         };
         // upstreams could use the other one
         if request.contains_key("prompt") {
@@ -273,6 +278,8 @@ mod tests {
             json!({"messages": {"role": "user", "content": "secret"}}),
             json!({"messages": [{"content": "secret"}]}),
             json!({"messages": [{"role": "User", "content": "secret"}]}),
+            json!({"messages": [{"role": "user", "content": ["secret"]}]}),
+            json!({"prompt": "a", "suffix": "secret"}),
             json!({"input": "secret"}),
         ] {
             assert!(!is_allowed(config.clone(), &request), "{request}");

@@ -198,7 +198,7 @@ impl Plugin for Datadog {
             &env.services.metrics,
             move |requests: Arc<[Bytes]>| {
                 let server = Arc::clone(&server);
-                async move { server.send(requests.concat()).await }
+                async move { server.send(requests.concat()).await.map_err(Into::into) }
             },
         );
         Ok(Self {

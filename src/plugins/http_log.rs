@@ -23,7 +23,8 @@
 //! 50 records a second. For more, set `queue.max_batch_size`, or `queue.concurrency_limit: -1`.
 //!
 //! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
-//! tries again for up to `queue.max_retry_time`. Dropped records are counted in
+//! tries again for up to `queue.max_retry_time`, and follows `Retry-After` within that time.
+//! Batches that get 400 or 413 are dropped at once. Dropped records are counted in
 //! `troop_log_records_dropped_total`. If you change the plugin, records that are already waiting
 //! are sent with its old configuration, so they can arrive after newer ones.
 //!

@@ -88,7 +88,7 @@ use parking_lot::Mutex;
 
 pub use crate::lua::changed_files as changed_lua_files;
 use crate::lua::custom_plugin;
-pub use crate::lua::custom_plugin::unavailable_uses;
+pub use crate::lua::custom_plugin::{described_schema, handler_warnings, unavailable_uses};
 use crate::plugin::{Descriptor, Plugin};
 
 /// The plugins that are part of Troop.

@@ -109,7 +109,7 @@ impl Plugin for Syslog {
             &env.services.metrics,
             |records: Arc<[Bytes]>| async move {
                 let sent = write(&records).await;
-                sent.map_err(|error| format!("{SOCKET}: {error}"))
+                sent.map_err(|error| format!("{SOCKET}: {error}").into())
             },
         );
         let facility = FACILITIES.iter().find(|(name, _)| *name == config.facility);

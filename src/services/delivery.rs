@@ -70,6 +70,23 @@ pub struct SentBatch {
     pub too_large: u64,
 }
 
+/// Why a batch could not be delivered.
+#[derive(Debug)]
+pub struct DeliveryFailure {
+    pub reason: String,
+    /// The minimum pause before the next attempt. `None` if the server will never accept the batch.
+    pub retry_after: Option<Duration>,
+}
+
+impl From<String> for DeliveryFailure {
+    fn from(reason: String) -> Self {
+        Self {
+            reason,
+            retry_after: Some(Duration::ZERO),
+        }
+    }
+}
+
 /// Sends records in the background. Records that wait when its last clone is dropped are still
 /// delivered.
 #[derive(Clone)]
@@ -150,7 +167,7 @@ impl Deliveries {
         send: impl Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
     ) -> Outbox
     where
-        F: Future<Output = Result<SentBatch, String>> + 'static,
+        F: Future<Output = Result<SentBatch, DeliveryFailure>> + 'static,
     {
         let queue_options = QueueOptions {
             plugin,
@@ -246,7 +263,7 @@ struct LogDelivery<S> {
 impl<S, F> LogDelivery<S>
 where
     S: Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
-    F: Future<Output = Result<SentBatch, String>> + 'static,
+    F: Future<Output = Result<SentBatch, DeliveryFailure>> + 'static,
 {
     async fn run(self: Arc<Self>) {
         loop {
@@ -278,7 +295,7 @@ where
         }
     }
 
-    /// Sends a batch until it is delivered, or for `max_retry_time`.
+    /// Sends a batch until it is delivered or rejected for good, at most for `max_retry_time`.
     async fn deliver(self: Arc<Self>, batch: Arc<[Bytes]>) {
         let (started, records) = (Instant::now(), batch.len() as u64);
         let mut pause = self.options.initial_retry_delay;
@@ -286,23 +303,27 @@ where
         loop {
             let stopped_at = *stopping.borrow_and_update();
             let is_last = stopped_at.is_some_and(|at| at.elapsed() >= LAST_RETRIES);
-            let error = match (self.send)(Arc::clone(&batch)).await {
+            let failure = match (self.send)(Arc::clone(&batch)).await {
                 Ok(sent) => break self.count(records, &sent),
-                Err(error) => error,
+                Err(failure) => failure,
             };
+            let remaining = self.options.max_retry_time;
+            let remaining = remaining.saturating_sub(started.elapsed());
+            let mut requested = failure.retry_after.unwrap_or_default().min(remaining);
             if stopped_at.is_some() {
                 pause = pause.min(LAST_PAUSE);
+                requested = requested.min(LAST_PAUSE);
             }
             let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.0));
-            let gives_up = is_last || started.elapsed() + jittered >= self.options.max_retry_time;
-            self.log(&error, gives_up.then_some(records));
+            let gives_up = is_last || failure.retry_after.is_none() || jittered >= remaining;
+            self.log(&failure.reason, gives_up.then_some(records));
             if gives_up {
                 self.queue.counts().failed.inc_by(records);
                 self.progress.dropped.fetch_add(records, Ordering::Relaxed);
                 break;
             }
             tokio::select! {
-                () = tokio::time::sleep(jittered) => {}
+                () = tokio::time::sleep(jittered.max(requested)) => {}
                 Ok(()) = stopping.changed() => {}
             }
             pause = (pause * 2).min(self.options.max_retry_delay);
@@ -385,7 +406,7 @@ mod tests {
                 attempts.1.push(batch.concat());
             }
             std::future::ready(if fails {
-                Err("down".to_owned())
+                Err("down".to_owned().into())
             } else {
                 Ok(SentBatch::default())
             })
@@ -427,6 +448,32 @@ mod tests {
     }
 
     #[actix_rt::test]
+    async fn the_server_decides_about_retries_within_the_maximum_retry_time() {
+        for (retry_after, max_millis, most) in [(None, 10_000, 1), (Some(Duration::MAX), 100, 2)] {
+            let deliveries = Deliveries::new(Tasks::on(actix_rt::Arbiter::current()));
+            let options = DeliveryOptions {
+                max_retry_time: Duration::from_millis(max_millis),
+                ..options()
+            };
+            let (metrics, sent) = (Metrics::default(), Arc::new(AtomicUsize::new(0)));
+            let counted = Arc::clone(&sent);
+            let outbox = deliveries.outbox("test", "server", options, &metrics, move |_| {
+                counted.fetch_add(1, Ordering::Relaxed);
+                std::future::ready(Err(DeliveryFailure {
+                    reason: "no".to_owned(),
+                    retry_after,
+                }))
+            });
+            outbox.push("record");
+            while !outbox.queue().is_idle() {
+                actix_rt::time::sleep(Duration::from_millis(1)).await;
+            }
+            let sent = sent.load(Ordering::Relaxed);
+            assert!((1..=most).contains(&sent), "{sent}");
+        }
+    }
+
+    #[actix_rt::test]
     async fn a_server_that_hangs_gets_a_limited_number_of_records() {
         let deliveries = Deliveries::new(Tasks::on(actix_rt::Arbiter::current()));
         let options = DeliveryOptions {
@@ -459,7 +506,7 @@ mod tests {
         };
         let metrics = Metrics::default();
         let outbox = deliveries.outbox("test", "server", options, &metrics, |_| {
-            std::future::ready(Err("down".to_owned()))
+            std::future::ready(Err("down".to_owned().into()))
         });
         outbox.push("record");
         let rest = deliveries.finish(Duration::from_secs(10)).await;

@@ -497,6 +497,9 @@ impl Settings {
             ));
         }
         for name in &self.plugins {
+            for warning in crate::plugins::handler_warnings(name) {
+                warnings.push(format!("plugins: handler.lua of '{name}': {warning}"));
+            }
             for used in crate::plugins::unavailable_uses(name) {
                 warnings.push(format!(
                     "plugins: '{name}' uses {used}, which Troop doesn't have; it fails there"

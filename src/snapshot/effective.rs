@@ -38,6 +38,8 @@ pub struct EffectivePlugin {
 pub struct RouteAccess {
     /// Whether clients need no credential, unless Lua code asks for one.
     pub is_public: bool,
+    /// Whether all requests are rejected, because `acl` needs a consumer and nothing provides one.
+    pub is_closed: bool,
     /// `API key`, `public`
     pub summary: String,
 }
@@ -119,11 +121,12 @@ impl Snapshot {
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
         let terminates = |anonymous: &str| self.plan_of(entry).terminates(anonymous, &self.catalog);
         let mut access = RouteAccess::of(plugins.descriptors(), terminates);
-        if !access.is_public && plugins.skips_preflight() {
+        let authenticates = plugins.authenticating().next().is_some();
+        if !access.is_public && authenticates && plugins.skips_preflight() {
             access.summary.push_str(", except for OPTIONS");
         }
         let code: Vec<&str> = plugins.deciding_code().collect();
-        if access.is_public && !code.is_empty() {
+        if (access.is_public || !authenticates) && !code.is_empty() {
             let names = code.join(" and ");
             access.summary = format!(
                 "up to the Lua code of {names}, otherwise {}",
@@ -150,7 +153,12 @@ impl RouteAccess {
         terminates: impl Fn(&str) -> bool,
     ) -> Self {
         let (mut required, mut optional, mut rejects_others) = (Vec::new(), Vec::new(), false);
+        let (mut needs_consumer, mut may_identify) = (false, false);
         for (row, descriptor) in plugins {
+            // `acl` restricts access by consumer
+            needs_consumer |=
+                descriptor.purpose == Purpose::Restriction && descriptor.admission.is_some();
+            may_identify |= descriptor.may_identify;
             let Purpose::Authentication(credential) = descriptor.purpose else {
                 continue;
             };
@@ -162,6 +170,13 @@ impl RouteAccess {
                 _ => required.push(credential),
             }
         }
+        if needs_consumer && required.is_empty() && optional.is_empty() {
+            return Self {
+                is_public: false,
+                is_closed: !may_identify,
+                summary: "closed, no authentication plugin".to_owned(),
+            };
+        }
         let is_public = required.is_empty() && !rejects_others;
         let summary = match (required.is_empty(), rejects_others, optional.is_empty()) {
             (false, ..) => required.join(" and "),
@@ -169,7 +184,11 @@ impl RouteAccess {
             (true, false, false) => format!("public, {} optional", optional.join(" or ")),
             (true, false, true) => "public".to_owned(),
         };
-        Self { is_public, summary }
+        Self {
+            is_public,
+            is_closed: false,
+            summary,
+        }
     }
 }
 
@@ -239,11 +258,17 @@ impl EffectivePlugins {
         deciding.map(|(_, descriptor)| descriptor.name)
     }
 
-    /// Whether no plugin authenticates `OPTIONS` requests.
-    fn skips_preflight(&self) -> bool {
+    /// The authentication plugins that run.
+    fn authenticating(&self) -> impl Iterator<Item = &PluginRow> {
         self.descriptors()
             .filter(|(_, descriptor)| matches!(descriptor.purpose, Purpose::Authentication(_)))
-            .all(|(row, _)| row.config.get("run_on_preflight") == Some(&Value::Bool(false)))
+            .map(|(row, _)| row)
+    }
+
+    /// Whether no plugin authenticates `OPTIONS` requests.
+    fn skips_preflight(&self) -> bool {
+        self.authenticating()
+            .all(|row| row.config.get("run_on_preflight") == Some(&Value::Bool(false)))
     }
 
     fn summaries(&self, purpose: Purpose) -> impl Iterator<Item = String> {

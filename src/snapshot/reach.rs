@@ -1,4 +1,4 @@
-//! Which requests a plugin would run on if it was saved, and which routes a change makes public.
+//! Which requests a plugin would run on if it was saved, and which routes a change opens or closes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -80,14 +80,22 @@ fn add_placeholder(
     }
 }
 
-/// The routes that need a credential in one configuration, but not in the next.
-pub fn made_public<'a>(before: &Catalog, after: &'a Catalog) -> Vec<&'a Arc<Row>> {
+/// The routes that a change makes public, and those that it closes to everybody.
+pub fn opened_and_closed<'a>(before: &Catalog, after: &'a Catalog) -> [Vec<&'a Arc<Row>>; 2] {
     let (old, new) = (AccessPlugins::of(before), AccessPlugins::of(after));
-    let opened = after.rows("routes").filter(|route| {
-        let former = before.get("routes", &route.id);
-        former.is_some_and(|former| !old.is_public(former)) && new.is_public(route)
-    });
-    opened.collect()
+    let (mut opened, mut closed) = (Vec::new(), Vec::new());
+    for route in after.rows("routes") {
+        let Some(former) = before.get("routes", &route.id) else {
+            continue;
+        };
+        let (was, is) = (old.access(former), new.access(route));
+        if is.is_public && !was.is_public {
+            opened.push(route);
+        } else if is.is_closed && !was.is_closed {
+            closed.push(route);
+        }
+    }
+    [opened, closed]
 }
 
 /// The plugins of a configuration that decide whether routes are public.
@@ -106,7 +114,8 @@ impl<'a> AccessPlugins<'a> {
                 continue;
             };
             let authenticates = matches!(descriptor.purpose, Purpose::Authentication(_));
-            if row.enabled && (authenticates || descriptor.admission.is_some()) {
+            let decides = descriptor.may_identify || descriptor.admission.is_some();
+            if row.enabled && (authenticates || decides) {
                 let (_, all) = by_name
                     .entry(descriptor.name)
                     .or_insert_with(|| (descriptor, InstancesByScope::default()));
@@ -121,7 +130,7 @@ impl<'a> AccessPlugins<'a> {
         }
     }
 
-    fn is_public(&self, route: &Row) -> bool {
+    fn access(&self, route: &Row) -> RouteAccess {
         let service = route.typed::<Route>().and_then(|route| route.service);
         let plugins = self.by_name.values().map(|(plugin, all)| (*plugin, all));
         let plan = PluginPlan::new(plugins, Some(route.id), service.map(|key| key.id));
@@ -130,6 +139,6 @@ impl<'a> AccessPlugins<'a> {
             Some((&**row, *descriptor))
         });
         let terminates = |anonymous: &str| plan.terminates(anonymous, self.catalog);
-        RouteAccess::of(running, terminates).is_public
+        RouteAccess::of(running, terminates)
     }
 }

@@ -14,7 +14,9 @@ use rustls::{
 };
 use sha2::{Digest, Sha256};
 use tokio_rustls::TlsConnector;
+use webpki::KeyUsage;
 
+use crate::model::anchors::TrustAnchors;
 use crate::model::pem;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
@@ -124,6 +126,7 @@ impl UpstreamTls {
                 Arc::new(CertificateVerifier {
                     inner,
                     max: options.depth,
+                    anchors: TrustAnchors::of(&options.authorities),
                     authorities: options.authorities,
                 })
             }
@@ -234,6 +237,8 @@ struct CertificateVerifier {
     max: usize,
     /// The configured authorities; empty if the system's are trusted.
     authorities: Vec<CertificateDer<'static>>,
+    /// The same, to check their dates.
+    anchors: TrustAnchors,
 }
 
 impl CertificateVerifier {
@@ -278,8 +283,12 @@ impl ServerCertVerifier for CertificateVerifier {
             return Self::verify_authority(end_entity, name, now)
                 .map(|()| ServerCertVerified::assertion());
         }
-        self.inner
-            .verify_server_cert(end_entity, intermediates, name, ocsp, now)
+        let verified = self
+            .inner
+            .verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
+        self.anchors
+            .check_dates(end_entity, intermediates, now, KeyUsage::server_auth())?;
+        Ok(verified)
     }
 
     fn verify_tls12_signature(

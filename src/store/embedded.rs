@@ -125,7 +125,7 @@ impl Embedded {
         self.with(|database| {
             let write = database.begin_write()?;
             let had_changes = history::delete_expired(&write, &self.history)?;
-            let had_entries = audit::prune(&write, oldest_entry, 0)?;
+            let had_entries = audit::delete_expired(&write, oldest_entry)?;
             if had_changes || had_entries {
                 write.commit()?;
             }

@@ -95,6 +95,15 @@ impl Encryption {
         self.0.keys.iter().map(|key| hex(&key.id)).collect()
     }
 
+    /// The setting `encryption_keys`, with IDs in place of the keys.
+    pub fn describe(&self) -> String {
+        let mut names = self.key_ids();
+        if !self.0.encrypts {
+            names.insert(0, "plain".to_owned());
+        }
+        names.join(", ")
+    }
+
     /// The first of these IDs whose key is missing.
     pub fn missing(&self, ids: impl IntoIterator<Item = String>) -> Option<String> {
         let known = self.key_ids();

@@ -86,6 +86,9 @@ fn reverting_a_deletion_restores_everything_that_it_took_along() {
         (&last["id"], &last["reverts"]),
         (&reverted["id"], &reverted["reverts"])
     );
+    let again = node.admin.json("POST", &path, Value::Null).expect(200);
+    assert_eq!(again["rows"], json!([]));
+    assert_eq!(changes(&node, "?size=1")[0]["id"], reverted["id"]);
 }
 
 #[test]
@@ -105,6 +108,27 @@ fn later_changes_are_named_and_only_overwritten_by_force() {
     let forced = format!("{path}?force=1");
     node.admin.json("POST", &forced, Value::Null).expect(200);
     node.admin.get("/consumers/anna").expect(200);
+}
+
+#[test]
+fn a_folded_page_continues_below_a_large_group() {
+    let node = Node::start(&[]);
+    for (command, size) in [(1, 1), (2, 1), (3, 25)] {
+        let id = format!("00000000-0000-4000-8000-00000000000{command}");
+        for at in 0..size {
+            let headers = [JSON[0], ("X-Troop-Command", id.as_str())];
+            let body = json!({"username": format!("user-{command}-{at}")}).to_string();
+            let created = node.admin.send("POST", "/consumers", &headers, body);
+            created.expect(201);
+        }
+    }
+    let page = node.admin.get("/changes?fold=1&size=2").expect(200);
+    assert_eq!(page["data"].as_array().map(Vec::len), Some(21));
+    assert_eq!(page["data"][19]["folded"], 5);
+    assert_eq!(page["data"][19]["entities"]["consumers"]["created"], 6);
+    let next = page["next"].as_str().expect("a link");
+    let rest = node.admin.get(next).expect(200);
+    assert_eq!(rest["data"][0]["first"][0]["name"], "user-1-0");
 }
 
 #[test]

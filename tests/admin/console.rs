@@ -205,6 +205,27 @@ fn an_acl_that_rejects_the_anonymous_consumer_protects_a_route() {
     assert_eq!(renamed.expect(200)["made_public"], Value::Null);
 }
 
+#[test]
+fn an_acl_without_authentication_closes_a_route() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/routes", json!({"name": "r", "paths": ["/"]}));
+    let acl = json!({"name": "acl", "config": {"allow": ["gold"]}});
+    let [key, acl] = [json!({"name": "key-auth"}), acl].map(|plugin| {
+        let id = admin.add("/plugins", plugin)["id"].clone();
+        format!("/plugins/{}", id.as_str().expect("an ID"))
+    });
+    let tried = admin.delete(&format!("{key}?dry_run=1")).expect(200);
+    assert_eq!(tried["made_public"], Value::Null);
+    assert_eq!(tried["made_closed"], json!(["r"]));
+    admin.delete(&key).expect(204);
+    let access = details(admin, "/routes/r?details=1")["access"].clone();
+    let summary = "closed, no authentication plugin; allow: gold";
+    assert_eq!(access, json!({"public": false, "summary": summary}));
+    let tried = admin.delete(&format!("{acl}?dry_run=1")).expect(200);
+    assert_eq!(tried["made_public"], json!(["r"]));
+}
+
 fn details(admin: &Client, path: &str) -> Value {
     admin.get(path).expect(200)["details"].clone()
 }

@@ -42,8 +42,62 @@ fn a_change_has_the_same_id_everywhere_and_can_be_reverted_on_any_node() {
 }
 
 #[test]
-fn a_node_that_joins_later_says_what_it_has_missed() {
+fn the_history_outlives_the_node_that_recorded_it() {
     let mut cluster = Cluster::start(1);
+    let admin = &cluster.nodes[0].admin;
+    admin.add("/consumers", json!({"username": "anna"}));
+    admin.add("/consumers/anna/key-auth", json!({"key": "the-key"}));
+    let config = format!("/config?at={}", moment());
+    // a change that needs several pages
+    let large = json!({"body": "x".repeat(300_000)});
+    let requests = ["a", "b", "c"].map(|name| {
+        admin.add("/services", json!({"name": name, "host": "h"}));
+        let body = json!({"name": "request-termination", "config": large});
+        json!({"method": "POST", "path": format!("/services/{name}/plugins"), "body": body})
+    });
+    let batch = json!({"requests": requests});
+    admin.post("/batch", batch).expect(200);
+    admin.delete("/consumers/anna").expect(204);
+    let (all, former) = (changes(&cluster.nodes[0]), admin.get(&config).text());
+    cluster.add();
+    let later = cluster.nodes.remove(1);
+    wait_for("the history is copied", || later.admin.is_ok(&config));
+    cluster.nodes[0].kill();
+    assert_eq!(changes(&later), all);
+    assert_eq!(later.admin.get(&config).text(), former);
+    let path = format!("/changes/{}/revert", all[0]["id"].as_str().expect("an ID"));
+    later.admin.json("POST", &path, Value::Null).expect(200);
+    later.admin.get("/key-auths/the-key").expect(200);
+}
+
+#[test]
+fn a_node_that_was_stopped_gets_the_changes_that_it_has_missed() {
+    let mut cluster = Cluster::start(2);
+    let admin = cluster.nodes[0].admin;
+    admin.add("/consumers", json!({"username": "anna"}));
+    cluster.meet();
+    let mut away = cluster.nodes.remove(1);
+    away.kill();
+    for body in [json!({"custom_id": "1"}), json!({"tags": ["a"]})] {
+        admin.patch("/consumers/anna", body).expect(200);
+    }
+    let back = away.restart();
+    wait_for("the gap is filled", || {
+        changes(&back) == changes(&cluster.nodes[0])
+    });
+}
+
+/// A node whose history is too small for any change, so that others can't copy it.
+fn forgetful_cluster() -> Cluster {
+    let mut cluster = Cluster::start(0);
+    cluster.add_with(&[("change_history_size", "1")]);
+    cluster.meet();
+    cluster
+}
+
+#[test]
+fn a_node_that_joins_later_says_what_it_has_missed() {
+    let mut cluster = forgetful_cluster();
     let admin = &cluster.nodes[0].admin;
     admin.add("/consumers", json!({"username": "anna"}));
     let then = moment();
@@ -52,37 +106,33 @@ fn a_node_that_joins_later_says_what_it_has_missed() {
         .expect(200);
     cluster.add();
     cluster.meet();
-    let [first, later] = &cluster.nodes[..] else {
-        panic!("two nodes")
-    };
-    let config = format!("/config?at={then}");
-    assert_eq!(first.admin.get(&config).status, 200);
-    later.admin.get(&config).expect(404);
+    let later = &cluster.nodes[1];
+    later.admin.get(&format!("/config?at={then}")).expect(404);
     let known = changes(later);
+    assert!(known[0]["incomplete"].is_string(), "{known:?}");
     let id = known[0]["id"].as_str().expect("an ID");
-    assert_eq!(ids(first)[0], id);
     let change = later.admin.get(&format!("/changes/{id}")).expect(200);
     assert!(change["rows"][0]["incomplete"].is_string(), "{change}");
     let path = format!("/changes/{id}/revert");
     later.admin.json("POST", &path, Value::Null).expect(409);
-    first.admin.json("POST", &path, Value::Null).expect(200);
 }
 
 #[test]
 fn a_node_that_joins_later_does_not_revert_a_part_of_a_change() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = forgetful_cluster();
     let admin = &cluster.nodes[0].admin;
     let requests = ["anna", "bob"]
         .map(|name| json!({"method": "POST", "path": "/consumers", "body": {"username": name}}));
     let batch = json!({"requests": requests});
     admin.post("/batch", batch).expect(200);
-    let (id, made) = (ids(&cluster.nodes[0]).remove(0), Instant::now());
+    let made = Instant::now();
     wait_for("the change is older", || {
         admin.patch("/consumers/anna", json!({"custom_id": moment()}));
         made.elapsed() > Duration::from_millis(500)
     });
     cluster.add();
     cluster.meet();
+    let id = ids(&cluster.nodes[1]).pop().expect("the oldest change");
     let later = &cluster.nodes[1].admin;
     let path = format!("/changes/{}", id.as_str().expect("an ID"));
     assert!(later.get(&path).expect(200)["incomplete"].is_string());

@@ -126,6 +126,16 @@ fn a_removed_node_is_rejected_until_it_is_invited_again() {
 }
 
 #[test]
+fn a_node_that_has_left_drains_and_keeps_its_name() {
+    let cluster = Cluster::start(2);
+    let gone = &cluster.nodes[1];
+    gone.admin.post("/cluster/leave", json!({})).expect(204);
+    assert!(!super::ready(gone));
+    let all = nodes(gone);
+    assert!(all.iter().all(|node| node["name"].is_string()), "{all:?}");
+}
+
+#[test]
 fn a_node_that_leaves_is_stopped_and_removed() {
     let mut cluster = Cluster::start(3);
     let mut gone = cluster.nodes.pop().expect("a node");

@@ -151,6 +151,44 @@ fn an_open_alert_names_the_change_before_the_next_problem() {
 }
 
 #[test]
+fn requests_are_unanswered_if_the_upstream_hangs_but_not_if_uploads_are_slow() {
+    let (upstream, received) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[]);
+    let route = json!({"name": "uploads", "paths": ["/up"], "request_buffering": false});
+    node.admin.add("/services/s/routes", route);
+    let send = |request: &str| {
+        [(); 12].map(|()| {
+            let mut client = node.proxy.connect();
+            client.send(request);
+            client
+        })
+    };
+    let mut uploads = send("POST /up HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n1");
+    let waiting = send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    wait_for("the upstream has the requests", || upstream.count() == 12);
+    let sent = Instant::now();
+    wait_for("the clients give up", || {
+        sent.elapsed() > Duration::from_millis(2100)
+    });
+    // some leave right after the end of their upload
+    for client in &mut uploads[..8] {
+        client.send("2");
+    }
+    wait_for("these uploads are complete", || upstream.count() == 20);
+    drop((uploads, waiting));
+    let mut alerts = Vec::new();
+    wait_for("the route is an alert", || {
+        let all = node.admin.get("/alerts").expect(200);
+        alerts.clone_from(all["data"].as_array().expect("a list"));
+        alerts.retain(|alert: &Value| alert["rule"] == "unanswered");
+        !alerts.is_empty()
+    });
+    assert_eq!(alerts.len(), 1, "{alerts:?}");
+    assert_eq!(alerts[0]["entity"]["name"], "r");
+    drop(received);
+}
+
+#[test]
 fn an_alert_names_the_deletion_of_the_anonymous_consumer() {
     let upstream = Upstream::start("ok");
     let node = Node::with_route_to(&upstream, &[]);

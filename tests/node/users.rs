@@ -52,6 +52,8 @@ fn the_owner_of_a_node_manages_its_users() {
     ] {
         assert!(!node.run(wrong).success, "{wrong:?}");
     }
+    let typo = node.run(&["admin", "delete", "ana"]);
+    assert!(typo.stderr.contains("did you mean 'anna'?"), "{typo:?}");
     // users are part of backups
     let folder = Folder::create();
     let file = folder.path("backup.yml");

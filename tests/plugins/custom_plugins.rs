@@ -23,6 +23,7 @@ function Tokens:access(conf)
   elseif response.status ~= 200 then
     return kong.response.exit(401, { message = "invalid token" })
   end
+  assert(response.reason == "OK" and response.has_body)
   kong.service.request.set_header("X-User", response.headers["X-User"] .. response.body)
 end
 

@@ -278,7 +278,8 @@ fn nodes_share_cached_responses_in_redis() {
     let config = json!({"strategy": "redis", "redis": redis});
     protect(&node, "proxy-cache", config);
     assert_eq!(node.proxy.get("/").header("X-Cache-Status"), Some("Miss"));
-    wait_for("the response is in Redis", || server.keys().len() == 1);
+    // the other key is the generation
+    wait_for("the response is in Redis", || server.keys().len() == 2);
     let node = node.restart();
     wait_for("the restarted node finds it", || {
         node.proxy.get("/").header("X-Cache-Status") == Some("Hit")
@@ -295,6 +296,10 @@ fn nodes_share_cached_responses_in_redis() {
             node.proxy.get("/").header("X-Cache-Status") == Some("Hit")
         });
     }
+    // a full Redis can be purged, and stores no new generation
+    server.run::<()>("CONFIG", ("SET", "maxmemory", "1"));
+    assert_eq!(node.admin.delete("/proxy-cache").status, 204);
+    assert_eq!(node.proxy.get("/").header("X-Cache-Status"), Some("Miss"));
 }
 
 #[test]

@@ -238,6 +238,8 @@ fn other_spellings_of_removed_parameters_are_removed() {
     assert_eq!(response.text(), format!("/?{kept} {kept}"));
     let response = node.proxy.send("POST", "/?Old=3", &form, "Old=4");
     assert_eq!(response.text(), "/?Old=3 Old=4", "the new name stays");
+    let padded = format!("/?{}plan=1", "b=&".repeat(1000));
+    assert_eq!(node.proxy.send("POST", &padded, &form, "").status, 400);
 
     let part = "--b\r\nContent-Disposition: form-data; name=";
     let sent = format!("{part}\"admin[]\"\r\n\r\n1\r\n{part}\"kept\"\r\n\r\n1\r\n--b--\r\n");

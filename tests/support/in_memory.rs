@@ -250,7 +250,7 @@ impl ChangeHistory for NoHistory {
         Ok(Vec::new())
     }
 
-    fn rows(&self, _: &PastChange, _: usize) -> Result<Vec<ChangedRow>, WriteError> {
+    fn rows_from(&self, _: &PastChange, _: u32, _: usize) -> Result<Vec<ChangedRow>, WriteError> {
         Ok(Vec::new())
     }
 

@@ -1,11 +1,11 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { all, allowed, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
+  import { all, allowed, apiPath, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
   import { csv, download } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy } from "../live.svelte";
-  import { author, person, summary, summaryOfGroup, titleOf } from "../parts/changes";
+  import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
@@ -20,7 +20,7 @@
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, node, sayError } from "../state.svelte";
 
-  /** How many changes are loaded at once: to be listed, and for views without a filter. */
+  /** How many groups of changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
   const MANUAL = ["admin_api", "console"];
   /** The gateway applies the filter of a view, if it has one. */
@@ -78,7 +78,7 @@
     `/changes?${new URLSearchParams(filter.map((name) => [name, place.query[name]]))}`,
   );
   /** The address of the first changes in all views. */
-  const whole = $derived(`${matching}&size=${isPartial ? SEARCHED : SIZE}`);
+  const whole = $derived(`${matching}&fold=1&size=${isPartial ? SEARCHED : SIZE}`);
   const address = $derived(whole + (view[3] ?? ""));
   /** The changes in all views, if there are few enough to count them. */
   let counted: Row[] | null = $state.raw(null);
@@ -102,18 +102,26 @@
     if (chosenAuthor) authors[chosenAuthor] = person(place.query);
   });
 
+  /** How many pages are shown. A refresh loads all of them, so that people keep their place. */
+  let pages = 1;
+
   const load = oneAtATime(async () => {
     const from = address;
+    if (from !== untrack(() => source)) pages = 1;
     const addresses = [...new Set([from, whole])];
     const [page, any = page] = await Promise.all(addresses.map(get)).catch((failure: ApiError) => {
       if (failure.status === 403) denial = failure.message;
       throw failure;
     });
+    const loaded = [page];
+    while (loaded.length < pages && loaded.at(-1)!.next && from === address) {
+      loaded.push(await get(loaded.at(-1)!.next));
+    }
     if (from !== address) return;
     denial = "";
-    changes = page.data;
+    changes = loaded.flatMap(({ data }) => data);
     counted = any.next ? null : any.data;
-    [next, since, isLoaded] = [page.next ?? "", page.since, true];
+    [next, since, isLoaded] = [loaded.at(-1)!.next ?? "", page.since, true];
     source = from;
   });
   const loading = keepFresh(() => {
@@ -129,7 +137,7 @@
     const wanted = id;
     if (!wanted) return;
     try {
-      const found = await get(`/changes/${wanted}?size=100`);
+      const found = await get(apiPath`/changes/${wanted}?size=100`);
       if (wanted === id) [shown, error] = [found, ""];
     } catch (failure) {
       if (wanted === id) [shown, error] = [null, (failure as Error).message];
@@ -137,12 +145,8 @@
   });
 
   async function more() {
-    const from = next;
-    const page = await get(from).catch(sayError);
-    // after a second click, or with another filter
-    if (!page || from !== next) return;
-    changes = [...changes, ...page.data];
-    next = page.next ?? "";
+    pages++;
+    await load().catch(sayError);
   }
 
   /** One change for each line of the list, as those of a group share theirs. */
@@ -176,7 +180,7 @@
     const { group } = changes.at(-1) ?? {};
     if (!next || !group || filter.length) return void (wholeGroups = {});
     const own: Row[] = (await get(`/changes/${group}?size=1`)).changes;
-    const isCut = own.length > changes.filter((change) => change.group === group).length;
+    const isCut = own.length > sizeOf(changes.filter((change) => change.group === group));
     wholeGroups = isCut ? { [group]: own } : {};
   });
 
@@ -202,7 +206,7 @@
         text: summaryOfGroup(own),
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
-        size: own.length,
+        size: sizeOf(own),
         isReverted: reverted.has(group) || own.every(({ id }) => reverted.has(id)),
       });
     }
@@ -336,7 +340,7 @@
     {/if}
     <p class="bar dim small">
       {#if next}<button type="button" class="btn" onclick={more}>Earlier changes</button>
-        {#if isPartial}Searched the latest {count(changes.length, "change")}{/if}
+        {#if isPartial}Searched the latest {count(sizeOf(changes), "change")}{/if}
       {:else if since}This node knows all changes since {utc(since)}{/if}
     </p>
   </div>

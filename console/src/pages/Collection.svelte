@@ -5,12 +5,14 @@
   import {
     count,
     date,
+    DAY,
     elapsed,
     expiry,
     hoursAgo,
     nameOf,
     percent,
     rate,
+    SOON,
     utc,
     utcHour,
   } from "../format";
@@ -57,8 +59,6 @@
 
   const YEAR = 365;
   const WINDOWS: Record<number, string> = { 1: "s", 60: "min", 3_600: "h", 86_400: "day" };
-  /** In seconds. */
-  const EXPIRING = 30 * 86_400;
   /** The entries of `/near-limit`, by consumer. */
   let near: Map<string, Row> = $state.raw(new Map());
   /** Views of consumers: their name, and the filter with which the gateway finds them. */
@@ -67,7 +67,7 @@
     inactive: ["Inactive for 90 days", "&inactive_since=90d"],
     expiring: [
       "Expiring credentials",
-      `&expires_before=${Math.floor(Date.now() / 1000) + EXPIRING}`,
+      `&expires_before=${Math.floor(Date.now() / 1000) + SOON * DAY}`,
     ],
     locked: ["No credentials", "&without_credentials=1"],
   };

@@ -1,7 +1,8 @@
 <script lang="ts">
-  import { get, type Row } from "../api.svelte";
+  import { untrack } from "svelte";
+  import { apiPath, get, type Row } from "../api.svelte";
   import { nameOf } from "../format";
-  import { kindOf, kinds, noun, pageOf } from "../kinds";
+  import { kindOf, kinds, noun, pageOf, type FormSubject } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import { entryOf } from "../parts/export";
   import Top from "../parts/Top.svelte";
@@ -12,27 +13,28 @@
 
   /**
    * Creates an entity: `/create/routes?service=ID`, `/create/plugins/cors`, or below a parent,
-   * `/create/key-auth?consumers=anna&schema=keyauth_credentials`. Edits those without a page of
-   * their own: `/edit/key-auth/ID?consumers=anna&schema=keyauth_credentials`. Adds a plugin to all
-   * selected rows: `/create/plugins/cors?for=selection`.
+   * `/create/key-auth?consumers=anna`. Edits those without a page of their own:
+   * `/edit/key-auth/ID?consumers=anna`. Adds a plugin to all selected rows:
+   * `/create/plugins/cors?for=selection`.
    */
-  const [action, path, last] = place.segments;
+  let { form }: { form: FormSubject } = $props();
+
+  const { path, schema, parent } = untrack(() => form);
+  const [action, , last] = place.segments;
   const [id, plugin] = action === "edit" ? [last] : [undefined, last];
   const kind = kindOf(path);
-  const schema = kind?.schema ?? place.query.schema;
   const one = plugin ?? noun(schema);
   const verb = id ? "Edit" : plugin || !kind ? "Add" : "New";
-  const parent = kinds.find((other) => place.query[other.path]);
   const owner = parent && place.query[parent.path];
 
-  const isBulk = place.query.for === "selection";
+  const isBulk = !!plugin && !parent && place.query.for === "selection";
   const targets = isBulk ? selection.all : [];
   const targetText = counted(targets.map((target) => target.path));
 
   /** Foreign keys in the address, such as `?route=ID`. */
   const preset: Row = Object.fromEntries(
     ["service", "route", "consumer", "consumer_group"]
-      .filter((name) => place.query[name])
+      .filter((name) => !id && place.query[name])
       .map((name) => [name, { id: place.query[name] }]),
   );
   const scope = kinds.find((other) => preset[other.schema.replace(/s$/, "")]);
@@ -44,7 +46,7 @@
       : scope
         ? to(scope.path, scopeId)
         : to(kind?.path ?? "");
-  const above = parent && owner ? `/${parent.path}/${encodeURIComponent(owner)}` : "";
+  const above = parent && owner ? apiPath`/${parent.path}/${owner}` : "";
   const collection = `${above}/${path}`;
 
   const crumbs: [string, string][] = $derived(
@@ -93,7 +95,7 @@
 {:else}
   <Editor
     kind={{ path, schema, one: plugin ? "plugin" : one }}
-    path={id ? `${collection}/${id}` : collection}
+    path={id ? collection + apiPath`/${id}` : collection}
     isNew={!id}
     {plugin}
     {preset}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, request, type ApiError, type Row } from "../api.svelte";
+  import { apiPath, get, request, type ApiError, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
   import { nameOf, timeOfDay } from "../format";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
@@ -46,7 +46,7 @@
   const isEdited = $derived(isPlugin || action === "edit");
   /** Whether the form is a page of its own, below that of the entity. */
   const isBelow = $derived(isEdited && !isPlugin && !hasTabs);
-  const path = $derived(`/${kind.path}/${encodeURIComponent(key)}`);
+  const path = $derived(apiPath`/${kind.path}/${key}`);
 
   let row = $state.raw<Row | null>(null);
   let error = $state("");

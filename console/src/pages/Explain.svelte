@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, post, type ApiError, type Row } from "../api.svelte";
+  import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
   import { capitalized, count, date, duration, expiry, nameOf } from "../format";
   import { handedOver, maybeSecret, plainQuery, shareable } from "../keys";
@@ -31,7 +31,7 @@
   /** A request that the route may match. */
   async function fill(id: string) {
     const { visits } = place;
-    const route = await get(`/routes/${id}`).catch(() => null);
+    const route = await get(apiPath`/routes/${id}`).catch(() => null);
     if (!route || visits !== place.visits) return;
     const path = (route.paths?.[0] ?? "/").replace(/^~/, "").replace(/\$$/, "");
     url = `http://${route.hosts?.[0]?.replace("*", "www") ?? "localhost"}${path}`;

@@ -1,6 +1,17 @@
 <script lang="ts">
   import { onMount, tick, untrack } from "svelte";
-  import { ApiError, connection, get, post, request, writes, type Row } from "../api.svelte";
+  import {
+    all,
+    allowed,
+    ApiError,
+    apiPath,
+    connection,
+    get,
+    post,
+    request,
+    writes,
+    type Row,
+  } from "../api.svelte";
   import { rejection } from "../bulk";
   import { curl, quoted, yaml } from "../document";
   import { capitalized, duration, grouped } from "../format";
@@ -105,11 +116,15 @@
       !restriction("create", `/consumers/*/${plugin}`),
   );
   const client = $derived(ownClient || (name ? `${name}-client` : ""));
+  /** The consumer that has the name that was entered, with its ACL groups. */
+  let known = $state.raw<{ username: string; groups: string[] } | null>(null);
+  /** A suggested name never stands for an existing consumer, who may be somebody else. */
+  const existing = $derived(known?.username === ownClient ? known : null);
 
   /** One request each; all or none of them take effect. */
   const requests = $derived.by(() => {
-    const service = `/services/${encodeURIComponent(name)}`;
-    const consumer = `/consumers/${encodeURIComponent(client)}`;
+    const service = apiPath`/services/${name}`;
+    const consumer = apiPath`/consumers/${client}`;
     const route: Row = { name, paths: [ownPath] };
     if (hosts.length) route.hosts = hosts;
     if (keepsPath) route.strip_path = false;
@@ -144,21 +159,17 @@
     if (hasKey) {
       const credential =
         plugin === "key-auth" ? { key: secret } : { username: client, password: secret };
-      list.push(
-        {
-          path: "/consumers",
-          body: { username: client },
-          kind: "Consumer",
-          text: "For the test request",
-        },
-        {
-          path: `${consumer}/${plugin}`,
-          body: credential,
-          kind: "Credential",
-          text: client && `For ${client}`,
-        },
-      );
-      if (groups.length) {
+      if (!existing) {
+        const text = "For the test request";
+        list.push({ path: "/consumers", body: { username: client }, kind: "Consumer", text });
+      }
+      list.push({
+        path: `${consumer}/${plugin}`,
+        body: credential,
+        kind: "Credential",
+        text: client && `For ${client}`,
+      });
+      if (groups.length && !groups.some((each) => existing?.groups.includes(each))) {
         const text = `${client} in ${groups[0]}`;
         list.push({ path: `${consumer}/acls`, body: { group: groups[0] }, kind: "Group", text });
       }
@@ -214,6 +225,19 @@
       }
     });
   });
+  async function findConsumer(): Promise<void> {
+    const username = ownClient;
+    if (!hasKey || !username) return;
+    const path = apiPath`/consumers/${username}`;
+    const found = await allowed(get(path), null);
+    const acls: Row[] = found ? await allowed(all(`${path}/acls`), []) : [];
+    if (username !== ownClient || created) return;
+    known = found && { username: found.username, groups: acls.map(({ group }) => group) };
+  }
+  $effect(() => {
+    void [ownClient, hasKey];
+    return afterPause(findConsumer);
+  });
   /** What a dry run has found, for example that a name is taken. */
   let obstacle = $state.raw<Failure | null>(null);
   $effect(() => {
@@ -237,7 +261,7 @@
       const { route } = await post("/explain", { url });
       return route && get(`/routes/${route.id}`);
     }
-    const { data } = await get(`/routes?q=${encodeURIComponent(ownPath)}`);
+    const { data } = await get(apiPath`/routes?q=${ownPath}`);
     return (data as Row[]).find((route) => route.id !== own && isTwin(route)) ?? null;
   }
 
@@ -261,6 +285,7 @@
     if (isSaving || created) return;
     [isSaving, problem] = [true, null];
     try {
+      await findConsumer();
       const [result, response] = await request("POST", "/batch", body);
       const route = result.results[1].body;
       const isKnown = !isPattern && !writes.divert;
@@ -502,6 +527,11 @@
         </div>
       {/if}
       {@render errorsOf(["consumer", "group"])}
+      {#if hasKey && existing}
+        <p class="hint" role="status">
+          {client} already exists, and gets a new {access === "API key" ? "key" : "password"}.
+        </p>
+      {/if}
     </fieldset>
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">4</span>Rate limit</legend>

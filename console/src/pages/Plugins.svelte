@@ -24,7 +24,7 @@
   /** For the selected rows of another list. */
   const isBulk = $derived(place.query.for === "selection");
   const query = $derived(
-    isBulk ? "?for=selection" : scope ? `?${scope}=${place.query[scope]}` : "",
+    isBulk ? "?for=selection" : scope ? `?${scope}=${encodeURIComponent(place.query[scope])}` : "",
   );
 
   let used: Row[] = $state.raw([]);

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, type Row } from "../api.svelte";
+  import { apiPath, get, type Row } from "../api.svelte";
   import { capitalized, dayOf, number, timeOfDay, utc } from "../format";
   import { pageOf } from "../kinds";
   import Icon from "../parts/Icon.svelte";
@@ -18,7 +18,7 @@
   let error = $state("");
   let isGone = $state(false);
 
-  get(`/requests/${encodeURIComponent(id)}`).then(
+  get(apiPath`/requests/${id}`).then(
     (found) => (request = found),
     (failure) => ([error, isGone] = [failure.message, failure.status === 404]),
   );

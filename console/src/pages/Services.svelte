@@ -479,7 +479,9 @@
     </div>
   {/if}
   <p class="bar dim small" role="status">
-    {#if isLoaded}{count(services.length, "service")}, {count(shownRoutes.length, "route")}{/if}
+    {#if isLoaded}
+      {count(shownServices.length, "service")}, {count(shownRoutes.length, "route")}
+    {/if}
     {#if showsUse && usage.last.size}· Uses are recorded since {date(usage.since)}{/if}
     <span class="grow"></span>
     <span class="wide">

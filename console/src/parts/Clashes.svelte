@@ -34,7 +34,7 @@
 
 <div class="note warn clashes" tabindex="-1">
   <p class="m" role="alert">
-    Somebody else has changed the same {clashes.length > 1 ? "fields" : "field"}
+    The same {clashes.length > 1 ? "fields have" : "field has"} changed since you began
   </p>
   <p class="mid">Choose what to keep, and save again. All other changes are merged.</p>
   {#each clashes as clash (clash.path)}

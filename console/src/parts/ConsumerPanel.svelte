@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, type ApiError, type Row } from "../api.svelte";
+  import { apiPath, get, type ApiError, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { date, nameOf, rate } from "../format";
   import { pageOf } from "../kinds";
@@ -18,7 +18,7 @@
   /** The consumer that is open next to the list. Its page has the rest. */
   let { id }: { id: string } = $props();
 
-  const path = $derived(`/consumers/${encodeURIComponent(id)}`);
+  const path = $derived(apiPath`/consumers/${id}`);
   let row = $state.raw<Row | null>(null);
   const loading = keepFresh(async () => {
     row = await get(`${path}?details=1`).catch((failure: ApiError) => {

@@ -27,8 +27,10 @@
     /** Its type depends on the schema. */
     value: any;
     errors?: unknown;
+    /** The value that is saved. */
+    saved?: any;
   }
-  let { id, field, label, value = $bindable(), errors }: Props = $props();
+  let { id, field, label, value = $bindable(), errors, saved }: Props = $props();
 
   /** Texts such as `Accept: a, b` and `cn=a, ou=b`, but not URLs. */
   const MAY_BE_ONE = /^[\w-]+(=|:(?!\/\/))/;
@@ -120,7 +122,13 @@
 {#if field.type === "record" && field.fields}
   {#if value}
     <div class="nested">
-      <Fields fields={field.fields} {id} bind:value errors={errors as Record<string, unknown>} />
+      <Fields
+        fields={field.fields}
+        {id}
+        bind:value
+        errors={errors as Record<string, unknown>}
+        {saved}
+      />
       {#if isOptional}
         <button type="button" class="link small" onclick={() => (value = null)}>Remove</button>
       {/if}

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
   import { changeMembership } from "../confirm.svelte";
-  import { elapsed, hoursAgo, masked } from "../format";
+  import { DAY, elapsed, hoursAgo, masked, SOON } from "../format";
   import { keyOf, pageOf } from "../kinds";
   import { blocked, needs, restriction, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
@@ -21,9 +21,7 @@
   let { consumer, isNarrow = false }: Props = $props();
 
   const OTHERS = ["plugins", "consumer_groups", "acls"];
-  /** Keys are amber in their last week, in seconds. */
-  const SOON = 7 * 24 * 3600;
-  let kinds: { path: string; schema: string }[] = $state.raw([]);
+  let kinds: { path: string }[] = $state.raw([]);
   let credentials: { path: string; row: Row }[] = $state.raw([]);
   let groups: Row[] = $state.raw([]);
   /** The groups that the acl plugin knows. */
@@ -40,9 +38,8 @@
     if (!kinds.length) {
       const endpoints: string[] = (await get("/endpoints")).data;
       kinds = endpoints.flatMap((endpoint) => {
-        const [, own, schema] =
-          endpoint.match(/^\/consumers\/\{consumers\}\/([\w-]+)\/\{(\w+)\}$/) ?? [];
-        return own && !OTHERS.includes(own) ? [{ path: own, schema }] : [];
+        const [, own] = endpoint.match(/^\/consumers\/\{consumers\}\/([\w-]+)\/\{\w+\}$/) ?? [];
+        return own && !OTHERS.includes(own) ? [{ path: own }] : [];
       });
     }
     const lists = await Promise.all(
@@ -68,8 +65,7 @@
   }
 
   function form(kind: string, id?: string): string {
-    const schema = kinds.find((each) => each.path === kind)?.schema ?? kind;
-    const query = new URLSearchParams({ consumers: owner, schema });
+    const query = new URLSearchParams({ consumers: owner });
     return `${id ? to("edit", kind, id) : to("create", kind)}?${query}`;
   }
 
@@ -131,7 +127,7 @@
             <td>{kind} <Waiting id={row.id} /></td>
             <td class="flex"><code>{isSecret ? masked(text) : text}</code></td>
             <td class="above-900 dim">{hoursAgo(row.last_used)}</td>
-            <td class={["above-900", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON }]}>
+            <td class={["above-900", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON * DAY }]}>
               {row.ttl ? `in ${elapsed(row.ttl)}` : "Never"}
             </td>
             {#if !isNarrow}

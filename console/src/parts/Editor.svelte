@@ -1,6 +1,7 @@
 <script lang="ts">
   import { onDestroy, onMount, tick, untrack } from "svelte";
-  import { all, ApiError, connection, get, request, writes, type Row } from "../api.svelte";
+  import { all, ApiError, apiPath, connection, get, request, writes } from "../api.svelte";
+  import type { Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
   import { curl, deck, needsId, parse, yaml, type Parent } from "../document";
@@ -33,7 +34,7 @@
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
-  import { adminUrl, keepFresh, keyBy, node, sayError, saySaved } from "../state.svelte";
+  import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
@@ -104,6 +105,8 @@
   let hasDryRun = $state(false);
   let root: HTMLElement | undefined = $state();
   let version = "";
+  /** The edits of a save that got no response. */
+  let unconfirmed: Row | null = null;
   /** Whether the user has left the form, for example while it was saving. */
   let isGone = false;
   /** The name of the plugin or saved vault, which can't be changed. */
@@ -146,9 +149,8 @@
   /** The errors, without those whose fields were edited since. */
   const unsolved = $derived(withoutSolved(errors, rejected, $state.snapshot(doc)));
   const invalid = $derived(messagesOf(unsolved).length);
-  const canShare = $derived(
-    !isNew && changed > 0 && SHARED.includes(kind.path) && !hasSecrets(fields, body),
-  );
+  const takesLinks = $derived(!isNew && !only && SHARED.includes(kind.path));
+  const canShare = $derived(takesLinks && changed > 0 && !hasSecrets(fields, body));
 
   /** Says so if a plugin has no scope. */
   const everywhere = $derived(
@@ -199,7 +201,7 @@
     doc = complete(fields, { ...row, ...(isNew && ownFields()), ...preset });
     opened = yaml(compact(fields, $state.snapshot(doc)));
     id = row.id;
-    if (location.hash.startsWith(EDIT)) readLink();
+    if (takesLinks && location.hash.startsWith(EDIT)) readLink();
     isReady = true;
     await tick();
     if (only) root?.querySelector<HTMLElement>("input, select, textarea, button")?.focus();
@@ -230,6 +232,7 @@
     });
     const theirs = complete(fields, row);
     outdated = "";
+    recognizeSave(theirs);
     if (isSaving || !Object.keys(changes(fields, before, theirs)).length) return;
     if (isEdited) {
       outdated = `This ${kind.one} has changed since you began. Saving merges both changes.`;
@@ -242,10 +245,33 @@
   }
   keepFresh(() => untrack(follow));
 
+  /** If a save without a response was applied, further edits are based on it. */
+  function recognizeSave(stored: Row) {
+    if (!unconfirmed || overlap(fields, unconfirmed, stored).length) return;
+    before = patched(fields, before, unconfirmed);
+    opened = yaml(compact(fields, before));
+    [unconfirmed, problem] = [null, null];
+    say({ text: "Your last save was applied, but its response was lost" });
+  }
+
+  /** Saves the edits of an existing entity. */
+  async function update(): Promise<[Row, Response]> {
+    const edits = $state.snapshot(body);
+    const headers: Record<string, string> = version ? { "If-Match": version } : {};
+    return request("PATCH", path, edits, headers).catch((error: ApiError) => {
+      if (error.status === 0) unconfirmed = edits;
+      throw error;
+    });
+  }
+
   /** Fills in the edits that somebody has shared. */
   function readLink() {
     try {
       const edits = JSON.parse(decodeURIComponent(location.hash.slice(EDIT.length)));
+      if (unknown(fields, edits).length || hasSecrets(fields, edits)) {
+        problem = { message: "This link was ignored: it sets secrets or fields that aren't here" };
+        return;
+      }
       doc = patched(fields, $state.snapshot(doc), edits);
       isShared = true;
     } catch {
@@ -340,19 +366,20 @@
     [errors, problem, clashes, holder] = [{}, null, [], null];
     try {
       await resolve();
+      if (unconfirmed) recognizeSave(complete(fields, await get(path)));
       if (!isNew && !changed) return discard();
       if (!(await isConfirmed())) return;
       if (!isMerged) await requireUnchanged();
-      const headers: Record<string, string> = version ? { "If-Match": version } : {};
       const [row, response] = isNew
         ? await request("POST", creation.path, creation.body)
-        : await request("PATCH", path, body, headers);
+        : await update();
       const saved = row.results?.[0].body ?? row;
       if (isGone) return void saySaved("Saved", saved.id, response);
       release();
       done(saved, response);
     } catch (error) {
-      if (isGone) sayError(`Your edits weren't saved: ${(error as Error).message}`);
+      const outcome = (error as ApiError).status === 0 ? "may not have been" : "weren't";
+      if (isGone) sayError(`Your edits ${outcome} saved: ${(error as Error).message}`);
       else if (error instanceof ApiError && error.status === 412) await merge().catch(explain);
       else await explain(rejection(error));
     } finally {
@@ -412,7 +439,7 @@
 
   /** Finds the plugin with the same name and scope, and returns whether there is one. */
   async function findTwin(): Promise<boolean> {
-    const found = await all(`/plugins?q=${plugin}`).catch((): Row[] => []);
+    const found = await all(apiPath`/plugins?q=${plugin!}`).catch((): Row[] => []);
     const own = {
       ...doc,
       ...(parent && { [parent.path.slice(0, -1)]: await get(path.replace(/\/plugins.*/, "")) }),
@@ -424,7 +451,7 @@
 
   async function findHolder(values: Row) {
     const name = values[kindOf(kind.path)?.key ?? ""];
-    if (name) holder = await get(`/${kind.path}/${encodeURIComponent(name)}`).catch(() => null);
+    if (name) holder = await get(apiPath`/${kind.path}/${name}`).catch(() => null);
   }
 
   function discard() {

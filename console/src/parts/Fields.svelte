@@ -26,8 +26,10 @@
   const chosen = untrack(() =>
     fields.filter((field) => {
       const isSet = !same(field, value[field.name], initial(field));
+      // a link can reset a field to its default
+      const isChanged = !!saved && !same(field, value[field.name], saved[field.name]);
       const isListed = field.isAlternative || field.order !== undefined;
-      return fields.length <= FEW || isSet || isNeeded(field) || isListed;
+      return fields.length <= FEW || isSet || isChanged || isNeeded(field) || isListed;
     }),
   );
   /** Groups of numbers share a row, such as limits for several periods. */
@@ -104,6 +106,7 @@
         id="{id}.{field.name}"
         label={field.title}
         errors={problem}
+        saved={saved?.[field.name]}
         bind:value={value[field.name]}
       />
       {@render wrong(texts)}

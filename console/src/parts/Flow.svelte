@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { allowed, apiPath, get, type Row } from "../api.svelte";
   import { count, number, percent, rate } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
@@ -55,9 +55,7 @@
     const host = service?.host;
     // an upstream's name can't be an IP address
     const isName = host && !/^\d+(\.\d+){3}$|:/.test(host);
-    upstream = isName
-      ? await get(`/upstreams/${encodeURIComponent(host)}?details=1`).catch(() => null)
-      : null;
+    upstream = isName ? await get(apiPath`/upstreams/${host}?details=1`).catch(() => null) : null;
   }, 15);
 
   /** `0.02 ms`: most plugins take microseconds. */

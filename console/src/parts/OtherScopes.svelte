@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { allowed, apiPath, get, type Row } from "../api.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { scopeOf } from "./scopes";
@@ -9,7 +9,7 @@
 
   let lines: { plugin: Row; applies: string }[] = $state.raw([]);
   keepFresh(async () => {
-    const found = await allowed(get(`/routes/${route}/effective`), { plugins: [] });
+    const found = await allowed(get(apiPath`/routes/${route}/effective`), { plugins: [] });
     const own = found.plugins.find((plugin: Row) => plugin.name === name);
     lines = [
       ...(own?.exceptions ?? []).map((plugin: Row) => ({

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { connection, get } from "../api.svelte";
-  import { madePublic } from "../confirm.svelte";
+  import { madeClosed, madePublic } from "../confirm.svelte";
   import { download } from "../document";
   import { capitalized, count, nameOf } from "../format";
   import { noun } from "../kinds";
@@ -23,6 +23,7 @@
   const OVERLAP =
     "Somebody else has changed the configuration, so your changes may have another effect.";
   const { rows, total, made_public: opened = [] } = $derived(pending.outcome);
+  const closed = $derived(madeClosed(pending.outcome));
 
   $effect(() => {
     if (node.info?.configuration.troop_store === "off") pending.start();
@@ -134,6 +135,7 @@
       </div>
     {/if}
     {#if opened.length}<p class="note warn">{madePublic(pending.outcome)}</p>{/if}
+    {#if closed}<p class="note warn">{closed}</p>{/if}
     {#each rows.slice(0, SHOWN) as row (row.id)}
       <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b> is {row.action}</p>
       <Diff before={readableVersion(row.before, rows)} after={readableVersion(row.after, rows)} />

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
-  import { failuresFirst, clock, health, type Problem } from "../live.svelte";
+  import { clock, health, worstFirst, type Problem } from "../live.svelte";
   import type { Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
@@ -18,12 +18,12 @@
   function isReverted({ change }: Problem): boolean {
     return !!change && (reverted.includes(change.id) || reverted.includes(change.group));
   }
-  /** Failures come first. Among equals, what is still to do, then what was reverted last. */
+  /** The worst comes first. Among equals, what is still to do, then what was reverted last. */
   const problems = $derived(
     [
       ...health.problems.filter((problem) => !isReverted(problem)),
       ...health.problems.filter(isReverted).sort((a, b) => b.since - a.since),
-    ].sort(failuresFirst),
+    ].sort(worstFirst),
   );
   const shown = $derived(isWhole ? problems : problems.slice(0, MAX));
   const first = $derived(problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "");

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { get, type Row } from "../api.svelte";
+  import { apiPath, get, type Row } from "../api.svelte";
   import { nameOf } from "../format";
   import { kindOf } from "../kinds";
   import { candidates, lookUp } from "../references";
@@ -35,7 +35,7 @@
     if (key === shown) return;
     [shown, text] = [key, key ?? ""];
     if (!untrack(() => value?.id)) return;
-    get(`/${kindOf(reference)?.path ?? reference}/${key}`).then(
+    get(apiPath`/${kindOf(reference)?.path ?? reference}/${key}`).then(
       (row) => key === shown && (text = nameOf(row)),
       () => {},
     );

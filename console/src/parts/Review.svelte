@@ -8,20 +8,30 @@
   /** What people look at to find out who can call the services, and for how long. */
   let routes = $state.raw<Row[] | null>(null);
   let certificates: Row[] = $state.raw([]);
+  let authorities: Row[] = $state.raw([]);
 
   const loading = keepFresh(async () => {
-    [routes, certificates] = await Promise.all([
+    [routes, certificates, authorities] = await Promise.all([
       allowed(all("/routes?details=1"), null),
       allowed(all("/certificates?details=1"), []),
+      allowed(all("/ca_certificates?details=1"), []),
     ]);
   });
 
   const open = $derived((routes ?? []).filter(({ details }) => details?.access.public));
   const unlimited = $derived(open.filter(({ details }) => !details.rate_limit).length);
-  const expiring = $derived(
-    certificates.filter((each) => ["bad", "warn"].includes(expiry(each).is)).length,
-  );
 </script>
+
+{#snippet validity(rows: Row[], path: string, noun: string)}
+  {@const expiring = rows.filter((each) => ["bad", "warn"].includes(expiry(each).is)).length}
+  {#if rows.length}
+    <li>
+      <a class="link" href={to(path)}>
+        {count(rows.length, noun)}
+      </a>{#if expiring}, <span class="warn">{expiring} to replace within 30 days</span>{/if}
+    </li>
+  {/if}
+{/snippet}
 
 <!-- roles that only include some entities get no details -->
 {#if routes?.some(({ details }) => details)}
@@ -34,13 +44,8 @@
         </a>{#if unlimited}, <span class="warn">{unlimited} without a rate limit</span>{/if}
       </li>
       <li><a class="link" href="{to('services')}?flat=1">Who can call each route</a></li>
-      {#if certificates.length}
-        <li>
-          <a class="link" href={to("certificates")}>
-            {count(certificates.length, "certificate")}
-          </a>{#if expiring}, <span class="warn">{expiring} to replace within 30 days</span>{/if}
-        </li>
-      {/if}
+      {@render validity(certificates, "certificates", "certificate")}
+      {@render validity(authorities, "ca_certificates", "CA certificate")}
     </ul>
   </section>
 {:else}<Empty {loading} title="Access" />{/if}

@@ -2,7 +2,7 @@
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
   import { handedOver, maybeSecret, ownerOf, shareable } from "../keys";
-  import { kindOf, noun, pageOf } from "../kinds";
+  import { formKinds, kindOf, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
@@ -153,13 +153,14 @@
       };
     }
     const owner = parent && kindOf(parent.entity)!;
+    const form = formKinds.find(({ schema }) => schema === row.entity);
     return {
       group: capitalized(`${noun(row.entity)}s`),
       name: row.name ?? text ?? nameOf(row),
       text: parent ? `of ${nameOf(parent)}` : text,
       address: parent
         ? pageOf(parent.entity, { id: parent.id })
-        : `${to("edit", row.path?.split("/").slice(1, -1).join("/") ?? "", row.id)}?schema=${row.entity}`,
+        : to("edit", form?.path ?? row.entity, row.id),
       icon: ICONS[owner?.section ?? ""] ?? "search",
     };
   }

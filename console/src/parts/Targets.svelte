@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, request, writes, type Row } from "../api.svelte";
+  import { get, ofAllRows, request, writes, type Row } from "../api.svelte";
   import { accepted, confirmed, effectsOf } from "../confirm.svelte";
   import { capitalized, duration, elapsed, percent, rate } from "../format";
   import { keyOf } from "../kinds";
@@ -38,9 +38,7 @@
   let opened = $state("");
   const path = $derived(`/upstreams/${upstream.id}`);
   const targetsPath = $derived(`${path}/targets`);
-  const query = $derived(
-    `?upstreams=${encodeURIComponent(keyOf("upstreams", upstream))}&schema=targets`,
-  );
+  const query = $derived(`?upstreams=${encodeURIComponent(keyOf("upstreams", upstream))}`);
   const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
   const loading = keepFresh(async () => {
@@ -115,7 +113,7 @@
 
   /** The weight that a target had before it was drained. 0 if the history doesn't say. */
   async function formerWeight(target: Row): Promise<number> {
-    const { data } = await get(`/changes?id=${target.id}&size=1`);
+    const { data } = await ofAllRows(() => get(`/changes?id=${target.id}&size=1`), { data: [] });
     if (writes.divert || !data.length) return 0;
     const { rows } = await get(`/changes/${data[0].id}`);
     return rows.find(({ id }: Row) => id === target.id)?.before?.weight ?? 0;

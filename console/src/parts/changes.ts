@@ -62,6 +62,11 @@ function ofMany(change: Row): string {
   return newService(counts, first) || (totalOf(counts) > first.length ? byKind(counts) : "");
 }
 
+/** How many changes these are, including those that the gateway has only counted. */
+export function sizeOf(changes: Row[]): number {
+  return changes.reduce((sum, { folded = 0 }) => sum + 1 + folded, 0);
+}
+
 /** Describes all changes of a group, which begin with the newest. */
 export function summaryOfGroup(changes: Row[]): string {
   const counts = countsOf(changes);

@@ -1,9 +1,8 @@
 //! Limits the memory for request bodies that are buffered before they are proxied.
 
-use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
@@ -17,14 +16,16 @@ const STEP: usize = 64 * 1024;
 /// A client is heavy if its other bodies use more than the budget divided by this. It can't use the
 /// last quarter of the budget, so that its stalled uploads leave memory for other clients.
 const HEAVY_DIVISOR: usize = 64;
+/// Clients are hashed to this many counters.
+const CLIENT_COUNTERS: usize = 4096;
 
 /// How much memory buffered bodies may use together, and how much they use.
 pub struct BodyMemoryBudget {
     used: AtomicUsize,
     limit: AtomicUsize,
     rejected: AtomicU64,
-    /// Bytes in use by each client that uses any.
-    clients: Mutex<BTreeMap<IpAddr, usize>>,
+    /// Bytes in use by client.
+    clients: [AtomicUsize; CLIENT_COUNTERS],
 }
 
 /// Why a body is buffered.
@@ -43,12 +44,8 @@ impl BodyMemoryBudget {
             used: AtomicUsize::new(0),
             limit: AtomicUsize::new(limit),
             rejected: AtomicU64::new(0),
-            clients: Mutex::new(BTreeMap::new()),
+            clients: [const { AtomicUsize::new(0) }; CLIENT_COUNTERS],
         }
-    }
-
-    fn clients(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn set_limit(&self, bytes: u64) {
@@ -91,11 +88,11 @@ impl Reservation {
         }
     }
 
-    /// Bytes in use by the client's other bodies.
-    fn other_bodies(&self) -> usize {
-        self.client
-            .and_then(|client| self.budget.clients().get(&client).copied())
-            .map_or(0, |used| used - self.bytes)
+    /// The bytes in use by the client.
+    fn client_counter(&self) -> Option<&'static AtomicUsize> {
+        let mut hasher = DefaultHasher::new();
+        self.client?.hash(&mut hasher);
+        Some(&self.budget.clients[hasher.finish() as usize % CLIENT_COUNTERS])
     }
 
     /// Reserves memory for `bytes` in total. Returns false if this would exceed the limit.
@@ -106,9 +103,11 @@ impl Reservation {
         let bytes = bytes.next_multiple_of(STEP);
         let more = bytes - self.bytes;
         let limit = self.budget.limit.load(Ordering::Relaxed);
+        let client = self.client_counter();
+        let other_bodies = client.map_or(0, |used| used.load(Ordering::Relaxed) - self.bytes);
         let limit = match need {
             Need::Optional => limit / 2,
-            Need::Required if self.other_bodies() > limit / HEAVY_DIVISOR => limit / 4 * 3,
+            Need::Required if other_bodies > limit / HEAVY_DIVISOR => limit / 4 * 3,
             Need::Required => limit,
         };
         if self
@@ -124,8 +123,8 @@ impl Reservation {
             }
             return false;
         }
-        if let Some(client) = self.client {
-            *self.budget.clients().entry(client).or_default() += more;
+        if let Some(used) = client {
+            used.fetch_add(more, Ordering::Relaxed);
         }
         self.bytes = bytes;
         true
@@ -160,12 +159,8 @@ impl Drop for Reservation {
             return;
         }
         self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
-        if let Some(client) = self.client {
-            let mut clients = self.budget.clients();
-            let left = clients.remove(&client).map_or(0, |used| used - self.bytes);
-            if left > 0 {
-                clients.insert(client, left);
-            }
+        if let Some(used) = self.client_counter() {
+            used.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
 }
@@ -223,6 +218,6 @@ mod tests {
         assert_eq!(stalled.len(), 6);
         assert!(upload(2, 2).is_some());
         drop(stalled);
-        assert_eq!((BUDGET.used(), BUDGET.clients().len()), (0, 0));
+        assert!(upload(1, 8).is_some(), "its share is free again");
     }
 }

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::field::{Field, FieldKind};
+use crate::infer::is_comma_separated;
 
 /// Words that are written in capitals in titles.
 const ABBREVIATIONS: &[&str] = &[
@@ -39,6 +40,7 @@ pub struct FormOptions {
 pub fn details(field: &Field) -> Map<String, Value> {
     let form = &field.form;
     let title = form.title.map_or_else(|| title(field.name), str::to_owned);
+    let splits = is_comma_separated(field);
     let attributes = [
         ("title", Some(title.into())),
         ("group", form.group.map(Value::from)),
@@ -46,7 +48,7 @@ pub fn details(field: &Field) -> Map<String, Value> {
         ("order", form.order.map(Value::from)),
         ("multiline", form.multiline.then_some(true.into())),
         ("sensitive", field.sensitive.then_some(true.into())),
-        ("comma_separated", field.next_element.map(|_| true.into())),
+        ("comma_separated", splits.then_some(true.into())),
     ];
     let attributes = attributes.into_iter();
     attributes

@@ -120,6 +120,16 @@ fn is_valid(of: &Field, text: &str) -> bool {
     check_all(of, &text.into()).is_ok()
 }
 
+/// Whether commas separate the elements of a list: it says so, or its elements can't contain one.
+pub(crate) fn is_comma_separated(list: &Field) -> bool {
+    let (FieldKind::Array(of) | FieldKind::Set(of)) = &list.kind else {
+        return false;
+    };
+    let rejects_comma = |one: &str| is_valid(of, one) && !is_valid(of, &format!("{one},{one}"));
+    list.next_element.is_some()
+        || matches!(of.kind, FieldKind::String) && ["a", "10.0.0.1"].into_iter().any(rejects_comma)
+}
+
 /// Number of elements to validate to find out whether a text is a list.
 const PARTS: usize = 100;
 

@@ -39,18 +39,23 @@ use uuid::Uuid;
 
 use crate::actors::authority::ChangeGuard;
 use crate::admin::access::permissions::{AdminAction, AdminPermissions, NamedSegment, names};
+use crate::admin::minute_limit::MinuteLimit;
 use crate::admin::request;
 use crate::admin::response::AdminResponse;
 use crate::admin::table::PathParams;
 use crate::catalog::{Catalog, Plan, Row, WriteError, is_access_control};
 use crate::entities;
 use crate::model::{RbacUser, RbacUserRole, token_ident};
-use crate::services::counters::{CounterKey, Counters, Moment, Period, Salt};
+use crate::plugin::exchange::client_network;
+use crate::services::counters::{Counters, Moment};
 use crate::settings::Settings;
 use crate::settings::value::RbacEnforcement;
 
 /// Maximum number of wrong tokens per minute from one [`TokenOrigin`].
-const MAX_FAILURES: u32 = 20;
+const WRONG_TOKENS: MinuteLimit = MinuteLimit {
+    message: "too many requests with wrong tokens",
+    max: 20,
+};
 /// Maximum number of users whose last token and permissions are remembered.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// How many tokens are verified at the same time, and how long others wait. Each one keeps a core
@@ -102,6 +107,17 @@ pub enum TokenOrigin {
     Client(Option<IpAddr>),
     /// A valid console session of this user. Other clients with the same address can't lock it out.
     Session(Uuid),
+}
+
+impl TokenOrigin {
+    /// For whom wrong tokens are counted.
+    fn sender(self) -> String {
+        match self {
+            Self::Client(Some(ip)) => client_network(ip).to_string(),
+            Self::Client(None) => String::new(),
+            Self::Session(user) => user.to_string(),
+        }
+    }
 }
 
 /// Identifies the users of the Admin API.
@@ -200,19 +216,13 @@ impl AccessControl {
             let hint = format!("send your token in the header {}", self.options.header);
             return Err(AdminResponse::message(401, "Invalid RBAC credentials").hint(&hint));
         };
-        let (key, now) = (failures_of(origin), Moment::from(SystemTime::now()));
+        let (sender, now) = (origin.sender(), Moment::from(SystemTime::now()));
         // even if the token is correct now, so that clients can't continue guessing
-        if counters.read(key, now)[Period::Minute as usize] >= i64::from(MAX_FAILURES) {
-            let seconds = now.reset(Period::Minute).to_string();
-            return Err(
-                AdminResponse::message(429, "too many requests with wrong tokens")
-                    .header("Retry-After", seconds),
-            );
-        }
+        WRONG_TOKENS.check(counters, &sender, now)?;
         match self.find(token, catalog).await? {
             Some(user) => Ok(user),
             None => {
-                counters.add_to(key, Period::Minute, 1, now);
+                WRONG_TOKENS.count(counters, &sender, now);
                 Err(AdminResponse::message(401, "Invalid RBAC credentials"))
             }
         }
@@ -526,21 +536,6 @@ fn named_path(pattern: &str, params: &PathParams, catalog: &Catalog) -> Vec<Name
 /// Seconds since the Unix epoch.
 fn now() -> u64 {
     Moment::from(SystemTime::now()).0 / 1000
-}
-
-/// The counter for wrong tokens. Clients have one per IPv4 address or IPv6 network, as a
-/// client can use a whole network.
-fn failures_of(origin: TokenOrigin) -> CounterKey {
-    let salt = Salt::new(&[b"Admin API"]);
-    let client = match origin {
-        TokenOrigin::Client(client) => client,
-        TokenOrigin::Session(user) => return salt.key(&[user.as_bytes().as_slice()]),
-    };
-    match client.map(|client| client.to_canonical()) {
-        None => salt.key(&[]),
-        Some(IpAddr::V4(ip)) => salt.key(&[&ip.octets()]),
-        Some(IpAddr::V6(ip)) => salt.key(&[&ip.octets()[..8]]),
-    }
 }
 
 #[cfg(test)]

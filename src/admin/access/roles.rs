@@ -22,6 +22,7 @@ pub type BuiltInPermission = (&'static str, &'static [&'static str], bool);
 
 const ALL: &[&str] = RBAC_ACTIONS;
 const READ: &[&str] = &["read"];
+const DELETE: &[&str] = &["delete"];
 
 static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
     [
@@ -56,6 +57,16 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ),
                 (
                     "/services/*/graphql-rate-limiting-advanced/costs/*",
+                    ALL,
+                    false,
+                ),
+                ("/degraphql_routes", ALL, false),
+                ("/degraphql_routes/*", ALL, false),
+                ("/degraphql_routes/*/service", ALL, false),
+                ("/graphql-rate-limiting-advanced/costs", ALL, false),
+                ("/graphql-rate-limiting-advanced/costs/*", ALL, false),
+                (
+                    "/graphql-rate-limiting-advanced/costs/*/service",
                     ALL,
                     false,
                 ),
@@ -97,9 +108,11 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/consumer_groups", READ, false),
                 ("/consumer_groups/*", READ, false),
                 ("/consumer_groups/*/consumers", READ, false),
+                ("/consumer_groups/*/consumers/*", READ, false),
                 ("/consumer_groups/*/plugins", ALL, false),
                 ("/consumer_groups/*/plugins/*", ALL, false),
                 ("/consumers/*/consumer_groups", READ, false),
+                ("/consumers/*/consumer_groups/*", READ, false),
                 ("/series", READ, false),
                 ("/schemas/*", READ, false),
                 ("/schemas/*/*", &["read", "create"], false),
@@ -111,11 +124,28 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/workspaces/*", READ, false),
                 ("/status", READ, false),
                 ("/status/ready", READ, false),
+                ("/status/dns", READ, false),
+                ("/timers", READ, false),
                 ("/metrics", READ, false),
                 ("/cluster/status", READ, false),
                 ("/cluster/nodes", READ, false),
+                ("/cluster/barrier", &["create"], false),
+                ("/clustering/*", READ, false),
                 ("/circuit-breakers", READ, false),
                 ("/canaries", READ, false),
+                ("/canaries/*/rollback", DELETE, false),
+                // not to read: cached responses can contain secrets
+                ("/proxy-cache", DELETE, false),
+                ("/proxy-cache/*", DELETE, false),
+                ("/proxy-cache/*/caches/*", DELETE, false),
+                ("/proxy-cache-advanced", DELETE, false),
+                ("/proxy-cache-advanced/*", DELETE, false),
+                ("/proxy-cache-advanced/*/caches/*", DELETE, false),
+                ("/graphql-proxy-cache-advanced", DELETE, false),
+                ("/graphql-proxy-cache-advanced/*", DELETE, false),
+                ("/graphql-proxy-cache-advanced/*/caches/*", DELETE, false),
+                ("/openid-connect/issuers", &["read", "delete"], false),
+                ("/openid-connect/issuers/*", &["read", "delete"], false),
             ],
         ),
         BuiltInRole::new(

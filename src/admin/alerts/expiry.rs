@@ -16,7 +16,7 @@ use crate::admin::context::AdminContext;
 use crate::admin::usage::{self, UsageQuery};
 use crate::catalog::vault::{Vaults, process_variable};
 use crate::catalog::{Catalog, Row, row};
-use crate::model::{Certificate, Consumer, PluginRow, pem};
+use crate::model::{CaCertificate, Certificate, Consumer, PluginRow, Service, pem};
 use crate::services::usage::{UsageLog, UsageReport, hour};
 
 /// How long before the end an alert begins, in milliseconds.
@@ -51,8 +51,9 @@ impl ExpiryCache {
     pub async fn alerts(&mut self, context: &Arc<AdminContext>, known: &AlertList) -> Vec<Alert> {
         let (catalog, now) = (context.catalog.load_full(), row::now());
         let is_same = self.catalog.as_ref().is_some_and(|before| {
-            ["certificates", "snis", "services", "upstreams", "plugins"]
+            ["certificates", "ca_certificates"]
                 .iter()
+                .chain(&["snis", "services", "upstreams", "plugins"])
                 .all(|entity| before.same_rows(&catalog, entity))
                 && before.same_vaults(&catalog)
         });
@@ -83,7 +84,12 @@ impl ExpiryCache {
 fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> Alert {
     let mut alert = Alert::new(rule, found.entity.clone(), known);
     alert.since = found.expires.saturating_sub(WARN_BEFORE);
-    let (name, what) = (alert.entity.label(), rule.as_str());
+    let is_authority = found.entity.kind == CaCertificate::entity().path();
+    let what = match is_authority {
+        true => "CA certificate",
+        false => rule.as_str(),
+    };
+    let name = alert.entity.label();
     alert.message = match found.expires.checked_sub(now) {
         None => {
             alert.severity = AlertSeverity::Failing;
@@ -101,22 +107,32 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
 /// The first SNI, service, upstream or plugin that uses a certificate.
 pub fn certificate_user(catalog: &Catalog, id: Uuid) -> Option<&Arc<Row>> {
     let user = catalog.referring_to(Certificate::entity(), id).next();
-    user.or_else(|| {
-        // plugins have its ID in their configuration
-        let id = id.to_string();
-        let mut plugins = catalog.rows(PluginRow::entity().name);
-        plugins.find(|plugin| plugin.text().contains(&id))
-    })
+    user.or_else(|| mentioning(catalog, PluginRow::entity().name, id))
 }
 
-/// The certificates in use.
+/// The first service or plugin that trusts a CA certificate.
+fn authority_user(catalog: &Catalog, id: Uuid) -> Option<&Arc<Row>> {
+    let service = mentioning(catalog, Service::entity().name, id);
+    service.or_else(|| mentioning(catalog, PluginRow::entity().name, id))
+}
+
+/// The first row with this ID in it. Lists and configurations have no foreign keys.
+fn mentioning<'a>(catalog: &'a Catalog, entity: &'static str, id: Uuid) -> Option<&'a Arc<Row>> {
+    let id = id.to_string();
+    catalog.rows(entity).find(|row| row.text().contains(&id))
+}
+
+/// The certificates and CA certificates in use.
 fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
-    let entity = Certificate::entity();
     let vaults = Vaults::of(catalog, &process_variable);
     let mut found = Vec::new();
-    for row in catalog.rows(entity.name) {
+    let own = catalog.rows(Certificate::entity().name);
+    let own = own.map(|row| (row, certificate_user(catalog, row.id)));
+    let authorities = catalog.rows(CaCertificate::entity().name);
+    let authorities = authorities.map(|row| (row, authority_user(catalog, row.id)));
+    for (row, user) in own.chain(authorities) {
         let end = pem::first_expiry(&row.object(), |text| vaults.value_of(text));
-        let (Some(first), Some(end)) = (certificate_user(catalog, row.id), end) else {
+        let (Some(first), Some(end)) = (user, end) else {
             continue;
         };
         let mut entity = AlertEntity::of(row);
@@ -242,6 +258,23 @@ mod tests {
             "the certificate of shop.test expires in 3 days"
         );
         assert_eq!(alert.since, found[0].expires - WARN_BEFORE);
+    }
+
+    #[test]
+    fn authorities_in_use_expire_too() {
+        let made = rcgen::generate_simple_self_signed(["ca.test".to_owned()]).expect("valid");
+        let body = json!({"cert": made.cert.pem()});
+        let service = json!({"name": "shop", "ca_certificates": [Uuid::from_u128(1)]});
+        let rows = [
+            row_of("ca_certificates", 1, &body),
+            row_of("ca_certificates", 2, &body),
+            row_of("services", 3, &service),
+        ];
+        let found = certificates(&Catalog::of(rows.map(Arc::new)));
+        assert_eq!(found.len(), 1);
+        let (now, known) = (found[0].expires + 1, AlertList::default());
+        let alert = alert(AlertRule::Certificate, &found[0], now, &known);
+        assert_eq!(alert.message, "the CA certificate of shop has expired");
     }
 
     #[test]

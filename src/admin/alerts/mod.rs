@@ -239,12 +239,19 @@ impl Alert {
     }
 }
 
-/// The most urgent alert first. What affects requests now comes before what will.
+/// The most urgent alert first: what is wrong now, then what has ended, then what will expire.
 fn sort(alerts: &mut [Alert]) {
     alerts.sort_by_cached_key(|alert| {
         let can_wait = alert.severity == AlertSeverity::Warning
             && matches!(alert.rule, AlertRule::Certificate | AlertRule::Credential);
-        let urgency = (alert.severity, can_wait, alert.rule);
+        let has_ended = alert.extent["ongoing"] == false;
+        // a route that serves most requests comes after those that are down
+        let is_partial = alert.extent["percent"].as_f64().is_some_and(|p| p < 50.0);
+        let rule = match alert.rule {
+            AlertRule::Failures if is_partial => AlertRule::Rejections,
+            rule => rule,
+        };
+        let urgency = (can_wait, has_ended, alert.severity, rule);
         (urgency, alert.since, alert.id.clone())
     });
 }
@@ -544,15 +551,20 @@ mod tests {
 
     #[test]
     fn what_affects_requests_now_comes_first() {
+        use AlertSeverity::{Failing, Warning};
+        let extent = |percent: f64, ongoing: bool| json!({"percent": percent, "ongoing": ongoing});
         let expected = [
-            (AlertRule::Failures, AlertSeverity::Failing),
-            (AlertRule::Certificate, AlertSeverity::Failing),
-            (AlertRule::Rejections, AlertSeverity::Warning),
-            (AlertRule::Lag, AlertSeverity::Warning),
-            (AlertRule::Certificate, AlertSeverity::Warning),
+            (AlertRule::Failures, Failing, extent(100.0, true)),
+            (AlertRule::Unanswered, Failing, extent(90.0, true)),
+            (AlertRule::Failures, Failing, extent(2.0, true)),
+            (AlertRule::Certificate, Failing, json!({})),
+            (AlertRule::Rejections, Warning, extent(20.0, true)),
+            (AlertRule::Lag, Warning, json!({})),
+            (AlertRule::Failures, Failing, extent(100.0, false)),
+            (AlertRule::Certificate, Warning, json!({})),
         ];
         let mut alerts = Vec::new();
-        for (since, (rule, severity)) in (0..).zip(expected.into_iter().rev()) {
+        for (since, (rule, severity, extent)) in (0..).zip(expected.iter().rev().cloned()) {
             let entity = AlertEntity {
                 kind: "routes".to_owned(),
                 id: "7".to_owned(),
@@ -560,11 +572,11 @@ mod tests {
                 address: None,
             };
             let mut alert = Alert::new(rule, entity, &AlertList::default());
-            (alert.since, alert.severity) = (since, severity);
+            (alert.since, alert.severity, alert.extent) = (since, severity, extent);
             alerts.push(alert);
         }
         sort(&mut alerts);
-        let found = alerts.iter().map(|alert| (alert.rule, alert.severity));
+        let found = alerts.into_iter().map(|a| (a.rule, a.severity, a.extent));
         assert_eq!(Vec::from_iter(found), expected);
     }
 

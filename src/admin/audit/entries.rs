@@ -1,6 +1,7 @@
 //! The fields of an entry, in Kong's format. Secrets are hidden, also those that
 //! `audit_log_payload_exclude` doesn't name.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::net::IpAddr;
 
 use schema::{Value, json};
@@ -15,6 +16,7 @@ use crate::admin::changes::shown;
 use crate::admin::node::workspaces;
 use crate::admin::table::EndpointTable;
 use crate::catalog::Schemas;
+use crate::catalog::audit::{AuditKind, AuditRecord};
 use crate::catalog::history::ChangedRow;
 use crate::catalog::row;
 use crate::model::WORKSPACE_ID;
@@ -32,6 +34,8 @@ pub struct RequestEntry {
     /// Milliseconds since the Unix epoch.
     pub at: u64,
     pub method: String,
+    /// The pattern of the endpoint, once the request is authorized.
+    pub endpoint: String,
     /// With the query, once the request is finished.
     path: String,
     query: String,
@@ -48,6 +52,7 @@ impl RequestEntry {
             request_id: request_id.to_owned(),
             at: row::now(),
             method: shortened(method, MAX_METHOD),
+            endpoint: String::new(),
             path: String::new(),
             query: Redactor::default().hide(query).into_owned(),
             payload: None,
@@ -90,7 +95,9 @@ impl RequestEntry {
         self.user = user.map(|user| (user.id, user.name.clone()));
     }
 
-    pub fn text(self, options: &AuditOptions) -> String {
+    pub fn record(self, options: &AuditOptions) -> AuditRecord {
+        // failed requests share a topic, as clients can make up methods
+        let topic = topic_of((self.status < 400).then_some((&self.method, &self.endpoint)));
         let (id, name) = self.user.unzip();
         let entry = json!({
             "client_ip": self.client,
@@ -106,7 +113,13 @@ impl RequestEntry {
             "status": self.status,
             "workspace": WORKSPACE_ID,
         });
-        signed(entry, options)
+        AuditRecord {
+            kind: AuditKind::Requests,
+            at: self.at,
+            text: signed(entry, options),
+            user: id.unwrap_or_default(),
+            topic,
+        }
     }
 }
 
@@ -120,7 +133,7 @@ pub struct ObjectEntry<'a> {
 }
 
 impl ObjectEntry<'_> {
-    pub fn text(&self, schemas: &Schemas, options: &AuditOptions) -> String {
+    pub fn record(&self, schemas: &Schemas, options: &AuditOptions) -> AuditRecord {
         let shown = shown::row(self.row, schemas, true);
         let (operation, version) = match shown["action"].as_str() {
             Some("created") => ("create", "after"),
@@ -140,8 +153,19 @@ impl ObjectEntry<'_> {
             "request_id": self.request_id,
             "request_timestamp": self.at / 1000,
         });
-        signed(entry, options)
+        AuditRecord {
+            kind: AuditKind::Objects,
+            at: self.at,
+            text: signed(entry, options),
+            user: self.user.unwrap_or_default(),
+            topic: topic_of((self.row.entity.name, operation)),
+        }
     }
+}
+
+/// See [`AuditRecord::topic`].
+fn topic_of(subject: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(subject)
 }
 
 /// Adds the signature of all other values, sorted by field.

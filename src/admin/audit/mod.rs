@@ -22,9 +22,11 @@ mod writer;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus::IntCounterVec;
 use rand::distr::{Alphanumeric, SampleString};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -58,6 +60,18 @@ struct ActiveAuditLog {
     storage: Arc<dyn AuditStorage>,
     waiting: mpsc::Sender<AuditMessage>,
     rejected: Mutex<RejectedRequests>,
+    lost: LostEntries,
+}
+
+/// Counts lost entries like the records of a log plugin, which raises the alert `logs`.
+#[derive(Clone)]
+struct LostEntries(IntCounterVec);
+
+impl LostEntries {
+    fn add(&self, reason: &str, entries: usize) {
+        let counter = self.0.with_label_values(&["audit_log", reason]);
+        counter.inc_by(entries as u64);
+    }
 }
 
 /// What the writer receives.
@@ -87,7 +101,9 @@ impl AuditLog {
         storage: Arc<dyn AuditStorage>,
         history: Arc<dyn ChangeHistory>,
         schemas: Schemas,
+        dropped_records: IntCounterVec,
     ) -> Self {
+        let lost = LostEntries(dropped_records);
         let options = Arc::new(options);
         let (waiting, received) = mpsc::channel(MAX_WAITING);
         let writer = AuditWriter {
@@ -95,6 +111,8 @@ impl AuditLog {
             storage: Arc::clone(&storage),
             history,
             schemas,
+            lost: lost.clone(),
+            warned: AtomicU64::new(0),
         };
         actix_web::rt::spawn(Arc::new(writer).run(received));
         Self(Some(ActiveAuditLog {
@@ -102,6 +120,7 @@ impl AuditLog {
             storage,
             waiting,
             rejected: Mutex::default(),
+            lost,
         }))
     }
 
@@ -125,6 +144,7 @@ impl AuditLog {
         table: &EndpointTable,
     ) {
         if let (Some(log), Some(entry)) = (&self.0, &mut request.entry) {
+            entry.endpoint.clone_from(&endpoint.pattern);
             if bytes > MAX_PAYLOAD || bytes > 0 && endpoint.accepts.yaml {
                 entry.payload = Some(format!("({bytes} bytes)"));
             } else {
@@ -183,6 +203,7 @@ impl ActiveAuditLog {
     fn send(&self, message: AuditMessage) {
         if self.waiting.try_send(message).is_err() {
             tracing::error!("audit log entry lost: the disk is too slow");
+            self.lost.add("queue full", 1);
         }
     }
 

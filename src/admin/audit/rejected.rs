@@ -1,5 +1,4 @@
-//! Limits the entries of clients without a valid token. They could otherwise fill the log, which
-//! then deletes the entries of others.
+//! Limits the entries of clients without a valid token. They could otherwise fill the log.
 
 /// Maximum number of such entries per hour.
 const MAX_PER_HOUR: u32 = 100;

@@ -1,13 +1,14 @@
 //! Saves entries, as many at a time as have arrived.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::AuditMessage;
 use super::entries::ObjectEntry;
 use super::options::AuditOptions;
-use crate::catalog::audit::{AuditKind, AuditRecord, AuditStorage};
+use super::{AuditMessage, LostEntries};
+use crate::catalog::audit::{AuditRecord, AuditStorage};
 use crate::catalog::history::ChangeHistory;
 use crate::catalog::{Schemas, row};
 
@@ -19,11 +20,14 @@ const MAX_ROWS: usize = 20_000;
 /// other changes wait for the store.
 const MAX_RECORDS: usize = 1_000;
 
-pub struct AuditWriter {
+pub(super) struct AuditWriter {
     pub options: Arc<AuditOptions>,
     pub storage: Arc<dyn AuditStorage>,
     pub history: Arc<dyn ChangeHistory>,
     pub schemas: Schemas,
+    pub lost: LostEntries,
+    /// When the last warning about a full log was written, in minutes since the Unix epoch.
+    pub warned: AtomicU64,
 }
 
 impl AuditWriter {
@@ -50,11 +54,7 @@ impl AuditWriter {
         let (mut records, mut flushed) = (Vec::new(), Vec::new());
         for message in messages {
             match message {
-                AuditMessage::Request(entry) => records.push(AuditRecord {
-                    kind: AuditKind::Requests,
-                    at: entry.at,
-                    text: entry.text(&self.options),
-                }),
+                AuditMessage::Request(entry) => records.push(entry.record(&self.options)),
                 AuditMessage::Change {
                     change,
                     request_id,
@@ -86,11 +86,7 @@ impl AuditWriter {
                                 at,
                                 row,
                             };
-                            records.push(AuditRecord {
-                                kind: AuditKind::Objects,
-                                at,
-                                text: entry.text(&self.schemas, &self.options),
-                            });
+                            records.push(entry.record(&self.schemas, &self.options));
                             if records.len() >= MAX_RECORDS {
                                 self.append(&std::mem::take(&mut records));
                             }
@@ -106,10 +102,26 @@ impl AuditWriter {
 
     fn append(&self, records: &[AuditRecord]) {
         let oldest = row::now().saturating_sub(self.options.ttl.as_millis() as u64);
-        if !records.is_empty()
-            && let Err(error) = self.storage.append(records, oldest)
-        {
-            tracing::error!(%error, entries = records.len(), "audit log entries lost");
+        if records.is_empty() {
+            return;
+        }
+        let evicted = match self.storage.append(records, oldest) {
+            Ok(evicted) => evicted,
+            Err(error) => {
+                tracing::error!(%error, entries = records.len(), "audit log entries lost");
+                self.lost.add("sink failed", records.len());
+                return;
+            }
+        };
+        let Some(user) = evicted.first() else { return };
+        self.lost.add("log full", evicted.len());
+        let minute = row::now() / 60_000;
+        if self.warned.swap(minute, Ordering::Relaxed) != minute {
+            tracing::warn!(
+                rbac_user_id = %user,
+                "the audit log is full; deleting entries of the user who takes the most space \
+                 before audit_log_record_ttl"
+            );
         }
     }
 }

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::places::Places;
 use super::search::ChangeSearch;
-use super::{groups, read, shown, summary, times};
+use super::{fold, groups, read, shown, summary, times};
 use crate::actors::authority::ChangeTool;
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -27,10 +27,15 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let parent = id(&call, "parent")?;
     let is_about_one = filter.row.is_some() || parent.is_some();
     let search = ChangeSearch::of(&call, parent)?;
+    let folds = call.query.is_on("fold");
     let found = read(&call, move |history| {
-        let mut page = match &search {
-            Some(search) => search.page(history, &filter, before, size)?,
-            None => history.page(&filter, before, size)?,
+        let read_page = |before: Option<HistoryPosition>, size: usize| match &search {
+            Some(search) => search.page(history, &filter, before, size),
+            None => history.page(&filter, before, size),
+        };
+        let (mut page, folded) = match folds {
+            true => fold::page(read_page, before, size)?,
+            false => (read_page(before, size)?, fold::FoldedCounts::new()),
         };
         groups::join_parts(history, &mut page.changes)?;
         let mut changes = Vec::with_capacity(page.changes.len());
@@ -67,9 +72,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
             bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
             changes.push((change, rows));
         }
-        Ok((changes, page.next, history.since()?))
+        Ok((changes, folded, page.next, history.since()?))
     });
-    let (changes, next, since) = found.await?;
+    let (changes, folded, next, since) = found.await?;
     let mut data = Vec::with_capacity(changes.len());
     for (change, mut rows) in changes {
         rows.retain(|row| call.may_read(row.entity.name));
@@ -88,12 +93,17 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         };
         let text = by_kind.or_else(|| summary::of(&rows, total, &places, &call.context.schemas));
         item["summary"] = text.into();
-        let rows = rows
+        let first = rows
             .iter()
             .map(|row| places.shown(row, &call.context.schemas, false));
-        item["first"] = rows.collect();
+        item["first"] = first.collect();
+        if let Some(count) = folded.get(&change.position) {
+            item["folded"] = (*count).into();
+        }
         if change.may_be_partial(since) {
             item["incomplete"] = super::one::PARTIAL.into();
+        } else if rows.iter().any(|row| row.missed) {
+            item["incomplete"] = shown::MISSED.into();
         }
         data.push(item);
     }
@@ -147,7 +157,9 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
 
 /// The ID in a query parameter.
 fn id(call: &AdminRequest, name: &str) -> Result<Option<Uuid>, AdminResponse> {
-    let invalid = || AdminResponse::message(400, format!("{name}: expected an entity's ID"));
+    let advice = "to find it, request the entity by name, such as GET /services/NAME";
+    let message = format!("{name}: expected an entity's ID; {advice}");
+    let invalid = || AdminResponse::message(400, message);
     let text = call.query.get(name);
     text.map(|text| uuid(text).ok_or_else(invalid)).transpose()
 }

@@ -5,6 +5,8 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`copy`] | fetches the history of another node |
+//! | [`fold`] | lists only the newest changes of large groups |
 //! | [`groups`] | recognizes changes that belong together, such as those of a sync |
 //! | [`list`] | the list of changes |
 //! | [`one`] | a change or group, with its rows |
@@ -16,6 +18,8 @@
 //! | [`summary`] | changes in a few words |
 //! | [`times`] | points in time, as clients write them |
 
+pub mod copy;
+mod fold;
 pub mod groups;
 pub mod list;
 mod one;

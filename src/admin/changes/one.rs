@@ -17,7 +17,7 @@ const MAX_BYTES: u64 = 128 << 20;
 const MIN_DIGITS: usize = 4;
 /// Says that a change may have more rows.
 pub const PARTIAL: &str = "this node was not there when the change was made and may know only a \
-    part of it; send the request to another node of the cluster";
+    part of it; try again in a minute, or on a node that was there, if one is left";
 
 /// A change, or all changes of a group, from the oldest to the newest.
 pub struct FoundChange {
@@ -96,6 +96,14 @@ fn load(
     let mut rows = Vec::new();
     for change in &changes {
         rows.extend(history.rows(change, usize::MAX)?);
+    }
+    // a copy of another node's history gives changes new numbers, so rows may have been missing
+    if let Some(newest) = changes.iter().max_by_key(|change| change.position) {
+        let again = history.find(newest.id(), newest.id())?;
+        let has_moved = |(_, change): &(Uuid, PastChange)| change.position != newest.position;
+        if !again.is_empty() && again.iter().all(has_moved) {
+            return load(history, first, last);
+        }
     }
     let since = history.since()?;
     Ok(Some(Ok(FoundChange {

@@ -19,6 +19,9 @@ use crate::entities::ENTITIES;
 
 /// The response to a request with `?at=`; `None` for other requests.
 pub async fn config(call: &AdminRequest) -> Option<AdminResult> {
+    if let Err(error) = call.query.reject_misspelled("at") {
+        return Some(Err(error.into()));
+    }
     match times::parameter(call, "at") {
         Ok(None) => None,
         Ok(Some(at)) => Some(config_at(call, at).await),

@@ -14,7 +14,7 @@ use crate::actors::authority::ChangeGuard;
 use crate::admin::access::is_set_up;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::catalog::history::{ChangedRow, HistoryFilter, PastChange};
+use crate::catalog::history::{ChangedRow, HistoryFilter, PastChange, equivalent};
 use crate::catalog::{Catalog, Change, Plan, Row, WriteError};
 use crate::model::{RbacRole, RbacUserRole};
 
@@ -33,7 +33,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         return Err(AdminResponse::message(
             409,
             "this node has missed an earlier change of these entities and doesn't know what they \
-             were before; send the request to another node of the cluster",
+             were before; try again in a minute, or on a node that was there, if one is left",
         ));
     }
     let force = call.query.is_on("force");
@@ -48,7 +48,15 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         let restored = rows.into_iter().map(|row| current(row, context));
         restored.collect::<Result<Vec<_>, _>>()
     });
-    let rows = restored.await?;
+    let mut rows = restored.await?;
+    rows.retain_mut(|row| {
+        let present = call.catalog.get_including_expired(row.entity.name, &row.id);
+        if force {
+            row.before = present.cloned();
+        }
+        // not those that are already as they were, such as after an earlier revert
+        !equivalent(present.map(|row| &**row), row.after.as_deref())
+    });
     let mut origin = call.origin();
     origin.reverts = Some(found.id);
     // the guard of a user never allows this

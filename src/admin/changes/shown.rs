@@ -8,6 +8,10 @@ use crate::catalog::row::NAMES;
 use crate::catalog::{Row, Schemas};
 use crate::services::secret_fields::{self, HIDDEN};
 
+/// Says that a row's version before a change may be outdated.
+pub const MISSED: &str = "this node has missed an earlier change of this entity, so a part of the \
+    difference may be someone else's; other nodes of the cluster may know what it was before";
+
 /// A change without its rows. `may_read` says which entities the client may read.
 pub fn change(may_read: impl Fn(&str) -> bool, change: &PastChange) -> Value {
     let mut shown = json!({"id": change.id(), "at": times::format(change.position.0)});
@@ -58,9 +62,7 @@ pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
         shown["before"] = before.map(Value::Object).unwrap_or_default();
         shown["after"] = after;
         if row.missed {
-            let reason = "this node has missed an earlier change of this entity; other nodes of \
-                the cluster may know what it was before";
-            shown["incomplete"] = reason.into();
+            shown["incomplete"] = MISSED.into();
         }
     }
     shown

@@ -17,7 +17,7 @@ use crate::admin::all_nodes::NodeLabel;
 use crate::admin::context::AdminContext;
 use crate::admin::events::event::{EventKind, HealthEvent};
 use crate::admin::health::TargetState;
-use crate::catalog::history::{HistoryFilter, PastChange};
+use crate::catalog::history::{COPIED, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, row};
 use crate::model::{Target, Upstream};
 
@@ -106,6 +106,7 @@ impl KnownState {
         let new = page.changes.into_iter().rev();
         let new: Vec<PastChange> = new
             .filter(|change| !self.changes.contains(&change.id()))
+            .filter(|change| !change.origin.contains_key(COPIED))
             .collect();
         if !is_first {
             for change in new {

@@ -99,6 +99,10 @@ async fn status(call: AdminRequest) -> AdminResult {
         let member = overview.alive.get(&node);
         let peer = status.peers.iter().find(|peer| peer.node == node);
         let name = cluster.name_of(node, Some(&overview)).await;
+        // it has left, and its connection hasn't timed out yet
+        if name.is_none() && !status.members.contains(&node) {
+            continue;
+        }
         let mut shown = json!({
             "id": node.to_string(),
             "name": name,
@@ -279,9 +283,10 @@ async fn forget(call: AdminRequest) -> AdminResult {
     }
 }
 
-/// Removes this node from the cluster before it is stopped permanently. `troop cluster leave` also
-/// stops it.
+/// Ends this node's membership and drains it, before it is stopped permanently. Until then, it
+/// still follows the configuration. `troop cluster leave` also stops it.
 async fn leave(call: AdminRequest) -> AdminResult {
     cluster(&call)?.leave().await.map_err(stopped)?;
+    call.context.running.drain(true);
     Ok(AdminResponse::empty(204))
 }

@@ -26,7 +26,7 @@ use crate::services::network::{Network, TlsServer};
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Keeps users from scanning a network.
 const CHECKED: MinuteLimit = MinuteLimit {
-    subject: "services checked",
+    message: "too many services checked within a minute; try again later",
     max: 60,
 };
 /// How many connections are tried at the same time. Others are rejected.

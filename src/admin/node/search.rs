@@ -21,7 +21,7 @@ use crate::services::counters::Moment;
 const DEFAULT_SIZE: usize = 20;
 /// Keeps users from guessing credentials, which plugins limit too.
 const UNKNOWN: MinuteLimit = MinuteLimit {
-    subject: "unknown credentials",
+    message: "too many unknown credentials within a minute; try again later",
     max: 60,
 };
 

@@ -69,6 +69,9 @@ async fn status(call: AdminRequest) -> AdminResult {
     if !call.may_read("plugins") {
         return Ok(AdminResponse::ok(&body));
     }
+    if let Some(reason) = running.store_problem() {
+        body["store_problem"] = reason.into();
+    }
     let unusable = running.unusable_rows();
     if !unusable.is_empty() {
         body["unusable"] = unusable.into();

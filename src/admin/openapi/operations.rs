@@ -262,6 +262,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
     ),
     ("/changes", "tool", "string", "deck, troop or none"),
     (
+        "/changes",
+        "fold",
+        "string",
+        "1: size counts groups, and only their newest changes are listed",
+    ),
+    (
         "/search",
         "q",
         "string",

@@ -226,13 +226,14 @@ impl ApiKeyAuth {
         }
         let Some(mut form) = form else { return };
         let mut changed = false;
-        for name in self
-            .config
-            .key_names
-            .iter()
-            .filter(|name| !is_kept(name, KeyLocation::Body))
-        {
-            if form.find(name) != QueryValue::Nothing {
+        let names = self.config.key_names.iter().map(|name| &name[..]);
+        let verified = names.clone().find(|name| is_kept(name, KeyLocation::Body));
+        for name in names {
+            // the verified name may be another spelling of this one
+            let is_alike =
+                verified.is_some_and(|kept| kept != name && query::may_be(kept.as_bytes(), name));
+            changed |= !is_alike && form.remove_other_spellings(name);
+            if verified != Some(name) && form.find(name) != QueryValue::Nothing {
                 form.remove(name);
                 changed = true;
             }

@@ -206,7 +206,7 @@ pub fn limit_guesses(x: &Exchange, services: &Services, correct: bool) -> PhaseR
     if most == 0 {
         return Ok(());
     }
-    let (key, now) = (failures_of(x.client.ip), Moment::from(x.timing.started_at));
+    let (key, now) = (failures_of(x), Moment::from(x.timing.started_at));
     let within = if correct || x.authenticated.is_explained {
         services.counters.read(key, now)[Period::Minute as usize] < i64::from(most)
     } else {
@@ -229,13 +229,12 @@ pub fn reject_if_blocked(x: &Exchange, services: &Services) -> PhaseResult {
     limit_guesses(x, services, true)
 }
 
-/// The counter for a client's failures: per IPv4 address or IPv6 network, as a client can use a
-/// whole network.
-fn failures_of(ip: IpAddr) -> CounterKey {
+/// The counter for the failures of a client's network.
+fn failures_of(x: &Exchange) -> CounterKey {
     let salt = Salt::new(&[b"auth_failure_limit"]);
-    match ip.to_canonical() {
+    match x.client.network() {
         IpAddr::V4(ip) => salt.key(&[&ip.octets()]),
-        IpAddr::V6(ip) => salt.key(&[&ip.octets()[..8]]),
+        IpAddr::V6(ip) => salt.key(&[&ip.octets()]),
     }
 }
 

@@ -1,8 +1,8 @@
 //! The strategy `redis`: responses in Redis, shared by all nodes that use it.
 //!
-//! Each entry has the generation in which it was stored. To purge all responses, the generation is
-//! incremented; older entries are ignored and expire. Each command has one key, so that it works
-//! with clusters.
+//! Each entry has the generation in which it was stored, a random number. To purge all responses,
+//! the generation is deleted, which also works if Redis is full. The next lookup starts a new one;
+//! older entries are ignored and expire. Each command has one key, so that it works with clusters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -87,13 +87,30 @@ impl RedisCache {
         };
         let [generation, entry] = <[Value; 2]>::try_from(found).map_err(|_| CacheUnavailable)?;
         let generation: Option<u64> = from_redis_value(generation).map_err(|_| CacheUnavailable)?;
-        let generation = generation.unwrap_or(0);
+        let Some(generation) = generation else {
+            // if this fails, the next lookup tries again
+            let _ = tokio::time::timeout(LOOKUP_TIMEOUT, self.start_generation()).await;
+            return Ok(None);
+        };
         self.generation.store(generation, Ordering::Relaxed);
         let Value::BulkString(entry) = entry else {
             return Ok(None);
         };
         let entry = decode(entry.into(), generation).filter(|entry| entry.expires > now);
         Ok(entry.map(Arc::new))
+    }
+
+    /// Starts a generation, unless another request was faster.
+    async fn start_generation(&self) {
+        let new: u64 = rand::random();
+        let mut commands = Pipeline::with_capacity(2);
+        commands.cmd("SET").arg(GENERATION).arg(new).arg("NX");
+        commands.cmd("GET").arg(GENERATION);
+        if let Some(Ok(current)) = self.client.execute_each(commands).await.pop()
+            && let Ok(current) = from_redis_value::<u64>(current)
+        {
+            self.generation.store(current, Ordering::Relaxed);
+        }
     }
 
     /// Stores a response in the background, unless it is too large or the key was purged since
@@ -127,9 +144,7 @@ impl RedisCache {
     }
 
     pub async fn purge_all(&self) -> Result<(), RedisError> {
-        let mut commands = Pipeline::with_capacity(1);
-        commands.cmd("INCR").arg(GENERATION);
-        self.client.execute(commands).await.map(drop)
+        self.client.delete(&[GENERATION.as_bytes()]).await.map(drop)
     }
 }
 

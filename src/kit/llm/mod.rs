@@ -62,7 +62,7 @@ pub async fn read(
 
 /// Whether some upstreams would use another prompt or model than the one that the gateway sees.
 fn is_ambiguous(request: &Map<String, Value>) -> bool {
-    let names = ["messages", "model", "prompt"];
+    let names = ["messages", "model", "prompt", "suffix"];
     if unique_json::has_other_case(request, &names) {
         return true;
     }
@@ -94,7 +94,9 @@ pub fn text(content: &Value) -> String {
     match content {
         Value::String(text) => text.clone(),
         Value::Array(parts) => {
-            let texts = parts.iter().filter_map(|part| part["text"].as_str());
+            let texts = parts
+                .iter()
+                .filter_map(|part| part.as_str().or_else(|| part["text"].as_str()));
             texts.collect::<Vec<_>>().join("\n")
         }
         Value::Null => String::new(),

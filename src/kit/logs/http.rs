@@ -1,10 +1,12 @@
 //! Servers that receive log records and traces over HTTP.
 
+use std::time::{Duration, SystemTime};
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schema::url::Url;
 
-use crate::services::delivery::SentBatch;
+use crate::services::delivery::{DeliveryFailure, SentBatch};
 use crate::services::http::{HttpClient, HttpClientError, HttpRequest};
 
 /// The URL of a server. It can contain credentials in two places.
@@ -42,23 +44,57 @@ impl ServerUrl {
 }
 
 /// Sends a request. Returns why the server didn't accept it.
-pub async fn deliver(http: &HttpClient, request: HttpRequest) -> Result<SentBatch, String> {
-    let status = match http.send(request).await {
-        Ok(response) => response.status,
-        // only the status matters
-        Err(HttpClientError::NoLength(status)) => status,
-        Err(error) => return Err(error.to_string()),
-    };
-    if status < 300 {
-        Ok(SentBatch::default())
-    } else {
-        Err(format!("status {status}"))
+pub async fn deliver(
+    http: &HttpClient,
+    request: HttpRequest,
+) -> Result<SentBatch, DeliveryFailure> {
+    match http.send(request).await {
+        Ok(response) => outcome(response.status, response.headers.get_str("retry-after")),
+        // the body doesn't matter
+        Err(HttpClientError::NoLength(status)) => outcome(status, None),
+        Err(error) => Err(error.to_string().into()),
     }
+}
+
+fn outcome(status: u16, retry_after: Option<&str>) -> Result<SentBatch, DeliveryFailure> {
+    let retry_after = match status {
+        0..300 => return Ok(SentBatch::default()),
+        // these are about the batch itself; other errors, even 401 or 404, can be temporary
+        400 | 413 => None,
+        _ => Some(retry_after.and_then(pause).unwrap_or_default()),
+    };
+    Err(DeliveryFailure {
+        reason: format!("status {status}"),
+        retry_after,
+    })
+}
+
+/// The value of `Retry-After`: seconds or a date.
+fn pause(text: &str) -> Option<Duration> {
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(text).ok()?;
+    date.duration_since(SystemTime::now()).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_response_says_when_to_retry() {
+        let seconds = |status, header| {
+            let failure = outcome(status, header).err().expect("a failure");
+            failure.retry_after.map(|pause| pause.as_secs())
+        };
+        assert_eq!(seconds(400, None), None);
+        assert_eq!(seconds(413, None), None);
+        assert_eq!(seconds(401, None), Some(0));
+        assert_eq!(seconds(429, Some("30")), Some(30));
+        assert_eq!(seconds(429, Some("soon")), Some(0));
+        assert!(seconds(503, Some("Fri, 01 Jan 2100 00:00:00 GMT")) > Some(3600));
+    }
 
     #[test]
     fn the_address_contains_no_credentials() {

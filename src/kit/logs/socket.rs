@@ -83,7 +83,7 @@ impl LogSocket {
             &services.metrics,
             move |records: Arc<[Bytes]>| {
                 let socket = Arc::clone(&socket);
-                async move { socket.send(&records).await }
+                async move { socket.send(&records).await.map_err(Into::into) }
             },
         )
     }

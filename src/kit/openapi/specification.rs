@@ -1,9 +1,11 @@
 //! The operations of an OpenAPI specification.
 
+use std::borrow::Cow;
+
 use regex::Regex;
 use serde_json::Value;
 
-use crate::http::path::normalize;
+use crate::http::path::{normalize, without_parameters};
 use crate::http::percent;
 use crate::yaml;
 
@@ -68,6 +70,22 @@ impl Segment {
         }
     }
 
+    /// The text in a spelling that matches, if there is one apart from case and percent-encoding.
+    fn respell<'a>(&'a self, text: &'a str) -> Option<Cow<'a, str>> {
+        if self.matches(text) {
+            return Some(text.into());
+        }
+        let decoded = percent::decode(text.as_bytes());
+        if let Self::Text(expected) = self {
+            let is_same = decoded.eq_ignore_ascii_case(expected.as_bytes());
+            return is_same.then_some(Cow::Borrowed(expected.as_str()));
+        }
+        let decoded = String::from_utf8_lossy(&decoded).into_owned();
+        let lower = decoded.to_ascii_lowercase();
+        let found = [decoded, lower].into_iter().find(|text| self.matches(text));
+        found.map(Cow::Owned)
+    }
+
     /// Rank of the segment: precise ones come first.
     fn rank(&self) -> u8 {
         match self {
@@ -93,6 +111,31 @@ impl PathTemplate {
                 .iter()
                 .zip(segments)
                 .all(|(segment, text)| segment.matches(text))
+    }
+
+    /// The segments without the empty ones around slashes at the start and the end.
+    fn named_segments(&self) -> impl Iterator<Item = &Segment> {
+        let segments = self.segments.iter();
+        segments.filter(|segment| !matches!(segment, Segment::Text(text) if text.is_empty()))
+    }
+
+    /// Greater for templates with more fixed text.
+    fn precision(&self) -> [usize; 2] {
+        [0, 1].map(|rank| self.named_segments().filter(|s| s.rank() == rank).count())
+    }
+
+    /// A path with these non-empty segments in a spelling that matches, if there is one.
+    fn respell(&self, texts: &[&str]) -> Option<String> {
+        if self.named_segments().count() != texts.len() {
+            return None;
+        }
+        let mut path = String::new();
+        for (segment, text) in self.named_segments().zip(texts) {
+            let text = segment.respell(text)?;
+            path.push('/');
+            path.push_str(&text);
+        }
+        Some(path)
     }
 
     /// Names and values of the parameters in a path that matches.
@@ -126,6 +169,33 @@ pub fn matching<'t>(
     let segments: Vec<_> = path.split('/').collect();
     let templates = templates.iter().enumerate();
     templates.filter(move |(_, template)| template.matches(&segments))
+}
+
+/// The templates more precise than `exact` that a normalized path only matches for services that
+/// ignore case, percent-encoding, `;parameters` or a trailing slash. Returns their positions, and
+/// the path as each of them spells it.
+pub fn matching_leniently(
+    templates: &[PathTemplate],
+    exact: &PathTemplate,
+    path: &str,
+) -> Vec<(usize, String)> {
+    let plain = without_parameters(path);
+    let with_slashes = plain.contains("%2F").then(|| plain.replace("%2F", "/"));
+    let sent: Vec<_> = path.split('/').collect();
+    let precision = exact.precision();
+    let mut found = Vec::new();
+    for reading in [Some(plain), with_slashes].into_iter().flatten() {
+        let texts: Vec<_> = reading.split('/').filter(|text| !text.is_empty()).collect();
+        for (at, template) in templates.iter().enumerate() {
+            if let Some(spelled) = template.respell(&texts)
+                && template.precision() > precision
+                && !template.matches(&sent)
+            {
+                found.push((at, spelled));
+            }
+        }
+    }
+    found
 }
 
 /// A key in `responses`. Precise ones come first.

@@ -110,7 +110,7 @@ fn is_other_spelling<N: AsRef<str>>(found: &str, changes: &[FieldChange<N, Field
 }
 
 /// Whether a service may read a parameter as the one with this name, or as a part of it.
-fn may_mean(found: &str, name: &str) -> bool {
+pub fn may_mean(found: &str, name: &str) -> bool {
     if !name.contains('[') && query::may_be(found.as_bytes(), name) {
         return true;
     }

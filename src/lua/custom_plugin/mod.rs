@@ -8,9 +8,11 @@
 mod schema_file;
 pub mod typedefs;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use schema::{Subschema, Value, Violations, json};
 
@@ -24,6 +26,9 @@ use super::worker::LuaWorker;
 use crate::plugin::unusable::NoConfig;
 use crate::plugin::{Descriptor, Env, Exchange, PhaseResult, Phases, Plugin};
 use schema_file::{CustomSchema, PluginFiles, SchemaReader};
+
+/// The probable mistakes in the handler of each loaded plugin.
+static HANDLER_WARNINGS: Mutex<BTreeMap<&str, Vec<String>>> = Mutex::new(BTreeMap::new());
 
 /// A configured custom plugin.
 pub struct CustomPlugin(PhaseCode);
@@ -65,6 +70,31 @@ pub fn unavailable_uses(plugin: &str) -> Vec<String> {
     uses
 }
 
+/// The probable mistakes in the handler of a loaded plugin, such as a misspelt phase.
+pub fn handler_warnings(plugin: &str) -> Vec<String> {
+    let all = HANDLER_WARNINGS.lock();
+    all.get(plugin).cloned().unwrap_or_default()
+}
+
+/// Finds functions whose names are similar to phases that the handler doesn't have.
+fn check_handler(description: &Value, phases: &[&str]) -> Vec<String> {
+    let mut missing = phases.to_vec();
+    missing.retain(|phase| description["phases"][*phase] != true);
+    let functions = description["functions"].as_array().into_iter().flatten();
+    let names = functions.filter_map(Value::as_str);
+    let mut warnings = Vec::new();
+    // by convention, the names of helpers start with `_`
+    for name in names.filter(|name| !name.starts_with('_') && !phases.contains(name)) {
+        if let Some(meant) = schema::closest(name, missing.iter().copied()) {
+            warnings.push(format!("'{name}' is not a phase; did you mean '{meant}'?"));
+        }
+    }
+    if warnings.is_empty() && missing.len() == phases.len() {
+        warnings.push("it has no function for a phase, such as 'access'".to_owned());
+    }
+    warnings
+}
+
 /// The same paths, even if the process changes its directory.
 fn absolute(paths: &str) -> String {
     let paths = paths.split(';').map(str::trim);
@@ -76,7 +106,8 @@ fn absolute(paths: &str) -> String {
 }
 
 fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
-    let phases = LuaPhase::ALL.map(LuaPhase::name);
+    let mut phases = LuaPhase::ALL.map(LuaPhase::name).to_vec();
+    phases.extend(["init_worker", "configure"]);
     let description = LuaWorker::current()
         .map_err(|error| message(&error))?
         .call_library("describe", &[name.into(), paths.into(), json!(phases)])?
@@ -98,6 +129,8 @@ fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
             description["version"]
         )
     })?;
+    let warnings = check_handler(&description, &phases);
+    HANDLER_WARNINGS.lock().insert(files.plugin, warnings);
     let phases = implemented(&description["phases"])?;
     let mut descriptor = Descriptor::created_by(move |config, env| {
         let handler = LuaHandler {

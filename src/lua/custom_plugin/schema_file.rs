@@ -98,6 +98,7 @@ impl SchemaReader {
                     has_config = true;
                 }
                 ("consumer", _) => read.scopes.consumer = !is_null,
+                ("consumer_group", _) => read.scopes.consumer_group = !is_null,
                 ("route", _) => read.scopes.route = !is_null,
                 ("service", _) => read.scopes.service = !is_null,
                 ("protocols", FieldKind::Set(element)) => {
@@ -146,15 +147,14 @@ impl SchemaReader {
             Some(name) => {
                 let known = typedefs::TYPEDEFS.iter().find(|(known, _)| *known == name);
                 let (_, typedef) = known.ok_or_else(|| format!("unknown type {name}"))?;
-                let mut field = typedef().nullable();
+                let mut field = typedef();
                 self.replace_parts(&mut field.kind, attributes)?;
                 field
             }
-            None => Field::new(self.kind(attributes)?),
+            None => Field::new(self.kind(attributes)?).required(),
         };
-        let is_record = matches!(field.kind, FieldKind::Record(_));
-        // as in Kong, only records are required by default
-        field.required = attributes.get("required").map_or(is_record, |r| r == true);
+        // as in Kong, only records are required by default, unless their typedef is optional
+        field.required &= matches!(field.kind, FieldKind::Record(_));
         for (name, value) in attributes {
             self.set_attribute(&mut field, name, value)
                 .map_err(|error| format!("{name}: {error}"))?;
@@ -230,14 +230,16 @@ impl SchemaReader {
         match name {
             // read with the field's kind, or only documentation
             "type" | "typedef" | "fields" | "entity_checks" | "elements" | "keys" | "values"
-            | "reference" | "required" | "deprecation" | "examples" | "on_delete" => {}
+            | "reference" | "deprecation" | "examples" | "on_delete" => {}
             "default" => field.default = Some(default(&field.kind, value)),
             "description" => field.doc = leak(value.as_str().unwrap_or_default()),
             "err" => field.error = value.as_str().map(leak),
+            "required" => field.required = is_set,
             "referenceable" => field.referenceable = is_set,
             "encrypted" => field.encrypted = is_set,
             "immutable" => field.immutable = is_set,
             "auto" => field.auto = is_set,
+            "timestamp" => field.timestamp = is_set,
             _ => {
                 if let Some(rule) = self.rule(name, value)? {
                     // an attribute replaces that of the field's typedef
@@ -407,7 +409,7 @@ fn keep_structure_of_field(field: &mut Value) {
             true
         }
         "type" | "required" | "default" | "auto" | "reference" | "referenceable" | "encrypted"
-        | "len_min" | "eq" | "one_of" => true,
+        | "len_min" | "eq" | "one_of" | "timestamp" => true,
         _ => false,
     });
 }

@@ -404,6 +404,12 @@ fn mistakes_are_found_when_files_are_loaded() {
             "handler.lua:1: ngx.config.prefix is not available in Troop",
         ),
         (
+            "misspelt-typedef",
+            HANDLER,
+            "return require('kong.db.schema.typedefs').hedaer_name",
+            "typedefs.hedaer_name is not available in Troop; did you mean 'header_name'?",
+        ),
+        (
             "m6",
             "return { PRIORITY = 1, VERSION = '1', response = print, log = print, \
              header_filter = print }",
@@ -509,4 +515,57 @@ fn usual_modules_work_or_say_what_is_missing() {
         return { PRIORITY = 5, VERSION = "1" }"#;
     let files = [("handler.lua", handler), ("schema.lua", EMPTY_SCHEMA)];
     assert_eq!(loaded("usual", &files).err(), None);
+}
+
+#[test]
+fn typedefs_use_the_rules_of_entities() {
+    let schema = r#"
+        local typedefs, fields = require "kong.db.schema.typedefs", {}
+        for name in ("router_paths hosts certificate key pem jwk sources semantic_version \z
+            auto_timestamp_s"):gmatch("%S+") do
+          fields[#fields + 1] = { [name] = typedefs[name] }
+        end
+        return { fields = {
+          { consumer_group = typedefs.no_consumer_group },
+          { protocols = typedefs.protocols_http_and_ws },
+          { config = { type = "record", fields = fields } },
+        } }"#;
+    let plugin = loaded("types", &[("handler.lua", HANDLER), ("schema.lua", schema)]);
+    let plugin = plugin.unwrap_or_else(|error| panic!("{error}"));
+    assert!(plugin.scopes.consumer && !plugin.scopes.consumer_group);
+    let valid = json!({"router_paths": ["~/a+"], "jwk": {"kid": "a", "kty": "oct", "k": "YQ"}});
+    let stored = validated(plugin, valid).expect("valid");
+    assert!(stored["pem"].is_null() && stored["auto_timestamp_s"].is_i64());
+    let invalid = json!({"router_paths": ["a"], "hosts": ["a.*.b"], "certificate": "x", "key": "x",
+        "pem": {"public_key": "x"}, "jwk": {"kid": "a"}, "sources": [{}], "semantic_version": "x"});
+    let errors = validated(plugin, invalid.clone()).unwrap_err();
+    for name in invalid.as_object().expect("an object").keys() {
+        assert!(!errors["config"][name].is_null(), "{name}: {errors}");
+    }
+}
+
+#[test]
+fn loaded_code_has_the_variables_of_its_plugin() {
+    let handler = "assert(loadstring('return require')() == require) \
+        assert(load('return x', 'x', 't', { x = 1 })() == 1) \
+        return { PRIORITY = 5, VERSION = '1' }";
+    let files = [("handler.lua", handler), ("schema.lua", EMPTY_SCHEMA)];
+    assert_eq!(loaded("loads", &files).err(), None);
+}
+
+#[test]
+fn missing_and_misspelt_phases_are_found() {
+    let misspelt = "'acess' is not a phase; did you mean 'access'?";
+    let missing = "it has no function for a phase, such as 'access'";
+    for (name, functions, warnings) in [
+        ("w1", "acess = print", vec![misspelt]),
+        ("w2", "acess = print, log = print", vec![misspelt]),
+        ("w3", "", vec![missing]),
+        ("w4", "access = print, _log = print", vec![]),
+    ] {
+        let handler = format!("return {{ PRIORITY = 1, VERSION = '1', {functions} }}");
+        let files = [("handler.lua", &*handler), ("schema.lua", EMPTY_SCHEMA)];
+        assert!(loaded(name, &files).is_ok());
+        assert_eq!(handler_warnings(name), warnings, "{name}");
+    }
 }

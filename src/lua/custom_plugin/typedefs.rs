@@ -1,44 +1,74 @@
 //! The types of `kong.db.schema.typedefs`.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use schema::types::{
     CidrV4, CookieName, HeaderName, Host, HostWithOptionalPort, Ip, IpOrCidr, Method, Name, Path,
     Set, Sni, Tag, Tags, Url, UtfName, WildcardHost,
 };
-use schema::{Field, FieldType, Value};
+use schema::{Field, FieldType, RecordSchema, Value};
 
 use crate::kit::logs::queue::QueueConfig;
+use crate::kit::tracing::propagation::PropagationConfig;
 use crate::lua::custom_fields::CustomFieldsByLua;
+use crate::model::pem::{check_certificate, check_key, is_public_key};
+use crate::model::{
+    AddressAndPort, PemPair, check_jwk_fields, check_pem_pair, route_host, route_path,
+};
 use crate::plugin::{ALL_PROTOCOLS, HTTP_PROTOCOLS};
 
-/// The types by their names.
+/// The types by their names, including some of older Kong versions and of Kong Enterprise.
 pub const TYPEDEFS: &[(&str, fn() -> Field)] = &[
+    ("auto_timestamp_ms", || f64::field().auto().timestamp()),
+    ("auto_timestamp_s", || i64::field().auto().timestamp()),
+    ("capability", String::field),
+    ("certificate", certificate),
     ("cidr", CidrV4::field),
     ("cidr_v4", CidrV4::field),
     ("cookie_name", CookieName::field),
+    ("destinations", addresses),
     ("header_name", HeaderName::field),
     ("headers", headers),
     ("host", Host::field),
     ("host_with_optional_port", HostWithOptionalPort::field),
+    ("hosts", hosts),
     ("http_method", Method::field),
     ("ip", Ip::field),
     ("ip_or_cidr", IpOrCidr::field),
+    ("jwk", jwk),
+    ("key", key),
     ("lua_code", CustomFieldsByLua::field),
     ("methods", <Set<Method>>::field),
     ("name", Name::field),
     ("no_consumer", || unset("consumers")),
+    ("no_consumer_group", || unset("consumer_groups")),
+    ("no_destinations", || addresses().equals(Value::Null)),
+    ("no_headers", || headers().equals(Value::Null)),
+    ("no_hosts", || hosts().equals(Value::Null)),
+    ("no_methods", || <Set<Method>>::field().equals(Value::Null)),
+    ("no_paths", || router_paths().equals(Value::Null)),
     ("no_route", || unset("routes")),
     ("no_service", || unset("services")),
+    ("no_sources", || addresses().equals(Value::Null)),
     ("path", Path::field),
+    ("paths", router_paths),
+    ("pem", pem),
     ("port", port),
+    ("propagation", PropagationConfig::field),
     ("protocol", protocol),
     ("protocols", || protocols(ALL_PROTOCOLS)),
     ("protocols_http", || protocols(HTTP_PROTOCOLS)),
+    // in Troop, WebSocket requests have the protocols `http` and `https`
+    ("protocols_http_and_ws", || protocols(HTTP_PROTOCOLS)),
     ("queue", QueueConfig::field),
     ("redis_host", Host::field),
     ("redis_server_name", Sni::field),
+    ("router_path", || route_path(String::field())),
+    ("router_paths", router_paths),
+    ("semantic_version", semantic_version),
     ("sni", Sni::field),
+    ("sources", addresses),
     ("tag", Tag::field),
     ("tags", Tags::field),
     ("timeout", timeout),
@@ -48,6 +78,68 @@ pub const TYPEDEFS: &[(&str, fn() -> Field)] = &[
     ("uuid", || uuid::Uuid::field().auto()),
     ("wildcard_host", WildcardHost::field),
 ];
+
+fn addresses() -> Field {
+    <Set<AddressAndPort>>::field()
+}
+
+fn hosts() -> Field {
+    <Vec<String>>::field().elements(route_host)
+}
+
+fn router_paths() -> Field {
+    <Vec<String>>::field().elements(route_path)
+}
+
+fn certificate() -> Field {
+    String::field()
+        .multiline()
+        .check("certificate", check_certificate)
+}
+
+/// A private or a public key.
+fn key() -> Field {
+    String::field().multiline().check("key", |value| {
+        if value.as_str().is_some_and(is_public_key) {
+            return Ok(());
+        }
+        check_key(value)
+    })
+}
+
+fn pem() -> Field {
+    PemPair::field().nullable().check("pem", |value| {
+        let checked = value.as_object().map_or(Ok(()), check_pem_pair);
+        checked.map_err(str::to_owned)
+    })
+}
+
+fn jwk() -> Field {
+    const NAMES: &str =
+        "issuer kty use key_ops alg kid x5u x5c x5t x5t#S256 k x y crv n e d p q dp dq qi oth r t";
+    static RECORD: LazyLock<RecordSchema> = LazyLock::new(|| {
+        let fields = NAMES.split(' ').map(|name| match name {
+            "kid" => String::field().named(name),
+            "key_ops" | "x5c" => <Option<Vec<String>>>::field().named(name),
+            _ => <Option<String>>::field().named(name),
+        });
+        RecordSchema {
+            fields: fields.collect(),
+            ..RecordSchema::default()
+        }
+    });
+    Field::record(&RECORD).nullable().check("jwk", |value| {
+        let checked = value.as_object().map_or(Ok(()), check_jwk_fields);
+        checked.map_err(str::to_owned)
+    })
+}
+
+fn semantic_version() -> Field {
+    let error = "invalid version number: must be in format of X.Y.Z";
+    String::field()
+        .match_any(&["^%d"], error)
+        .match_none(&[("%.%.", "must not have empty version segments")])
+}
 
 fn headers() -> Field {
     <BTreeMap<String, Vec<String>>>::field()

@@ -1,7 +1,7 @@
 -- Custom plugins: `kong/plugins/<name>/handler.lua` and `schema.lua`. Unlike code in
 -- configurations, these files are as trusted as Troop itself.
 
-local native, kong, modules, requirer, view, unavailable = ...
+local native, kong, modules, unrestricted, view, unavailable = ...
 local globals = _G
 local error, ipairs, pairs, setmetatable, tostring, type =
   error, ipairs, pairs, setmetatable, tostring, type
@@ -25,7 +25,9 @@ end
 
 local typedefs = setmetatable({}, {
   __index = function(_, name)
-    error("schema typedef error: definition " .. tostring(name) .. " does not exist", 2)
+    local meant = native.closest_typedef(tostring(name))
+    local advice = meant and "did you mean '" .. meant .. "'?" or "write out the field's attributes"
+    error("typedefs." .. tostring(name) .. " is not available in Troop; " .. advice, 2)
   end,
 })
 for _, name in ipairs(native.typedefs) do
@@ -81,8 +83,9 @@ local environments = {}
 local function load_file(plugin, file, paths)
   local env = environments[paths]
   if not env then
-    env = setmetatable({ kong = view(kong), ngx = view(globals.ngx) }, { __index = globals })
-    env._G, env.require, env.ngx.timer = env, requirer(paths, env), timer
+    env = unrestricted(paths)
+    env._G, env.kong, env.ngx = env, view(kong), view(globals.ngx)
+    env.ngx.timer = timer
     env.debug = { traceback = function(message) return tostring(message or "") end }
     -- Penlight reads the directory separator from it.
     env.package = { config = "/\n;\n?\n!\n-\n" }
@@ -102,9 +105,17 @@ local function describe(plugin, paths, phases)
   for _, phase in ipairs(phases) do
     implemented[phase] = type(handler[phase]) == "function"
   end
+  local functions = {}
+  for name, value in pairs(handler) do
+    if type(name) == "string" and type(value) == "function" then
+      functions[#functions + 1] = name
+    end
+  end
+  table.sort(functions)
   return {
     schema = plain(load_file(plugin, "schema", paths), "schema", {}, 0),
     priority = handler.PRIORITY, version = handler.VERSION, phases = implemented,
+    functions = functions,
   }
 end
 

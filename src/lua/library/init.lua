@@ -37,5 +37,5 @@ library.state, library.exit = state, files.exits(native, state, library.returned
 local callouts = files.callouts(state)
 library.set_callout, library.callout = callouts.set_callout, callouts.callout
 library.describe, library.validate, library.handler =
-  files.custom_plugins(native, kong, modules, requirer, library.view, unavailable)
+  files.custom_plugins(native, kong, modules, library.unrestricted, library.view, unavailable)
 return library

@@ -20,10 +20,15 @@ local UNAVAILABLE_SETTINGS = {
 local function new_cjson(is_safe)
   local cjson = { null = native.null, array_mt = native.array, empty_array_mt = native.array }
   cjson.empty_array = setmetatable({}, native.array)
-  local marks_arrays, empty_is_array = false, false
+  -- `encode_keep_buffer` only decides when cjson frees memory, so results don't depend on it.
+  local settings = {
+    decode_array_with_array_mt = false, encode_empty_table_as_object = true,
+    encode_escape_forward_slash = true, encode_keep_buffer = true,
+  }
 
   function cjson.encode(value)
-    local text, problem = native.encode_json(value, empty_is_array)
+    local text, problem = native.encode_json(value, not settings.encode_empty_table_as_object,
+      settings.encode_escape_forward_slash)
     if text then
       return text
     end
@@ -33,7 +38,7 @@ local function new_cjson(is_safe)
   function cjson.decode(text)
     local ok, value
     if type(text) == "string" or type(text) == "number" then
-      ok, value = native.decode_json(text, marks_arrays)
+      ok, value = native.decode_json(text, settings.decode_array_with_array_mt)
     else
       value = "bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")"
     end
@@ -43,15 +48,16 @@ local function new_cjson(is_safe)
     return nil, is_safe and value or error(value, 2)
   end
 
-  -- Empty arrays always stay arrays, and slashes are never escaped.
-  function cjson.decode_array_with_array_mt(enabled) marks_arrays = enabled end
-  function cjson.encode_escape_forward_slash() end
-  function cjson.encode_keep_buffer() end
-  function cjson.encode_empty_table_as_object(enabled)
-    if enabled ~= nil then
-      empty_is_array = not enabled or enabled == "off"
+  -- Each function returns its setting. Empty arrays always stay arrays.
+  for name in pairs(settings) do
+    cjson[name] = function(value)
+      if type(value) == "boolean" or value == "on" or value == "off" then
+        settings[name] = value == true or value == "on"
+      elseif value ~= nil then
+        error("bad argument #1 to '" .. name .. "' (invalid option '" .. tostring(value) .. "')", 2)
+      end
+      return settings[name]
     end
-    return not empty_is_array
   end
   for _, name in ipairs(UNAVAILABLE_SETTINGS) do
     cjson[name] = function() error("cjson." .. name .. " is not available in Troop", 2) end
@@ -381,30 +387,63 @@ local DEFAULT_TIMEOUT = 60000
 local client = {}
 client.__index = client
 
+-- As in OpenResty, 0 means the default.
+local function timeout(milliseconds)
+  return milliseconds ~= 0 and milliseconds or DEFAULT_TIMEOUT
+end
+
 function client:set_timeout(milliseconds)
-  self.timeout = milliseconds
+  self.timeout = timeout(milliseconds)
 end
 
 function client:set_timeouts(connect, send, read)
-  self.timeout = (connect or 0) + (send or 0) + (read or 0)
+  self.timeout = timeout(connect) + timeout(send) + timeout(read)
 end
 
 -- Connections are kept and closed automatically.
 function client.set_keepalive() return 1 end
 function client.close() return 1 end
 
+local UNAVAILABLE_OPTIONS = { "proxy_opts", "ssl_client_cert", "ssl_client_priv_key" }
+
+-- The options `path` and `query` each replace their part of the URI.
+local function url_of(uri, options)
+  local origin, path, query = uri:match("^(%a+://[^/?]+)([^?]*)%??(.*)$")
+  if not origin then
+    return nil
+  end
+  query = options.query or query
+  query = type(query) == "table" and ngx.encode_args(query) or query:match("^%??(.*)$")
+  path = options.path or path
+  local separator = path:find("?", 1, true) and "&" or "?"
+  return origin .. path .. (query ~= "" and separator .. query or "")
+end
+
+-- A body is a text, a list of texts, or a function that returns one text after the other.
+local function body_of(body)
+  if type(body) == "function" then
+    local parts = {}
+    for part in body do
+      parts[#parts + 1] = part
+    end
+    body = parts
+  end
+  return type(body) == "table" and concat(body) or body or ""
+end
+
 function client:request_uri(uri, options)
   state.early("resty.http")
   options = options or {}
-  local query = options.query
-  if type(query) == "table" then
-    query = ngx.encode_args(query)
+  for _, name in ipairs(UNAVAILABLE_OPTIONS) do
+    if options[name] then
+      error("the option " .. name .. " of httpc:request_uri is not available in Troop", 2)
+    end
   end
-  if options.path then
-    uri = (uri:match("^%a+://[^/?]*") or "") .. options.path
-  end
-  if query and query ~= "" then
-    uri = uri .. (uri:find("?", 1, true) and "&" or "?") .. query
+  local url, method = url_of(uri, options), (options.method or "GET"):upper()
+  if not url then
+    return nil, "bad uri: " .. uri
+  elseif options.ssl_server_name and options.ssl_server_name ~= parse(url).host then
+    error("an ssl_server_name other than the URI's host is not available in Troop", 2)
   end
   local headers = {}
   for name, value in pairs(options.headers or {}) do
@@ -412,20 +451,22 @@ function client:request_uri(uri, options)
       headers[#headers + 1], headers[#headers + 2] = name, one
     end
   end
-  local body = options.body
-  if type(body) == "table" then
-    body = concat(body)
-  end
-  native.send_request(options.method or "GET", uri, headers, body or "",
-    self.timeout or DEFAULT_TIMEOUT, options.ssl_verify ~= false)
+  native.send_request(method, url, headers, body_of(options.body), {
+    timeout = self.timeout or DEFAULT_TIMEOUT, verify = options.ssl_verify ~= false,
+    keep_alive = options.keepalive ~= false,
+  })
   wait()
   local status, received, text = native.received_response()
   if not status then
-    return nil, received
+    return nil, tostring(received):find("^timed out") and "timeout" or received
   end
   return {
-    status = status, headers = state.with_any_case(received), body = text, has_body = text ~= "",
-    read_body = function() return text end,
+    status = status, reason = native.reason(status), headers = state.with_any_case(received),
+    has_body = method ~= "HEAD" and status >= 200 and status ~= 204 and status ~= 304,
+    body = text, read_body = function() return text end,
+    -- As in lua-resty-http, `request_uri` has read all chunks.
+    body_reader = function() return nil end,
+    read_trailers = function() error("res:read_trailers is not available in Troop", 2) end,
   }
 end
 

@@ -265,6 +265,11 @@ end
 local function unrestricted(paths)
   local env = {}
   env.require = requirer(paths, env)
+  -- Code that is loaded has the same global variables.
+  function env.load(chunk, name, _, own) return raw_load(chunk, name, "t", own or env) end
+  function env.loadfile(path, _, own) return raw_loadfile(path, "t", own or env) end
+  function env.dofile(path) return assert(raw_loadfile(path, "t", env))() end
+  env.loadstring = env.load
   return setmetatable(env, { __index = globals })
 end
 
@@ -354,6 +359,7 @@ end
 math.randomseed(native.random())
 return {
   serve = serve, evaluate = evaluate, transform = transform, environment = environment,
+  unrestricted = unrestricted,
   view = view, expressions = expressions, returned_function = returned_function,
   templates = locked(function(_, name)
     if name == "shared" then

@@ -44,6 +44,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "start_timer", start_timer)?;
     set(lua, native, "send_request", send_request)?;
     set(lua, native, "received_response", received_response)?;
+    set(lua, native, "reason", reason)?;
     set(lua, native, "stop", stop)?;
     set(lua, native, "exit", exit)?;
     set(lua, native, "exit_with_error", exit_with_error)?;
@@ -128,7 +129,7 @@ fn start_timer(
 /// `received_response`. The timeout is in milliseconds.
 fn send_request(
     _: &Lua,
-    (method, url, headers, body, timeout, verify): (String, String, Table, LuaString, u32, bool),
+    (method, url, headers, body, options): (String, String, Table, LuaString, Table),
 ) -> mlua::Result<()> {
     let headers = headers_of(&headers)?;
     let headers = headers.iter().map(|(name, value)| {
@@ -140,9 +141,9 @@ fn send_request(
         url,
         headers: headers.collect(),
         body: Bytes::copy_from_slice(&body.as_bytes()),
-        timeout: Duration::from_millis(timeout.into()),
-        keep_alive: true,
-        verify,
+        timeout: Duration::from_millis(options.raw_get::<u32>("timeout")?.into()),
+        keep_alive: options.raw_get("keep_alive")?,
+        verify: options.raw_get("verify")?,
         max_response: MAX_TEXT,
     };
     with(|current| {
@@ -163,6 +164,13 @@ fn received_response(lua: &Lua, (): ()) -> mlua::Result<(Option<u16>, Value, Opt
         Some(Err(error)) => Ok((None, error.into_lua(lua)?, None)),
         None => Ok((None, Value::Nil, None)),
     }
+}
+
+/// The standard reason phrase of a status. The HTTP client doesn't keep the one that was sent.
+fn reason(_: &Lua, status: u16) -> mlua::Result<&'static str> {
+    let status = http::StatusCode::from_u16(status).ok();
+    let reason = status.and_then(|status| status.canonical_reason());
+    Ok(reason.unwrap_or_default())
 }
 
 fn stop(_: &Lua, (): ()) -> mlua::Result<()> {

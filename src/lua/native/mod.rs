@@ -41,6 +41,7 @@ pub fn table(lua: &Lua) -> mlua::Result<Table> {
     native.set("array", array)?;
     let typedefs = TYPEDEFS.iter().map(|(name, _)| *name);
     native.set("typedefs", lua.create_sequence_from(typedefs)?)?;
+    set(lua, &native, "closest_typedef", closest_typedef)?;
     set(lua, &native, "check_time", |_, ()| Ok(()))?;
     client::add(lua, &native)?;
     context::add(lua, &native)?;
@@ -51,6 +52,12 @@ pub fn table(lua: &Lua) -> mlua::Result<Table> {
     text::add(lua, &native)?;
     variables::add(lua, &native)?;
     Ok(native)
+}
+
+/// The typedef that a name is probably a misspelling of.
+fn closest_typedef(_: &Lua, name: String) -> mlua::Result<Option<&'static str>> {
+    let names = TYPEDEFS.iter().map(|(known, _)| *known);
+    Ok(schema::closest(&name, names))
 }
 
 /// Adds a function. After each call, the time is checked: it can take long with large texts.

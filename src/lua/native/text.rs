@@ -256,10 +256,11 @@ fn random_bytes(_: &Lua, length: u16) -> mlua::Result<BString> {
 /// JSON, or `nil` and an error.
 fn encode_json(
     _: &Lua,
-    (value, empty_is_array): (Value, Option<bool>),
+    (value, empty_is_array, escapes_slashes): (Value, Option<bool>, bool),
 ) -> mlua::Result<(Option<String>, Option<String>)> {
     let json = json::of_lua_with(&value, empty_is_array == Some(true));
     Ok(match json {
+        Ok(json) if escapes_slashes => (Some(json.to_string().replace('/', "\\/")), None),
         Ok(json) => (Some(json.to_string()), None),
         Err(error) => (None, Some(error)),
     })

@@ -514,6 +514,14 @@ fn cjson_can_encode_empty_tables_as_arrays() {
 }
 
 #[test]
+fn cjson_escapes_slashes_unless_turned_off() {
+    let expression = "(function(json) return json.encode('/') \
+        .. tostring(json.encode_escape_forward_slash('off')) .. json.encode('/') \
+        end)(require('cjson').new())";
+    assert_eq!(with_modules(&["cjson"], expression), r#""\/"false"/""#);
+}
+
+#[test]
 fn encodings_are_those_of_nginx() {
     returns("ngx.decode_base64('YWJj====')", "abc");
     returns("ngx.decode_base64('YR==')", "a");

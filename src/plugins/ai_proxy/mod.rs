@@ -56,6 +56,10 @@
 //! With `model.name`, clients can only use this model. Options such as `max_tokens` replace those
 //! of clients. With `max_tokens`, there is one answer for each request.
 //!
+//! With `route_type: preserve`, none of this applies, because the body isn't read: clients can use
+//! any model and any number of tokens with your API key, and `response_streaming` has no effect. To
+//! restrict them, add [request-validator](request-validator.md).
+//!
 //! # Streaming
 //! Clients that set `stream` get the answer piece by piece. `response_streaming` can forbid this,
 //! or turn it on for all requests.
@@ -105,7 +109,7 @@ use crate::kit::llm::usage::{LlmUsage, add_log_field};
 use crate::kit::transform::headers::remove_other_spellings;
 use crate::kit::transform::json_response::{JsonResponses, json_coding};
 use crate::kit::{auth, functions, llm};
-use crate::plugin::exchange::ResponseSource;
+use crate::plugin::exchange::{CredentialLocation, ResponseSource};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState};
 
@@ -365,7 +369,8 @@ impl AiProxy {
             upstream.prefix = None;
         }
         if let Some((name, value)) = self.model.parameter("query") {
-            let query = query::without(x.query(), name);
+            CredentialLocation::Argument(name.to_owned()).clear(x, false);
+            let query = x.query().to_owned();
             let separator = if query.is_empty() { "" } else { "&" };
             let (name, value) = (query::encode(name), query::encode(value));
             x.set_query(&format!("{query}{separator}{name}={value}"));

@@ -14,13 +14,12 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::Config;
+use crate::kit::failure_window::{FailureWindow, PARTS};
 use crate::metrics::family::gauge;
 use crate::plugin::Services;
 use crate::plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult};
 use crate::services::counters::Moment;
 
-/// Number of parts of the sliding window.
-const PARTS: usize = 10;
 /// Longer windows are reduced to this.
 const MAX_WINDOW: Duration = Duration::from_secs(24 * 3600);
 const NAME: &str = "troop_canary_rolled_back";
@@ -38,15 +37,14 @@ pub struct CanaryRelease {
 
 /// Requests and failures of the last seconds.
 struct ResultWindow {
-    /// The first part is the current one.
-    parts: [(u64, u64); PARTS],
+    parts: FailureWindow,
     /// When the current part has started.
     started: Moment,
 }
 
 impl ResultWindow {
     fn new(started: Moment) -> Self {
-        let parts = [(0, 0); PARTS];
+        let parts = FailureWindow::default();
         Self { parts, started }
     }
 
@@ -58,16 +56,9 @@ impl ResultWindow {
             return;
         }
         for _ in 0..passed {
-            self.parts.rotate_right(1);
-            self.parts[0] = (0, 0);
+            self.parts.advance();
         }
         self.started.0 += passed * part;
-    }
-
-    /// The numbers of requests and failures.
-    fn totals(&self) -> (u64, u64) {
-        let parts = self.parts.iter();
-        parts.fold((0, 0), |all, part| (all.0 + part.0, all.1 + part.1))
     }
 }
 
@@ -102,9 +93,8 @@ impl CanaryRelease {
         let part = (window.as_millis() as u64 / PARTS as u64).max(1);
         let mut results = self.results.lock();
         results.move_to(now, part);
-        results.parts[0].0 += 1;
-        results.parts[0].1 += u64::from(has_failed);
-        let (requests, failures) = results.totals();
+        results.parts.add(1, u64::from(has_failed));
+        let (requests, failures) = results.parts.totals();
         drop(results);
         let limit = self.config.rollback_error_percentage.unwrap_or(100.0) / 100.0;
         let is_failing = has_failed
@@ -180,7 +170,7 @@ pub async fn list(request: EndpointRequest) -> EndpointResult {
     let now = SystemTime::now();
     let mut data = Vec::new();
     for release in CanaryReleases::of(&request.services).all() {
-        let (requests, failures) = release.results.lock().totals();
+        let (requests, failures) = release.results.lock().parts.totals();
         data.push(json!({
             "plugin": {"id": release.plugin},
             "rolled_back": release.is_rolled_back(now),

@@ -8,15 +8,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::circuit::{Circuit, CircuitState, Gate};
+use crate::kit::failure_window::{FailureWindow, PARTS};
 use crate::plugin::Services;
 
 /// After this time, further requests join a trial that still waits for results.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A trial without requests ends after this time. Its host may no longer be in use.
 const MAX_IDLE_TRIAL: Duration = Duration::from_secs(300);
-/// Number of parts of the sliding window.
-const PARTS: usize = 10;
-/// Minimum length of a part.
+/// Minimum length of a part of the sliding window.
 const MIN_PART: Duration = Duration::from_millis(10);
 
 /// Watches a circuit until it is dropped.
@@ -46,8 +45,7 @@ async fn watch(circuit: Weak<Circuit>, changed: Arc<Notify>) {
 
 /// The results of the last requests.
 pub struct Monitor {
-    /// Successes and failures. The first part is the current one.
-    window: [(u64, u64); PARTS],
+    window: FailureWindow,
     /// When the current part has started, or in a trial, when permits were last given out.
     part_started: Instant,
     /// When the trial has started, or a request has last joined it.
@@ -57,7 +55,7 @@ pub struct Monitor {
 impl Monitor {
     pub fn new(now: Instant) -> Self {
         Self {
-            window: [(0, 0); PARTS],
+            window: FailureWindow::default(),
             part_started: now,
             last_tried: now,
         }
@@ -106,22 +104,20 @@ impl Monitor {
     fn step_closed(&mut self, circuit: &Circuit, now: Instant) -> Option<Duration> {
         let part = (circuit.options.window / PARTS as u32).max(MIN_PART);
         while now.saturating_duration_since(self.part_started) >= part {
-            if self.window == [(0, 0); PARTS] {
+            if self.window.is_empty() {
                 self.part_started = now;
                 break;
             }
-            self.window.rotate_right(1);
-            self.window[0] = (0, 0);
+            self.window.advance();
             self.part_started += part;
         }
         let (successes, failures) = circuit.take_results();
-        self.window[0].0 += successes;
-        self.window[0].1 += failures;
+        self.window.add(successes + failures, failures);
         if self.is_failing(circuit) {
             self.change(circuit, CircuitState::Open, now);
             return Some(circuit.options.pause);
         }
-        let is_idle = self.window == [(0, 0); PARTS];
+        let is_idle = self.window.is_empty();
         // results that are counted after this notify the monitor
         let was_idle = circuit.monitor_sleeps.swap(is_idle, Ordering::AcqRel);
         (!is_idle || !was_idle).then_some(part)
@@ -129,9 +125,7 @@ impl Monitor {
 
     fn is_failing(&self, circuit: &Circuit) -> bool {
         let options = &circuit.options;
-        let successes: u64 = self.window.iter().map(|part| part.0).sum();
-        let failures: u64 = self.window.iter().map(|part| part.1).sum();
-        let requests = successes + failures;
+        let (requests, failures) = self.window.totals();
         let are_many = options.failures.is_some_and(|limit| failures >= limit);
         let is_large_share = options.failure_share.is_some_and(|share| {
             requests >= options.minimum_requests && failures as f64 >= share * requests as f64

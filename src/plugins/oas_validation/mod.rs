@@ -51,6 +51,10 @@
 //! `include_base_path`, they start with the path of one of its `servers`, its `basePath`, or
 //! `custom_base_path`. Requests for other paths and methods are rejected.
 //!
+//! Many services ignore case, percent-encoding, `;parameters` or a trailing slash in paths. If a
+//! request could reach a more specific operation that way, it must be valid for both: with
+//! `/users/invite` and `/users/{name}`, this applies to `/users/Invite` and `/users/invite;x`.
+//!
 //! # Requests
 //! Parameters in the path, the query, headers and cookies are validated with their `style` and
 //! `explode`. `validate_request_header_params` also applies to cookies.
@@ -60,6 +64,11 @@
 //!
 //! A body without a `Content-Type` is validated and proxied as `application/json`, because some
 //! services would read it as a form.
+//!
+//! Properties with `readOnly` are accepted in requests, so your service must ignore them.
+//!
+//! Names in JSON must match exactly: the schema of `role` doesn't apply to `Role`. If your service
+//! ignores case, as those in Go and .NET usually do, set `additionalProperties` to `false`.
 //!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
@@ -294,17 +303,30 @@ impl OasValidation {
         let found = self.base_paths.iter().find_map(|base| {
             let path = x.path.strip_prefix(base.as_str())?;
             let path = if path.is_empty() { "/" } else { path };
-            self.operations.find(&method, path)
+            let found = self.operations.find(&method, path);
+            (!found.is_empty()).then_some(found)
         });
-        let Some((rules, captures)) = found else {
+        let Some(found) = found else {
             let details = "path and method not found in the API specification";
             return Err(self.invalid(WRONG_REQUEST, details.to_owned()));
         };
         if self.config.validate_response_body {
-            x.shared::<MatchedOperation>().0 = Some(Arc::clone(rules));
+            x.shared::<MatchedOperation>().0 = found.first().map(|(rules, _)| Arc::clone(rules));
         }
+        for (rules, captures) in found {
+            self.validate_operation(rules, &captures, x).await?;
+        }
+        Ok(())
+    }
+
+    async fn validate_operation(
+        &self,
+        rules: &OperationRules,
+        captures: &[(String, String)],
+        x: &mut Exchange,
+    ) -> Result<(), InvalidRequest> {
         let mut budget = ValidationBudget::default();
-        self.validate_parameters(rules, &captures, x, &mut budget)
+        self.validate_parameters(rules, captures, x, &mut budget)
             .map_err(|error| match error {
                 JsonSchemaError::Invalid(details) => self.invalid(WRONG_PARAMETER, details),
                 JsonSchemaError::TooComplex => self.too_complex(),

@@ -13,13 +13,16 @@ use crate::kit::openapi::parameter::{
     Parameter, ParameterLocation, ParameterStyle, ParameterValue,
 };
 use crate::kit::openapi::specification::{
-    Operation, PathTemplate, Specification, StatusCode, matching,
+    Operation, PathTemplate, Specification, StatusCode, matching, matching_leniently,
 };
 use crate::plugin::Exchange;
 
 const METHODS: [&str; 8] = [
     "delete", "get", "head", "options", "patch", "post", "put", "trace",
 ];
+
+/// An operation, and the parameters in the path of a request for it.
+type FoundOperation<'o> = (&'o Arc<OperationRules>, Vec<(String, String)>);
 
 pub struct Operations {
     paths: Vec<PathTemplate>,
@@ -76,16 +79,20 @@ impl Operations {
         })
     }
 
-    /// The operation for a request, and the parameters in its path.
-    pub fn find(
-        &self,
-        method: &str,
-        path: &str,
-    ) -> Option<(&Arc<OperationRules>, Vec<(String, String)>)> {
-        matching(&self.paths, path).find_map(|(at, template)| {
-            let rules = self.by_path[at].get(method)?;
-            Some((rules, template.parameters(path)))
-        })
+    /// The operation for a request, followed by more specific ones that a service may run instead.
+    /// Empty if there is none.
+    pub fn find(&self, method: &str, path: &str) -> Vec<FoundOperation<'_>> {
+        let rules_at = |at: usize| self.by_path[at].get(method);
+        let exact =
+            matching(&self.paths, path).find_map(|(at, template)| Some((rules_at(at)?, template)));
+        let Some((rules, template)) = exact else {
+            return Vec::new();
+        };
+        let mut found = vec![(rules, template.parameters(path))];
+        for (at, spelled) in matching_leniently(&self.paths, template, path) {
+            found.extend(rules_at(at).map(|rules| (rules, self.paths[at].parameters(&spelled))));
+        }
+        found
     }
 
     /// A query argument that the specification doesn't have.

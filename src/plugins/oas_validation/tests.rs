@@ -88,6 +88,23 @@ fn a_body_without_a_type_is_proxied_as_json() {
 }
 
 #[test]
+fn other_spellings_of_a_path_do_not_avoid_its_operation() {
+    let strict = json!({"post": {"requestBody": {
+        "content": {"application/json": {"schema": {"required": ["email"]}}}}}});
+    let specification = json!({"openapi": "3.0.3", "paths": {
+        "/users/invite": strict, "/users/{name}:ban": strict,
+        "/users/{name}": {"post": {}}, "/users/{name}/": {"post": {}},
+    }});
+    let plugin = validator(&specification, json!({}));
+    let post = |name, body| exchange_with_body("POST", &format!("/users/{name}"), &[JSON], body);
+    for name in ["Invite", "invite;x", "invite/", "invite%2F", "a%3ABan"] {
+        let invalid = (post(name, "{}"), "request body validation failed");
+        check(&plugin, vec![invalid, (post(name, r#"{"email":1}"#), "")]);
+    }
+    check(&plugin, vec![(post("Anna", "{}"), "")]);
+}
+
+#[test]
 fn parameters_are_validated() {
     let get = |target: &str, headers: &[(&str, &str)]| exchange("GET", target, headers);
     check(

@@ -1,6 +1,7 @@
 //! Who has sent a request, and what is known about them.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use schema::types::Id;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config::{AuthMethod, ParamType};
 use crate::kit::auth::key_set::SignedToken;
+use crate::kit::durations::seconds;
 use crate::plugin::Reply;
 
 /// A response of the token endpoint (RFC 6749, section 5.1).
@@ -31,6 +33,14 @@ pub struct OidcTokens {
 }
 
 impl OidcTokens {
+    /// How long to remember the tokens: for `longest`, but not after the access token expires.
+    pub fn remembered_for(&self, longest: Duration) -> Duration {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        let in_token = || claims(&self.access_token)?.get("exp")?.as_f64();
+        let end = self.expires_at.or_else(in_token);
+        end.map_or(longest, |end| seconds(end - now).min(longest))
+    }
+
     /// The tokens for a session. Their claims are decoded, as these can be compressed far better:
     /// the user's groups are often in several tokens.
     pub fn decoded(&self) -> Self {

@@ -332,9 +332,13 @@ impl OpenIdConnect {
         };
         let issued = self.responses.refreshed.get_detached(key, async move {
             let issued = issued.await;
-            // browsers keep sending a cookie whose refresh token was rejected
-            let has_failed = matches!(issued, Err(ProviderError::Failed(_)));
-            (issued, if has_failed { Duration::ZERO } else { valid })
+            let valid = match &issued {
+                Ok(tokens) => tokens.remembered_for(valid),
+                Err(ProviderError::Failed(_)) => Duration::ZERO,
+                // browsers keep sending a cookie whose refresh token was rejected
+                Err(_) => valid,
+            };
+            (issued, valid)
         });
         let interrupted = || {
             Err(ProviderError::Failed(
@@ -365,7 +369,7 @@ impl OpenIdConnect {
 
     /// Like [`OpenIdConnect::verified_tokens`], but uses the response to an earlier request with
     /// the same content. `refresh` is for a session, whose request can't be repeated: the access
-    /// token that is replaced, and how long the response is remembered.
+    /// token that is replaced, and how long the response is remembered at most.
     pub(super) async fn remembered_tokens(
         &self,
         x: &Exchange,
@@ -393,8 +397,8 @@ impl OpenIdConnect {
             let tokens = self.verified_tokens(x, request, kept).await;
             let options = &self.config.provider;
             let valid = match (&tokens, valid) {
-                (Ok(_), Some(valid)) => valid,
-                (Ok(tokens), None) => options.valid_for(tokens.expires_in),
+                (Ok(tokens), Some(valid)) => tokens.remembered_for(valid),
+                (Ok(tokens), None) => tokens.remembered_for(options.valid_for(tokens.expires_in)),
                 (Err(_), _) => Duration::ZERO,
             };
             (tokens, valid)

@@ -34,6 +34,7 @@
 //!
 //! Sending never delays requests. If the server isn't available, Troop tries again for up to
 //! `queue.max_retry_time`.
+//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are dropped at once.
 //!
 //! # Log messages
 //! `logs_endpoint` receives the messages of Troop's own log that are about the plugin's requests,

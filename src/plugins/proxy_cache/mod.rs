@@ -89,6 +89,10 @@
 //! its own for each environment, because two gateways with the same routes would share responses.
 //! [Redis Sentinel and Redis Cluster](rate-limiting-advanced.md#redis) work too.
 //!
+//! Set `maxmemory` and `maxmemory-policy allkeys-lru` in Redis. With the default, `noeviction`, a
+//! full Redis stores no more responses until old ones expire, even after you clear the cache. Keep
+//! rate limits and sessions in another Redis server, or they can be evicted too.
+//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!

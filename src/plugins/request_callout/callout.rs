@@ -13,9 +13,11 @@ use super::caching::CalloutCache;
 use super::config::{CalloutConfig, CalloutProxyConfig, TimeoutConfig};
 use super::upstream::code;
 use super::values::{
-    CalloutTemplate, TemplateFields, client_fields, encode_query, failed, set_fields, text,
+    CalloutTemplate, TemplateFields, client_fields, encode_query, failed, may_override, set_fields,
+    text,
 };
 use crate::http::{HopByHop, Need};
+use crate::kit::transform::arguments::may_mean;
 use crate::kit::{form, request_json};
 use crate::lua::LuaOwner;
 use crate::lua::callout_context::CalloutContext;
@@ -159,11 +161,15 @@ impl Callout {
     async fn prepare(&self, x: &mut Exchange, owner: &LuaOwner) -> Result<CalloutRequest, Reply> {
         let config = &self.config.request;
         let (body, forwarded) = self.prepare_body(x, owner).await?;
+        let url = self.url.render(x, owner).await?;
         let mut query = match config.query.forward {
-            true => request_json::parameters(x.query()),
+            true => forwarded_query(x, &url),
             false => Map::new(),
         };
-        set_fields(&mut query, self.query.render(x, owner).await?);
+        let fields = self.query.render(x, owner).await?;
+        query.retain(|name, _| !may_override(name, &fields));
+        set_fields(&mut query, fields);
+        form::check_changed_query(&encode_query(&query))?;
         let mut headers = match config.headers.forward {
             true => forwarded_headers(x),
             false => Map::new(),
@@ -181,7 +187,7 @@ impl Callout {
         let http = &config.http_opts;
         let timeouts = http.timeouts.as_ref();
         let params = json!({
-            "url": self.url.render(x, owner).await?,
+            "url": url,
             "method": config.method,
             "query": query,
             "headers": headers,
@@ -335,6 +341,18 @@ impl CalloutFailure {
             response: None,
         }
     }
+}
+
+/// The client's query for another service. It replaces the query of the URL, so it includes the
+/// URL's parameters, which clients can't override.
+pub(super) fn forwarded_query(x: &Exchange, url: &str) -> Map<String, Value> {
+    let mut query = request_json::parameters(x.query());
+    if !query.is_empty() {
+        let own = request_json::parameters(Url::parse(url).query.unwrap_or_default());
+        query.retain(|found, _| !own.keys().any(|name| may_mean(found, name)));
+        query.extend(own);
+    }
+    query
 }
 
 /// The client's headers for another service.

@@ -49,6 +49,15 @@
 //! In a URL, encode what clients send: `?id=$(ngx.escape_uri(query_params.id))`. Otherwise, they
 //! can choose another path.
 //!
+//! # Other spellings
+//! If `query.custom` sets or removes a parameter, the client's
+//! [other spellings](request-transformer.md#other-spellings) of it aren't forwarded. The same
+//! applies to the parameters in the URL of a callout.
+//!
+//! Names in JSON must match exactly: setting `user` in `body.custom` doesn't remove the client's
+//! `User`. If your service ignores case, as those in Go and .NET usually do, set `body.forward` to
+//! `false` and list the fields that it needs in `body.custom`.
+//!
 //! # Order
 //! Callouts run one after the other, as they are configured. `depends_on` moves a callout behind
 //! others.
@@ -90,6 +99,7 @@
 //! |---|---|
 //! | 400, or `error_response_code` | A callout has failed |
 //! | 400, 413, 415 | The client's body is needed, but no JSON object, too large or compressed |
+//! | 400 | A modified query, or that of a callout, would have more than 1,000 parameters |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 500 | A template or Lua code has failed, or the URL is invalid |
 

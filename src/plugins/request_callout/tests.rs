@@ -59,6 +59,26 @@ fn the_request_for_the_upstream_is_changed() {
 }
 
 #[test]
+fn clients_cannot_override_or_hide_parameters() {
+    let plugin = upstream(json!({"query": {"custom": {"tenant": "mine", "admin": "$(nil)"}}}));
+    let mut x = exchange("GET", "/?[tenant]=a&Tenant=b&admin[]=1&b=2", &[]);
+    run(plugin.access(&mut x)).expect("it is proxied");
+    assert_eq!(x.query(), "b=2&tenant=mine");
+    for (padding, expected) in [(999, Ok(())), (1000, Err(400))] {
+        let mut x = exchange("GET", &format!("/?{}", "b=&".repeat(padding)), &[]);
+        let outcome = run(plugin.access(&mut x));
+        assert_eq!(outcome.map_err(|reply| reply.status), expected);
+    }
+}
+
+#[test]
+fn clients_cannot_override_parameters_in_the_url_of_a_callout() {
+    let x = exchange("GET", "/?tenant=a&Tenant=b&b=2", &[]);
+    let query = callout::forwarded_query(&x, "http://a.test/?tenant=mine");
+    assert_eq!(json!(query), json!({"b": "2", "tenant": "mine"}));
+}
+
+#[test]
 fn nothing_of_the_client_is_forwarded_on_request() {
     let plugin = upstream(
         json!({"headers": {"forward": false, "custom": {"Host": "b.test"}},

@@ -5,7 +5,7 @@ use schema::Violations;
 use serde_json::{Map, Value};
 
 use super::config::UpstreamConfig;
-use super::values::{RenderedFields, TemplateFields, client_fields, set_fields};
+use super::values::{RenderedFields, TemplateFields, client_fields, may_override, set_fields};
 use crate::kit::form;
 use crate::kit::transform::arguments::Arguments;
 use crate::kit::transform::headers::{self, is_framing};
@@ -53,10 +53,12 @@ impl UpstreamChanges {
                 true => Arguments::parse(x.query()),
                 false => Arguments::default(),
             };
+            arguments.retain(|name| !may_override(name, &query));
             for (name, value) in query {
                 arguments.set(&name, value.as_deref());
             }
             x.set_query(&arguments.encode());
+            form::check_changed_query(x.query())?;
         }
         if !self.forwards_headers {
             x.request.headers.retain(|name, _| is_framing(name));

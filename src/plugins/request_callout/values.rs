@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use super::config::CustomFields;
 use crate::http::{Body, Need, query};
 use crate::kit::form::{self, FormBody, FormKind};
+use crate::kit::transform::arguments::may_mean;
 use crate::kit::unique_json;
 use crate::lua::LuaOwner;
 use crate::lua::template::Template;
@@ -84,6 +85,11 @@ pub fn set_fields(object: &mut Map<String, Value>, fields: RenderedFields) {
             None => object.remove(&name),
         };
     }
+}
+
+/// Whether a service may take a client's query parameter for one of these fields.
+pub fn may_override(found: &str, fields: &[(String, Option<String>)]) -> bool {
+    fields.iter().any(|(name, _)| may_mean(found, name))
 }
 
 /// The client's JSON body, or an empty object if there is none.

@@ -58,6 +58,9 @@
 //! A body without a `Content-Type` is proxied as `application/json`, because some services would
 //! read it as a form.
 //!
+//! Names in JSON must match exactly: the schema of `role` doesn't apply to `Role`. If your service
+//! ignores case, as those in Go and .NET usually do, set `additionalProperties` to `false`.
+//!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! By default, `Content-Type: application/json; charset=utf-8` is not the same type as

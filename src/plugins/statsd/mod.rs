@@ -209,7 +209,7 @@ impl Plugin for Statsd {
             &env.services.metrics,
             move |requests: Arc<[Bytes]>| {
                 let sender = Arc::clone(&sender);
-                async move { sender.send(&requests).await }
+                async move { sender.send(&requests).await.map_err(Into::into) }
             },
         );
         let ranges = config.allow_status_codes.as_ref();

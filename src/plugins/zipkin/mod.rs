@@ -24,6 +24,7 @@
 //! If a request has tracing headers, Troop continues its trace and follows the client's sampling
 //! decision. Of the other requests, it traces the proportion in `sample_ratio`. Sending never
 //! delays requests: if the server isn't available, Troop retries for up to `queue.max_retry_time`.
+//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are dropped at once.
 //!
 //! # Tracing headers
 //! Troop supports the formats `b3` (`X-B3-*`), `b3-single` (`b3`), `w3c` (`traceparent`), `jaeger`,

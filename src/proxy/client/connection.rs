@@ -47,11 +47,26 @@ struct Upload {
     body: Body,
     /// When the last request with a streamed body has started.
     started: Option<Instant>,
+    /// The streamed body is complete, but has taken long.
+    was_slow: bool,
     chunked: bool,
     /// The complete request is in `out`.
     complete: bool,
     /// The upstream does not accept more data. It may still send a response.
     broken: bool,
+}
+
+/// When dropped, tells whether the request's time was spent on a slow upload. That also works if
+/// the request is canceled because its client has left.
+pub(super) struct UploadGuard<'a> {
+    pub(super) connection: &'a mut UpstreamConnection,
+    pub(super) was_slow: &'a mut bool,
+}
+
+impl Drop for UploadGuard<'_> {
+    fn drop(&mut self) {
+        *self.was_slow = self.connection.upload.was_slow || self.connection.is_upload_slow();
+    }
 }
 
 impl UpstreamConnection {
@@ -246,9 +261,7 @@ impl UpstreamConnection {
     /// upload that has started a while ago.
     pub(super) fn is_upload_slow(&self) -> bool {
         let upload = &self.upload;
-        !upload.complete
-            && upload.sent == upload.out.len()
-            && upload.started.is_some_and(|at| at.elapsed() >= SLOW_CLIENT)
+        !upload.complete && upload.sent == upload.out.len() && upload.has_taken_long()
     }
 
     /// Frees the memory of a large request after sending it.
@@ -288,6 +301,7 @@ impl Upload {
         self.sent = 0;
         self.broken = false;
         self.complete = false;
+        self.was_slow = false;
         self.chunked = chunked;
         match body {
             Body::Empty => self.complete = true,
@@ -300,6 +314,10 @@ impl Upload {
                 self.started = Some(Instant::now());
             }
         }
+    }
+
+    fn has_taken_long(&self) -> bool {
+        self.started.is_some_and(|at| at.elapsed() >= SLOW_CLIENT)
     }
 
     fn push(&mut self, chunk: &[u8]) {
@@ -321,6 +339,7 @@ impl Upload {
             self.out.extend_from_slice(b"0\r\n\r\n");
         }
         self.body = Body::Empty;
+        self.was_slow = self.has_taken_long();
         self.complete = true;
     }
 }

@@ -197,7 +197,7 @@ impl PooledConnection<'_> {
     /// The body of `response` is in memory if it arrived together with the headers, or else a
     /// stream. If the request's body is not sent completely, sending continues while the response
     /// is read. `is_upload_slow` is set if the upstream has responded or failed while waiting
-    /// for a slow client.
+    /// for a slow client, or if the future is dropped during or after a slow upload.
     pub async fn exchange(
         mut self,
         body: Body,
@@ -212,10 +212,16 @@ impl PooledConnection<'_> {
             Body::Bytes(bytes) => Some(Body::Bytes(bytes.clone())),
             Body::Stream(_) => None,
         };
-        let result = self
+        let guard = connection::UploadGuard {
+            connection: &mut self.connection,
+            was_slow: &mut *is_upload_slow,
+        };
+        let result = guard
             .connection
             .exchange(body, chunked, options, response)
             .await;
+        drop(guard);
+        // not canceled, so an upload that is complete doesn't excuse the upstream
         *is_upload_slow = self.connection.is_upload_slow();
         match result {
             Ok(answer) => body::attach(

@@ -1,6 +1,9 @@
 //! Saves the audit log of the Admin API.
 
+use std::collections::BTreeMap;
+
 use redb::{ReadableDatabase, ReadableTable, Table, TableDefinition, TableError, WriteTransaction};
+use uuid::Uuid;
 
 use super::{DatabaseFailure, Embedded, METADATA};
 use crate::catalog::WriteError;
@@ -10,12 +13,21 @@ use crate::store::StoreError;
 
 /// Kind, time in milliseconds since the Unix epoch, and number, to the entry.
 pub(super) const AUDIT: TableDefinition<(u8, u64, u64), &[u8]> = TableDefinition::new("audit");
+/// Number of an entry to its user, topic and size.
+const OWNERS: TableDefinition<u64, (u128, u64, u64)> = TableDefinition::new("audit_owners");
+/// User, topic and number of an entry to its kind and time.
+const BY_OWNER: TableDefinition<(u128, u64, u64), (u8, u64)> =
+    TableDefinition::new("audit_by_owner");
+/// User and topic to the size of their entries.
+const USAGE: TableDefinition<(u128, u64), u64> = TableDefinition::new("audit_usage");
 
 /// Metadata: the number of the next entry, and the size of all entries.
 const NEXT: &str = "audit_next";
-const BYTES: &str = "audit_bytes";
-/// Maximum size of all entries, in bytes. The oldest ones are deleted first.
+const BYTES: &str = "audit_size";
+/// Maximum size of all entries, in bytes.
 const MAX_BYTES: u64 = 256 << 20;
+/// What the indexes need for each entry, in bytes.
+const ENTRY_OVERHEAD: u64 = 100;
 /// Minimum number of entries to delete per commit if there are too many.
 const PRUNED: usize = 1_000;
 /// What an entry is encrypted for.
@@ -29,29 +41,8 @@ fn number_of(kind: AuditKind) -> u8 {
 }
 
 impl AuditStorage for Embedded {
-    fn append(&self, records: &[AuditRecord], oldest: u64) -> Result<(), WriteError> {
-        let saved = self.write(|database| {
-            let write = database.begin_write()?;
-            {
-                let mut facts = write.open_table(METADATA)?;
-                let mut next = facts.get(NEXT)?.map_or(0, |fact| fact.value());
-                let mut bytes = facts.get(BYTES)?.map_or(0, |fact| fact.value());
-                let mut log = write.open_table(AUDIT)?;
-                for record in records {
-                    let name = (NAME, &next.to_le_bytes()[..]);
-                    let text = self
-                        .encryption
-                        .seal_bytes(name, record.text.as_bytes().into());
-                    bytes += text.len() as u64;
-                    log.insert((number_of(record.kind), record.at, next), &*text)?;
-                    next += 1;
-                }
-                facts.insert(NEXT, next)?;
-                facts.insert(BYTES, bytes)?;
-            }
-            prune(&write, oldest, records.len())?;
-            Ok(write.commit()?)
-        });
+    fn append(&self, records: &[AuditRecord], oldest: u64) -> Result<Vec<Uuid>, WriteError> {
+        let saved = self.append_within(records, oldest, MAX_BYTES);
         saved.map_err(WriteError::unavailable)
     }
 
@@ -75,6 +66,32 @@ impl AuditStorage for Embedded {
 }
 
 impl Embedded {
+    /// [`AuditStorage::append`] for a log of at most `max` bytes.
+    fn append_within(
+        &self,
+        records: &[AuditRecord],
+        oldest: u64,
+        max: u64,
+    ) -> Result<Vec<Uuid>, StoreError> {
+        self.write(|database| {
+            let write = database.begin_write()?;
+            let mut tables = AuditTables::open(&write)?;
+            for record in records {
+                let name = (NAME, &tables.next.to_le_bytes()[..]);
+                let text = self
+                    .encryption
+                    .seal_bytes(name, record.text.as_bytes().into());
+                tables.add(record, &text)?;
+            }
+            let batch = PRUNED.max(records.len() * 2);
+            tables.delete_expired(oldest, batch)?;
+            let evicted = tables.evict(max, batch)?;
+            tables.close()?;
+            write.commit()?;
+            Ok(evicted)
+        })
+    }
+
     fn page_of(
         &self,
         read: &redb::ReadTransaction,
@@ -105,47 +122,137 @@ impl Embedded {
     }
 }
 
-/// Deletes a batch of entries that are from before `oldest` or don't fit, after `added` new ones.
-/// Returns whether there were any.
-pub(super) fn prune(
+/// Deletes a batch of entries from before `oldest`. Returns whether there were any.
+pub(super) fn delete_expired(
     write: &WriteTransaction,
     oldest: u64,
-    added: usize,
 ) -> Result<bool, DatabaseFailure> {
-    let mut facts = write.open_table(METADATA)?;
-    let mut bytes = facts.get(BYTES)?.map_or(0, |fact| fact.value());
-    let mut log = write.open_table(AUDIT)?;
-    let mut has_deleted = false;
-    for _ in 0..PRUNED.max(added * 2) {
-        let Some(deleted) = delete_first(&mut log, oldest, bytes > MAX_BYTES)? else {
-            break;
-        };
-        bytes = bytes.saturating_sub(deleted);
-        has_deleted = true;
-    }
-    facts.insert(BYTES, bytes)?;
+    let mut tables = AuditTables::open(write)?;
+    let has_deleted = tables.delete_expired(oldest, PRUNED)?;
+    tables.close()?;
     Ok(has_deleted)
 }
 
-/// Deletes the oldest entry if it is from before `oldest`, or in any case. Returns its size.
-fn delete_first(
-    log: &mut Table<'_, (u8, u64, u64), &'static [u8]>,
-    oldest: u64,
-    in_any_case: bool,
-) -> Result<Option<u64>, DatabaseFailure> {
-    let mut first: Option<(u8, u64, u64)> = None;
-    for kind in [AuditKind::Requests, AuditKind::Objects].map(number_of) {
-        let mut entries = log.range((kind, 0, 0)..=(kind, u64::MAX, u64::MAX))?;
-        if let Some(entry) = entries.next() {
-            let key = entry?.0.value();
-            first = Some(first.map_or(key, |first| if key.1 < first.1 { key } else { first }));
-        }
+struct AuditTables<'t> {
+    log: Table<'t, (u8, u64, u64), &'static [u8]>,
+    owners: Table<'t, u64, (u128, u64, u64)>,
+    by_owner: Table<'t, (u128, u64, u64), (u8, u64)>,
+    usage: Table<'t, (u128, u64), u64>,
+    facts: Table<'t, &'static str, u64>,
+    next: u64,
+    bytes: u64,
+}
+
+impl<'t> AuditTables<'t> {
+    fn open(write: &'t WriteTransaction) -> Result<Self, DatabaseFailure> {
+        let facts = write.open_table(METADATA)?;
+        let next = facts.get(NEXT)?.map_or(0, |fact| fact.value());
+        let bytes = facts.get(BYTES)?.map_or(0, |fact| fact.value());
+        Ok(Self {
+            log: write.open_table(AUDIT)?,
+            owners: write.open_table(OWNERS)?,
+            by_owner: write.open_table(BY_OWNER)?,
+            usage: write.open_table(USAGE)?,
+            facts,
+            next,
+            bytes,
+        })
     }
-    let Some(key) = first.filter(|(_, at, _)| in_any_case || *at < oldest) else {
-        return Ok(None);
-    };
-    let deleted = log.remove(key)?;
-    Ok(deleted.map(|text| text.value().len() as u64))
+
+    /// `text` is that of the record, as it is saved.
+    fn add(&mut self, record: &AuditRecord, text: &[u8]) -> Result<(), DatabaseFailure> {
+        let (kind, at, number) = (number_of(record.kind), record.at, self.next);
+        let (user, topic) = (record.user.as_u128(), record.topic);
+        let size = text.len() as u64 + ENTRY_OVERHEAD;
+        self.log.insert((kind, at, number), text)?;
+        self.owners.insert(number, (user, topic, size))?;
+        self.by_owner.insert((user, topic, number), (kind, at))?;
+        let used = self.used(user, topic)?;
+        self.usage.insert((user, topic), used + size)?;
+        self.next += 1;
+        self.bytes += size;
+        Ok(())
+    }
+
+    fn used(&self, user: u128, topic: u64) -> Result<u64, DatabaseFailure> {
+        let used = self.usage.get((user, topic))?;
+        Ok(used.map_or(0, |used| used.value()))
+    }
+
+    fn delete(&mut self, (kind, at, number): (u8, u64, u64)) -> Result<(), DatabaseFailure> {
+        self.log.remove((kind, at, number))?;
+        let owner = self.owners.remove(number)?.map(|owner| owner.value());
+        if let Some((user, topic, size)) = owner {
+            self.by_owner.remove((user, topic, number))?;
+            let left = self.used(user, topic)?.saturating_sub(size);
+            if left == 0 {
+                self.usage.remove((user, topic))?;
+            } else {
+                self.usage.insert((user, topic), left)?;
+            }
+            self.bytes = self.bytes.saturating_sub(size);
+        }
+        Ok(())
+    }
+
+    /// Deletes up to `batch` entries of each kind from before `oldest`. Returns whether there were
+    /// any.
+    fn delete_expired(&mut self, oldest: u64, batch: usize) -> Result<bool, DatabaseFailure> {
+        let mut expired = Vec::new();
+        for kind in [AuditKind::Requests, AuditKind::Objects].map(number_of) {
+            for entry in self.log.range((kind, 0, 0)..(kind, oldest, 0))?.take(batch) {
+                expired.push(entry?.0.value());
+            }
+        }
+        for key in &expired {
+            self.delete(*key)?;
+        }
+        Ok(!expired.is_empty())
+    }
+
+    /// Deletes up to `batch` entries, until the rest fit in `max` bytes. Returns the user of each.
+    fn evict(&mut self, max: u64, batch: usize) -> Result<Vec<Uuid>, DatabaseFailure> {
+        let mut evicted = Vec::new();
+        if self.bytes <= max {
+            return Ok(evicted);
+        }
+        let mut usage = BTreeMap::<u128, BTreeMap<u64, u64>>::new();
+        for entry in self.usage.iter()? {
+            let (owner, used) = entry?;
+            let (user, topic) = owner.value();
+            usage.entry(user).or_default().insert(topic, used.value());
+        }
+        while self.bytes > max && evicted.len() < batch {
+            let users = usage.iter_mut();
+            if let Some((&user, topics)) = users.max_by_key(|(_, t)| t.values().sum::<u64>())
+                && let Some((&topic, used)) = topics.iter_mut().max_by_key(|(_, used)| **used)
+                && let Some(key) = self.first_of(user, topic)?
+            {
+                self.delete(key)?;
+                *used = self.used(user, topic)?;
+                evicted.push(Uuid::from_u128(user));
+            } else {
+                break;
+            }
+        }
+        Ok(evicted)
+    }
+
+    /// The key of the oldest entry of a user and topic.
+    fn first_of(&self, user: u128, topic: u64) -> Result<Option<(u8, u64, u64)>, DatabaseFailure> {
+        let all = (user, topic, 0)..=(user, topic, u64::MAX);
+        let first = self.by_owner.range(all)?.next().transpose()?;
+        Ok(first.map(|(key, value)| {
+            let (kind, at) = value.value();
+            (kind, at, key.value().2)
+        }))
+    }
+
+    fn close(mut self) -> Result<(), DatabaseFailure> {
+        self.facts.insert(NEXT, self.next)?;
+        self.facts.insert(BYTES, self.bytes)?;
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -157,6 +264,8 @@ mod tests {
             kind,
             at,
             text: at.to_string(),
+            user: Uuid::nil(),
+            topic: 0,
         }
     }
 
@@ -166,6 +275,32 @@ mod tests {
             .expect("a page");
         let texts = page.records.into_iter().map(|(_, text)| text);
         (texts.collect(), page.next.is_some())
+    }
+
+    #[test]
+    fn a_flood_only_replaces_its_own_entries() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = Embedded::open(directory.path()).expect("a new store");
+        let (anna, eve) = (Uuid::from_u128(1), Uuid::from_u128(2));
+        let append = |user, topic, at| {
+            let records = [AuditRecord {
+                user,
+                topic,
+                ..record(AuditKind::Requests, at)
+            }];
+            // space for 5 entries
+            let evicted = store.append_within(&records, 0, 5 * (ENTRY_OVERHEAD + 2));
+            evicted.expect("a commit")
+        };
+        for (user, topic, at) in [(anna, 1, 10), (anna, 1, 11), (eve, 2, 12)] {
+            assert!(append(user, topic, at).is_empty());
+        }
+        let evicted: Vec<Uuid> = (20..30).flat_map(|at| append(eve, 1, at)).collect();
+        assert_eq!(evicted, [eve; 8]);
+        assert_eq!(texts(&store, (0, 99), 9).0, ["29", "28", "12", "11", "10"]);
+        // expired entries make room
+        assert!(store.delete_expired(11).expect("a commit"));
+        assert!(append(eve, 1, 30).is_empty());
     }
 
     #[test]

@@ -17,6 +17,8 @@ use crate::catalog::{Row, row};
 use crate::entities;
 use crate::store::Encryption;
 
+mod gaps;
+
 /// (time in milliseconds since the Unix epoch, number) to the change, without its rows.
 pub(super) const CHANGES: TableDefinition<(u64, u64), &[u8]> = TableDefinition::new("changes");
 /// (number of the change, number of the row) to the row before and after.
@@ -33,6 +35,8 @@ pub(super) const CHANGES_OF_ROWS: TableDefinition<(u128, u64, u64), ()> =
 pub(super) const SINCE: &str = "history_since";
 const NEXT: &str = "history_next";
 const BYTES: &str = "history_bytes";
+/// Metadata: the same as [`SINCE`] if this node has missed changes before then.
+const GAP: &str = "history_gap";
 
 /// What the indexes need for each row, in bytes.
 const ROW_OVERHEAD: u64 = 100;
@@ -51,6 +55,8 @@ pub(super) struct HistoryLimits {
     /// In milliseconds.
     age: AtomicU64,
     bytes: AtomicU64,
+    /// When the last warning about a full history was written, in hours since the Unix epoch.
+    warned: AtomicU64,
 }
 
 impl Default for HistoryLimits {
@@ -58,6 +64,7 @@ impl Default for HistoryLimits {
         Self {
             age: AtomicU64::new(30 * 24 * 3_600_000),
             bytes: AtomicU64::new(256 << 20),
+            warned: AtomicU64::new(0),
         }
     }
 }
@@ -305,7 +312,9 @@ pub(super) fn save_applied(
 
 /// Makes the history start now, as earlier changes may be missing.
 pub(super) fn restart(write: &WriteTransaction) -> Result<(), DatabaseFailure> {
-    write.open_table(METADATA)?.insert(SINCE, row::now())?;
+    let (mut facts, now) = (write.open_table(METADATA)?, row::now());
+    facts.insert(SINCE, now)?;
+    facts.insert(GAP, now)?;
     Ok(())
 }
 
@@ -404,7 +413,7 @@ impl<'t> HistoryTables<'t> {
             header.bytes += bytes.len() as u64 + ROW_OVERHEAD;
             if row.missed {
                 // the clock of another node may be wrong
-                self.since = self.since.max(at.min(row::now()));
+                self.mark_gap(at.min(row::now()))?;
             }
         }
         self.bytes += header.bytes;
@@ -415,6 +424,15 @@ impl<'t> HistoryTables<'t> {
             .flatten()
         {
             self.ids.insert((id.as_u128(), number), at)?;
+        }
+        Ok(())
+    }
+
+    /// Notes that changes before this time may be missing.
+    fn mark_gap(&mut self, at: u64) -> Result<(), DatabaseFailure> {
+        if at >= self.since {
+            self.since = at;
+            self.facts.insert(GAP, at)?;
         }
         Ok(())
     }
@@ -431,6 +449,13 @@ impl<'t> HistoryTables<'t> {
             };
             if at > start && self.bytes <= max {
                 break;
+            }
+            let hour = row::now() / 3_600_000;
+            if at > start && limits.warned.swap(hour, Ordering::Relaxed) != hour {
+                tracing::warn!(
+                    "the history has reached change_history_size; deleting changes before \
+                     change_history_ttl"
+                );
             }
             deleted += 1 + self.delete(at, number, &header)?;
         }

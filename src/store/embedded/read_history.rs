@@ -20,10 +20,11 @@ use crate::entities;
 const MAX_READ: usize = 20_000;
 
 impl Embedded {
-    /// The first rows of a change, or only those with an ID.
+    /// The rows of a change from the `first` on, or only those with an ID.
     fn changed_rows(
         &self,
         change: &PastChange,
+        first: u32,
         id: Option<Uuid>,
         size: usize,
     ) -> Result<Vec<ChangedRow>, WriteError> {
@@ -31,7 +32,7 @@ impl Embedded {
         self.read_history(|read| {
             let rows = read.open_table(CHANGED_ROWS)?;
             let mut found = Vec::new();
-            for entry in rows.range((number, 0)..=(number, u32::MAX))? {
+            for entry in rows.range((number, first)..=(number, u32::MAX))? {
                 if found.len() == size {
                     break;
                 }
@@ -156,12 +157,17 @@ impl ChangeHistory for Embedded {
         })
     }
 
-    fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError> {
-        self.changed_rows(change, None, size)
+    fn rows_from(
+        &self,
+        change: &PastChange,
+        first: u32,
+        size: usize,
+    ) -> Result<Vec<ChangedRow>, WriteError> {
+        self.changed_rows(change, first, None, size)
     }
 
     fn row(&self, change: &PastChange, id: Uuid) -> Result<Option<ChangedRow>, WriteError> {
-        Ok(self.changed_rows(change, Some(id), 1)?.pop())
+        Ok(self.changed_rows(change, 0, Some(id), 1)?.pop())
     }
 
     fn rows_at(&self, time: u64) -> Result<Vec<FormerRow>, WriteError> {

@@ -30,6 +30,12 @@ pub enum PostgresError {
             try again"
     )]
     Conflict,
+    /// The lock was lost with the connection, and another node has used it.
+    #[error(
+        "the connection to PostgreSQL was interrupted while the change was stored; the change was \
+            not made; try again"
+    )]
+    Interrupted,
     /// The connection was lost during a commit.
     #[error(
         "PostgreSQL stopped responding while the change was stored, and may have stored it; check \

@@ -359,7 +359,7 @@ impl PostgresStore {
     ) -> Result<Position, PostgresError> {
         let last = session.position.ok_or(PostgresError::Conflict)?;
         let (commit, started) = (Uuid::new_v4(), Instant::now());
-        let mut is_sent = false;
+        let (mut is_sent, mut is_retry) = (false, false);
         loop {
             let attempt = self.attempt(session, changes, last, commit, &mut is_sent);
             let error = match attempt.await {
@@ -370,12 +370,13 @@ impl PostgresStore {
             let may_continue = is_sent || error.is_transient();
             if !may_continue || started.elapsed() >= self.server.timeout * CONFIRMATION {
                 self.health.failed(&error);
-                return Err(if is_sent {
-                    PostgresError::Unconfirmed
-                } else {
-                    error
+                return Err(match error {
+                    _ if is_sent => PostgresError::Unconfirmed,
+                    PostgresError::Conflict if is_retry => PostgresError::Interrupted,
+                    error => error,
                 });
             }
+            is_retry = true;
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }

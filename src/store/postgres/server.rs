@@ -81,6 +81,11 @@ impl PostgresServer {
 
     /// A server at an address such as `postgres://kong@host/kong`.
     pub fn at(address: &str, timeout: Duration) -> Result<Self, PostgresError> {
+        if has_unescaped_password(address) {
+            // errors would show a part of the password as the host or database
+            let reason = ESCAPE_PASSWORD.to_owned();
+            return Err(PostgresError::InvalidAddress { reason });
+        }
         let options = PgConnectOptions::from_str(address).map_err(|error| {
             // the address may contain a password
             let reason = match &error {
@@ -167,9 +172,34 @@ pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+const ESCAPE_PASSWORD: &str = "percent-encode special characters in the password (@ as %40, # as \
+    %23, / as %2F, ? as %3F), or leave it out and set PGPASSWORD";
+
+/// Whether the host of a URL starts too early, because the password contains `#`, `/` or `?`.
+fn has_unescaped_password(address: &str) -> bool {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let after_host = rest.find(['/', '?']).map_or("", |at| &rest[at..]);
+    // the values of parameters may contain an @
+    let before_values = after_host.split('=').next().unwrap_or_default();
+    address.contains('#') || before_values.contains('@')
+}
+
 #[cfg(test)]
 mod tests {
-    use super::quoted;
+    use super::{has_unescaped_password, quoted};
+
+    #[test]
+    fn passwords_must_be_escaped() {
+        for (address, expected) in [
+            ("postgres://kong:p@ss#w@db/kong", true),
+            ("postgres://kong:p@ss/w@db/kong", true),
+            ("postgres://kong:12?w@db/kong", true),
+            ("postgres://kong:p%40ss%23w@db/kong", false),
+            ("postgres://db/kong?user=anna@db", false),
+        ] {
+            assert_eq!(has_unescaped_password(address), expected, "{address}");
+        }
+    }
 
     #[test]
     fn names_are_quoted() {

@@ -239,6 +239,19 @@ fn requests_at_the_same_time_share_a_refreshed_token() {
     assert_eq!(provider.requests("/token").len(), 2);
 }
 
+#[test]
+fn a_refreshed_token_is_not_shared_after_it_has_expired() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().keeps_refresh_tokens = true;
+    let (node, cookie) = expired_session(&provider, &upstream, None);
+    provider.state().lifetime = 0;
+    let before = provider.requests("/token").len();
+    for _ in 0..2 {
+        node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+    }
+    assert_eq!(provider.requests("/token").len(), before + 2);
+}
+
 /// A node, and the cookie of a session whose access token has expired. Sessions are in cookies
 /// unless there is a server.
 fn expired_session(

@@ -18,7 +18,7 @@ mod trust;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use lru::LruCache;
@@ -144,7 +144,7 @@ struct TrustedCertificate {
 }
 
 impl TrustedCertificate {
-    /// Verifies a chain. Also returns how long its first certificate is still valid.
+    /// Verifies a chain. Also returns how long all of its certificates are still valid.
     fn read(trust: &TrustStore, chain: &[Vec<u8>]) -> Result<(Self, Duration), webpki::Error> {
         if chain.len() > MAX_CHAIN {
             return Err(webpki::Error::MaximumPathDepthExceeded);
@@ -161,14 +161,15 @@ impl TrustedCertificate {
         }
         let parsed = parse_x509_certificate(&chain[0]);
         let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
-        let rest = parsed.validity().time_to_expiration().unwrap_or_default();
+        let end = Duration::from_secs(path.expires.as_secs());
+        let rest = end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default());
         let certificate = Self {
             names: CertificateNames::of(&parsed),
             authorities: path.authorities,
             revocation,
             is_reported: AtomicBool::new(false),
         };
-        Ok((certificate, Duration::try_from(rest).unwrap_or_default()))
+        Ok((certificate, rest))
     }
 }
 

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls_pki_types::{CertificateDer, UnixTime};
 use uuid::Uuid;
-use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
+use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::parse_x509_certificate;
 
 use super::constraints;
 use super::der::{SEQUENCE, element};
 use super::names::CertificateNames;
+use crate::model::anchors::{TrustAnchors, ValidityPeriod};
 use crate::model::{CaCertificate, pem};
 
 /// The trusted authorities.
@@ -18,7 +19,7 @@ pub struct TrustStore {
     pub id: Uuid,
     certificates: Vec<Arc<CaCertificate>>,
     /// Where chains can end.
-    anchors: Vec<TrustAnchor<'static>>,
+    anchors: TrustAnchors,
     /// The CA certificates of those anchors, with their IDs.
     roots: Vec<(Uuid, CertificateDer<'static>)>,
     /// CA certificates that can only connect others, with their IDs.
@@ -32,6 +33,8 @@ pub struct TrustedPath {
     pub authorities: Vec<Uuid>,
     /// The certificates below the one at which the chain ends. That of the client comes last.
     pub certificates: Vec<PathCertificate>,
+    /// When the first certificate expires, including the one at which the chain ends.
+    pub expires: UnixTime,
 }
 
 /// A certificate in a trusted path.
@@ -51,7 +54,7 @@ impl TrustStore {
         let mut store = Self {
             id: Uuid::new_v4(),
             certificates: Vec::new(),
-            anchors: Vec::new(),
+            anchors: TrustAnchors::default(),
             roots: Vec::new(),
             intermediates: Vec::new(),
         };
@@ -60,7 +63,7 @@ impl TrustStore {
                 tracing::error!(id = %row.id, "CA certificate ignored: it is invalid");
             }
         }
-        if store.anchors.is_empty() && !store.intermediates.is_empty() {
+        if store.roots.is_empty() && !store.intermediates.is_empty() {
             tracing::warn!(
                 "no client certificate can be trusted: 'ca_certificates' contains no root; add it, \
                  or set 'allow_partial_chain'"
@@ -74,8 +77,7 @@ impl TrustStore {
         let certificate = pem::certificates(&row.cert).ok()?.into_iter().next()?;
         let (_, parsed) = parse_x509_certificate(&certificate).ok()?;
         if allow_partial_chain || parsed.subject().as_raw() == parsed.issuer().as_raw() {
-            let anchor = anchor_from_trusted_cert(&certificate).ok()?.to_owned();
-            self.anchors.push(anchor);
+            self.anchors.add(&certificate)?;
             self.roots.push((row.id, certificate));
         } else {
             self.intermediates.push((row.id, certificate));
@@ -103,15 +105,8 @@ impl TrustStore {
         let intermediates: Vec<_> = sent
             .chain(configured.map(|(_, der)| CertificateDer::from(der.as_ref())))
             .collect();
-        let path = own.verify_for_usage(
-            ALL_VERIFICATION_ALGS,
-            &self.anchors,
-            &intermediates,
-            UnixTime::now(),
-            KeyUsage::client_auth(),
-            None,
-            None,
-        )?;
+        let (now, usage) = (UnixTime::now(), KeyUsage::client_auth());
+        let (path, anchor) = self.anchors.verify(&own, &intermediates, now, usage)?;
         let mut authorities = Vec::new();
         for certificate in path.intermediate_certificates() {
             let known = self.intermediates.iter();
@@ -121,9 +116,7 @@ impl TrustStore {
                     .map(|(id, _)| *id),
             );
         }
-        let mut anchors = std::iter::zip(&self.anchors, &self.roots);
-        let root = anchors.find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
-        let (_, (root_id, root)) = root.ok_or(webpki::Error::UnknownIssuer)?;
+        let (root_id, root) = &self.roots[anchor];
         authorities.push(*root_id);
         let issuers = path.intermediate_certificates().map(|issuer| issuer.der());
         check_names(
@@ -133,6 +126,7 @@ impl TrustStore {
         let mut certificates = Vec::new();
         let mut issuer_key = element(SEQUENCE, &[path.anchor().subject_public_key_info.as_ref()]);
         let mut issuer_signs_lists = true;
+        let mut expires = ValidityPeriod::of(root)?.not_after;
         let from_root = path.intermediate_certificates().rev();
         for der in from_root
             .map(|ca| ca.der().to_vec())
@@ -141,6 +135,7 @@ impl TrustStore {
             let (_, parsed) = parse_x509_certificate(&der).map_err(|_| webpki::Error::BadDer)?;
             let usage = parsed.key_usage().map_err(|_| webpki::Error::BadDer)?;
             let signs_lists = usage.is_none_or(|usage| usage.value.crl_sign());
+            expires = expires.min(ValidityPeriod::of(&der)?.not_after);
             let key = parsed.public_key().raw.to_vec();
             certificates.push(PathCertificate {
                 der: der.clone(),
@@ -152,6 +147,7 @@ impl TrustStore {
         Ok(TrustedPath {
             authorities,
             certificates,
+            expires,
         })
     }
 }
@@ -176,11 +172,31 @@ fn check_names<'a>(
 mod tests {
     use rcgen::{
         BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa,
-        KeyPair, NameConstraints, SanType,
+        KeyPair, NameConstraints, SanType, date_time_ymd,
     };
     use schema::json;
 
     use super::*;
+
+    fn trusting(authority: &str) -> TrustStore {
+        let row = json!({"id": Uuid::nil(), "created_at": 0, "updated_at": 0,
+            "cert": authority, "cert_digest": ""});
+        TrustStore::new(vec![Arc::new(serde_json::from_value(row).unwrap())], false)
+    }
+
+    #[test]
+    fn trust_ends_when_the_authority_expires() {
+        for (year, expected) in [(2001, None), (2100, Some(4_102_444_800))] {
+            let mut fields = CertificateParams::default();
+            fields.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            fields.not_after = date_time_ymd(year, 1, 1);
+            let key = || KeyPair::generate().unwrap();
+            let authority = CertifiedIssuer::self_signed(fields, key()).unwrap();
+            let own = CertificateParams::default().signed_by(&key(), &authority);
+            let path = trusting(&authority.pem()).verify(&[own.unwrap().der().to_vec()]);
+            assert_eq!(path.ok().map(|path| path.expires.as_secs()), expected);
+        }
+    }
 
     #[test]
     fn name_constraints_apply_to_all_names_of_consumers() {
@@ -191,9 +207,7 @@ mod tests {
             excluded_subtrees: vec![GeneralSubtree::DnsName("admin.team.test".to_owned())],
         });
         let authority = CertifiedIssuer::self_signed(fields, KeyPair::generate().unwrap()).unwrap();
-        let row = json!({"id": Uuid::nil(), "created_at": 0, "updated_at": 0,
-            "cert": authority.pem(), "cert_digest": ""});
-        let store = TrustStore::new(vec![Arc::new(serde_json::from_value(row).unwrap())], false);
+        let store = trusting(&authority.pem());
         for (common_name, uri, is_trusted) in [
             ("pay.Team.test", None, true),
             ("anna", None, true),
