@@ -117,7 +117,7 @@
   /** The problems of a section of the navigation. The overview has all. */
   function problemsIn(section: string) {
     const own = health.problems.filter((problem) => !section || problem.section === section);
-    const failing = own.filter((problem) => problem.is === "bad").length;
+    const failing = own.filter(({ is, hasEnded }) => is === "bad" && !hasEnded).length;
     return { is: failing ? "bad" : "warn", size: own.length, failing } as const;
   }
 

@@ -273,7 +273,16 @@ function reset(): void {
   location.reload();
 }
 
+// signing out in one tab does so in all
+addEventListener("storage", ({ key, newValue }) => {
+  if (key === SESSION && newValue === null) reset();
+});
+
 export async function signIn(token: string): Promise<void> {
+  // the browser can't send these in a header
+  if (/[^ -~]/.test(token)) {
+    throw new Error("The token has a character such as a curly quote or an invisible space");
+  }
   const headers = { Authorization: `Bearer ${token}` };
   const [state] = await exchange(`${base}session`, { method: "POST", headers });
   localStorage.setItem(SESSION, state.session);

@@ -1,6 +1,6 @@
 // Asks before a change has more effects than the page shows.
 
-import { all, allowed, apiPath, get, request, type Row } from "./api.svelte";
+import { all, allowed, apiPath, connection, get, request, type Row } from "./api.svelte";
 import { count, nameOf, number, rate } from "./format";
 import { noun } from "./kinds";
 import { loadTraffic, RECENT } from "./traffic";
@@ -23,13 +23,13 @@ function listed(repeated: string[]): string {
 }
 
 /** Says which routes no longer need a credential after a dry run. Empty if there are none. */
-export function madePublic({ made_public: names = [] }: Row): string {
+function madePublic({ made_public: names = [] }: Row): string {
   if (!names.length) return "";
   return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
 }
 
 /** Says on which routes `acl` rejects everybody after a dry run. Empty if there are none. */
-export function madeClosed({ made_closed: names = [] }: Row): string {
+function madeClosed({ made_closed: names = [] }: Row): string {
   if (!names.length) return "";
   const routes = `${count(names.length, "route")}: ${listed(names)}`;
   return `Without an authentication plugin, acl rejects all requests to ${routes}`;
@@ -115,6 +115,139 @@ async function withoutAnonymous(rows: Row[]): Promise<string> {
   return `This ${verb} the anonymous consumer of ${whose}. ${result}`;
 }
 
+/** A list in the Admin API, and whether one of its entities uses a name. */
+type Use = [path: string, uses: (row: Row, name: string) => boolean];
+
+function inPlugin(plugin: string, names: (config: Row) => unknown[]): Use {
+  return [
+    `/plugins?where=name=${plugin}`,
+    (row, name) => row.name === plugin && names(row.config).flat().includes(name),
+  ];
+}
+
+/** The references by name that the Admin API doesn't enforce. */
+const NAME_USES: { entity: string; field: string; result: string; uses: Use[] }[] = [
+  {
+    entity: "upstreams",
+    field: "name",
+    result: "Their requests will fail with 503, unless DNS knows the name.",
+    uses: [
+      ["/services", ({ host }, name) => host === name],
+      inPlugin("canary", (config) => [config.upstream_host]),
+      inPlugin("route-by-header", ({ rules }) => rules?.map((to: Row) => to.upstream_name) ?? []),
+    ],
+  },
+  {
+    entity: "consumer_groups",
+    field: "name",
+    result: "Their rules for this group will no longer apply.",
+    uses: [
+      inPlugin("acl", (config) =>
+        config.include_consumer_groups ? [config.allow, config.deny] : [],
+      ),
+      inPlugin("rate-limiting-advanced", (config) => [config.consumer_groups]),
+    ],
+  },
+  {
+    entity: "vaults",
+    field: "prefix",
+    result: "They will no longer get their secrets.",
+    uses: ["/plugins", "/certificates", "/keys", "/vaults"].map((path) => [
+      path,
+      (row, prefix) => JSON.stringify(row).includes(`{vault://${prefix}/`),
+    ]),
+  },
+  {
+    entity: "key_sets",
+    field: "name",
+    result: "They will no longer find their key.",
+    uses: [inPlugin("acme", (config) => [config.account_key?.key_set])],
+  },
+];
+
+/** The names that no entity of a kind has after a dry run. */
+function lostNames(rows: Row[], entity: string, field: string): string[] {
+  const own = rows.filter((row) => row.entity === entity);
+  const kept = new Set(own.map(({ after }) => after?.[field]));
+  return own.map(({ before }) => before?.[field]).filter((name) => name && !kept.has(name));
+}
+
+/** The entities of a list as they are after a dry run. */
+async function afterwards(rows: Row[], path: string): Promise<Row[]> {
+  const own = rows.filter(({ entity }) => path.split("?")[0] === `/${entity}`);
+  const current: Row[] = await allowed(all(path), []);
+  return [
+    ...current.filter(({ id }) => !own.some((row) => row.id === id)),
+    ...own.flatMap(({ after }) => after ?? []),
+  ];
+}
+
+/** Says which entities still use a name that disappears. */
+async function dangling(rows: Row[]): Promise<string[]> {
+  const texts = NAME_USES.map(async ({ entity, field, result, uses }) => {
+    const names = lostNames(rows, entity, field);
+    if (!names.length) return "";
+    const found = uses.map(async ([path, usesName]) => {
+      const kind = noun(path.slice(1).split("?")[0]);
+      return (await afterwards(rows, path))
+        .filter((row) => row.enabled !== false)
+        .flatMap((row) =>
+          names
+            .filter((name) => usesName(row, name))
+            .map((name) => ({ name, user: `${kind} ${nameOf(row)}` })),
+        );
+    });
+    const used = (await Promise.all(found)).flat();
+    if (!used.length) return "";
+    const what = `${noun(entity)} ${field} ${listed(used.map(({ name }) => name))}`;
+    return `Others still use the ${what}: ${listed(used.map(({ user }) => user))}. ${result}`;
+  });
+  return Promise.all(texts);
+}
+
+/** Says which services leave their upstream for a host that isn't one, as with a typo. */
+async function unbalanced(rows: Row[]): Promise<string> {
+  const moved = rows.filter(
+    ({ entity, before, after }) =>
+      entity === "services" && before && after && before.host !== after.host,
+  );
+  if (!moved.length) return "";
+  const names = new Set((await afterwards(rows, "/upstreams")).map(({ name }) => name));
+  const left = moved.filter((row) => names.has(row.before.host) && !names.has(row.after.host));
+  if (!left.length) return "";
+  const [old, hosts] = ["before", "after"].map((at) => listed(left.map((row) => row[at].host)));
+  return `No upstream is called ${hosts}. Requests will go to this host, no longer to ${old}.`;
+}
+
+/** Says which server names lose their certificate. */
+function uncertified(rows: Row[]): string {
+  const names = lostNames(rows, "snis", "name");
+  if (!names.length) return "";
+  return `Clients of ${listed(names)} will get another certificate, which they may reject.`;
+}
+
+/** Says if the user takes away their own access. */
+async function lockedOut(rows: Row[]): Promise<string> {
+  const changed = rows.filter(({ entity, before }) => entity.startsWith("rbac_") && before);
+  if (!changed.length || !connection.user) return "";
+  const own = changed.find(
+    ({ entity, before }) => entity === "rbac_users" && before.name === connection.user,
+  );
+  if (own && stops(own)) {
+    return `This ${own.after ? "disables" : "deletes"} your own user. You will be locked out.`;
+  }
+  if (own && ["user_token", "expires_at"].some((at) => own.before[at] !== own.after[at])) {
+    return "This changes your own token or its expiry. You may be locked out.";
+  }
+  const held = await allowed(get(apiPath`/rbac/users/${connection.user}/roles`), null);
+  if (!held) return "";
+  const ids = new Set([held.user, ...held.roles].map(({ id }) => id));
+  const loses = changed.some(
+    ({ id, before, after }) => (!after && ids.has(id)) || ids.has((before.user ?? before.role)?.id),
+  );
+  return loses ? "This changes your own roles or their permissions. You may be locked out." : "";
+}
+
 /** Says which upstreams lose their last target that can get requests. */
 async function drained(rows: Row[]): Promise<string[]> {
   const targets = rows.filter(({ entity }) => entity === "targets");
@@ -143,10 +276,14 @@ async function drained(rows: Row[]): Promise<string[]> {
 export async function effectsOf(tried: Row): Promise<string[]> {
   const { rows, total } = tried;
   const texts = await Promise.all([
+    lockedOut(rows),
     unrestricted(rows),
     stopped(rows),
     drained(rows),
     withoutAnonymous(rows),
+    dangling(rows),
+    unbalanced(rows),
+    uncertified(rows),
   ]);
   const isPartial = total > rows.length && rows.some(stops);
   const rest = isPartial

@@ -29,6 +29,11 @@ export function count(value: number, one: string, many = `${one}s`): string {
   return `${number(value)} ${value === 1 ? one : many}`;
 }
 
+/** `a, b and c` */
+export function joined(texts: string[]): string {
+  return new Intl.ListFormat("en-GB").format(texts);
+}
+
 export function seconds(time: number | string): number {
   return typeof time === "string" ? Date.parse(time) / 1000 : time;
 }

@@ -82,6 +82,7 @@ export const formKinds: FormKind[] = [
     ["oauth2", "oauth2_credentials", "consumers"],
     // only the search leads to these
     ["graphql-rate-limiting-advanced/costs", "graphql_ratelimiting_cost_decorations"],
+    ["oauth2_tokens", "oauth2_tokens"],
     ["rbac/roles", "rbac_roles"],
     ["rbac/users", "rbac_users"],
     ["sessions", "sessions"],
@@ -136,6 +137,7 @@ const NOUNS: Record<string, string> = {
   mtls_auth_credentials: "mtls-auth credential",
   header_cert_auth_credentials: "header-cert-auth credential",
   oauth2_credentials: "OAuth 2.0 client",
+  oauth2_tokens: "OAuth 2.0 token",
   consumer_group_consumers: "group member",
   rbac_role_endpoints: "endpoint permission",
   rbac_role_entities: "entity permission",

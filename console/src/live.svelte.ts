@@ -32,6 +32,8 @@ export interface Problem {
   isDeleted?: boolean;
   /** Whether the latest requests are fine again. */
   hasEnded?: boolean;
+  /** Whether no request has finished lately, so that nobody knows whether it goes on. */
+  isIdle?: boolean;
 }
 
 class Health {
@@ -103,9 +105,9 @@ export async function loadHealth(): Promise<void> {
 }
 
 /** As in `/alerts`: what is wrong now, then what has ended, then what will expire. */
-function rank({ is, rule, hasEnded }: Problem): number {
-  if (is === "warn" && ["certificate", "credential"].includes(rule)) return 4;
-  return (hasEnded ? 2 : 0) + (is === "bad" ? 0 : 1);
+function rank({ is, rule, hasEnded, isIdle }: Problem): number {
+  if (is === "warn" && ["certificate", "credential"].includes(rule)) return 8;
+  return (hasEnded ? 4 : 0) + (is === "bad" ? 0 : 2) + (isIdle ? 1 : 0);
 }
 
 export function worstFirst(a: Problem, b: Problem): number {
@@ -128,6 +130,7 @@ function ofAlert(alert: Row): Problem {
     address: page && !isDeleted ? pageOf(kind, { id }) : to(section),
     isDeleted,
     hasEnded: alert.extent?.ongoing === false,
+    isIdle: !!alert.extent?.idle,
     section,
     message: alert.message,
     detail: alert.detail ?? "",
@@ -203,9 +206,9 @@ export function isFailing({ rule }: Problem): boolean {
   return ["failures", "unanswered", "lost_requests"].includes(rule);
 }
 
-/** The worst problem of an entity. */
+/** The worst problem of an entity that hasn't ended. */
 export function problemOf(id: string): Problem | undefined {
-  return health.problems.find((problem) => problem.entity === id);
+  return health.problems.find((problem) => problem.entity === id && !problem.hasEnded);
 }
 
 /** How long to wait before the events are followed again, in milliseconds: after the connection was

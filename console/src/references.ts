@@ -27,6 +27,12 @@ export async function lookUp(reference: string, name: string): Promise<{ id: str
   throw new Error(`There is no ${noun(reference)} called ${name}`);
 }
 
+/** What a changed entity is called. The history has no name for a certificate. */
+export function nameOfChanged(row: Row): string {
+  const isCertificate = row.entity === "certificates" && row.action !== "deleted";
+  return (isCertificate && nameBy("certificates", row.id)) || nameOf(row);
+}
+
 /** The fields that aren't named after the entities they refer to. */
 const REFERENCES: Record<string, string> = {
   set: "key_sets",

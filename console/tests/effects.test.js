@@ -331,3 +331,35 @@ test("narrowing a restriction asks first", async (t) => {
   await page.getByText("This can let in requests that are now rejected by acl.").waitFor();
   await close(page);
 });
+
+test("renaming an upstream that a service uses asks first", async (t) => {
+  const node = await gateway(t);
+  const { id } = await node.get("/upstreams/pool");
+  const page = await open(browser, node, `/upstreams/${id}/edit`);
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: /YAML/ });
+  await text.fill(JSON.stringify({ ...load(await text.inputValue()), name: "other" }));
+  await page.getByRole("button", { name: /^Save/ }).click();
+  await page.getByText("Others still use the upstream name pool: service pay.").waitFor();
+  await close(page);
+});
+
+test("signing in names a bad character, and signing out resets other tabs", async (t) => {
+  const token = "a-token-for-tests";
+  const node = await start({ KONG_PASSWORD: token });
+  t.after(() => node.stop());
+  const page = await open(browser, node, "/cluster");
+  await page.getByLabel("Token").fill(`“${token}”`);
+  await page.keyboard.press("Enter");
+  await page.getByText("such as a curly quote").waitFor();
+  await page.getByLabel("Token").fill(token);
+  await page.keyboard.press("Enter");
+  await page.getByText("This node", { exact: true }).waitFor();
+  const other = await page.context().newPage();
+  await other.goto(page.url());
+  await other.getByText("This node", { exact: true }).waitFor();
+  const reloaded = other.waitForEvent("load");
+  await page.getByRole("button", { name: "Sign out" }).click();
+  await reloaded;
+  await close(page);
+});

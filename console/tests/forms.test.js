@@ -110,6 +110,16 @@ test("a new service can have an existing consumer, and hosts are split at commas
   await page.getByRole("link", { name: "Open route" }).waitFor();
   assert.equal((await node.get("/consumers/regular/key-auth")).data.length, 1);
 
+  await node.add("/consumers/regular/basic-auth", { username: "regular", password: "first" });
+  await page.goto(`${node.console}/new`);
+  await input("Service URL").fill("http://points.test");
+  await input("Path").fill("/points");
+  await page.getByRole("radio", { name: "Basic auth" }).check();
+  await input("First consumer").fill("regular");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("link", { name: "Open route" }).waitFor();
+  assert.match(await page.locator("pre.diff").innerText(), /-u '?regular-points:/);
+
   await page.goto(`${node.console}/services?q=loyalty`);
   await page.getByText("1 service, 1 route").waitFor();
 

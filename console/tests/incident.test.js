@@ -423,3 +423,23 @@ test("the chart of an alert doesn't highlight the change of another alert", asyn
   assert.equal(await other.locator(".mark.cause, .mark span").count(), 0);
   await close(page);
 });
+
+test("a route that hangs has a chart, and one that has recovered isn't failing", async (t) => {
+  const node = await start();
+  t.after(() => node.stop());
+  const alert = async (name, rule, extent) => {
+    const { id } = await node.add("/routes", { name, paths: [`/${name}`] });
+    const [entity, since] = [{ kind: "routes", id, name }, Date.now() / 1000];
+    return { id, rule, severity: "failing", entity, message: name, since, extent };
+  };
+  const data = [
+    await alert("cart", "unanswered", { ongoing: true, idle: true }),
+    await alert("search", "failures", { ongoing: false }),
+  ];
+  const page = await open(browser, node, "/");
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { data } }));
+  await page.reload();
+  await page.getByText("1 route failing, 1 problem ended").waitFor();
+  await page.getByLabel(/^Unanswered requests of cart/).waitFor();
+  await close(page);
+});

@@ -43,6 +43,7 @@ test("a save whose response was lost isn't somebody else's change", async () => 
   const host = page.getByRole("textbox", { name: "Host" });
   await host.fill("second.test");
   await page.route("**/api/services/*", async (route) => {
+    if (route.request().url().includes("dry_run")) return route.continue();
     if (route.request().postDataJSON()?.host !== "second.test") return route.continue();
     await node.send("PATCH", "/services/lossy", { host: "second.test" });
     await route.abort();

@@ -25,7 +25,7 @@ pub enum Readiness {
     Ready,
     /// A node without a database has no configuration.
     NoConfiguration,
-    /// A cluster node has not received the configuration yet.
+    /// A cluster node has not received the configuration yet, or is new and copies the history.
     Joining,
     /// Another node removed this one from the cluster.
     Removed,

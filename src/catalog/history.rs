@@ -157,6 +157,17 @@ pub trait ChangeHistory: Send + Sync {
     /// from the oldest to the newest.
     fn find(&self, first: Uuid, last: Uuid) -> Result<Vec<(Uuid, PastChange)>, WriteError>;
 
+    /// Whether a copy of another node's history has renumbered these changes since they were
+    /// found. Rows that were read in between may be missing.
+    fn has_moved(&self, changes: &[PastChange]) -> Result<bool, WriteError> {
+        let Some(newest) = changes.iter().max_by_key(|change| change.position) else {
+            return Ok(false);
+        };
+        let again = self.find(newest.id(), newest.id())?;
+        let is_elsewhere = |(_, change): &(Uuid, PastChange)| change.position != newest.position;
+        Ok(!again.is_empty() && again.iter().all(is_elsewhere))
+    }
+
     /// The first rows of a change.
     fn rows(&self, change: &PastChange, size: usize) -> Result<Vec<ChangedRow>, WriteError> {
         self.rows_from(change, 0, size)

@@ -208,7 +208,8 @@ mod tests {
             let user = row("rbac_users", 1, json!({"name": "anna"}));
             vec![user, row("rbac_user_roles", number, link)]
         };
-        assert!(restore(with_link(3), with_link(4)).edits.is_empty());
+        let edits = restore(with_link(3), with_link(4)).edits;
+        assert!(edits.is_empty(), "{edits:?}");
     }
 
     #[test]

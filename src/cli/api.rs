@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::{fail, print_error};
 use crate::admin::changes::groups::COMMAND_HEADER;
+use crate::admin::response::ETAG;
 use crate::admin::transport::WARNING_HEADER;
 use crate::node::control;
 use crate::settings::Settings;
@@ -23,6 +24,7 @@ static COMMAND: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
 pub struct ApiResponse {
     pub status: u16,
     pub body: String,
+    pub etag: Option<String>,
 }
 
 /// Sends a request with a JSON body on a new connection.
@@ -35,7 +37,19 @@ pub fn call(
     call_within(settings, method, path, body, READ_TIMEOUT)
 }
 
-/// The same with another timeout.
+/// The same with lines of additional headers.
+pub fn call_with(
+    settings: &Settings,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> anyhow::Result<ApiResponse> {
+    let sent = send(settings, method, path, headers, body, READ_TIMEOUT);
+    explained(sent, settings)
+}
+
+/// The same as [`call`] with another timeout.
 pub fn call_within(
     settings: &Settings,
     method: &str,
@@ -43,7 +57,11 @@ pub fn call_within(
     body: &str,
     timeout: Duration,
 ) -> anyhow::Result<ApiResponse> {
-    match send(settings, method, path, body, timeout) {
+    explained(send(settings, method, path, "", body, timeout), settings)
+}
+
+fn explained(sent: io::Result<ApiResponse>, settings: &Settings) -> anyhow::Result<ApiResponse> {
+    match sent {
         Ok(response) => Ok(response),
         Err(error) => {
             let (prefix, socket) = (settings.prefix.display(), settings.control_socket());
@@ -59,13 +77,14 @@ fn send(
     settings: &Settings,
     method: &str,
     path: &str,
+    headers: &str,
     body: &str,
     timeout: Duration,
 ) -> io::Result<ApiResponse> {
     let stream = control::connect(settings)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
-    let head = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n");
+    let head = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}");
     transfer(stream, &head, body)
 }
 
@@ -74,15 +93,15 @@ fn send(
 /// for HTTP/1.0, so that the response isn't chunked.
 pub fn transfer(mut stream: impl Read + Write, head: &str, body: &str) -> io::Result<ApiResponse> {
     let (length, command) = (body.len(), *COMMAND);
-    let head = format!(
+    // one write, as a second one can fail before a TLS alert is read
+    let request = format!(
         "{head}{COMMAND_HEADER}: {command}\r\nConnection: close\r\nContent-Type: \
-            application/json\r\nContent-Length: {length}\r\n\r\n"
+            application/json\r\nContent-Length: {length}\r\n\r\n{body}"
     );
-    let sent = stream.write_all(head.as_bytes());
-    let sent = sent.and_then(|()| stream.write_all(body.as_bytes()));
+    let sent = stream.write_all(request.as_bytes());
     let sent = sent.and_then(|()| stream.flush());
     // a server can reject a large body before it has read all of it
-    let response = read_response(&mut stream);
+    let response = read_response(&mut stream, !head.starts_with("HEAD "));
     if let Err(error) = sent
         && response.as_ref().map_or(true, Vec::is_empty)
     {
@@ -99,7 +118,7 @@ pub fn transfer(mut stream: impl Read + Write, head: &str, body: &str) -> io::Re
 }
 
 /// Reads until the response is complete, or else until the server closes the connection.
-fn read_response(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+fn read_response(stream: &mut impl Read, has_body: bool) -> io::Result<Vec<u8>> {
     let (mut response, mut length) = (Vec::new(), None);
     let mut chunk = vec![0; 64 << 10];
     while length.is_none_or(|length| response.len() < length) {
@@ -115,7 +134,7 @@ fn read_response(stream: &mut impl Read) -> io::Result<Vec<u8>> {
         if response.len() as u64 > LIMIT {
             return Err(io::Error::other("the response is too large"));
         }
-        length = length.or_else(|| whole_length(&response));
+        length = length.or_else(|| whole_length(&response, has_body));
     }
     match length {
         Some(length) if response.len() < length => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -124,8 +143,11 @@ fn read_response(stream: &mut impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// The length of a response with its headers, if they say it.
-fn whole_length(response: &[u8]) -> Option<usize> {
+fn whole_length(response: &[u8], has_body: bool) -> Option<usize> {
     let end = response.windows(4).position(|part| part == b"\r\n\r\n")?;
+    if !has_body {
+        return Some(end + 4);
+    }
     let head = String::from_utf8_lossy(&response[..end]);
     let length = header(&head, "Content-Length")?;
     Some(end + 4 + length.parse::<usize>().ok()?)
@@ -143,5 +165,6 @@ fn parse(text: &str) -> Option<ApiResponse> {
     Some(ApiResponse {
         status,
         body: body.to_owned(),
+        etag: header(head, ETAG).map(str::to_owned),
     })
 }

@@ -1,6 +1,7 @@
 //! The commands and their options.
 
 use std::ffi::OsString;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
@@ -63,12 +64,42 @@ pub struct NodeAccess {
     /// Header for the Admin API, as 'Name: value'. Can be repeated.
     #[arg(long = "admin-header", value_name = "HEADER")]
     pub admin_headers: Vec<String>,
+    /// Headers for the Admin API, separated by commas, as in decK.
+    #[arg(long = "headers", value_name = "HEADERS", value_delimiter = ',')]
+    pub listed_headers: Vec<String>,
+    /// How long to wait for the Admin API. By default, 10 seconds to connect and 120 for data.
+    #[arg(long, value_name = "SECONDS")]
+    pub timeout: Option<NonZeroU32>,
+    #[command(flatten)]
+    pub tls: Box<AdminTlsOptions>,
+}
+
+/// How to connect to an Admin API with TLS.
+#[derive(Clone, Debug, Default, ClapArgs)]
+pub struct AdminTlsOptions {
     /// File with the certificate authorities that the Admin API's certificate can be from.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, alias = "ca-cert-file", value_name = "FILE")]
     pub ca_cert: Option<PathBuf>,
     /// Accept any certificate of the Admin API.
     #[arg(long)]
     pub tls_skip_verify: bool,
+    /// Host name in the Admin API's certificate, if it isn't that of the address.
+    #[arg(long, value_name = "NAME")]
+    pub tls_server_name: Option<String>,
+    /// File with the client certificate for the Admin API.
+    #[arg(long, value_name = "FILE")]
+    pub tls_client_cert_file: Option<PathBuf>,
+    /// File with the private key of the client certificate.
+    #[arg(long, value_name = "FILE")]
+    pub tls_client_key_file: Option<PathBuf>,
+}
+
+/// Rejects an empty tag, which usually comes from a variable that isn't set.
+fn selected_tag(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() {
+        return Err("a tag can't be empty; is a variable not set?");
+    }
+    Ok(text.to_owned())
 }
 
 /// How much to print.
@@ -477,7 +508,8 @@ pub struct SyncOptions {
         long,
         visible_alias = "select-tag",
         value_name = "TAGS",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = selected_tag
     )]
     pub select_tags: Vec<String>,
     #[command(flatten)]
@@ -531,7 +563,8 @@ pub struct DumpCommand {
         long,
         visible_alias = "select-tag",
         value_name = "TAGS",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = selected_tag
     )]
     pub select_tags: Vec<String>,
     #[command(flatten)]

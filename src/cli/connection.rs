@@ -8,21 +8,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use schema::url::Url;
 use serde_json::Value;
 
 use super::api::{self, ApiResponse};
-use super::args::NodeAccess;
+use super::args::{AdminTlsOptions, NodeAccess};
 use super::{Program, fail, process, running_settings};
+use crate::model::pem;
 use crate::settings::Settings;
-use crate::snapshot::UpstreamTls;
+use crate::snapshot::tls_failure::{self, TlsSettingNames};
+use crate::snapshot::upstream_tls::{UpstreamTls, UpstreamTlsOptions};
 
-/// decK's variables for the address and headers, so that its users need no other ones.
+/// decK's variables for the connection, so that its users need no other ones.
 const ADDRESS_VARIABLE: &str = "DECK_KONG_ADDR";
 const HEADERS_VARIABLE: &str = "DECK_HEADERS";
+const SERVER_NAME_VARIABLE: &str = "DECK_TLS_SERVER_NAME";
+/// These contain PEM text. With the suffix `_FILE`, they name a file.
+const AUTHORITIES_VARIABLE: &str = "DECK_CA_CERT";
+const CERTIFICATE_VARIABLE: &str = "DECK_TLS_CLIENT_CERT";
+const KEY_VARIABLE: &str = "DECK_TLS_CLIENT_KEY";
+/// The options to check if TLS fails.
+const TLS_OPTIONS: TlsSettingNames = TlsSettingNames {
+    verify: "--tls-skip-verify",
+    authorities: "--ca-cert",
+    client: "--tls-client-cert-file and --tls-client-key-file",
+    server: "--address",
+};
 /// Timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for each part of a response. A large configuration takes some time.
@@ -48,6 +61,10 @@ pub struct RemoteAddress {
     /// The path before that of endpoints; usually empty.
     base: String,
     tls: Option<Arc<ClientConfig>>,
+    /// The host name that the certificate must have.
+    server_name: String,
+    /// Replaces the default timeouts.
+    timeout: Option<Duration>,
     /// Lines with additional headers.
     headers: String,
 }
@@ -64,11 +81,17 @@ impl NodeConnection {
         if let Some(url) = node.address.clone().or(variable) {
             return RemoteAddress::new(url, node).map(Self::Remote);
         }
+        let tls = &node.tls;
         let remote_options = [
             ("--token", node.token.is_some()),
             ("--admin-header", !node.admin_headers.is_empty()),
-            ("--ca-cert", node.ca_cert.is_some()),
-            ("--tls-skip-verify", node.tls_skip_verify),
+            ("--headers", !node.listed_headers.is_empty()),
+            ("--timeout", node.timeout.is_some()),
+            ("--ca-cert", tls.ca_cert.is_some()),
+            ("--tls-skip-verify", tls.tls_skip_verify),
+            ("--tls-server-name", tls.tls_server_name.is_some()),
+            ("--tls-client-cert-file", tls.tls_client_cert_file.is_some()),
+            ("--tls-client-key-file", tls.tls_client_key_file.is_some()),
         ];
         if let Some((option, _)) = remote_options.iter().find(|(_, is_given)| *is_given) {
             return fail(format!(
@@ -84,13 +107,25 @@ impl NodeConnection {
 
     /// Sends a request with a JSON body.
     pub fn call(&self, method: &str, path: &str, body: &str) -> anyhow::Result<ApiResponse> {
+        self.call_with(method, path, "", body)
+    }
+
+    /// The same with lines of additional headers.
+    pub fn call_with(
+        &self,
+        method: &str,
+        path: &str,
+        lines: &str,
+        body: &str,
+    ) -> anyhow::Result<ApiResponse> {
         match self {
-            Self::Local(settings) => api::call(settings, method, path, body),
-            Self::Remote(remote) => remote.send(method, path, body).map_err(|error| {
+            Self::Local(settings) => api::call_with(settings, method, path, lines, body),
+            Self::Remote(remote) => remote.send(method, path, lines, body).map_err(|error| {
                 let hint = match error.kind() {
                     io::ErrorKind::ConnectionRefused => "; is this the address of the Admin API?",
                     io::ErrorKind::InvalidData if remote.tls.is_some() => {
-                        "; --ca-cert trusts another certificate authority"
+                        let reason = tls_failure::sentence(&error, &TLS_OPTIONS);
+                        return anyhow!("cannot use {}: {reason}", remote.url);
                     }
                     _ => "",
                 };
@@ -132,15 +167,10 @@ impl RemoteAddress {
         let Some(host) = parsed.host.filter(|host| !host.is_empty()) else {
             return fail(format!("{url}: the host is missing"));
         };
-        let tls = match (is_tls, node.tls_skip_verify, &node.ca_cert) {
-            (false, ..) => None,
-            (true, true, _) => Some(UpstreamTls::unverified().config()),
-            (true, false, file) => {
-                let authorities = file.as_deref().map(authorities).transpose()?;
-                let authorities = authorities.unwrap_or_default();
-                Some(UpstreamTls::trusting(authorities, VERIFY_DEPTH).config())
-            }
-        };
+        let tls = is_tls.then(|| tls_config(&node.tls)).transpose()?;
+        let server_name = node.tls.tls_server_name.clone();
+        let server_name = server_name.or_else(|| non_empty_variable(SERVER_NAME_VARIABLE));
+        let seconds = node.timeout.map(|seconds| u64::from(seconds.get()));
         Ok(Self {
             host: host.to_owned(),
             port,
@@ -150,22 +180,25 @@ impl RemoteAddress {
                 .trim_end_matches('/')
                 .to_owned(),
             tls,
+            server_name: server_name.unwrap_or_else(|| host.to_owned()),
+            timeout: seconds.map(Duration::from_secs),
             headers: headers(node)?,
             url: url.trim_end_matches('/').to_owned(),
         })
     }
 
-    fn send(&self, method: &str, path: &str, body: &str) -> io::Result<ApiResponse> {
+    fn send(&self, method: &str, path: &str, lines: &str, body: &str) -> io::Result<ApiResponse> {
         let mut connected = Err(io::Error::other("the host name has no address"));
+        let timeout = self.timeout.unwrap_or(CONNECT_TIMEOUT);
         for address in (&*self.host, self.port).to_socket_addrs()? {
-            connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
+            connected = TcpStream::connect_timeout(&address, timeout);
             if connected.is_ok() {
                 break;
             }
         }
         let stream = connected?;
-        stream.set_read_timeout(Some(READ_TIMEOUT))?;
-        stream.set_write_timeout(Some(READ_TIMEOUT))?;
+        stream.set_read_timeout(self.timeout.or(Some(READ_TIMEOUT)))?;
+        stream.set_write_timeout(self.timeout.or(Some(READ_TIMEOUT)))?;
         stream.set_nodelay(true)?;
         let host = match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
@@ -173,13 +206,14 @@ impl RemoteAddress {
         };
         let path = format!("{}{path}", self.base);
         let head = format!(
-            "{method} {path} HTTP/1.0\r\nHost: {host}\r\n{}",
+            "{method} {path} HTTP/1.0\r\nHost: {host}\r\n{}{lines}",
             self.headers
         );
         match &self.tls {
             None => api::transfer(stream, &head, body),
             Some(tls) => {
-                let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+                let name = ServerName::try_from(self.server_name.clone());
+                let name = name.map_err(io::Error::other)?;
                 let session = ClientConnection::new(Arc::clone(tls), name);
                 let session = session.map_err(io::Error::other)?;
                 api::transfer(StreamOwned::new(session, stream), &head, body)
@@ -188,20 +222,60 @@ impl RemoteAddress {
     }
 }
 
-fn authorities(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    match read {
-        Ok(certificates) if Vec::is_empty(&certificates) => {
-            fail(format!("{} has no certificates", file.display()))
-        }
-        Ok(certificates) => Ok(certificates),
-        Err(error) => fail(format!("cannot read {}: {error}", file.display())),
+fn tls_config(options: &AdminTlsOptions) -> anyhow::Result<Arc<ClientConfig>> {
+    let file = options.tls_client_cert_file.as_deref();
+    let chain = read_pem(file, CERTIFICATE_VARIABLE, pem::certificates)?;
+    let file = options.tls_client_key_file.as_deref();
+    let key = read_pem(file, KEY_VARIABLE, pem::private_key)?;
+    if chain.is_some() != key.is_some() {
+        return fail(format!(
+            "a client certificate needs both {}, or {CERTIFICATE_VARIABLE} and {KEY_VARIABLE}",
+            TLS_OPTIONS.client
+        ));
     }
+    let file = options.ca_cert.as_deref();
+    let authorities = read_pem(file, AUTHORITIES_VARIABLE, pem::authorities)?;
+    let tls = UpstreamTls::new(UpstreamTlsOptions {
+        verify: !options.tls_skip_verify,
+        depth: VERIFY_DEPTH,
+        authorities: authorities.unwrap_or_default(),
+        client: chain.zip(key),
+    });
+    let tls = tls.map_err(|error| anyhow!("cannot use the certificates: {error}"))?;
+    Ok(tls.config())
+}
+
+/// Reads PEM text from the first that is given: `file`, the variable, or the file that the variable
+/// with the suffix `_FILE` names.
+fn read_pem<T>(
+    file: Option<&Path>,
+    variable: &str,
+    parse: fn(&str) -> Result<T, String>,
+) -> anyhow::Result<Option<T>> {
+    let named = non_empty_variable(&format!("{variable}_FILE"));
+    let named = named.as_deref().map(Path::new);
+    let (source, text) = match (file, non_empty_variable(variable), named) {
+        (Some(file), ..) | (None, None, Some(file)) => {
+            let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+            (file.display().to_string(), text)
+        }
+        (None, Some(text), _) => (variable.to_owned(), Ok(text)),
+        (None, None, None) => return Ok(None),
+    };
+    match text.and_then(|text| parse(&text)) {
+        Ok(parsed) => Ok(Some(parsed)),
+        Err(error) => fail(format!("cannot read {source}: {error}")),
+    }
+}
+
+fn non_empty_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The lines of the headers that the user wants to send.
 fn headers(node: &NodeAccess) -> anyhow::Result<String> {
     let mut headers = node.admin_headers.clone();
+    headers.extend_from_slice(&node.listed_headers);
     if headers.is_empty()
         && let Ok(variable) = std::env::var(HEADERS_VARIABLE)
     {
@@ -264,8 +338,8 @@ mod tests {
 
     #[test]
     fn a_web_page_is_not_the_admin_api() {
-        let (status, body) = (200, "<html>".to_owned());
-        let page = ApiResponse { status, body };
+        let (status, body, etag) = (200, "<html>".to_owned(), None);
+        let page = ApiResponse { status, body, etag };
         let error = page.json("GET /").expect_err("not JSON");
         assert!(error.to_string().contains(NOT_ADMIN_API), "{error}");
     }

@@ -12,6 +12,17 @@ fn the_command_line_is_consistent() {
 }
 
 #[test]
+fn selected_tags_are_not_empty() {
+    for command in ["sync a.yml", "diff a.yml", "dump"] {
+        for tags in ["", "a,"] {
+            let line = format!("troop config {command} --select-tags {tags}");
+            let error = Args::try_parse_from(line.split(' ')).expect_err("an empty tag");
+            assert!(error.to_string().contains("can't be empty"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn commands_are_kongs() {
     for line in [
         "start -c a.conf -p /p --v --run-migrations --db-timeout 3",

@@ -25,7 +25,7 @@ const MAX_COOKIE: usize = 4096;
 const MAX_PARTS: usize = 2;
 /// Maximum length of these cookies together. Browsers send all cookies in one header, for which
 /// Troop and many upstreams have 8 KiB by default. The rest is for other cookies.
-const MAX_LENGTH: usize = 7 * 1024;
+pub const MAX_LENGTH: usize = 7 * 1024;
 
 /// Encrypts sessions with AES-256-GCM-SIV.
 pub struct SessionKey(RandomizedNonceKey);

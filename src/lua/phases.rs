@@ -65,6 +65,12 @@ impl PhaseCode {
             body_filter,
             log,
         ];
+        for code in phases.iter().flatten() {
+            for name in super::scan::unavailable_names(code) {
+                let name = name.as_str();
+                tracing::warn!(plugin, "Lua code uses {name}, which Troop doesn't have");
+            }
+        }
         let mut all_code = phases.iter().flatten();
         let keeps_service_headers = all_code.any(|code| mentions_service_headers(code.as_bytes()));
         let mut with_code = Phases::NONE;

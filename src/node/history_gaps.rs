@@ -1,14 +1,17 @@
 //! Fills gaps in the history of a cluster node, after it has joined or has missed changes, with the
-//! history of another node. Readiness doesn't wait for this.
+//! history of another node. Only a new node waits for this before it is ready, as the nodes that it
+//! replaces may stop then.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::admin::changes::copy::{better_source, fetch};
 use crate::admin::context::AdminContext;
+use crate::catalog::row;
 use crate::store::Embedded;
 
 /// How often to look for a new gap.
@@ -18,17 +21,71 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The minimum pause after an attempt, as a multiple of its duration, in case gaps are frequent.
 const REST: u32 = 10;
+/// How long the first copy can delay readiness.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Does nothing on a node without a cluster.
-pub fn start(context: &Arc<AdminContext>, store: &Arc<Embedded>) {
-    if context.cluster.is_some() {
-        let (weak, store) = (Arc::downgrade(context), Arc::downgrade(store));
-        let task = move || run(Weak::clone(&weak), Weak::clone(&store));
-        context.services.tasks.start("history_gaps", task);
+/// The attempt of a new node to copy the history before it is ready.
+#[derive(Clone)]
+pub struct FirstCopy {
+    /// When the node started, in milliseconds since the Unix epoch. A new store begins later.
+    started: u64,
+    is_done: watch::Sender<bool>,
+}
+
+impl FirstCopy {
+    /// Call this before the store is opened.
+    pub fn pending() -> Self {
+        Self {
+            started: row::now(),
+            is_done: watch::Sender::new(false),
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        *self.is_done.borrow()
+    }
+
+    pub async fn wait(&self) {
+        // can't fail, as `self` has a sender
+        let _ = self.is_done.subscribe().wait_for(|done| *done).await;
+    }
+
+    /// `None` if nothing was copied.
+    async fn attempt(&self, context: &Weak<AdminContext>, store: &Weak<Embedded>) -> Option<()> {
+        let mut readiness = context.upgrade()?.cluster.as_ref()?.readiness();
+        readiness.wait_for(|is_ready| *is_ready).await.ok()?;
+        let (context, store) = (context.upgrade()?, store.upgrade()?);
+        let copy = async {
+            let mut last = None;
+            // changes that are still arriving can move the gap
+            while let Some(gap) = find_gap(&store).await
+                && gap >= self.started
+                && last.replace(gap) != Some(gap)
+            {
+                if fill(&context, Arc::clone(&store), gap).await.is_some() {
+                    return Some(());
+                }
+            }
+            None
+        };
+        timeout(FIRST_TIMEOUT, copy).await.ok().flatten()
     }
 }
 
-async fn run(context: Weak<AdminContext>, store: Weak<Embedded>) {
+/// Does nothing on a node without a cluster.
+pub fn start(context: &Arc<AdminContext>, store: &Arc<Embedded>, first: FirstCopy) {
+    if context.cluster.is_some() {
+        let (weak, store) = (Arc::downgrade(context), Arc::downgrade(store));
+        let task = move || run(Weak::clone(&weak), Weak::clone(&store), first.clone());
+        context.services.tasks.start("history_gaps", task);
+    } else {
+        first.is_done.send_replace(true);
+    }
+}
+
+async fn run(context: Weak<AdminContext>, store: Weak<Embedded>, first: FirstCopy) {
+    first.attempt(&context, &store).await;
+    first.is_done.send_replace(true);
     // the gap of the last attempt, and when to try again; never, if a copy didn't help
     let (mut last, mut due) = (None, None::<Instant>);
     let mut pause = INTERVAL;
@@ -41,8 +98,7 @@ async fn run(context: Weak<AdminContext>, store: Weak<Embedded>) {
         if !context.cluster.as_ref().is_some_and(|own| own.is_ready()) {
             continue;
         }
-        let reader = Arc::clone(&store);
-        let Ok(Ok(Some(gap))) = spawn_blocking(move || reader.history_gap()).await else {
+        let Some(gap) = find_gap(&store).await else {
             continue;
         };
         if last.replace(gap) != Some(gap) {
@@ -56,6 +112,12 @@ async fn run(context: Weak<AdminContext>, store: Weak<Embedded>) {
         pause = MAX_PAUSE.min(pause * 2);
         rest = (started.elapsed() * REST).clamp(INTERVAL, MAX_PAUSE);
     }
+}
+
+async fn find_gap(store: &Arc<Embedded>) -> Option<u64> {
+    let store = Arc::clone(store);
+    let found = spawn_blocking(move || store.history_gap()).await;
+    found.ok()?.ok()?
 }
 
 /// `gap` is the time since which this node's history is complete. `None` if nothing was copied.

@@ -14,6 +14,7 @@ use crate::catalog::Catalog;
 use crate::http::Headers;
 use crate::metrics::Metrics;
 use crate::node::first_user::FirstUser;
+use crate::node::history_gaps::FirstCopy;
 use crate::node::options::PRODUCT;
 use crate::plugin::Exchange;
 use crate::plugin::unusable::{PluginProblem, PluginProblems};
@@ -38,6 +39,7 @@ pub struct LocalNode {
     /// Whether the node was told not to accept new traffic.
     pub draining: AtomicBool,
     pub first_user: FirstUser,
+    pub first_copy: FirstCopy,
     pub store: Arc<StoreHealth>,
     /// `None` if the node doesn't share a database with others.
     pub postgres: Option<Arc<PostgresHealth>>,
@@ -104,6 +106,8 @@ impl RunningNode for LocalNode {
             Readiness::NoConfiguration
         } else if let Some(readiness) = self.incomplete() {
             readiness
+        } else if !self.first_copy.is_done() {
+            Readiness::Joining
         } else if self
             .plugin_problems()
             .values()

@@ -43,7 +43,7 @@ use crate::node::database;
 use crate::node::declared::{DeclaredConfig, store_declared};
 use crate::node::encrypt_again::encrypt_again;
 use crate::node::first_user::FirstUser;
-use crate::node::history_gaps;
+use crate::node::history_gaps::{self, FirstCopy};
 use crate::node::local_node::{LocalNode, watch};
 use crate::node::metrics::NodeMetrics;
 use crate::node::pid_file::PidFile;
@@ -98,6 +98,7 @@ pub struct Node {
     pub(super) redis: RedisConnections,
     pub(super) replication: Option<Arc<Replication>>,
     first_user: FirstUser,
+    first_copy: FirstCopy,
     /// Detects crashes.
     _crash: Crash,
     /// The actors' thread. Runs as long as the node.
@@ -138,6 +139,7 @@ impl Node {
         let membership = ClusterIdentity::of(&settings)?;
         let encryption = options::encryption(&settings)?;
         let keys = encryption.describe();
+        let first_copy = FirstCopy::pending();
         let mut store = Embedded::open(&store_directory(&settings))?.encrypted_with(encryption);
         if membership.is_none() {
             store = store.not_clustered()?;
@@ -333,6 +335,7 @@ impl Node {
             replication: replication.clone(),
             draining: AtomicBool::new(false),
             first_user: first_user.clone(),
+            first_copy: first_copy.clone(),
             store: Arc::clone(&writing),
             postgres: postgres.as_ref().map(|postgres| postgres.health()),
             snapshot: Arc::clone(&snapshot),
@@ -398,7 +401,7 @@ impl Node {
         all_nodes::serve(&context);
         alerts::start(&context);
         events::start(&context);
-        history_gaps::start(&context, &encrypted);
+        history_gaps::start(&context, &encrypted, first_copy.clone());
         expiry::start(&encrypted, postgres.as_deref(), &settings);
         usage::start(&context, Arc::clone(&save_usage));
         if !settings.encryption_keys.is_empty() {
@@ -492,6 +495,7 @@ impl Node {
             redis,
             replication,
             first_user,
+            first_copy,
             _crash: crash,
             actors,
             admin: context,
@@ -503,16 +507,20 @@ impl Node {
         })
     }
 
-    /// Waits until the node has its cluster's configuration and its first user. Returns false if
-    /// it stops before.
+    /// Waits until the node has its cluster's configuration and history, and its first user.
+    /// Returns false if it stops before.
     pub fn ready(&self) -> impl Future<Output = bool> + use<> {
         let (replication, first_user) = (self.replication.clone(), self.first_user.clone());
+        let first_copy = self.first_copy.clone();
         async move {
             first_user.wait().await;
-            match replication {
-                Some(replication) => replication.handle().ready().await.is_ok(),
-                None => true,
+            if let Some(replication) = replication
+                && replication.handle().ready().await.is_err()
+            {
+                return false;
             }
+            first_copy.wait().await;
+            true
         }
     }
 }

@@ -141,7 +141,9 @@ impl Plugin for HeaderCertAuth {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let options = config.certificates.into();
         let header = config.header.certificate_header_name;
-        let location = CredentialLocation::Header(header.to_string());
+        let name = header.to_string();
+        env.services.redactor.add(std::iter::once(name.as_str()));
+        let location = CredentialLocation::Header(name);
         Ok(Self {
             auth: CertificateAuth::new(options, Arc::new([location]), &env.services),
             header,

@@ -24,9 +24,18 @@
 //!
 //! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
 //! tries again for up to `queue.max_retry_time`, and follows `Retry-After` within that time.
-//! Batches that get 400 or 413 are dropped at once. Dropped records are counted in
-//! `troop_log_records_dropped_total`. If you change the plugin, records that are already waiting
-//! are sent with its old configuration, so they can arrive after newer ones.
+//! Dropped records are counted in `troop_log_records_dropped_total`. If you change the plugin,
+//! records that are already waiting are sent with its old configuration, so they can arrive after
+//! newer ones.
+//!
+//! A batch that gets 400 or 413 is sent again in halves, in order, down to single records. Only
+//! those that the server still refuses are dropped. Servers such as Splunk HEC keep the records
+//! before a bad one, and so get them more than once: duplicates are better than loss. If the server
+//! has accepted nothing for a minute, a batch is only split 20 times because of 400. After that,
+//! its refused parts are dropped whole.
+//!
+//! If you set `queue.max_bytes`, a record can use an eighth of it, or 16 KiB if that is more.
+//! Larger ones are shortened, as in [udp-log](udp-log.md), so that they don't push out the others.
 //!
 //! Records have the same content as those of [file-log](file-log.md), with
 //! [custom fields](file-log.md#custom-fields) and without credentials.
@@ -45,6 +54,7 @@ use serde::Deserialize;
 
 use crate::kit::logs::http::{ServerUrl, deliver};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
+use crate::kit::logs::shorten::shorten;
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
@@ -53,10 +63,14 @@ use crate::services::http::{HttpRequest, set_headers};
 
 /// Maximum size of a response that is read.
 const MAX_RESPONSE: usize = 64 << 10;
+/// Records up to this size are never shortened.
+const NORMAL_RECORD: usize = 16 << 10;
 
 pub struct HttpLog {
     outbox: Outbox,
     recorder: Recorder,
+    /// Larger records are shortened.
+    max_record: usize,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -133,6 +147,7 @@ impl Plugin for HttpLog {
         let request = config.request();
         let server = request.url.clone();
         let as_list = options.max_batch_size > 1;
+        let share = options.max_bytes.map_or(usize::MAX, |bytes| bytes / 8);
         let http = env.services.http.clone();
         let outbox = env.services.deliveries.outbox(
             Self::NAME,
@@ -148,13 +163,17 @@ impl Plugin for HttpLog {
                 async move { deliver(&http, request).await }
             },
         );
-        Ok(Self { outbox, recorder })
+        Ok(Self {
+            outbox,
+            recorder,
+            max_record: share.max(NORMAL_RECORD),
+        })
     }
 
     fn log(&self, x: &mut Exchange) {
-        let outbox = self.outbox.clone();
+        let (outbox, limit) = (self.outbox.clone(), self.max_record);
         self.recorder
-            .record(x, move |record, _| outbox.push(record));
+            .record(x, move |record, _| outbox.push(shorten(record, limit)));
     }
 }
 

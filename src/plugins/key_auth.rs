@@ -23,7 +23,7 @@
 //! larger than 1 MiB, malformed or compressed, even if the key is in a header.
 //!
 //! Upstreams only get the key that was verified. If a client also sends other keys, they are
-//! removed.
+//! removed. In query strings and forms, so are other spellings of the key's name, such as `ApiKey`.
 //!
 //! # Scope
 //! Global, service or route.

@@ -18,6 +18,7 @@
 //! The example only sends failed requests: records that are less severe than `log_level` are not
 //! sent. Records have the same content as those of [file-log](file-log.md), with
 //! [custom fields](file-log.md#custom-fields) and without credentials. UDP is not encrypted.
+//! Records of about 64 KiB or more are shortened, as in [udp-log](udp-log.md).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -31,6 +32,7 @@ use time::OffsetDateTime;
 
 use crate::kit::durations::milliseconds;
 use crate::kit::logs::severity::{Severities, Severity};
+use crate::kit::logs::shorten::datagram;
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
@@ -136,7 +138,7 @@ impl Plugin for Loggly {
                 now.minute(),
                 now.second(),
             );
-            outbox.push([header.as_bytes(), &record].concat());
+            outbox.push(datagram(&header, record));
         });
     }
 }

@@ -80,7 +80,8 @@
 //! search can't be decided, the code fails, so that a check doesn't let the request through.
 //!
 //! Calling another function of Kong or OpenResty, such as `ngx.req.set_uri` or `ngx.socket.tcp`,
-//! fails with an error that says so. `troop config lint` finds these calls.
+//! fails with an error that says so. `troop config lint` finds these calls, and the log has a
+//! warning when the plugin is loaded.
 //!
 //! `kong.client.authenticate` also sets the headers that tell the service who the consumer is. The
 //! consumer doesn't have to be stored: with `{ id = claims.sub }`, each user has their own limits.

@@ -19,6 +19,7 @@
 //!
 //! Records have the same content as those of [file-log](file-log.md), with
 //! [custom fields](file-log.md#custom-fields) and without credentials.
+//! Records of about 64 KiB or more are shortened, as in [udp-log](udp-log.md).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -32,6 +33,7 @@ use time::OffsetDateTime;
 use tokio::net::UnixDatagram;
 
 use crate::kit::logs::severity::{Severities, Severity};
+use crate::kit::logs::shorten::datagram;
 use crate::kit::logs::socket::send_datagrams;
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
@@ -144,7 +146,7 @@ impl Plugin for Syslog {
                 now.second(),
                 std::process::id()
             );
-            outbox.push([header.as_bytes(), &record].concat());
+            outbox.push(datagram(&header, record));
         });
     }
 }

@@ -13,8 +13,11 @@
 //!     port: 9999
 //! ```
 //!
-//! UDP servers don't confirm what they receive, so records can be lost. Those larger than 64 KiB
-//! can't be sent. To lose none, use [http-log](http-log.md).
+//! UDP servers don't confirm what they receive, so records can be lost. To lose none, use
+//! [http-log](http-log.md).
+//!
+//! A datagram holds 65,507 bytes. Larger records get `"truncated": true`, and their longest values
+//! are cut and end with `...`. If that isn't enough, `querystring` and `headers` are emptied.
 //!
 //! Records have the same content as those of [file-log](file-log.md), with
 //! [custom fields](file-log.md#custom-fields) and without credentials.
@@ -27,6 +30,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 
 use crate::kit::durations::milliseconds;
+use crate::kit::logs::shorten::{MAX_DATAGRAM, shorten};
 use crate::kit::logs::socket::{LogProtocol, LogSocket};
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
 use crate::plugin::listing::Listing;
@@ -77,7 +81,8 @@ impl Plugin for UdpLog {
 
     fn log(&self, x: &mut Exchange) {
         let outbox = self.outbox.clone();
-        self.recorder
-            .record(x, move |record, _| outbox.push(record));
+        self.recorder.record(x, move |record, _| {
+            outbox.push(shorten(record, MAX_DATAGRAM));
+        });
     }
 }

@@ -28,6 +28,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_MAX_BYTES: usize = 64 << 20;
 /// Maximum number of batches that an outbox sends at once. Each can need a connection.
 const MAX_CONCURRENT: usize = 100;
+/// How often an invalid batch is split if the server has accepted nothing lately, and so may refuse
+/// everything. Enough to reach a single record of the largest batch.
+const MAX_BLIND_SPLITS: usize = 20;
+const ACCEPTED_LATELY: Duration = Duration::from_secs(60);
 
 /// How to deliver records. The names are those of the plugins' `queue` settings.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,15 +78,25 @@ pub struct SentBatch {
 #[derive(Debug)]
 pub struct DeliveryFailure {
     pub reason: String,
-    /// The minimum pause before the next attempt. `None` if the server will never accept the batch.
-    pub retry_after: Option<Duration>,
+    pub retry: BatchRetry,
+}
+
+/// Whether a failed batch can be sent again as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchRetry {
+    /// Yes, after at least this pause.
+    After(Duration),
+    /// No, but smaller ones may be accepted.
+    TooLarge,
+    /// No: the server refuses some of its records, or everything.
+    Invalid,
 }
 
 impl From<String> for DeliveryFailure {
     fn from(reason: String) -> Self {
         Self {
             reason,
-            retry_after: Some(Duration::ZERO),
+            retry: BatchRetry::After(Duration::ZERO),
         }
     }
 }
@@ -190,6 +204,7 @@ impl Deliveries {
             options,
             send,
             stopping: self.stopping.subscribe(),
+            accepted: Mutex::default(),
             retry_logged: Mutex::default(),
             drop_logged: Mutex::default(),
         });
@@ -254,6 +269,8 @@ struct LogDelivery<S> {
     record_permits: Arc<Semaphore>,
     /// The same for each batch.
     batch_permits: Arc<Semaphore>,
+    /// When the server last accepted records.
+    accepted: Mutex<Option<Instant>>,
     /// When a retry was last logged.
     retry_logged: Mutex<Option<Instant>>,
     /// When dropped records were last logged. A retry's warning must not suppress that error.
@@ -295,40 +312,85 @@ where
         }
     }
 
-    /// Sends a batch until it is delivered or rejected for good, at most for `max_retry_time`.
+    /// Delivers a batch. If the server refuses it, sends its halves, so that a bad record doesn't
+    /// take others with it.
     async fn deliver(self: Arc<Self>, batch: Arc<[Bytes]>) {
-        let (started, records) = (Instant::now(), batch.len() as u64);
+        let (started, mut blind_splits) = (Instant::now(), 0);
+        // the next part is at the end
+        let mut parts = vec![batch];
+        while let Some(part) = parts.pop() {
+            let records = part.len() as u64;
+            let failure = match self.send_with_retries(&part, started).await {
+                Ok(sent) => {
+                    *self.accepted.lock() = Some(Instant::now());
+                    self.count(records, &sent);
+                    continue;
+                }
+                Err(failure) => failure,
+            };
+            let splits = match failure.retry {
+                _ if records == 1 => false,
+                BatchRetry::After(_) => false,
+                BatchRetry::Invalid if !self.has_accepted_lately() => {
+                    blind_splits += 1;
+                    blind_splits <= MAX_BLIND_SPLITS
+                }
+                BatchRetry::Invalid | BatchRetry::TooLarge => true,
+            };
+            if splits {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.push(second.into());
+                parts.push(first.into());
+            } else {
+                self.log(&failure.reason, Some(records));
+                self.queue.counts().failed.inc_by(records);
+                self.progress.dropped.fetch_add(records, Ordering::Relaxed);
+            }
+        }
+        self.queue.delivered();
+    }
+
+    fn has_accepted_lately(&self) -> bool {
+        let accepted = *self.accepted.lock();
+        accepted.is_some_and(|at| at.elapsed() < ACCEPTED_LATELY)
+    }
+
+    /// Sends records until they are accepted or refused, or `max_retry_time` after `started`.
+    async fn send_with_retries(
+        &self,
+        records: &Arc<[Bytes]>,
+        started: Instant,
+    ) -> Result<SentBatch, DeliveryFailure> {
         let mut pause = self.options.initial_retry_delay;
         let mut stopping = self.stopping.clone();
         loop {
             let stopped_at = *stopping.borrow_and_update();
             let is_last = stopped_at.is_some_and(|at| at.elapsed() >= LAST_RETRIES);
-            let failure = match (self.send)(Arc::clone(&batch)).await {
-                Ok(sent) => break self.count(records, &sent),
+            let failure = match (self.send)(Arc::clone(records)).await {
+                Ok(sent) => return Ok(sent),
                 Err(failure) => failure,
+            };
+            let BatchRetry::After(requested) = failure.retry else {
+                return Err(failure);
             };
             let remaining = self.options.max_retry_time;
             let remaining = remaining.saturating_sub(started.elapsed());
-            let mut requested = failure.retry_after.unwrap_or_default().min(remaining);
+            let mut requested = requested.min(remaining);
             if stopped_at.is_some() {
                 pause = pause.min(LAST_PAUSE);
                 requested = requested.min(LAST_PAUSE);
             }
             let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.0));
-            let gives_up = is_last || failure.retry_after.is_none() || jittered >= remaining;
-            self.log(&failure.reason, gives_up.then_some(records));
-            if gives_up {
-                self.queue.counts().failed.inc_by(records);
-                self.progress.dropped.fetch_add(records, Ordering::Relaxed);
-                break;
+            if is_last || jittered >= remaining {
+                return Err(failure);
             }
+            self.log(&failure.reason, None);
             tokio::select! {
                 () = tokio::time::sleep(jittered.max(requested)) => {}
                 Ok(()) = stopping.changed() => {}
             }
             pause = (pause * 2).min(self.options.max_retry_delay);
         }
-        self.queue.delivered();
     }
 
     fn count(&self, records: u64, sent: &SentBatch) {
@@ -449,7 +511,10 @@ mod tests {
 
     #[actix_rt::test]
     async fn the_server_decides_about_retries_within_the_maximum_retry_time() {
-        for (retry_after, max_millis, most) in [(None, 10_000, 1), (Some(Duration::MAX), 100, 2)] {
+        for (retry, max_millis, most) in [
+            (BatchRetry::Invalid, 10_000, 1),
+            (BatchRetry::After(Duration::MAX), 100, 2),
+        ] {
             let deliveries = Deliveries::new(Tasks::on(actix_rt::Arbiter::current()));
             let options = DeliveryOptions {
                 max_retry_time: Duration::from_millis(max_millis),
@@ -461,7 +526,7 @@ mod tests {
                 counted.fetch_add(1, Ordering::Relaxed);
                 std::future::ready(Err(DeliveryFailure {
                     reason: "no".to_owned(),
-                    retry_after,
+                    retry,
                 }))
             });
             outbox.push("record");
@@ -470,6 +535,43 @@ mod tests {
             }
             let sent = sent.load(Ordering::Relaxed);
             assert!((1..=most).contains(&sent), "{sent}");
+        }
+    }
+
+    #[actix_rt::test]
+    async fn refused_batches_are_split() {
+        for (retry, bad, most) in [
+            (BatchRetry::Invalid, 7..8, 15),
+            (BatchRetry::Invalid, 1..90, 199),
+            (BatchRetry::TooLarge, 0..90, 199),
+            (BatchRetry::Invalid, 0..100_u8, 41),
+        ] {
+            let deliveries = Deliveries::new(Tasks::on(actix_rt::Arbiter::current()));
+            let options = DeliveryOptions {
+                max_batch_size: 100,
+                ..options()
+            };
+            let good: Vec<u8> = (0..100).filter(|record| !bad.contains(record)).collect();
+            let dropped = bad.len() as u64;
+            let server = Arc::new(Mutex::new((0, Vec::<u8>::new())));
+            let (metrics, seen) = (Metrics::default(), Arc::clone(&server));
+            let outbox = deliveries.outbox("test", "server", options, &metrics, move |batch| {
+                let (mut server, records) = (server.lock(), batch.concat());
+                server.0 += 1;
+                if records.iter().any(|record| bad.contains(record)) {
+                    let reason = "no".to_owned();
+                    return std::future::ready(Err(DeliveryFailure { reason, retry }));
+                }
+                server.1.extend(records);
+                std::future::ready(Ok(SentBatch::default()))
+            });
+            (0..100_u8).for_each(|record| outbox.push(vec![record]));
+            let lost = deliveries.finish(Duration::from_secs(10)).await;
+            assert_eq!(lost, [("test server".to_owned(), dropped)]);
+            assert_eq!(outbox.queue().counts().failed.get(), dropped);
+            let (requests, received) = seen.lock().clone();
+            assert_eq!(received, good);
+            assert!(requests <= most, "{requests}");
         }
     }
 

@@ -16,6 +16,7 @@ const CREDENTIAL_SUFFIXES: &[&str] = &[
     "assertion",
     "authkey",
     "authorization",
+    "functionskey",
     "jwt",
     "passcode",
     "passphrase",

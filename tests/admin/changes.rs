@@ -718,6 +718,26 @@ fn a_refused_revert_names_the_author_and_a_dry_run_the_values() {
 }
 
 #[test]
+fn a_revert_does_not_skip_what_the_role_hides() {
+    let node = Node::start(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let requests = json!([
+        {"method": "POST", "path": "/services", "body": {"name": "a", "host": "a.test"}},
+        {"method": "POST", "path": "/consumers/anna/key-auth", "body": {"key": "the-key"}},
+    ]);
+    let batch = json!({"requests": requests});
+    node.admin.post("/batch", batch).expect(200);
+    let revert = format!("/changes/{}/revert", id(&changes(&node, "?size=1")[0]));
+    let created = run(&node, &["admin", "create", "ola", "--role", "operator"]);
+    let headers = [("Kong-Admin-Token", created.stdout.trim())];
+    for path in [format!("{revert}?force=1"), revert] {
+        let response = node.admin.send("POST", &path, &headers, "");
+        assert!(!response.text().contains("the-key"));
+        assert_eq!(response.status, 403);
+    }
+}
+
+#[test]
 fn a_revert_reveals_nothing_that_the_role_hides() {
     let node = Node::start(&[]);
     let add = |name: &str| {

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::Cluster;
-use crate::support::{JSON, Node, moment, wait_for};
+use super::history::separately;
+use super::{Cluster, join, ready, settings};
+use crate::support::{JSON, Node, free_ports, moment, wait_for};
 
 fn changes(node: &Node) -> Vec<Value> {
     let page = node.admin.get("/changes?source=admin_api").expect(200);
@@ -61,13 +62,34 @@ fn the_history_outlives_the_node_that_recorded_it() {
     let (all, former) = (changes(&cluster.nodes[0]), admin.get(&config).text());
     cluster.add();
     let later = cluster.nodes.remove(1);
-    wait_for("the history is copied", || later.admin.is_ok(&config));
+    wait_for("the node is ready", || ready(&later));
     cluster.nodes[0].kill();
     assert_eq!(changes(&later), all);
     assert_eq!(later.admin.get(&config).text(), former);
     let path = format!("/changes/{}/revert", all[0]["id"].as_str().expect("an ID"));
     later.admin.json("POST", &path, Value::Null).expect(200);
     later.admin.get("/key-auths/the-key").expect(200);
+}
+
+#[test]
+fn what_a_node_had_before_it_joined_is_not_the_past_of_the_cluster() {
+    let (cluster, alone) = (Cluster::start(1), Node::start(&[]));
+    let first = &cluster.nodes[0].admin;
+    first.add("/consumers", json!({"username": "anna"}));
+    alone.admin.add("/consumers", json!({"username": "ben"}));
+    let config = format!("/config?at={}", moment());
+    alone.admin.delete("/consumers/ben").expect(204);
+    alone.admin.add("/consumers", json!({"username": "cleo"}));
+    let (folder, seed) = (cluster.folder(1), cluster.listens[0].to_string());
+    join(&cluster.folder(0), &seed, &folder);
+    let [listen] = free_ports();
+    let late = alone.restart_with(&settings(&folder, listen, &seed, "late"));
+    wait_for("the history is copied", || {
+        late.log().contains("copied the history of another node") && late.admin.is_ok(&config)
+    });
+    let former = late.admin.get(&config).text();
+    assert!(former.contains("anna"), "{former}");
+    assert!(!former.contains("username: ben"), "{former}");
 }
 
 #[test]
@@ -85,6 +107,52 @@ fn a_node_that_was_stopped_gets_the_changes_that_it_has_missed() {
     wait_for("the gap is filled", || {
         changes(&back) == changes(&cluster.nodes[0])
     });
+}
+
+#[test]
+fn a_revert_does_not_bring_back_a_key_that_another_node_has_revoked() {
+    let mut cluster = Cluster::start(2);
+    let admin = cluster.nodes[0].admin;
+    admin.add("/consumers", json!({"username": "anna"}));
+    admin.add("/consumers/anna/key-auth", json!({"key": "leaked"}));
+    cluster.meet();
+    let delete = |node: &Node, path: &str| {
+        node.admin.delete(path).expect(204);
+        ids(node)[0].as_str().expect("an ID").to_owned()
+    };
+    let (mut deletion, mut revocation) = (String::new(), String::new());
+    separately(
+        &mut cluster,
+        |node| deletion = delete(node, "/consumers/anna"),
+        |node| revocation = delete(node, "/key-auths/leaked"),
+    );
+    let first = &cluster.nodes[0];
+    wait_for("the revocation arrives", || ids(first)[0] == revocation);
+    let path = format!("/changes/{deletion}/revert");
+    let refused = first.admin.json("POST", &path, Value::Null).expect(409);
+    assert_eq!(refused["changes"][0]["id"], revocation);
+}
+
+#[test]
+fn a_deletion_is_only_reverted_if_later_changes_cancel_out() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    let revert = |id: &Value, status| {
+        let path = format!("/changes/{}/revert", id.as_str().expect("an ID"));
+        node.admin.json("POST", &path, Value::Null).expect(status)["id"].clone()
+    };
+    let delete = || {
+        node.admin.delete("/consumers/anna").expect(204);
+        ids(node).remove(0)
+    };
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let first = delete();
+    revert(&revert(&first, 200), 200);
+    revert(&first, 200);
+    let second = delete();
+    revert(&first, 409);
+    revert(&second, 200);
+    node.admin.get("/consumers/anna").expect(200);
 }
 
 /// A node whose history is too small for any change, so that others can't copy it.

@@ -102,7 +102,7 @@ fn the_history_of_a_record_shows_who_wrote_it_and_why_it_is_not_in_effect() {
 
 /// Calls `first` with the first node while the second one is stopped, and `second` the other way
 /// round. Then starts both nodes.
-fn separately(cluster: &mut Cluster, first: impl FnOnce(&Node), second: impl FnOnce(&Node)) {
+pub fn separately(cluster: &mut Cluster, first: impl FnOnce(&Node), second: impl FnOnce(&Node)) {
     let mut two = cluster.nodes.remove(1);
     two.kill();
     first(&cluster.nodes[0]);

@@ -21,6 +21,7 @@ mod postgres_history;
 mod postgres_operation;
 mod prefix;
 mod reload;
+mod remote_commands;
 mod restart;
 mod shared_files;
 mod signals;

@@ -428,6 +428,26 @@ fn without_a_database_a_sync_replaces_the_configuration() {
 }
 
 #[test]
+fn without_a_database_concurrent_syncs_keep_each_others_entities() {
+    let (node, folder) = (Node::start(&[("database", "off")]), Folder::create());
+    let address = &node.admin.to_string();
+    std::thread::scope(|scope| {
+        for team in ["a", "b", "c", "d"] {
+            let text = format!(
+                "_format_version: '3.0'\n_info: {{select_tags: [{team}]}}\n\
+                 consumers: [{{username: {team}}}]\n"
+            );
+            let file = folder.write(&format!("{team}.yml"), text);
+            scope.spawn(move || {
+                let (code, text) = run(&["config", "sync", &file, "--address", address]);
+                assert_eq!(code, 0, "{text}");
+            });
+        }
+    });
+    assert_eq!(count(&node, "consumers"), 4);
+}
+
+#[test]
 fn without_a_database_a_sync_keeps_unchanged_entities() {
     let folder = Folder::create();
     let document = |more: &str| {

@@ -185,6 +185,10 @@ fn requests_are_unanswered_if_the_upstream_hangs_but_not_if_uploads_are_slow() {
     });
     assert_eq!(alerts.len(), 1, "{alerts:?}");
     assert_eq!(alerts[0]["entity"]["name"], "r");
+    let path = "/series?of=route&id=r&measure=unanswered";
+    let series = node.admin.get(path).expect(200);
+    let unanswered = series["data"][0]["total"]["unanswered"].as_u64();
+    assert!(matches!(unanswered, Some(3..=12)), "{series}");
     drop(received);
 }
 

@@ -47,7 +47,7 @@ fn upstreams_get_what_a_callout_has_returned() {
     let callout = &login.requests()[0];
     assert_eq!(
         (callout.method.as_str(), callout.path.as_str()),
-        ("POST", "/token?realm=main&x=1")
+        ("POST", "/token?old=1&realm=main&x=1")
     );
     assert_eq!(callout.header("Content-Type"), Some("application/json"));
     assert_eq!(callout.text(), r#"{"path":"/a"}"#);

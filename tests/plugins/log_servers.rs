@@ -130,7 +130,9 @@ fn a_record_that_is_too_large_for_udp_does_not_hold_up_others() {
     logs.set_read_timeout(Some(PATIENCE)).expect("a socket");
     let address = logs.local_addr().expect("a bound socket has an address");
     let node = Node::with_route_to(&upstream, &[]);
-    let pad = "return kong.request.get_path() == '/large' and ('x'):rep(70000) or 'x'";
+    // values are shortened, but the names of custom fields are not
+    let pad = "local x = ('x'):rep(70000)
+        return kong.request.get_path() == '/large' and {[x] = 1} or x";
     let config = json!({"host": "127.0.0.1", "port": address.port(),
         "custom_fields_by_lua": {"pad": pad}});
     node.add_plugin("udp-log", config);
@@ -141,6 +143,7 @@ fn a_record_that_is_too_large_for_udp_does_not_hold_up_others() {
     let length = logs.recv(&mut datagram).expect("a record");
     let record: Value = serde_json::from_slice(&datagram[..length]).expect("JSON");
     assert_eq!(record["request"]["uri"], "/small");
+    assert_eq!(record["truncated"], true);
     let dropped = r#"troop_log_records_dropped_total{plugin="udp-log",reason="too large"} 1"#;
     wait_for("the large record is counted", || {
         node.admin.get("/metrics").text().contains(dropped)

@@ -16,7 +16,7 @@
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
-  import { readableVersion } from "../references";
+  import { nameOfChanged, readableVersion } from "../references";
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, node, sayError } from "../state.svelte";
 
@@ -374,7 +374,7 @@
           <div class="head">
             <h3>{capitalized(noun(row.entity))}</h3>
             {#if kindOf(row.entity) && row.action !== "deleted"}
-              <a class="m cut" href={pageOf(row.entity, { id: row.id })}>{nameOf(row)}</a>
+              <a class="m cut" href={pageOf(row.entity, { id: row.id })}>{nameOfChanged(row)}</a>
             {:else}<b class="m cut">{nameOf(row)}</b>{/if}
             <span class="dim small end">{row.action}</span>
           </div>

@@ -120,6 +120,8 @@
   let known = $state.raw<{ username: string; groups: string[] } | null>(null);
   /** A suggested name never stands for an existing consumer, who may be somebody else. */
   const existing = $derived(known?.username === ownClient ? known : null);
+  /** Basic-auth usernames are unique, and an existing consumer may use its name already. */
+  const login = $derived(existing ? `${client}-${name}` : client);
 
   /** One request each; all or none of them take effect. */
   const requests = $derived.by(() => {
@@ -158,7 +160,7 @@
     }
     if (hasKey) {
       const credential =
-        plugin === "key-auth" ? { key: secret } : { username: client, password: secret };
+        plugin === "key-auth" ? { key: secret } : { username: login, password: secret };
       if (!existing) {
         const text = "For the test request";
         list.push({ path: "/consumers", body: { username: client }, kind: "Consumer", text });
@@ -188,7 +190,7 @@
     if (testHost) lines.push(`-H ${quoted(`Host: ${testHost}`)}`);
     if (plugin === "key-auth") lines.push(`-H 'apikey: ${hasKey ? secret : "KEY"}'`);
     if (plugin === "basic-auth")
-      lines.push(`-u ${quoted(hasKey ? `${client}:${secret}` : "USER:PASS")}`);
+      lines.push(`-u ${quoted(hasKey ? `${login}:${secret}` : "USER:PASS")}`);
     if (plugin === "jwt") lines.push('-H "Authorization: Bearer $JWT"');
     return lines.join(" \\\n  ");
   });
@@ -529,7 +531,9 @@
       {@render errorsOf(["consumer", "group"])}
       {#if hasKey && existing}
         <p class="hint" role="status">
-          {client} already exists, and gets a new {access === "API key" ? "key" : "password"}.
+          {client} already exists, and gets {access === "API key"
+            ? "a new key"
+            : `a new password with the username ${login}`}.
         </p>
       {/if}
     </fieldset>

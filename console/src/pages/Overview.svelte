@@ -36,15 +36,18 @@
     if (connection.lostAt) return `${ownName()} ${outage()}`;
     if (!isCurrent()) return "Overview";
     const failing = new Map<string, Set<string>>();
-    for (const { is, kind, entity } of health.problems) {
+    const open = health.problems.filter((problem) => !problem.hasEnded);
+    for (const { is, kind, entity } of open) {
       if (is === "bad") failing.set(kind, (failing.get(kind) ?? new Set<string>()).add(entity));
     }
-    const warnings = health.problems.filter((problem) => problem.is === "warn").length;
+    const warnings = open.filter((problem) => problem.is === "warn").length;
     const parts = [...failing].map(
       ([kind, { size }]) =>
         `${count(size, noun(kind))} ${kind === "nodes" ? "unhealthy" : "failing"}`,
     );
     if (warnings) parts.push(count(warnings, "warning"));
+    const ended = health.problems.length - open.length;
+    if (ended) parts.push(`${count(ended, "problem")} ended`);
     return parts.join(", ") || "All healthy";
   });
 </script>

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { all, allowed, request, writes, type Row } from "../api.svelte";
   import { effectsOf, reachOf } from "../confirm.svelte";
-  import { count, nameOf } from "../format";
+  import { count, joined, nameOf } from "../format";
   import { noun } from "../kinds";
   import { mayRevert, needs, seesPart } from "../roles";
   import { release } from "../router.svelte";
@@ -23,8 +23,6 @@
   let affected: Row[] = $state.raw([]);
   /** A dry run only lists its first rows. */
   let total = $state(0);
-  /** The services that send their requests to this upstream. */
-  let users: Row[] = $state.raw([]);
   /** What the deletion means for requests. */
   let effects: string[] = $state.raw([]);
   let error = $state("");
@@ -40,7 +38,7 @@
   });
 
   async function open() {
-    [affected, total, users, effects, error, isReady] = [[], 0, [], [], "", false];
+    [affected, total, effects, error, isReady] = [[], 0, [], "", false];
     dialog.showModal();
     try {
       // routes aren't deleted together with their service
@@ -53,10 +51,6 @@
       [affected, total] = [tried.rows, tried.total];
       const reach = one === "plugin" ? await reachOf(row) : "";
       effects = [reach, ...(await effectsOf(tried))].filter(Boolean);
-      if (one === "upstream") {
-        const services = await allowed(all("/services"), []);
-        users = services.filter((service) => service.host === row.name);
-      }
       isReady = true;
     } catch (failure) {
       error = (failure as Error).message;
@@ -88,18 +82,12 @@
 <dialog bind:this={dialog} aria-label="Delete {one}">
   <h2>Delete {one} {nameOf(row)}?</h2>
   {#if error}<p class="note bad" role="alert">{error}</p>
-  {:else if others.length}<p class="mid">This also deletes {others.join(" and ")}.</p>
+  {:else if others.length}<p class="mid">This also deletes {joined(others)}.</p>
   {:else if isReady}
     <p class="mid">Nothing else {seesPart() ? "that your role includes " : ""}is deleted.</p>
   {/if}
   {#if !isReady && !error}<p class="dim" role="status">Checking what this affects…</p>{/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
-  {#if users.length}
-    <p class="note warn">
-      {count(users.length, "service")} still {users.length === 1 ? "uses" : "use"} it:
-      {users.slice(0, 3).map(nameOf).join(", ")}{users.length > 3 ? ", …" : ""}
-    </p>
-  {/if}
   {#if !writes.divert}
     <p class="mid">
       {mayRevert() ? "You can revert this in Changes." : "Only an admin can revert this."}

@@ -348,7 +348,11 @@
       kind.path,
     );
     const stops = body.enabled === false || body.weight === 0;
-    return !(decides || stops) || confirmed("Save changes", ["PATCH", path, body], reach);
+    // others may use these names; nothing uses that of a service
+    const names = kind.path === "services" ? ["host"] : ["name", "prefix", "snis"];
+    const isAccess = kind.path === "rbac/users";
+    const matters = decides || stops || isAccess || names.some((name) => name in body);
+    return !matters || confirmed("Save changes", ["PATCH", path, body], reach);
   }
 
   /** Changes that wait in the browser have no `If-Match`, so this does its work. */

@@ -2,7 +2,7 @@
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { DAY, capitalized, elapsed, number, seconds } from "../format";
-  import { causedBy } from "../live.svelte";
+  import { causedBy, isFailing } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
   import { ends, loadTraffic, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
@@ -18,6 +18,11 @@
     services: "service",
     consumers: "consumer",
   };
+  const MEASURES = {
+    failed: "Failures",
+    unanswered: "Unanswered requests",
+    rejected: "Rejections",
+  };
   /** Smaller differences, in requests per second, are noise. */
   const NOISE = 0.1;
   /** How many steps before and after the change are compared. Timeouts take a while. */
@@ -25,7 +30,7 @@
 
   /** How the requests per second with an outcome have changed. */
   interface Effect {
-    measure: "failed" | "rejected";
+    measure: keyof typeof MEASURES;
     /** `early` if no whole step after the change is known, `unknown` if none before it is. */
     trend: "rose" | "fell" | "peak" | "same" | "unknown" | "early";
     before: number;
@@ -94,10 +99,11 @@
       until: Math.min(now, time + around),
       isLive: false,
     };
-    const traffic = await loadTraffic(of, { measure: "failed,rejected", ...(id && { id }) }, range);
-    const effects = [compared("failed", traffic, time), compared("rejected", traffic, time)];
+    const measures = Object.keys(MEASURES) as Effect["measure"][];
+    const traffic = await loadTraffic(of, { measure: measures.join(), ...(id && { id }) }, range);
+    const effects = measures.map((measure) => compared(measure, traffic, time));
     const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
-    // rejections only matter if they have clearly changed
+    // the others only matter if they have clearly changed
     effect = having("rose") ?? having("fell") ?? effects[0];
   }, 15);
 </script>
@@ -110,11 +116,11 @@
       {#if problem}
         <Status is={problem.is} label="problem" />
         <a class="m" href={problem.address}>{problem.name}</a>
-        {problem.rule === "failures" ? "started failing" : "had a problem"}
+        {isFailing(problem) ? "started failing" : "had a problem"}
         {elapsed(problem.since - at)} later.
       {/if}
       {#if trend === "rose" || trend === "fell"}
-        {measure === "failed" ? "Failures" : "Rejections"}
+        {MEASURES[measure]}
         {trend} from {number(before)}/s to {number(after)}/s.
       {:else if trend === "peak"}More requests failed for a short time around this change.
       {:else if trend === "unknown"}

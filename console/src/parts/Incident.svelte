@@ -24,7 +24,12 @@
   const MAX_EDITS = 4;
   /** After how many seconds without failures a revert seems to have helped. */
   const QUIET = 5;
-  const MEASURES: Record<string, string> = { failures: "failed", rejections: "rejected" };
+  /** For each rule, what its requests are called in `/series`, in `/requests` and in a sentence. */
+  const MEASURES: Record<string, { name: string; outcome: string; done: string }> = {
+    failures: { name: "failed", outcome: "failed", done: "failed" },
+    unanswered: { name: "unanswered", outcome: "canceled", done: "been canceled" },
+    rejections: { name: "rejected", outcome: "rejected", done: "been rejected" },
+  };
 
   const change = $derived(problem.change);
   const measure = $derived(problem.kind === "routes" ? MEASURES[problem.rule] : undefined);
@@ -34,13 +39,13 @@
     return marks.findLast(({ reverts }) => reverts && [some?.id, some?.group].includes(reverts));
   }
 
-  /** Why most of the recent requests have failed or were rejected. */
+  /** Why most of the recent requests have failed, or were canceled or rejected. */
   let reason = $state("");
   /** For how many seconds there has been no such request. */
   let quiet = $state(0);
   keepFresh(async () => {
     if (!measure) return;
-    const address = `/requests?route=${problem.entity}&outcome=${measure}&size=20`;
+    const address = `/requests?route=${problem.entity}&outcome=${measure.outcome}&size=20`;
     const found = await allowed(get(address), { data: [] });
     const alike = [...Map.groupBy(found.data as Row[], (request) => request.reason).values()];
     reason = alike.sort((a, b) => b.length - a.length)[0]?.[0].reason ?? "";
@@ -55,14 +60,14 @@
   const values = $derived(edited ? edits(edited.fields, edited.row.before, edited.row.after) : []);
 
   keepFresh(async () => {
-    const [wanted, { since, entity }] = [measure, problem];
+    const [wanted, { since, entity }] = [measure?.name, problem];
     if (!wanted) return;
     const range = { id: "", from: since - LEAD, until: Date.now() / 1000 + 1, isLive: false };
     const traffic = await loadTraffic("route", { id: entity, measure: wanted }, range);
     const points = rates(traffic, traffic.data[0]?.points[wanted]);
     const times = ends(traffic, points.length);
     const [before, after] = split(times, points, since);
-    const label = wanted === "failed" ? "Failed" : "Rejected";
+    const label = capitalized(wanted);
     drawing = {
       times,
       lines: [
@@ -147,8 +152,8 @@
         {:else}<p class="m">{summary(change)}</p>{/if}
         {#if reverted}
           <p class="dim">
-            {#if quiet >= QUIET}
-              No request has {measure === "failed" ? "failed" : "been rejected"} for
+            {#if measure && quiet >= QUIET}
+              No request has {measure.done} for
               {elapsed(quiet)}. This goes away if it stays that way.
             {:else}This stays here until requests no longer fail.{/if}
           </p>

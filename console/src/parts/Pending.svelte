@@ -1,6 +1,6 @@
 <script lang="ts">
   import { connection, get } from "../api.svelte";
-  import { madeClosed, madePublic } from "../confirm.svelte";
+  import { effectsOf } from "../confirm.svelte";
   import { download } from "../document";
   import { capitalized, count, nameOf } from "../format";
   import { noun } from "../kinds";
@@ -22,8 +22,8 @@
   let warning = $state("");
   const OVERLAP =
     "Somebody else has changed the configuration, so your changes may have another effect.";
-  const { rows, total, made_public: opened = [] } = $derived(pending.outcome);
-  const closed = $derived(madeClosed(pending.outcome));
+  const { rows, total } = $derived(pending.outcome);
+  let effects: string[] = $state.raw([]);
 
   $effect(() => {
     if (node.info?.configuration.troop_store === "off") pending.start();
@@ -50,6 +50,8 @@
 
   async function review(refusal = "") {
     warning = (await pending.review()) ? `${refusal} ${OVERLAP}` : refusal;
+    // nothing can be read, or applied, while a change doesn't fit
+    effects = pending.misfit ? [] : await effectsOf(pending.outcome);
     isReviewed = true;
     dialog.showModal();
   }
@@ -134,8 +136,7 @@
         </button>
       </div>
     {/if}
-    {#if opened.length}<p class="note warn">{madePublic(pending.outcome)}</p>{/if}
-    {#if closed}<p class="note warn">{closed}</p>{/if}
+    {#each effects as effect}<p class="note warn">{effect}</p>{/each}
     {#each rows.slice(0, SHOWN) as row (row.id)}
       <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b> is {row.action}</p>
       <Diff before={readableVersion(row.before, rows)} after={readableVersion(row.after, rows)} />

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
-  import { clock, health, worstFirst, type Problem } from "../live.svelte";
+  import { clock, health, isFailing, worstFirst, type Problem } from "../live.svelte";
   import type { Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
@@ -47,7 +47,7 @@
           {/if}
         </span>
         <span class="acts">
-          {#if problem.change || problem.rule === "failures"}
+          {#if problem.change || isFailing(problem)}
             <button type="button" class="btn" onclick={() => opened.push(problem.id)}>
               Details<span class="hidden"> of {problem.name}</span>
             </button>

@@ -2,9 +2,9 @@
   import { tick } from "svelte";
   import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
   import { effectsOfRevert } from "../confirm.svelte";
-  import { capitalized, nameOf, timeOfDay } from "../format";
+  import { capitalized, timeOfDay } from "../format";
   import { noun } from "../kinds";
-  import { readableVersion } from "../references";
+  import { nameOfChanged, readableVersion } from "../references";
   import { blocked, restriction } from "../roles";
   import { to } from "../router.svelte";
   import { saySaved } from "../state.svelte";
@@ -47,8 +47,9 @@
   }
 
   function explain(failure: unknown) {
-    const { message, body } = failure as ApiError;
-    problem = { message, hint: body?.hint };
+    const { message, status, body } = failure as ApiError;
+    // a refusal starts with the user's name
+    problem = { message: status === 403 ? message : capitalized(message), hint: body?.hint };
   }
 
   /** The changes that a conflict names, with their summaries. */
@@ -117,7 +118,7 @@
   {/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#each restored.slice(0, SHOWN) as row (row.id)}
-    <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b></p>
+    <p>{capitalized(noun(row.entity))} <b class="m">{nameOfChanged(row)}</b></p>
     <Diff
       before={readableVersion(row.before, restored)}
       after={readableVersion(row.after, restored)}
@@ -140,7 +141,7 @@
   {/if}
   {#if problem}
     <div class="note warn" role="alert">
-      <p class="m">{capitalized(problem.message)}</p>
+      <p class="m">{problem.message}</p>
       {#if problem.hint}<p class="mid">{capitalized(problem.hint)}</p>{/if}
     </div>
   {/if}

@@ -37,7 +37,8 @@
 
   async function run(event: Event) {
     event.preventDefault();
-    if (isBusy || isAdded) return dialog.close();
+    if (isAdded) return dialog.close();
+    if (isBusy) return;
     isBusy = true;
     try {
       // a key that expires earlier isn't extended, however long the page has been open
@@ -64,7 +65,11 @@
   <form class="stack" onsubmit={run}>
     <h2>Rotate key {label}</h2>
     {#if isAdded}
-      <p class="mid">This is the new key. Both keys work until the old one expires.</p>
+      <p class="mid">
+        This is the new key.
+        {#if writes.divert}It doesn't work until you apply the changes.
+        {:else}Both keys work until the old one expires.{/if}
+      </p>
       <p class="row"><code class="secret">{key}</code><Copy label="Copy" text={() => key} /></p>
     {:else}
       <p class="mid">Adds a new key. The old one expires after:</p>
@@ -89,7 +94,8 @@
       </p>
     {/if}
     <div class="row">
-      <button class="btn solid" disabled={isBusy}>{isAdded ? "Done" : "Add new key"}</button>
+      <!-- a disabled button would lose the focus -->
+      <button class="btn solid" aria-disabled={isBusy}>{isAdded ? "Done" : "Add new key"}</button>
       {#if !isAdded}
         <button type="button" class="btn plain" onclick={() => dialog.close()}>Cancel</button>
       {/if}

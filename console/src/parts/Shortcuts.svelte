@@ -63,7 +63,9 @@
       return search();
     }
     const target = event.target as HTMLElement;
-    const isTyping = target.closest?.("input:not(.pick *), textarea, select, dialog[open]");
+    const isTyping = target.closest?.("input:not(.pick *), textarea, select");
+    // the focus may have left an open dialog, for example with a button that was disabled
+    if (document.querySelector("dialog[open]")) return;
     if (!isOn || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
     // Esc closes menus first
     if (key === "escape" && document.querySelector(":popover-open")) return;

@@ -3,7 +3,7 @@
 import type { Row } from "../api.svelte";
 import { count, nameOf, number } from "../format";
 import { noun } from "../kinds";
-import { withNames } from "../references";
+import { nameOfChanged, withNames } from "../references";
 import { readable, type Field } from "../schema";
 
 /** How many kinds of entities a summary names. */
@@ -75,7 +75,7 @@ export function summaryOfGroup(changes: Row[]): string {
 
 /** The heading of a change or group from `GET /changes/{id}`. */
 export function titleOf({ changes, rows, total }: Row): string {
-  if (total === 1) return nameOf(rows[0]);
+  if (total === 1) return nameOfChanged(rows[0]);
   const created = changes.length === 1 && newService(countsOf(changes), rows);
   return created || count(total, "entity", "entities");
 }

@@ -237,6 +237,11 @@ impl Alert {
             loss: None,
         }
     }
+
+    /// Whether the last requests were fine again.
+    fn has_ended(&self) -> bool {
+        self.extent["ongoing"] == false
+    }
 }
 
 /// The most urgent alert first: what is wrong now, then what has ended, then what will expire.
@@ -244,14 +249,15 @@ fn sort(alerts: &mut [Alert]) {
     alerts.sort_by_cached_key(|alert| {
         let can_wait = alert.severity == AlertSeverity::Warning
             && matches!(alert.rule, AlertRule::Certificate | AlertRule::Credential);
-        let has_ended = alert.extent["ongoing"] == false;
+        // without requests, nobody knows whether it goes on
+        let is_idle = alert.extent["idle"] == true;
         // a route that serves most requests comes after those that are down
         let is_partial = alert.extent["percent"].as_f64().is_some_and(|p| p < 50.0);
         let rule = match alert.rule {
             AlertRule::Failures if is_partial => AlertRule::Rejections,
             rule => rule,
         };
-        let urgency = (can_wait, has_ended, alert.severity, rule);
+        let urgency = (can_wait, alert.has_ended(), alert.severity, is_idle, rule);
         (urgency, alert.since, alert.id.clone())
     });
 }
@@ -558,6 +564,7 @@ mod tests {
             (AlertRule::Unanswered, Failing, extent(90.0, true)),
             (AlertRule::Failures, Failing, extent(2.0, true)),
             (AlertRule::Certificate, Failing, json!({})),
+            (AlertRule::Failures, Failing, json!({"idle": true})),
             (AlertRule::Rejections, Warning, extent(20.0, true)),
             (AlertRule::Lag, Warning, json!({})),
             (AlertRule::Failures, Failing, extent(100.0, false)),

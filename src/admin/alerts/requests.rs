@@ -54,6 +54,36 @@ struct UnusualRoute<'a> {
     traffic: RouteTraffic,
     alert: Alert,
     is_new: bool,
+    /// Whether the problem had ended when it was last looked at.
+    had_ended: bool,
+}
+
+/// What the last requests of a route say about its problem.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ProblemState {
+    Ongoing,
+    /// No request has finished lately, and those before had the problem.
+    Idle,
+    Ended,
+}
+
+impl UnusualRoute<'_> {
+    /// No requests aren't a recovery: if an upstream hangs, they finish in bursts.
+    fn state(&self) -> ProblemState {
+        let (rule, traffic) = (self.rule, &self.traffic);
+        let has_requests = |all: &RequestTotals| relevant(rule, all.requests, all.rejected) > 0;
+        let is_bad = |all: &RequestTotals| share(rule, all) > limit(rule, self.usual) / 2.0;
+        if is_bad(&traffic.current) {
+            return ProblemState::Ongoing;
+        }
+        let earlier = [traffic.latest, traffic.recent];
+        let last = earlier.into_iter().find(has_requests);
+        let was_bad = !self.had_ended && last.as_ref().is_some_and(is_bad);
+        match was_bad && !has_requests(&traffic.current) {
+            true => ProblemState::Idle,
+            false => ProblemState::Ended,
+        }
+    }
 }
 
 /// How many of these requests the rule is about.
@@ -185,6 +215,7 @@ pub async fn alerts(
                     traffic: *traffic,
                     alert: Alert::new(rule, AlertEntity::of(row), known),
                     is_new: before.is_none(),
+                    had_ended: before.is_some_and(Alert::has_ended),
                 });
             }
         }
@@ -430,6 +461,8 @@ fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCount
 }
 
 fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
+    // an alert outlasts its problem, so that it doesn't come and go
+    let state = route.state();
     let UnusualRoute {
         rule,
         usual,
@@ -440,9 +473,11 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     let totals = RequestTotals::from(counts);
     let requests = relevant(rule, totals.requests, totals.rejected);
     let (count, percent) = (counted(rule, &totals), percent(share(rule, &totals)));
-    // an alert outlasts its problem, so that it doesn't come and go
-    let is_ongoing = share(rule, &traffic.current) > limit(rule, usual) / 2.0;
-    let tense = if is_ongoing { "is" } else { "was" };
+    let (tense, negated) = match state {
+        ProblemState::Ongoing => ("is", "is not"),
+        ProblemState::Idle => ("has been", "has not been"),
+        ProblemState::Ended => ("was", "was not"),
+    };
     let usual = self::percent(usual);
     let name = alert.entity.label();
     let (message, done) = match rule {
@@ -452,7 +487,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
             (message, "rejected")
         }
         AlertRule::Unanswered => {
-            let message = format!("{name} {tense} not responding to {percent}% of requests");
+            let message = format!("{name} {negated} responding to {percent}% of requests");
             alert.severity = AlertSeverity::Failing;
             alert.extent = json!({"unanswered": count});
             (message, "canceled after waiting for the upstream")
@@ -473,14 +508,17 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     };
     alert.message = message;
     let [count, all] = [count, requests].map(grouped);
-    let quiet = match counted(rule, &traffic.current) {
-        0 => format!(", none in the last {} seconds", RESOLUTIONS[0].step),
+    let step = RESOLUTIONS[0].step;
+    let quiet = match (traffic.current.requests, counted(rule, &traffic.current)) {
+        (0, _) => format!(", no request has finished in the last {step} seconds"),
+        (_, 0) => format!(", none in the last {step} seconds"),
         _ => String::new(),
     };
     alert.detail = Some(format!(
         "{count} of {all} requests {done}{quiet}; usually {usual}%"
     ));
-    alert.extent["ongoing"] = is_ongoing.into();
+    alert.extent["ongoing"] = (state != ProblemState::Ended).into();
+    alert.extent["idle"] = (state == ProblemState::Idle).into();
     alert.extent["requests"] = requests.into();
     alert.extent["percent"] = percent.into();
     alert.extent["usual_percent"] = usual.into();
@@ -650,22 +688,30 @@ mod tests {
         let body = json!({"paths": ["/pay"]});
         let body = body.as_object().expect("an object");
         let row = Arc::new(Row::new(Route::entity(), uuid::Uuid::from_u128(1), body));
-        for (failures, failed_now, expected) in [
-            ([1, 0, 0, 99], 5, "is returning 504"),
-            ([0, 0, 0, 100], 0, "was returning 504"),
-            ([0, 40, 0, 60], 5, "is returning 502 or 504"),
-            ([0, 0, 0, 60], 5, "is failing"),
+        let (bad, good, none) = ((10, 5), (10, 0), (0, 0));
+        for (failures, [current, latest], had_ended, expected) in [
+            ([1, 0, 0, 99], [bad, bad], true, "is returning 504"),
+            ([0, 0, 0, 100], [good, bad], false, "was returning 504"),
+            ([0, 40, 0, 60], [bad, bad], false, "is returning 502 or 504"),
+            ([0, 0, 0, 60], [bad, bad], false, "is failing"),
+            ([0, 0, 0, 60], [none, bad], false, "has been failing"),
+            ([0, 0, 0, 60], [none, none], false, "has been failing"),
+            ([0, 0, 0, 60], [none, good], false, "was failing"),
+            ([0, 0, 0, 60], [none, none], true, "was failing"),
         ] {
             let route = UnusualRoute {
                 row: &row,
                 rule,
                 usual: 0.0,
                 traffic: RouteTraffic {
-                    current: totals(rule, (10, failed_now)),
+                    current: totals(rule, current),
+                    latest: totals(rule, latest),
+                    recent: totals(rule, (200, 100)),
                     ..RouteTraffic::default()
                 },
                 alert: Alert::new(rule, AlertEntity::of(&row), &AlertList::default()),
                 is_new: true,
+                had_ended,
             };
             let counts = TrafficCounts {
                 requests: 200,

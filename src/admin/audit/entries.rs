@@ -48,13 +48,16 @@ pub struct RequestEntry {
 
 impl RequestEntry {
     pub fn new(request_id: &str, method: &str, query: &str) -> Self {
+        let redactor = Redactor::default();
+        // users also search for keys
+        redactor.add(std::iter::once("q"));
         Self {
             request_id: request_id.to_owned(),
             at: row::now(),
             method: shortened(method, MAX_METHOD),
             endpoint: String::new(),
             path: String::new(),
-            query: Redactor::default().hide(query).into_owned(),
+            query: redactor.hide(query).into_owned(),
             payload: None,
             removed: Vec::new(),
             status: 0,
@@ -293,6 +296,13 @@ mod tests {
             payload.contains("anna") && !payload.contains("s3cret"),
             "{payload}"
         );
+    }
+
+    #[test]
+    fn searched_words_are_hidden() {
+        let mut entry = RequestEntry::new("id", "GET", "q=s3cret&size=5&%71=a+s3cret");
+        entry.finish("/key-auths", 200, None, None);
+        assert_eq!(entry.path, "/key-auths?q=REDACTED&size=5&%71=REDACTED");
     }
 
     #[test]

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{mpsc, oneshot};
+use uuid::Uuid;
 
 use super::entries::ObjectEntry;
 use super::options::AuditOptions;
 use super::{AuditMessage, LostEntries};
 use crate::catalog::audit::{AuditRecord, AuditStorage};
-use crate::catalog::history::ChangeHistory;
+use crate::catalog::history::{ChangeHistory, ChangedRow};
 use crate::catalog::{Schemas, row};
 
 /// Maximum number of messages to process together.
@@ -61,9 +62,7 @@ impl AuditWriter {
                     user,
                     at,
                 } => {
-                    let found = self.history.find(change, change).unwrap_or_default();
-                    for (_, change) in found {
-                        let rows = self.history.rows(&change, MAX_ROWS).unwrap_or_default();
+                    for rows in self.rows_of(change) {
                         if rows.len() == MAX_ROWS {
                             tracing::warn!(
                                 request_id = &*request_id,
@@ -98,6 +97,21 @@ impl AuditWriter {
         }
         self.append(&records);
         flushed
+    }
+
+    /// The first rows of each part of a change.
+    fn rows_of(&self, id: Uuid) -> Vec<Vec<ChangedRow>> {
+        loop {
+            let found = self.history.find(id, id).unwrap_or_default();
+            let parts: Vec<_> = found.into_iter().map(|(_, part)| part).collect();
+            let rows = parts
+                .iter()
+                .map(|part| self.history.rows(part, MAX_ROWS).unwrap_or_default())
+                .collect();
+            if !self.history.has_moved(&parts).unwrap_or_default() {
+                return rows;
+            }
+        }
     }
 
     fn append(&self, records: &[AuditRecord]) {

@@ -97,13 +97,8 @@ fn load(
     for change in &changes {
         rows.extend(history.rows(change, usize::MAX)?);
     }
-    // a copy of another node's history gives changes new numbers, so rows may have been missing
-    if let Some(newest) = changes.iter().max_by_key(|change| change.position) {
-        let again = history.find(newest.id(), newest.id())?;
-        let has_moved = |(_, change): &(Uuid, PastChange)| change.position != newest.position;
-        if !again.is_empty() && again.iter().all(has_moved) {
-            return load(history, first, last);
-        }
+    if history.has_moved(&changes)? {
+        return load(history, first, last);
     }
     let since = history.since()?;
     Ok(Some(Ok(FoundChange {

@@ -1,9 +1,10 @@
 //! `POST /changes/{id}/revert`: makes a change that restores what a change or group has replaced,
 //! with the IDs and credentials of deleted entities.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use schema::{EntityType, ValidationContext, validate};
+use schema::{EntitySchema, EntityType, ValidationContext, validate};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -49,14 +50,22 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         restored.collect::<Result<Vec<_>, _>>()
     });
     let mut rows = restored.await?;
+    // with the rows that the user can't see, so that the guard rejects their deletion
+    let catalog = call.context.catalog.load_full();
     rows.retain_mut(|row| {
-        let present = call.catalog.get_including_expired(row.entity.name, &row.id);
+        let present = catalog.get_including_expired(row.entity.name, &row.id);
         if force {
             row.before = present.cloned();
         }
         // not those that are already as they were, such as after an earlier revert
         !equivalent(present.map(|row| &**row), row.after.as_deref())
     });
+    if !force {
+        let changed = deleted_again(&call, &found, &rows).await?;
+        if !changed.is_empty() {
+            return Err(explained(&call, &found, WriteError::changed(&changed)).await);
+        }
+    }
     let mut origin = call.origin();
     origin.reverts = Some(found.id);
     // the guard of a user never allows this
@@ -77,6 +86,53 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         )),
         Err(error) => Err(explained(&call, &found, error).await),
     }
+}
+
+/// The rows that a revert would bring back although later changes affect them too. Only the
+/// history shows this, as a row that was deleted twice is just absent.
+async fn deleted_again(
+    call: &AdminRequest,
+    found: &FoundChange,
+    rows: &[ChangedRow],
+) -> Result<Vec<(&'static EntitySchema, Uuid)>, AdminResponse> {
+    let deleted = rows.iter().filter(|row| row.before.is_none());
+    let deleted: Vec<_> = deleted.map(|row| (row.entity, row.id)).collect();
+    let own: HashSet<Uuid> = found.changes.iter().map(PastChange::id).collect();
+    let times = found.changes.iter().map(|change| change.position.0);
+    let from = times.min().unwrap_or_default();
+    let changed = read(call, move |history| {
+        let mut changed = Vec::new();
+        for (entity, id) in deleted {
+            let filter = HistoryFilter {
+                entity: Some(entity.name),
+                row: Some(id),
+                from,
+                ..HistoryFilter::default()
+            };
+            let all = history.page(&filter, None, usize::MAX)?.changes.into_iter();
+            if !cancel_out(all.take_while(|other| !own.contains(&other.id())).collect()) {
+                changed.push((entity, id));
+            }
+        }
+        Ok(changed)
+    });
+    changed.await
+}
+
+/// Whether each of these changes, newest first, reverts another of them or is reverted by one.
+fn cancel_out(mut changes: Vec<PastChange>) -> bool {
+    changes.reverse();
+    while let Some(newest) = changes.pop() {
+        let Some(reverted) = newest.text("reverts") else {
+            return false;
+        };
+        let count = changes.len();
+        changes.retain(|other| ![other.text("id"), other.text("group")].contains(&Some(reverted)));
+        if changes.len() == count {
+            return false;
+        }
+    }
+    true
 }
 
 /// Keeps a revert from giving more access to the Admin API, by removing the last user or a role

@@ -134,6 +134,7 @@ fn describe(
             };
             let text = format!("{name} {}{more}", fields.join(", "));
             match needs_noun {
+                _ if fields.is_empty() => format!("{noun} {name} saved without changes"),
                 true => format!("{noun} {text}"),
                 false => text,
             }
@@ -327,6 +328,8 @@ mod tests {
             text.contains("path none → /v2") && !text.contains("updated_at"),
             "{text}"
         );
+        let same = summary(new.clone(), new.clone(), 1);
+        assert_eq!(same, "Service payments saved without changes");
         assert_eq!(summary(None, new, 1), "Service payments created");
         assert_eq!(summary(old, None, 4), "Service payments deleted; 3 more");
     }

@@ -11,6 +11,7 @@ use super::files::StateFile;
 use super::progress::Progress;
 use super::requests::{ApplyRequest, requests};
 use crate::cli::api::ApiResponse;
+use crate::cli::connection::NodeConnection;
 use crate::cli::{fail, print_error};
 use crate::declarative;
 use crate::declarative::diff::{Ownership, RowDifference};
@@ -139,9 +140,27 @@ fn call(
     response.map_err(|error| ApplyError::Unknown(error.to_string()))
 }
 
+/// The `ETag` of the configuration of a node without a database, if it tells it.
+pub fn configuration_tag(connection: &NodeConnection) -> anyhow::Result<Option<String>> {
+    let response = connection.call("HEAD", "/config", "")?;
+    match response.status {
+        200 => {}
+        403 => print_error(
+            "warning: you may not read /config, so this can undo changes that others make at the \
+             same time",
+        ),
+        status => {
+            return fail(format!(
+                "HEAD /config failed with {status}; try again later"
+            ));
+        }
+    }
+    Ok(response.etag)
+}
+
 /// Replaces the whole configuration of a node without a database. Entities that don't belong to the
-/// file stay.
-pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<()> {
+/// file stay. Returns false and changes nothing if the configuration has changed since it was read.
+pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<bool> {
     let owned = Ownership { tags: &file.tags };
     let wanted: HashSet<_> = file
         .rows
@@ -165,6 +184,11 @@ pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<()> {
     let own: Vec<_> = own.collect();
     let text = declarative::export(others.chain(&own));
     let body = json!({"config": text}).to_string();
-    let response = state.connection.call("POST", "/config", &body)?;
-    response.json("POST /config").map(drop)
+    let (connection, tag) = (&state.connection, state.tag.as_ref());
+    let condition = tag.map_or_else(String::new, |tag| format!("If-Match: {tag}\r\n"));
+    let response = connection.call_with("POST", "/config", &condition, &body)?;
+    if response.status == 412 {
+        return Ok(false);
+    }
+    response.json("POST /config").map(|_| true)
 }

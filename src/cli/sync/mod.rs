@@ -36,6 +36,8 @@ use progress::Progress;
 const DIFFERENT: u8 = 2;
 /// Maximum number of entities that an error names.
 const MAX_NAMED: usize = 10;
+/// How often a sync tries to replace a configuration that others change at the same time.
+const MAX_ATTEMPTS: u32 = 5;
 
 /// A node and its configuration.
 pub struct ConfiguredNode {
@@ -45,6 +47,8 @@ pub struct ConfiguredNode {
     only_on_node: Vec<String>,
     /// Whether the node only accepts whole configurations.
     dbless: bool,
+    /// The `ETag` of the configuration before it was read, if it is to be replaced.
+    tag: Option<String>,
     /// Whether the node can make several changes at once.
     has_batch: bool,
     /// The file that the node loads when it reloads.
@@ -56,6 +60,10 @@ pub struct ConfiguredNode {
 
 impl ConfiguredNode {
     pub fn read(node: &NodeAccess, name: Program) -> anyhow::Result<Self> {
+        Self::read_for(node, name, false)
+    }
+
+    fn read_for(node: &NodeAccess, name: Program, will_change: bool) -> anyhow::Result<Self> {
         let connection = NodeConnection::open(node, name)?;
         let root = connection.call("GET", "/", "")?.json("GET /")?;
         let configuration = &root["configuration"];
@@ -80,8 +88,13 @@ impl ConfiguredNode {
             schemas.without_plugins.extend(names);
         }
         let only_on_node = add_from_node(&mut schemas, &connection, &root)?;
-        let progress = Progress::start(&format!("reading {}", connection.target()), None);
         let dbless = configuration["database"] == "off";
+        let is_troop = root["troop_version"].is_string();
+        let tag = match will_change && dbless && is_troop {
+            true => apply::configuration_tag(&connection)?,
+            false => None,
+        };
+        let progress = Progress::start(&format!("reading {}", connection.target()), None);
         // a new configuration replaces everything there, so it must contain what it should keep
         let (rows, forbidden) =
             running_rows::exported(&connection, dbless, &|count| progress.set(count))?;
@@ -93,11 +106,12 @@ impl ConfiguredNode {
         let catalog = Catalog::of(rows);
         Ok(Self {
             dbless,
+            tag,
             declared: declared.map(|(setting, value)| match setting {
                 "declarative_config" => value.to_owned(),
                 setting => format!("the setting {setting}"),
             }),
-            has_batch: root["troop_version"].is_string(),
+            has_batch: is_troop,
             schemas: accepting_kept(&schemas, &catalog, &root),
             only_on_node,
             catalog,
@@ -169,23 +183,36 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<
 }
 
 pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program) -> CommandResult {
-    let state = ConfiguredNode::read(&options.node, name)?;
+    let read = || ConfiguredNode::read_for(&options.node, name, !dry_run);
+    let mut state = read()?;
     let document = StateDocument::read(&options.files, &options.select_tags)?;
-    let file = state.load(&document, options)?;
-    let found = compare(&file, &state)?;
-    report::print(&found, &state.catalog, &state.schemas);
-    file.print_warnings();
-    if found.is_empty() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if dry_run {
-        print_line("Nothing was changed, because of --dry-run.");
-        return Ok(ExitCode::SUCCESS);
-    }
-    if state.dbless {
-        apply::replace(&file, &state)?;
-    } else {
-        apply::differences(&found, &file, &state, in_parts)?;
+    for attempt in 1.. {
+        let file = state.load(&document, options)?;
+        let found = compare(&file, &state)?;
+        report::print(&found, &state.catalog, &state.schemas);
+        file.print_warnings();
+        if found.is_empty() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if dry_run {
+            print_line("Nothing was changed, because of --dry-run.");
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !state.dbless {
+            apply::differences(&found, &file, &state, in_parts)?;
+            break;
+        }
+        if apply::replace(&file, &state)? {
+            break;
+        }
+        if attempt == MAX_ATTEMPTS {
+            return fail(
+                "nothing was changed: others keep changing the configuration; sync again. If the \
+                 address is that of a load balancer, use that of one node",
+            );
+        }
+        print_error("Somebody else has just changed the configuration; comparing again.");
+        state = read()?;
     }
     // the node may understand a value differently, or somebody else may have changed it
     let after = ConfiguredNode::read(&options.node, name)?;

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schema::url::Url;
 
-use crate::services::delivery::{DeliveryFailure, SentBatch};
+use crate::services::delivery::{BatchRetry, DeliveryFailure, SentBatch};
 use crate::services::http::{HttpClient, HttpClientError, HttpRequest};
 
 /// The URL of a server. It can contain credentials in two places.
@@ -57,15 +57,16 @@ pub async fn deliver(
 }
 
 fn outcome(status: u16, retry_after: Option<&str>) -> Result<SentBatch, DeliveryFailure> {
-    let retry_after = match status {
+    let retry = match status {
         0..300 => return Ok(SentBatch::default()),
         // these are about the batch itself; other errors, even 401 or 404, can be temporary
-        400 | 413 => None,
-        _ => Some(retry_after.and_then(pause).unwrap_or_default()),
+        400 => BatchRetry::Invalid,
+        413 => BatchRetry::TooLarge,
+        _ => BatchRetry::After(retry_after.and_then(pause).unwrap_or_default()),
     };
     Err(DeliveryFailure {
         reason: format!("status {status}"),
-        retry_after,
+        retry,
     })
 }
 
@@ -84,12 +85,13 @@ mod tests {
 
     #[test]
     fn the_response_says_when_to_retry() {
-        let seconds = |status, header| {
-            let failure = outcome(status, header).err().expect("a failure");
-            failure.retry_after.map(|pause| pause.as_secs())
+        let retry = |status, header| outcome(status, header).err().expect("a failure").retry;
+        let seconds = |status, header| match retry(status, header) {
+            BatchRetry::After(pause) => Some(pause.as_secs()),
+            _ => None,
         };
-        assert_eq!(seconds(400, None), None);
-        assert_eq!(seconds(413, None), None);
+        assert_eq!(retry(400, None), BatchRetry::Invalid);
+        assert_eq!(retry(413, None), BatchRetry::TooLarge);
         assert_eq!(seconds(401, None), Some(0));
         assert_eq!(seconds(429, Some("30")), Some(30));
         assert_eq!(seconds(429, Some("soon")), Some(0));

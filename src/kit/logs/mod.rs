@@ -6,5 +6,6 @@ pub mod http;
 pub mod queue;
 pub mod record;
 pub mod severity;
+pub mod shorten;
 pub mod socket;
 pub mod statsd;

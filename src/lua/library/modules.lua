@@ -404,7 +404,7 @@ end
 function client.set_keepalive() return 1 end
 function client.close() return 1 end
 
-local UNAVAILABLE_OPTIONS = { "proxy_opts", "ssl_client_cert", "ssl_client_priv_key" }
+local UNAVAILABLE_OPTIONS = { "ssl_client_cert", "ssl_client_priv_key" }
 
 -- The options `path` and `query` each replace their part of the URI.
 local function url_of(uri, options)
@@ -442,7 +442,12 @@ function client:request_uri(uri, options)
   local url, method = url_of(uri, options), (options.method or "GET"):upper()
   if not url then
     return nil, "bad uri: " .. uri
-  elseif options.ssl_server_name and options.ssl_server_name ~= parse(url).host then
+  end
+  local proxies, target, server_name = options.proxy_opts or {}, parse(url), options.ssl_server_name
+  if proxies.http_proxy or proxies.https_proxy then
+    error("the option proxy_opts of httpc:request_uri is not available in Troop", 2)
+  elseif server_name and target.scheme == "https"
+      and server_name:lower() ~= (target.host or ""):lower() then
     error("an ssl_server_name other than the URI's host is not available in Troop", 2)
   end
   local headers = {}

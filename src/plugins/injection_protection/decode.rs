@@ -110,11 +110,11 @@ fn is_space(byte: u8) -> bool {
     byte < b' ' || byte == 0xa0
 }
 
-/// Decodes `\u0027`, `\x27`, `&#39;`, `&#x27;` and `&apos;`, once.
+/// Decodes `\u0027`, `%u0027`, `\x27`, `&#39;`, `&#x27;` and `&apos;`, once.
 fn escapes(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = memchr::memchr2(b'\\', b'&', rest) {
+    while let Some(at) = memchr::memchr3(b'\\', b'&', b'%', rest) {
         out.extend_from_slice(&rest[..at]);
         rest = &rest[at..];
         match escape(rest) {
@@ -136,7 +136,7 @@ fn escapes(text: &[u8]) -> Vec<u8> {
 /// The character for the escape sequence at the start, and the length of the sequence.
 fn escape(text: &[u8]) -> Option<(char, usize)> {
     match text {
-        [b'\\', b'u' | b'U', digits @ ..] => Some((character(digits.get(..4)?, 16)?, 6)),
+        [b'\\' | b'%', b'u' | b'U', digits @ ..] => Some((character(digits.get(..4)?, 16)?, 6)),
         [b'\\', b'x' | b'X', digits @ ..] => Some((character(digits.get(..2)?, 16)?, 4)),
         [b'&', entity @ ..] => {
             let end = entity.iter().take(12).position(|byte| *byte == b';')?;
@@ -370,6 +370,11 @@ pub fn has_encoded_part(body: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn percent_u_is_decoded() {
+        assert_eq!(&*decode(b"%u003ca%25U003E %up 5%"), b"<a> %up 5%");
+    }
 
     #[test]
     fn dividers_are_replaced() {

@@ -502,11 +502,7 @@ impl OpenIdConnect {
                 "",
             ),
         };
-        // clients can cause many of these
-        let now = x.timing.unix_time().as_secs();
-        let is_logged = matches!(status, 401 | 403)
-            && !is_missing
-            && self.last_reason.swap(now, Ordering::Relaxed) != now;
+        let is_logged = matches!(status, 401 | 403) && !is_missing && self.may_log(x);
         match is_logged {
             true => tracing::info!(status, reason, "request rejected"),
             false => tracing::debug!(status, reason, "request rejected"),
@@ -549,6 +545,12 @@ impl OpenIdConnect {
         let anonymous = self.config.credentials.anonymous.as_deref();
         let locations = &self.credential_locations;
         auth::finish_authentication(x, &self.services, anonymous, locations, Err(failure))
+    }
+
+    /// Limits messages that clients can cause to one per second.
+    pub(super) fn may_log(&self, x: &Exchange) -> bool {
+        let now = x.timing.unix_time().as_secs();
+        self.last_reason.swap(now, Ordering::Relaxed) != now
     }
 
     async fn destroy_session(&self, x: &mut Exchange, sessions: &OidcSessions, status: u16) {

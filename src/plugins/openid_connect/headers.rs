@@ -10,6 +10,7 @@ use super::identity::{OidcIdentity, text};
 use crate::http::Headers;
 use crate::plugin::Exchange;
 use crate::plugin::exchange::CredentialLocation;
+use crate::services::redact::Redactor;
 
 /// What a header contains.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +89,15 @@ impl IdentityHeaders {
             headers.push(IdentityHeader::new(&name, HeaderContent::Claim(claim)));
         }
         Self(headers)
+    }
+
+    /// Marks the headers as secret, except for those with ordinary claims.
+    pub fn hide_in_logs(&self, redactor: &Redactor) {
+        let secret = self.0.iter().filter(|header| match &header.content {
+            HeaderContent::Claim(name) => name == "session_state" || redactor.is_secret(name),
+            _ => true,
+        });
+        redactor.add(secret.map(|header| header.name.as_str()));
     }
 
     pub fn is_empty(&self) -> bool {

@@ -3,7 +3,7 @@
 //!
 //! Everything that the gateway must know when the user returns is in `state`, which is encrypted.
 //! It is bound to the browser by a cookie, so that nobody can log others in as themselves. Several
-//! tabs can log in at the same time.
+//! tabs can log in at the same time. Only long URLs are kept elsewhere, see `long_urls`.
 
 use std::time::Duration;
 
@@ -26,8 +26,6 @@ use crate::kit::form::{FormBody, FormKind};
 use crate::kit::session::{BoundLogin, CookieScope, CookieSettings, may_start};
 use crate::plugin::{Exchange, Reply};
 
-/// Maximum length of the URL to return to. Providers limit the length of `state`.
-const MAX_URL: usize = 1000;
 /// Parameters that the provider adds when the user returns.
 const RETURNED: [&str; 6] = [
     "code",
@@ -45,7 +43,7 @@ pub struct PendingLogin {
     #[serde(rename = "b")]
     browser: String,
     #[serde(rename = "n")]
-    nonce: String,
+    pub nonce: String,
     /// Proves that the code is exchanged by whoever has started the login. `None` without PKCE.
     #[serde(rename = "v")]
     verifier: Option<String>,
@@ -53,7 +51,7 @@ pub struct PendingLogin {
     redirect_uri: String,
     /// Path and query of the request.
     #[serde(rename = "u")]
-    url: String,
+    pub url: String,
     #[serde(rename = "c")]
     client: usize,
     /// Unix timestamp in seconds.
@@ -94,7 +92,7 @@ impl OpenIdConnect {
         let browser = known.map_or_else(random_text, str::to_owned);
         let options = &self.config.login;
         let uses_pkce = options.require_proof_key_for_code_exchange != Some(false);
-        let login = PendingLogin {
+        let mut login = PendingLogin {
             nonce: random_text(),
             verifier: uses_pkce.then(random_text),
             redirect_uri: self.redirect_uri(x, index),
@@ -103,6 +101,7 @@ impl OpenIdConnect {
             started: unix_time(x),
             browser: browser.clone(),
         };
+        self.store_long_url(x, &mut login);
         let mut arguments = fields(&[
             ("response_type", "code"),
             ("client_id", &client.id),
@@ -160,7 +159,7 @@ impl OpenIdConnect {
     }
 
     /// The cookie that identifies the browser during a login.
-    fn browser_cookie(&self, x: &Exchange) -> CookieSettings {
+    pub(super) fn browser_cookie(&self, x: &Exchange) -> CookieSettings {
         let options = &self.config.login;
         let is_https = is_https(x);
         let mut same_site = options.authorization_cookie_same_site.as_str();
@@ -242,7 +241,8 @@ impl OpenIdConnect {
         &self,
         x: &mut Exchange,
     ) -> Option<Result<(OidcIdentity, LoginAttempt), OidcFailure>> {
-        let response = self.login_response(x).await?;
+        let mut response = self.login_response(x).await?;
+        self.restore_long_url(x, &mut response.login);
         let login = &response.login;
         // After a reload, or a login in another tab. Providers revoke the tokens of a code that is
         // used twice (RFC 6749, section 4.1.2).
@@ -468,15 +468,12 @@ fn fields(fields: &[(&str, &str)]) -> NamedValues {
         .collect()
 }
 
-/// The path of a request, with its query if that fits.
+/// The path of a request, with or without its query.
 pub fn requested_url(x: &Exchange, with_query: bool) -> String {
     let target = &x.request.target;
     let path = x.request.raw_path();
     let url = if with_query { target } else { path };
-    match [url, path].into_iter().find(|url| url.len() <= MAX_URL) {
-        Some(url) => url.to_owned(),
-        None => "/".to_owned(),
-    }
+    url.to_owned()
 }
 
 /// A redirect that isn't cached.

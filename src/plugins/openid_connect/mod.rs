@@ -34,6 +34,12 @@
 //! `session_secret`. Without `session_secret`, the plugin creates one, and all users must log in
 //! again when the file is loaded again or another node handles their request.
 //!
+//! After a login, users return to the URL that they have requested. A URL of more than 1,000 bytes
+//! waits in a cookie and must be at most 2,200 bytes when compressed, which typical links of up to
+//! 8 KB are. A browser has three such cookies, two of them half as large, so logins in more tabs
+//! can replace each other's URLs. If a URL is replaced or doesn't fit, the user returns to its
+//! path, or to `/` if that is too long as well. The log has a warning about URLs that don't fit.
+//!
 //! With this example, users log out with a `POST` or `DELETE` request to a path that ends in
 //! `/logout`, for example from a form. For links, add `logout_methods: [GET]`; other websites can
 //! then log users out, too.
@@ -128,6 +134,7 @@ mod headers;
 mod identity;
 mod login;
 mod logout;
+mod long_urls;
 mod messages;
 mod provider;
 mod proxies;
@@ -255,7 +262,12 @@ impl Plugin for OpenIdConnect {
             .chain(options.refresh_token_param_name.clone())
             .chain(options.bearer_token_cookie_name.clone())
             .collect();
-        env.services.redactor.add(names.iter().map(String::as_str));
+        let redactor = &env.services.redactor;
+        redactor.add(names.iter().map(String::as_str));
+        let upstream_headers = IdentityHeaders::upstream(&config.headers);
+        let downstream_headers = IdentityHeaders::downstream(&config.headers);
+        upstream_headers.hide_in_logs(redactor);
+        downstream_headers.hide_in_logs(redactor);
         Ok(Self {
             accepts_tokens,
             looks_in_body,
@@ -265,8 +277,8 @@ impl Plugin for OpenIdConnect {
             response_scopes: ResponseScopes::new(&config),
             sessions,
             login_key: SessionKey::new(&config.session.session_secret),
-            upstream_headers: IdentityHeaders::upstream(&config.headers),
-            downstream_headers: IdentityHeaders::downstream(&config.headers),
+            upstream_headers,
+            downstream_headers,
             http_with_certificate: Mutex::new(None),
             http: ProviderClient::new(env.services.http.clone(), &config.provider.proxies()),
             credential_locations: access::credential_locations(options, &methods),

@@ -281,6 +281,49 @@ fn users_are_sent_to_the_login_page() {
 }
 
 #[test]
+fn headers_with_tokens_are_hidden_in_logs() {
+    let plugin = oidc(json!({
+        "upstream_id_token_header": "x-id:bearer", "downstream_refresh_token_header": "x_rt",
+        "upstream_headers_claims": ["sid", "sub"], "upstream_headers_names": ["x-s", "x-user"],
+    }));
+    let names = ["X-Id", "x-rt", "x-s", "x-user"];
+    let hidden = names.map(|name| plugin.services.redactor.is_secret(name));
+    assert_eq!(hidden, [true, true, true, false]);
+}
+
+#[test]
+fn long_urls_wait_in_a_cookie_of_their_login() {
+    let plugin = oidc(json!({"client_id": ["c"], "preserve_query_args": true}));
+    let begin = |url: &str, cookies: &str| {
+        let mut x = exchange("GET", url, &[("Cookie", cookies)]);
+        let reply = run(plugin.access(&mut x)).expect_err("a redirect");
+        let location = values(&reply.headers, "location").concat();
+        let state = location.split('&').find_map(|a| a.strip_prefix("state="));
+        let purpose = format!("openid-connect login {}", plugin.provider.source.issuer);
+        let login = plugin.login_key.open(&purpose, state.expect("a state"));
+        let login: login::PendingLogin = login.expect("a login");
+        let lines = &plugin.change_response(&mut x).cookies;
+        let line = lines.iter().find(|line| line.contains("_url_"));
+        let cookie = line.and_then(|line| line.split(';').next());
+        (login, cookie.unwrap_or_default().to_owned())
+    };
+    let urls = ["b", "c"].map(|name| format!("/a?{}", format!("{name}=1&").repeat(1500)));
+    let (first, one) = begin(&urls[0], "a=b");
+    let (second, other) = begin(&urls[1], &one);
+    let cookies = format!("{one}; {other}");
+    for (mut login, url) in [first, second].into_iter().zip(urls) {
+        assert_eq!(login.url, "/a");
+        let mut x = exchange("GET", "/a", &[("Cookie", cookies.as_str())]);
+        plugin.restore_long_url(&mut x, &mut login);
+        assert_eq!(login.url, url);
+        let deleted = &plugin.change_response(&mut x).cookies;
+        assert!(deleted.len() == 1 && deleted[0].ends_with("Max-Age=0"));
+    }
+    let random: String = (0..150).map(|_| random_text()).collect();
+    assert_eq!(begin(&format!("/a?{random}"), "a=b").1, "");
+}
+
+#[test]
 fn logins_end_at_the_provider_where_they_started() {
     let mut options = json!({"client_id": ["c"], "session_secret": "a secret of the tests"});
     let plugin = oidc(options.clone());

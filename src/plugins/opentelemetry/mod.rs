@@ -34,7 +34,8 @@
 //!
 //! Sending never delays requests. If the server isn't available, Troop tries again for up to
 //! `queue.max_retry_time`.
-//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are dropped at once.
+//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are sent again in
+//! halves, as in [http-log](http-log.md), so a server that keeps part of them gets duplicates.
 //!
 //! # Log messages
 //! `logs_endpoint` receives the messages of Troop's own log that are about the plugin's requests,

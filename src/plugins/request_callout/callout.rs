@@ -18,6 +18,7 @@ use super::values::{
 };
 use crate::http::{HopByHop, Need};
 use crate::kit::transform::arguments::may_mean;
+use crate::kit::transform::headers::remove_other_spellings;
 use crate::kit::{form, request_json};
 use crate::lua::LuaOwner;
 use crate::lua::callout_context::CalloutContext;
@@ -162,16 +163,18 @@ impl Callout {
         let config = &self.config.request;
         let (body, forwarded) = self.prepare_body(x, owner).await?;
         let url = self.url.render(x, owner).await?;
-        let mut query = match config.query.forward {
-            true => forwarded_query(x, &url),
-            false => Map::new(),
-        };
         let fields = self.query.render(x, owner).await?;
-        query.retain(|name, _| !may_override(name, &fields));
-        set_fields(&mut query, fields);
-        form::check_changed_query(&encode_query(&query))?;
+        let of_client = if config.query.forward { x.query() } else { "" };
+        let mut query = Map::new();
+        if !of_client.is_empty() || !fields.is_empty() {
+            query = merged_query(of_client, &url);
+            query.retain(|name, _| !may_override(name, &fields));
+            set_fields(&mut query, fields);
+            form::check_changed_query(&encode_query(&query))?;
+        }
+        let custom = self.headers.render(x, owner).await?;
         let mut headers = match config.headers.forward {
-            true => forwarded_headers(x),
+            true => forwarded_headers(x, custom.iter().map(|(name, _)| name.as_ref())),
             false => Map::new(),
         };
         let content_type = x.request.headers.get_str("content-type");
@@ -180,7 +183,7 @@ impl Callout {
         } else if let (Some(_), Some(content_type)) = (&forwarded, content_type) {
             headers.insert("content-type".to_owned(), content_type.into());
         }
-        for (name, value) in self.headers.render(x, owner).await? {
+        for (name, value) in custom {
             headers.retain(|other, _| !other.eq_ignore_ascii_case(&name));
             set_fields(&mut headers, vec![(name, value)]);
         }
@@ -343,21 +346,23 @@ impl CalloutFailure {
     }
 }
 
-/// The client's query for another service. It replaces the query of the URL, so it includes the
-/// URL's parameters, which clients can't override.
-pub(super) fn forwarded_query(x: &Exchange, url: &str) -> Map<String, Value> {
-    let mut query = request_json::parameters(x.query());
-    if !query.is_empty() {
-        let own = request_json::parameters(Url::parse(url).query.unwrap_or_default());
-        query.retain(|found, _| !own.keys().any(|name| may_mean(found, name)));
-        query.extend(own);
-    }
+/// The client's query with the parameters of the URL, which clients can't override.
+pub(super) fn merged_query(of_client: &str, url: &str) -> Map<String, Value> {
+    let own = request_json::parameters(Url::parse(url).query.unwrap_or_default());
+    let mut query = request_json::parameters(of_client);
+    query.retain(|found, _| !own.keys().any(|name| may_mean(found, name)));
+    query.extend(own);
     query
 }
 
-/// The client's headers for another service.
-fn forwarded_headers(x: &Exchange) -> Map<String, Value> {
-    let mut headers = request_json::headers(&x.request.headers);
+/// The client's headers for another service, without other spellings of the `custom` ones.
+fn forwarded_headers<'a>(
+    x: &Exchange,
+    custom: impl Iterator<Item = &'a str>,
+) -> Map<String, Value> {
+    let mut headers = x.request.headers.clone();
+    custom.for_each(|name| remove_other_spellings(&mut headers, name));
+    let mut headers = request_json::headers(&headers);
     headers.retain(|name, _| {
         let is_own = ["accept-encoding", "content-length", "host"].contains(&name.as_str());
         !is_own && HopByHop::of(name.as_bytes()).is_none()

@@ -37,6 +37,17 @@ fn callouts_run_after_those_that_they_depend_on() {
 }
 
 #[test]
+fn headers_with_tokens_are_hidden_in_logs() {
+    use crate::plugin::testing::{env, plugin_with};
+    let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "1"});
+    let config = json!({"callouts": [], "upstream": {"headers": {"custom": custom}}});
+    let env = env();
+    let _: RequestCallout = plugin_with(config, &env);
+    let hidden = ["x-a", "x-b"].map(|name| env.services.redactor.is_secret(name));
+    assert_eq!(hidden, [true, false]);
+}
+
+#[test]
 fn the_request_for_the_upstream_is_changed() {
     let plugin = upstream(json!({
         "headers": {"custom": {"X-User": "$(headers.x_id)", "X-Old": "$(nil)"}},
@@ -73,8 +84,7 @@ fn clients_cannot_override_or_hide_parameters() {
 
 #[test]
 fn clients_cannot_override_parameters_in_the_url_of_a_callout() {
-    let x = exchange("GET", "/?tenant=a&Tenant=b&b=2", &[]);
-    let query = callout::forwarded_query(&x, "http://a.test/?tenant=mine");
+    let query = callout::merged_query("tenant=a&Tenant=b&b=2", "http://a.test/?tenant=mine");
     assert_eq!(json!(query), json!({"b": "2", "tenant": "mine"}));
 }
 

@@ -30,6 +30,12 @@ impl UpstreamChanges {
         plugin: &'static str,
         env: &Env,
     ) -> Result<Self, Violations> {
+        // a template that names a credential: `$(callouts.login.response.body.access_token)`
+        let redactor = &env.services.redactor;
+        let custom = config.query.custom.iter().chain(&config.headers.custom);
+        let fields = custom.flat_map(|fields| &fields.0);
+        let secret = fields.filter(|(_, template)| redactor.is_secret(template));
+        redactor.add(secret.map(|(name, _)| name.as_str()));
         Ok(Self {
             forwards_query: config.query.forward,
             query: TemplateFields::new(config.query.custom, env)?,

@@ -105,6 +105,9 @@ impl DocumentCheck<'_> {
                 let size = self.expand(name)?;
                 self.text("&", size as u64)?;
             }
+            Event::Comment(comment) if comment.contains("--") || comment.ends_with('-') => {
+                return Err(MALFORMED);
+            }
             Event::Comment(comment) => {
                 at_most(comment.len() as u64, limits.comment, "comment too large")?;
                 self.child()?;

@@ -24,7 +24,8 @@
 //! If a request has tracing headers, Troop continues its trace and follows the client's sampling
 //! decision. Of the other requests, it traces the proportion in `sample_ratio`. Sending never
 //! delays requests: if the server isn't available, Troop retries for up to `queue.max_retry_time`.
-//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are dropped at once.
+//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are sent again in
+//! halves, as in [http-log](http-log.md), so a server that keeps part of them gets duplicates.
 //!
 //! # Tracing headers
 //! Troop supports the formats `b3` (`X-B3-*`), `b3-single` (`b3`), `w3c` (`traceparent`), `jaeger`,
@@ -65,6 +66,7 @@ use schema::{Record, Value, Violations};
 use serde::Deserialize;
 use smallvec::SmallVec;
 
+use crate::clock;
 use crate::http::{Headers, Method};
 use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::QueueConfig;
@@ -263,7 +265,7 @@ impl Plugin for Zipkin {
         let Some(trace) = self.trace.get(x) else {
             return;
         };
-        trace.header_filter = Some(Instant::now());
+        trace.header_filter = Some(clock::now());
         if let Some(name) = &self.config.http_response_header_for_traceid {
             let id = trace.id;
             x.response.headers.append(&name.0, id.as_bytes());
@@ -272,7 +274,7 @@ impl Plugin for Zipkin {
 
     fn body_filter(&self, x: &mut Exchange, _: &mut Bytes, _: bool) {
         if let Some(trace) = self.trace.get(x) {
-            trace.body_filter.get_or_insert_with(Instant::now);
+            trace.body_filter.get_or_insert_with(clock::now);
         }
     }
 
@@ -327,7 +329,7 @@ impl Zipkin {
                 true => self.sample(x),
                 false => SampledRequest::default(),
             },
-            access: Instant::now(),
+            access: clock::now(),
             header_filter: None,
             body_filter: None,
         };

@@ -18,11 +18,21 @@ fn traced(plugin: &Zipkin, x: &mut Exchange) -> Vec<Value> {
     x.response.status = 200;
     plugin.header_filter(x);
     plugin.body_filter(x, &mut Bytes::new(), true);
-    x.timing.finished = Some(Instant::now());
+    x.timing.finished = Some(clock::now());
     plugin.log(x);
     let outbox = &plugin.reporter.as_ref().expect("an endpoint").outbox;
     let spans = outbox.queue().take(100);
     serde_json::from_slice(&spans::list(&spans)).expect("a list")
+}
+
+#[test]
+fn phases_are_in_order_while_the_clock_is_held() {
+    let plugin = zipkin(json!({"sample_ratio": 1}));
+    let mut x = exchange("GET", "/", &[]);
+    let spans = clock::hold(|| traced(&plugin, &mut x));
+    let annotations = spans[0]["annotations"].as_array().expect("a list");
+    let times = annotations.iter().map(|at| at["timestamp"].as_u64());
+    assert!(times.is_sorted(), "{annotations:?}");
 }
 
 #[test]

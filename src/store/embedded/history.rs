@@ -37,6 +37,8 @@ const NEXT: &str = "history_next";
 const BYTES: &str = "history_bytes";
 /// Metadata: the same as [`SINCE`] if this node has missed changes before then.
 const GAP: &str = "history_gap";
+/// Metadata: the time of the last change that this node has made without a cluster.
+const ALONE_UNTIL: &str = "history_alone_until";
 
 /// What the indexes need for each row, in bytes.
 const ROW_OVERHEAD: u64 = 100;
@@ -346,6 +348,7 @@ pub(super) fn save(
             if order == HistoryOrder::AsSaved {
                 let latest = change.fields.at + MAX_SETBACK;
                 change.fields.at = change.fields.at.max(history.newest_time(latest)?);
+                history.facts.insert(ALONE_UNTIL, change.fields.at)?;
             }
             history.add(&change)?;
         }

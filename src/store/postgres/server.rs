@@ -179,9 +179,10 @@ const ESCAPE_PASSWORD: &str = "percent-encode special characters in the password
 fn has_unescaped_password(address: &str) -> bool {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let after_host = rest.find(['/', '?']).map_or("", |at| &rest[at..]);
+    let (path, query) = after_host.split_once('?').unwrap_or((after_host, ""));
     // the values of parameters may contain an @
-    let before_values = after_host.split('=').next().unwrap_or_default();
-    address.contains('#') || before_values.contains('@')
+    let first_name = query.split('=').next().unwrap_or_default();
+    address.contains('#') || path.contains('@') || first_name.contains('@')
 }
 
 #[cfg(test)]
@@ -194,6 +195,7 @@ mod tests {
             ("postgres://kong:p@ss#w@db/kong", true),
             ("postgres://kong:p@ss/w@db/kong", true),
             ("postgres://kong:12?w@db/kong", true),
+            ("postgres://kong:12/abc=@db/kong", true),
             ("postgres://kong:p%40ss%23w@db/kong", false),
             ("postgres://db/kong?user=anna@db", false),
         ] {

@@ -6,7 +6,8 @@ use redb::{ReadableDatabase, ReadableTable};
 use schema::{Object, Value};
 
 use super::{
-    ChangeInProgress, DecodedChange, EncodedChange, GAP, HistoryTables, PRUNED, SINCE, StoredHeader,
+    ALONE_UNTIL, ChangeInProgress, DecodedChange, EncodedChange, GAP, HistoryTables, PRUNED, SINCE,
+    StoredHeader,
 };
 use crate::catalog::history::{COPIED, CopiedHistory};
 use crate::entities;
@@ -52,10 +53,15 @@ impl Embedded {
             if history.since != gap {
                 return Ok(false);
             }
+            // At that time, the cluster had another configuration than this node. Earlier changes
+            // stay, as the cluster may have started with them.
+            let alone_until = history.facts.get(ALONE_UNTIL)?.map(|fact| fact.value());
+            let apart = since..=alone_until.unwrap_or_default();
             // Numbers are the order in which changes took effect, so this node's need new ones.
             for own in history.take_from(from)? {
                 match places.get(&own.fields.id) {
                     Some(place) => changes[*place].merge(own),
+                    None if apart.contains(&own.fields.at) => {}
                     None => changes.push(own),
                 }
             }
