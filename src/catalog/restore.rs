@@ -203,10 +203,10 @@ mod tests {
 
     #[test]
     fn links_keep_their_ids() {
+        let user = row("rbac_users", 1, json!({"name": "anna"}));
         let with_link = |number| {
             let link = json!({"user": {"id": id(1)}, "role": id(2), "created_at": number});
-            let user = row("rbac_users", 1, json!({"name": "anna"}));
-            vec![user, row("rbac_user_roles", number, link)]
+            vec![Arc::clone(&user), row("rbac_user_roles", number, link)]
         };
         let edits = restore(with_link(3), with_link(4)).edits;
         assert!(edits.is_empty(), "{edits:?}");

@@ -49,7 +49,7 @@ use uuid::Uuid;
 use limits::RequestLimits;
 use listing::Listing;
 
-pub use crate::clock::unix_now;
+pub use crate::clock::{now, unix_now};
 pub use endpoint::PluginEndpoints;
 pub use exchange::{Exchange, RequestState};
 pub use instance::{Descriptor, Instance};

@@ -23,7 +23,9 @@
 </script>
 
 {#snippet validity(rows: Row[], path: string, noun: string)}
-  {@const expiring = rows.filter((each) => ["bad", "warn"].includes(expiry(each).is)).length}
+  {const expiring = $derived(
+    rows.filter((each) => ["bad", "warn"].includes(expiry(each).is)).length,
+  )}
   {#if rows.length}
     <li>
       <a class="link" href={to(path)}>

@@ -40,7 +40,8 @@ fn callouts_run_after_those_that_they_depend_on() {
 fn headers_with_tokens_are_hidden_in_logs() {
     use crate::plugin::testing::{env, plugin_with};
     let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "1"});
-    let config = json!({"callouts": [], "upstream": {"headers": {"custom": custom}}});
+    let callouts = json!([{"name": "a", "request": {"url": "http://a.test"}}]);
+    let config = json!({"callouts": callouts, "upstream": {"headers": {"custom": custom}}});
     let env = env();
     let _: RequestCallout = plugin_with(config, &env);
     let hidden = ["x-a", "x-b"].map(|name| env.services.redactor.is_secret(name));

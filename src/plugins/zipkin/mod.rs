@@ -66,7 +66,6 @@ use schema::{Record, Value, Violations};
 use serde::Deserialize;
 use smallvec::SmallVec;
 
-use crate::clock;
 use crate::http::{Headers, Method};
 use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::QueueConfig;
@@ -74,7 +73,7 @@ use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use crate::kit::tracing::{IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
 use crate::plugin::listing::Listing;
-use crate::plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
+use crate::plugin::{self, ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
 use crate::plugins::zipkin::spans::ZipkinReporter;
 
 pub struct Zipkin {
@@ -265,7 +264,7 @@ impl Plugin for Zipkin {
         let Some(trace) = self.trace.get(x) else {
             return;
         };
-        trace.header_filter = Some(clock::now());
+        trace.header_filter = Some(plugin::now());
         if let Some(name) = &self.config.http_response_header_for_traceid {
             let id = trace.id;
             x.response.headers.append(&name.0, id.as_bytes());
@@ -274,7 +273,7 @@ impl Plugin for Zipkin {
 
     fn body_filter(&self, x: &mut Exchange, _: &mut Bytes, _: bool) {
         if let Some(trace) = self.trace.get(x) {
-            trace.body_filter.get_or_insert_with(clock::now);
+            trace.body_filter.get_or_insert_with(plugin::now);
         }
     }
 
@@ -329,7 +328,7 @@ impl Zipkin {
                 true => self.sample(x),
                 false => SampledRequest::default(),
             },
-            access: clock::now(),
+            access: plugin::now(),
             header_filter: None,
             body_filter: None,
         };

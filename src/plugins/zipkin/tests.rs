@@ -1,6 +1,7 @@
 use schema::{Value, json};
 
 use super::*;
+use crate::clock;
 use crate::model::{Route, Service};
 use crate::plugin::exchange::{Attempt, Credential, EntityRef};
 use crate::plugin::testing::{self, exchange, plugin, rejected_config, run, via};
