@@ -81,6 +81,8 @@ pub struct Replication {
     /// Whether the node's configuration is still being merged into the cluster. Changes to it would
     /// be lost.
     migrating: AtomicBool,
+    /// See [`Self::first_join`].
+    first_join: Option<watch::Receiver<bool>>,
     limits: Arc<SharedLimits>,
     load: NodeLoad,
     /// See [`storage::ClusterStorage`].
@@ -124,6 +126,7 @@ impl Replication {
             ));
         }
         let migrating = AtomicBool::new(has_configuration);
+        let (joined, has_joined) = watch::channel(false);
         let limits = Arc::new(SharedLimits::new(handle.leases().clone()));
         let replication = Arc::new(Self {
             handle,
@@ -133,13 +136,21 @@ impl Replication {
             overview: ArcSwapOption::empty(),
             commands,
             migrating,
+            first_join: (!clustered).then_some(has_joined),
             limits,
             load: NodeLoad::default(),
             own,
         });
         if !clustered {
             let replication = Arc::clone(&replication);
-            tokio::spawn(async move { replication.migrate(&rows, store).await });
+            tokio::spawn(async move {
+                replication.migrate(&rows, store).await;
+                // the last overview may not have the peers yet
+                if let Ok(overview) = replication.status().await {
+                    replication.overview.store(Some(Arc::new(overview)));
+                }
+                joined.send_replace(true);
+            });
         }
         tokio::spawn(Arc::clone(&replication).refresh_status());
         tokio::spawn(Arc::clone(&replication).sweep());
@@ -159,6 +170,12 @@ impl Replication {
     /// Whether the node's own configuration is still being merged into the cluster.
     pub fn is_migrating(&self) -> bool {
         self.migrating.load(Ordering::Acquire)
+    }
+
+    /// Becomes true when a new node has made its store that of the cluster, which is after it is
+    /// synchronized. `None` if the node has joined before this start.
+    pub fn first_join(&self) -> Option<watch::Receiver<bool>> {
+        self.first_join.clone()
     }
 
     /// Becomes true when the node is synchronized with its peers.

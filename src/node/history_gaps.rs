@@ -11,7 +11,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::admin::changes::copy::{better_source, fetch};
 use crate::admin::context::AdminContext;
-use crate::catalog::row;
 use crate::store::Embedded;
 
 /// How often to look for a new gap.
@@ -23,20 +22,18 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 const REST: u32 = 10;
 /// How long the first copy can delay readiness.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often it is tried. Changes and copies on both nodes can get in its way.
+const FIRST_ATTEMPTS: usize = 3;
 
 /// The attempt of a new node to copy the history before it is ready.
 #[derive(Clone)]
 pub struct FirstCopy {
-    /// When the node started, in milliseconds since the Unix epoch. A new store begins later.
-    started: u64,
     is_done: watch::Sender<bool>,
 }
 
 impl FirstCopy {
-    /// Call this before the store is opened.
     pub fn pending() -> Self {
         Self {
-            started: row::now(),
             is_done: watch::Sender::new(false),
         }
     }
@@ -52,16 +49,18 @@ impl FirstCopy {
 
     /// `None` if nothing was copied.
     async fn attempt(&self, context: &Weak<AdminContext>, store: &Weak<Embedded>) -> Option<()> {
-        let mut readiness = context.upgrade()?.cluster.as_ref()?.readiness();
+        let (mut readiness, mut joined) = {
+            let context = context.upgrade()?;
+            let cluster = context.cluster.as_ref()?;
+            (cluster.readiness(), cluster.first_join()?)
+        };
         readiness.wait_for(|is_ready| *is_ready).await.ok()?;
         let (context, store) = (context.upgrade()?, store.upgrade()?);
         let copy = async {
-            let mut last = None;
-            // changes that are still arriving can move the gap
-            while let Some(gap) = find_gap(&store).await
-                && gap >= self.started
-                && last.replace(gap) != Some(gap)
-            {
+            // until then, the store reports no gap
+            joined.wait_for(|has_joined| *has_joined).await.ok()?;
+            for _ in 0..FIRST_ATTEMPTS {
+                let gap = find_gap(&store).await?;
                 if fill(&context, Arc::clone(&store), gap).await.is_some() {
                     return Some(());
                 }

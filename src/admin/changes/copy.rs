@@ -124,11 +124,11 @@ impl NodeQuery for HistoryPageQuery {
         }
         let mut page = SentPage::default();
         let (mut first, mut bytes) = (self.0.map_or(0, |(_, row)| row), 0);
-        for change in changes {
+        for change in &changes {
             let mut rows = Vec::new();
             let mut is_full = page.changes.len() == BATCH;
             while !is_full {
-                let batch = history.rows_from(&change, first, BATCH).ok()?;
+                let batch = history.rows_from(change, first, BATCH).ok()?;
                 for row in &batch {
                     page.is_blocked = row.bytes() > MAX_ROW_BYTES;
                     is_full = page.is_blocked || bytes >= PAGE_BYTES;
@@ -145,7 +145,7 @@ impl NodeQuery for HistoryPageQuery {
             }
             page.changes.push(SentChange {
                 position: change.position,
-                origin: change.origin,
+                origin: change.origin.clone(),
                 rows,
             });
             if is_full {
@@ -155,7 +155,7 @@ impl NodeQuery for HistoryPageQuery {
             first = 0;
         }
         page.since = history.since().ok()?;
-        Some(page)
+        (!history.has_moved(&changes).ok()?).then_some(page)
     }
 }
 

@@ -102,14 +102,13 @@ impl KnownState {
             .page(&HistoryFilter::default(), None, MAX_CHANGES);
         let Ok(page) = page else { return };
         let has_history = !page.changes.is_empty();
-        let ids: HashSet<Uuid> = page.changes.iter().map(PastChange::id).collect();
-        let new = page.changes.into_iter().rev();
-        let new: Vec<PastChange> = new
-            .filter(|change| !self.changes.contains(&change.id()))
-            .filter(|change| !change.origin.contains_key(COPIED))
-            .collect();
+        // a copied change becomes an event if its records arrive
+        let mut new = page.changes;
+        new.retain(|change| !change.origin.contains_key(COPIED));
+        let ids: HashSet<Uuid> = new.iter().map(PastChange::id).collect();
+        new.retain(|change| !self.changes.contains(&change.id()));
         if !is_first {
-            for change in new {
+            for change in new.into_iter().rev() {
                 self.history_checks = 0;
                 let at = change.position.0;
                 (context.events).add(at, EventKind::Change(Some(Box::new(change))));

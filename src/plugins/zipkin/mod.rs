@@ -73,7 +73,9 @@ use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use crate::kit::tracing::{IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
 use crate::plugin::listing::Listing;
-use crate::plugin::{self, ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
+use crate::plugin::{
+    self, ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState,
+};
 use crate::plugins::zipkin::spans::ZipkinReporter;
 
 pub struct Zipkin {

@@ -12,12 +12,15 @@ use uuid::Uuid;
 
 use super::position::SharedHistory;
 use super::{DatabaseFailure, METADATA, wrap};
-use crate::catalog::history::{AppliedChange, ChangedRow};
+use crate::catalog::history::{AppliedChange, ChangedRow, HistoryPosition};
 use crate::catalog::{Row, row};
 use crate::entities;
 use crate::store::Encryption;
 
 mod gaps;
+mod parts;
+#[cfg(test)]
+mod tests;
 
 /// (time in milliseconds since the Unix epoch, number) to the change, without its rows.
 pub(super) const CHANGES: TableDefinition<(u64, u64), &[u8]> = TableDefinition::new("changes");
@@ -171,6 +174,11 @@ impl EncodedChange {
         out
     }
 
+    /// Whether this knows better than `saved` what the same row was before the same change.
+    fn improves(&self, saved: &Self) -> bool {
+        saved.missed && !self.missed
+    }
+
     /// Index in a header's counts: created, updated, deleted.
     fn kind(&self) -> usize {
         match (&self.before, &self.after) {
@@ -208,16 +216,25 @@ impl<'a> DecodedChange<'a> {
         })
     }
 
+    /// `None` if this version doesn't know the entity.
+    fn into_owned(self) -> Option<EncodedChange> {
+        let [before, after] = [self.before, self.after].map(|row| row.map(<[u8]>::to_vec));
+        self.owned_with(before, after)
+    }
+
     /// The change with other encoded rows; `None` if this version doesn't know the entity.
     pub fn with_rows(&self, before: Option<Vec<u8>>, after: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        let change = EncodedChange {
+        Some(self.owned_with(before, after)?.encode())
+    }
+
+    fn owned_with(&self, before: Option<Vec<u8>>, after: Option<Vec<u8>>) -> Option<EncodedChange> {
+        Some(EncodedChange {
             entity: entities::entity(self.entity)?.name,
             id: self.id,
             before,
             after,
             missed: self.missed,
-        };
-        Some(change.encode())
+        })
     }
 }
 
@@ -283,15 +300,20 @@ pub(super) fn save_shared(
     }
     history.since = history.since.max(shared.since);
     history.close()?;
-    save_applied(write, &shared.changes, false, limits, encryption)
+    save_applied(
+        write,
+        &shared.changes,
+        HistoryOrder::ByTime,
+        limits,
+        encryption,
+    )
 }
 
-/// Adds changes of the cluster to the history. `gap` is true if rows have disappeared without a
-/// change that this node knows of.
+/// Adds changes that any node may have made to the history.
 pub(super) fn save_applied(
     write: &WriteTransaction,
     changes: &[AppliedChange],
-    gap: bool,
+    order: HistoryOrder,
     limits: &HistoryLimits,
     encryption: &Encryption,
 ) -> Result<(), DatabaseFailure> {
@@ -306,10 +328,7 @@ pub(super) fn save_applied(
             .for_each(|row| next.add(EncodedChange::of(row, encryption)));
         saved.push(next);
     }
-    if gap {
-        restart(write)?;
-    }
-    save(write, saved, HistoryOrder::ByTime, limits, encryption)
+    save(write, saved, order, limits, encryption)
 }
 
 /// Makes the history start now, as earlier changes may be missing.
@@ -327,6 +346,9 @@ pub(super) enum HistoryOrder {
     AsSaved,
     /// At the time of their origin, which is the same on all nodes.
     ByTime,
+    /// The same, but joined with what the history has of them. In a cluster, a change can arrive in
+    /// parts, and after a copy of it.
+    Joined,
 }
 
 /// Adds changes to the history and deletes old ones.
@@ -350,7 +372,10 @@ pub(super) fn save(
                 change.fields.at = change.fields.at.max(history.newest_time(latest)?);
                 history.facts.insert(ALONE_UNTIL, change.fields.at)?;
             }
-            history.add(&change)?;
+            match order {
+                HistoryOrder::Joined => history.join(change)?,
+                _ => history.add(&change)?,
+            }
         }
     }
     if added > 0 {
@@ -409,25 +434,48 @@ impl<'t> HistoryTables<'t> {
             bytes: 0,
         };
         for (nth, row) in (0..).zip(&change.rows) {
-            let bytes = row.encode();
-            self.rows.insert((number, nth), bytes.as_slice())?;
-            self.by_row.insert((row.id, at, number), ())?;
-            header.rows.entry(row.entity).or_default()[row.kind()] += 1;
-            header.bytes += bytes.len() as u64 + ROW_OVERHEAD;
-            if row.missed {
-                // the clock of another node may be wrong
-                self.mark_gap(at.min(row::now()))?;
-            }
+            self.put_row((at, number), nth, row, &mut header)?;
         }
-        self.bytes += header.bytes;
-        let header = serde_json::to_vec(&header).expect("a header has a text");
-        self.changes.insert((at, number), header.as_slice())?;
+        self.put_header((at, number), &header)?;
         for id in [Some(change.fields.id), change.fields.group]
             .into_iter()
             .flatten()
         {
             self.ids.insert((id.as_u128(), number), at)?;
         }
+        Ok(())
+    }
+
+    /// Saves a row of a change, and counts it in the header.
+    fn put_row(
+        &mut self,
+        (at, number): HistoryPosition,
+        nth: u32,
+        row: &EncodedChange,
+        header: &mut ChangeHeader<'_>,
+    ) -> Result<(), DatabaseFailure> {
+        let bytes = row.encode();
+        let replaced = self.rows.insert((number, nth), bytes.as_slice())?;
+        let freed = replaced.map_or(0, |former| former.value().len() as u64 + ROW_OVERHEAD);
+        for total in [&mut header.bytes, &mut self.bytes] {
+            *total = (*total + bytes.len() as u64 + ROW_OVERHEAD).saturating_sub(freed);
+        }
+        self.by_row.insert((row.id, at, number), ())?;
+        header.rows.entry(row.entity).or_default()[row.kind()] += 1;
+        if row.missed {
+            // the clock of another node may be wrong
+            self.mark_gap(at.min(row::now()))?;
+        }
+        Ok(())
+    }
+
+    fn put_header(
+        &mut self,
+        position: HistoryPosition,
+        header: &ChangeHeader<'_>,
+    ) -> Result<(), DatabaseFailure> {
+        let header = serde_json::to_vec(header).expect("a header has a text");
+        self.changes.insert(position, header.as_slice())?;
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
-use super::history::{restart, save_applied};
+use super::history::{HistoryOrder, restart, save_applied};
 use super::{DatabaseFailure, Embedded, METADATA, ROWS, checksum};
 use crate::catalog::history::AppliedChange;
 use crate::store::{Encryption, StoreError};
@@ -130,10 +130,13 @@ impl Embedded {
                 }
                 write.open_table(MEMORY)?.insert(META, meta)?;
             }
+            if history.gap {
+                restart(&write)?;
+            }
             save_applied(
                 &write,
                 &history.changes,
-                history.gap,
+                HistoryOrder::Joined,
                 &self.history,
                 &self.encryption,
             )?;

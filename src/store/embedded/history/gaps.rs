@@ -10,7 +10,6 @@ use super::{
     StoredHeader,
 };
 use crate::catalog::history::{COPIED, CopiedHistory};
-use crate::entities;
 use crate::store::StoreError;
 use crate::store::embedded::records::CLUSTERED;
 use crate::store::embedded::{DatabaseFailure, Embedded, METADATA};
@@ -85,7 +84,7 @@ impl ChangeInProgress {
     /// Adds a row, unless the change has it already and knows what it was before.
     fn complete(&mut self, row: EncodedChange) {
         match self.places.get(&(row.entity, row.id)) {
-            Some(place) if self.rows[*place].missed && !row.missed => self.rows[*place] = row,
+            Some(place) if row.improves(&self.rows[*place]) => self.rows[*place] = row,
             Some(_) => {}
             None => self.add(row),
         }
@@ -119,7 +118,9 @@ impl HistoryTables<'_> {
             let mut rows = Vec::new();
             for entry in self.rows.range((number, 0)..=(number, u32::MAX))? {
                 let (_, bytes) = entry?;
-                rows.extend(DecodedChange::decode(bytes.value()).and_then(encoded));
+                rows.extend(
+                    DecodedChange::decode(bytes.value()).and_then(DecodedChange::into_owned),
+                );
             }
             self.delete(at, number, &header)?;
             let origin = header.map(|header| Value::Object(header.origin).to_string());
@@ -131,15 +132,4 @@ impl HistoryTables<'_> {
         }
         Ok(taken)
     }
-}
-
-/// `None` if this version doesn't know the entity.
-fn encoded(row: DecodedChange<'_>) -> Option<EncodedChange> {
-    Some(EncodedChange {
-        entity: entities::entity(row.entity)?.name,
-        id: row.id,
-        before: row.before.map(<[u8]>::to_vec),
-        after: row.after.map(<[u8]>::to_vec),
-        missed: row.missed,
-    })
 }
