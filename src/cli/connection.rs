@@ -81,19 +81,13 @@ impl NodeConnection {
         if let Some(url) = node.address.clone().or(variable) {
             return RemoteAddress::new(url, node).map(Self::Remote);
         }
-        let tls = &node.tls;
         let remote_options = [
             ("--token", node.token.is_some()),
             ("--admin-header", !node.admin_headers.is_empty()),
             ("--headers", !node.listed_headers.is_empty()),
             ("--timeout", node.timeout.is_some()),
-            ("--ca-cert", tls.ca_cert.is_some()),
-            ("--tls-skip-verify", tls.tls_skip_verify),
-            ("--tls-server-name", tls.tls_server_name.is_some()),
-            ("--tls-client-cert-file", tls.tls_client_cert_file.is_some()),
-            ("--tls-client-key-file", tls.tls_client_key_file.is_some()),
         ];
-        if let Some((option, _)) = remote_options.iter().find(|(_, is_given)| *is_given) {
+        if let Some(option) = first_given(&remote_options).or_else(|| tls_option(&node.tls)) {
             return fail(format!(
                 "{option} needs --address; leave it out to use the node in the data directory, \
                  with full rights"
@@ -126,6 +120,10 @@ impl NodeConnection {
                     io::ErrorKind::InvalidData if remote.tls.is_some() => {
                         let reason = tls_failure::sentence(&error, &TLS_OPTIONS);
                         return anyhow!("cannot use {}: {reason}", remote.url);
+                    }
+                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                        let url = &remote.url;
+                        return anyhow!("{url} doesn't respond in time; --timeout sets the limit");
                     }
                     _ => "",
                 };
@@ -167,6 +165,11 @@ impl RemoteAddress {
         let Some(host) = parsed.host.filter(|host| !host.is_empty()) else {
             return fail(format!("{url}: the host is missing"));
         };
+        if !is_tls && let Some(option) = tls_option(&node.tls) {
+            return fail(format!(
+                "{url}: {option} needs an address that begins with https://"
+            ));
+        }
         let tls = is_tls.then(|| tls_config(&node.tls)).transpose()?;
         let server_name = node.tls.tls_server_name.clone();
         let server_name = server_name.or_else(|| non_empty_variable(SERVER_NAME_VARIABLE));
@@ -220,6 +223,22 @@ impl RemoteAddress {
             }
         }
     }
+}
+
+/// The first TLS option on the command line.
+fn tls_option(tls: &AdminTlsOptions) -> Option<&'static str> {
+    first_given(&[
+        ("--ca-cert", tls.ca_cert.is_some()),
+        ("--tls-skip-verify", tls.tls_skip_verify),
+        ("--tls-server-name", tls.tls_server_name.is_some()),
+        ("--tls-client-cert-file", tls.tls_client_cert_file.is_some()),
+        ("--tls-client-key-file", tls.tls_client_key_file.is_some()),
+    ])
+}
+
+fn first_given(options: &[(&'static str, bool)]) -> Option<&'static str> {
+    let given = options.iter().find(|(_, is_given)| *is_given);
+    given.map(|(option, _)| *option)
 }
 
 fn tls_config(options: &AdminTlsOptions) -> anyhow::Result<Arc<ClientConfig>> {
@@ -335,6 +354,30 @@ impl ApiResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tls_options_need_https() {
+        let mut node = NodeAccess::default();
+        node.tls.tls_skip_verify = true;
+        for url in ["a.test:8444", "http://a.test"] {
+            let Err(error) = RemoteAddress::new(url.to_owned(), &node) else {
+                panic!("{url} is accepted");
+            };
+            assert!(error.to_string().contains("--tls-skip-verify needs"));
+        }
+    }
+
+    #[test]
+    fn timeouts_are_explained() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let url = silent.local_addr().expect("an address").to_string();
+        let mut remote = RemoteAddress::new(url, &NodeAccess::default()).expect("valid");
+        remote.timeout = Some(Duration::from_millis(1));
+        let Err(error) = NodeConnection::Remote(remote).call("GET", "/", "") else {
+            panic!("a response");
+        };
+        assert!(error.to_string().contains("--timeout"), "{error}");
+    }
 
     #[test]
     fn a_web_page_is_not_the_admin_api() {

@@ -48,16 +48,13 @@ pub struct RequestEntry {
 
 impl RequestEntry {
     pub fn new(request_id: &str, method: &str, query: &str) -> Self {
-        let redactor = Redactor::default();
-        // users also search for keys
-        redactor.add(std::iter::once("q"));
         Self {
             request_id: request_id.to_owned(),
             at: row::now(),
             method: shortened(method, MAX_METHOD),
             endpoint: String::new(),
             path: String::new(),
-            query: redactor.hide(query).into_owned(),
+            query: shown_query(query),
             payload: None,
             removed: Vec::new(),
             status: 0,
@@ -245,13 +242,25 @@ fn leave_out(name: &str, value: &mut Value, table: &EndpointTable) {
     }
 }
 
-/// The path of an endpoint without keys; `None` if it has none.
+/// A path and its query without keys; `None` if the text is no path.
 fn without_keys(text: &str, table: &EndpointTable) -> Option<String> {
-    let (path, query) = text.split_at(text.find('?').unwrap_or(text.len()));
-    let path = workspaces::without_prefix(path);
-    let (endpoint, params) = table.find(path)?;
-    let shown = logged_path(&endpoint.pattern, &params, path);
-    (shown != path).then(|| shown + query)
+    let (written, query) = text.split_at(text.find('?').unwrap_or(text.len()));
+    let path = workspaces::without_prefix(written);
+    let shown = table.find(path);
+    let shown = shown.map(|(endpoint, params)| logged_path(&endpoint.pattern, &params, path));
+    let shown = match shown {
+        Some(shown) if shown != path => shown,
+        None if !written.starts_with('/') => return None,
+        _ => written.to_owned(),
+    };
+    Some(format!("{shown}{}", shown_query(query)))
+}
+
+/// A query without credentials and searches, as users also search for keys.
+fn shown_query(query: &str) -> String {
+    let redactor = Redactor::default();
+    redactor.add(["q", "where"].into_iter());
+    redactor.hide(query).into_owned()
 }
 
 #[cfg(test)]
@@ -267,7 +276,8 @@ mod tests {
             "config": {"password": "s3cret", "list": [{"token": "s3cret"}]},
             "url": "http://anna:s3cret@a.test", "add": ["Authorization: Basic s3cret"],
             "curl": "curl -H 'X-Mine: s3cret' a.test", "access": ["-- Lua\nlocal a = 's3cret'"],
-            "requests": [{"path": "/default/consumers/anna/key-auth/s3cret?a=b"}]});
+            "requests": [{"path": "/default/consumers/anna/key-auth/s3cret?a=b"},
+                {"path": "/key-auths?q=s3cret"}, {"path": "/key-auths?where=key~s3cret"}]});
         let excluded = ["token", "password", "none"].map(str::to_owned);
         let mut table = EndpointTable::default();
         let reply = handler(|_| async { Ok(AdminResponse::empty(204)) });
@@ -303,6 +313,7 @@ mod tests {
         let mut entry = RequestEntry::new("id", "GET", "q=s3cret&size=5&%71=a+s3cret");
         entry.finish("/key-auths", 200, None, None);
         assert_eq!(entry.path, "/key-auths?q=REDACTED&size=5&%71=REDACTED");
+        assert_eq!(shown_query("where=key~s3cret&a=b"), "where=REDACTED&a=b");
     }
 
     #[test]

@@ -161,6 +161,20 @@ impl OpenIdConnect {
     /// The cookie that identifies the browser during a login.
     pub(super) fn browser_cookie(&self, x: &Exchange) -> CookieSettings {
         let options = &self.config.login;
+        let name = options.authorization_cookie_name.clone();
+        let domain = options.authorization_cookie_domain.as_deref();
+        self.login_cookie(x, name, domain, &options.authorization_cookie_path)
+    }
+
+    /// A cookie that the browser sends when it returns from the provider.
+    pub(super) fn login_cookie(
+        &self,
+        x: &Exchange,
+        name: String,
+        domain: Option<&str>,
+        path: &str,
+    ) -> CookieSettings {
+        let options = &self.config.login;
         let is_https = is_https(x);
         let mut same_site = options.authorization_cookie_same_site.as_str();
         // browsers omit it from forms of other sites otherwise
@@ -168,14 +182,14 @@ impl OpenIdConnect {
             same_site = "None";
         }
         let scope = CookieScope {
-            domain: options.authorization_cookie_domain.as_deref(),
-            path: &options.authorization_cookie_path,
+            domain,
+            path,
             same_site,
             secure: options.authorization_cookie_secure.unwrap_or(is_https),
             http_only: options.authorization_cookie_http_only,
         };
         CookieSettings {
-            name: options.authorization_cookie_name.clone(),
+            name,
             attributes: scope.attributes(),
             max_age: Some(self.login_timeout()),
         }
@@ -257,6 +271,10 @@ impl OpenIdConnect {
             return Some(Err(OidcFailure::Reply(redirect(&location))));
         }
         let identity = self.exchange_code(x, &response).await;
+        if identity.is_ok() {
+            // also the URL of another tab, to leave room for the application's cookies
+            self.delete_url_cookie(x);
+        }
         Some(identity.map(|identity| (identity, restore_request(x, login))))
     }
 

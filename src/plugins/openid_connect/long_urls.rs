@@ -1,4 +1,7 @@
-//! Keeps URLs that are too long for `state` in cookies during a login.
+//! Keeps URLs that are too long for `state` in a cookie during a login.
+//!
+//! The cookie takes the place of the session's second one. So in whatever order responses arrive,
+//! a URL and a session together stay within [`MAX_LENGTH`], and can't lock the user out.
 
 use super::OpenIdConnect;
 use super::login::PendingLogin;
@@ -7,9 +10,8 @@ use crate::plugin::Exchange;
 
 /// Maximum length of a URL in `state`. Providers limit the length of `state`.
 const MAX_URL: usize = 1000;
-/// The ends of the cookies' names, and the maximum lengths of their values. With a new name for
-/// each login, many tabs could make the `Cookie` header too large for any request.
-const URL_COOKIES: [(&str, usize); 3] = [("_url_a", 3000), ("_url_b", 1500), ("_url_c", 1500)];
+/// Maximum length of the cookie's value: what the session's first cookie leaves of [`MAX_LENGTH`].
+const MAX_VALUE: usize = 3000;
 
 impl OpenIdConnect {
     /// Moves a long URL to a cookie. The login keeps the path or `/`, in case the cookie is lost.
@@ -19,7 +21,7 @@ impl OpenIdConnect {
         }
         let path = Some(x.request.raw_path()).filter(|path| path.len() <= MAX_URL);
         let url = std::mem::replace(&mut login.url, path.unwrap_or("/").to_owned());
-        // scripts can't log in, and would replace the cookies of tabs
+        // scripts can't log in, and would replace the cookie of a tab
         let mode = x.request.headers.get_str("sec-fetch-mode");
         if mode.is_some_and(|mode| mode != "navigate") {
             return;
@@ -37,37 +39,35 @@ impl OpenIdConnect {
 
     /// Moves the URL back from its cookie, if the login has one.
     pub(super) fn restore_long_url(&self, x: &mut Exchange, login: &mut PendingLogin) {
-        let purpose = purpose(login);
-        for (suffix, _) in URL_COOKIES {
-            let cookie = self.url_cookie(x, suffix);
-            let value = cookie.joined(x).unwrap_or_default();
-            if let Some(url) = self.login_key.open_compressed::<String>(&purpose, &value) {
-                login.url = url;
-                let deletions = cookie.clear_parts(x);
-                self.change_response(x).cookies.extend(deletions);
-                return;
-            }
+        let value = self.url_cookie(x).joined(x).unwrap_or_default();
+        let url: Option<String> = self.login_key.open_compressed(&purpose(login), &value);
+        if let Some(url) = url {
+            login.url = url;
+            self.delete_url_cookie(x);
         }
     }
 
-    /// `Set-Cookie` headers for the value, or `None` if there is no room. Prefers unused cookies.
-    /// The choice is random, as tabs that open at once don't see each other's cookies.
-    fn set_url_cookie(&self, x: &Exchange, value: &str) -> Option<Vec<String>> {
-        let sent = x.request.headers.get("cookie").map_or(0, <[u8]>::len);
-        let candidates = URL_COOKIES.into_iter().filter_map(|(suffix, max)| {
-            let cookie = self.url_cookie(x, suffix);
-            let replaced = cookie.values(x).next().map_or(0, str::len);
-            let fits = value.len() <= max && sent + value.len() <= MAX_LENGTH + replaced;
-            fits.then_some(((replaced > 0, rand::random::<u32>()), cookie))
-        });
-        let (_, cookie) = candidates.min_by_key(|(rank, _)| *rank)?;
-        cookie.split(value)
+    /// Must be called before a session's cookies are set, as it would delete the second one.
+    pub(super) fn delete_url_cookie(&self, x: &mut Exchange) {
+        let deletions = self.url_cookie(x).clear_parts(x);
+        self.change_response(x).cookies.extend(deletions);
     }
 
-    fn url_cookie(&self, x: &Exchange, suffix: &str) -> CookieSettings {
-        let mut cookie = self.browser_cookie(x);
-        cookie.name.push_str(suffix);
-        cookie
+    /// `Set-Cookie` headers for the value, or `None` if there is no room.
+    fn set_url_cookie(&self, x: &Exchange, value: &str) -> Option<Vec<String>> {
+        let sent = x.request.headers.get("cookie").map_or(0, <[u8]>::len);
+        let cookie = self.url_cookie(x);
+        let replaced = cookie.values(x).next().map_or(0, str::len);
+        let fits = value.len() <= MAX_VALUE && sent + value.len() <= MAX_LENGTH + replaced;
+        cookie.split(value).filter(|_| fits)
+    }
+
+    /// Browsers replace a cookie that has the same name, domain and path.
+    fn url_cookie(&self, x: &Exchange) -> CookieSettings {
+        let session = &self.config.session;
+        let name = format!("{}2", session.session_cookie_name);
+        let domain = session.session_cookie_domain.as_deref();
+        self.login_cookie(x, name, domain, &session.session_cookie_path)
     }
 }
 

@@ -36,9 +36,10 @@
 //!
 //! After a login, users return to the URL that they have requested. A URL of more than 1,000 bytes
 //! waits in a cookie and must be at most 2,200 bytes when compressed, which typical links of up to
-//! 8 KB are. A browser has three such cookies, two of them half as large, so logins in more tabs
-//! can replace each other's URLs. If a URL is replaced or doesn't fit, the user returns to its
-//! path, or to `/` if that is too long as well. The log has a warning about URLs that don't fit.
+//! 8 KB are. A browser has one such cookie, in the place of the session's second one (`session2`),
+//! so only the last of several tabs keeps its URL. If a URL is lost or doesn't fit, the user
+//! returns to its path, or to `/` if that is too long as well. The log has a warning about URLs
+//! that don't fit.
 //!
 //! With this example, users log out with a `POST` or `DELETE` request to a path that ends in
 //! `/logout`, for example from a form. For links, add `logout_methods: [GET]`; other websites can

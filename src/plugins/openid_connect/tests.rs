@@ -303,22 +303,28 @@ fn long_urls_wait_in_a_cookie_of_their_login() {
         let login = plugin.login_key.open(&purpose, state.expect("a state"));
         let login: login::PendingLogin = login.expect("a login");
         let lines = &plugin.change_response(&mut x).cookies;
-        let line = lines.iter().find(|line| line.contains("_url_"));
+        let line = lines.iter().find(|line| line.starts_with("session2="));
         let cookie = line.and_then(|line| line.split(';').next());
         (login, cookie.unwrap_or_default().to_owned())
     };
     let urls = ["b", "c"].map(|name| format!("/a?{}", format!("{name}=1&").repeat(1500)));
     let (first, one) = begin(&urls[0], "a=b");
     let (second, other) = begin(&urls[1], &one);
-    let cookies = format!("{one}; {other}");
-    for (mut login, url) in [first, second].into_iter().zip(urls) {
+    // URLs and the end of a session replace each other
+    let sessions = plugin.sessions.as_ref().expect("sessions");
+    let last = sessions.cookie_names().last().expect("a name");
+    assert!(one.starts_with(&last) && other.starts_with(&last));
+    for (mut login, url, deletions) in [(first, "/a", 0), (second, urls[1].as_str(), 1)] {
         assert_eq!(login.url, "/a");
-        let mut x = exchange("GET", "/a", &[("Cookie", cookies.as_str())]);
+        let mut x = exchange("GET", "/a", &[("Cookie", other.as_str())]);
         plugin.restore_long_url(&mut x, &mut login);
         assert_eq!(login.url, url);
         let deleted = &plugin.change_response(&mut x).cookies;
-        assert!(deleted.len() == 1 && deleted[0].ends_with("Max-Age=0"));
+        assert_eq!(deleted.len(), deletions);
+        assert!(deleted.iter().all(|line| line.ends_with("Max-Age=0")));
     }
+    let crowded = format!("app={}", "a".repeat(7150));
+    assert_eq!(begin(&urls[0], &crowded).1, "");
     let random: String = (0..150).map(|_| random_text()).collect();
     assert_eq!(begin(&format!("/a?{random}"), "a=b").1, "");
 }

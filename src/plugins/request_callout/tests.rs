@@ -39,13 +39,15 @@ fn callouts_run_after_those_that_they_depend_on() {
 #[test]
 fn headers_with_tokens_are_hidden_in_logs() {
     use crate::plugin::testing::{env, plugin_with};
-    let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "1"});
+    let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "token",
+        "x-c": "$(callouts.auth.response.body.id).key",
+        "x-d": "$(callouts.a.response.body.id) $(callouts.a.response.body['key']) b"});
     let callouts = json!([{"name": "a", "request": {"url": "http://a.test"}}]);
     let config = json!({"callouts": callouts, "upstream": {"headers": {"custom": custom}}});
     let env = env();
     let _: RequestCallout = plugin_with(config, &env);
-    let hidden = ["x-a", "x-b"].map(|name| env.services.redactor.is_secret(name));
-    assert_eq!(hidden, [true, false]);
+    let hidden = ["x-a", "x-b", "x-c", "x-d"].map(|name| env.services.redactor.is_secret(name));
+    assert_eq!(hidden, [true, false, false, true]);
 }
 
 #[test]

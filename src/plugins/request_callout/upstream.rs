@@ -12,6 +12,7 @@ use crate::kit::transform::headers::{self, is_framing};
 use crate::lua::LuaOwner;
 use crate::lua::phases::{LuaPhase, PhaseCode, PhaseSources};
 use crate::plugin::{Env, Exchange, PhaseResult, Reply};
+use crate::services::redact::Redactor;
 
 pub struct UpstreamChanges {
     forwards_query: bool,
@@ -30,11 +31,10 @@ impl UpstreamChanges {
         plugin: &'static str,
         env: &Env,
     ) -> Result<Self, Violations> {
-        // a template that names a credential: `$(callouts.login.response.body.access_token)`
         let redactor = &env.services.redactor;
         let custom = config.query.custom.iter().chain(&config.headers.custom);
         let fields = custom.flat_map(|fields| &fields.0);
-        let secret = fields.filter(|(_, template)| redactor.is_secret(template));
+        let secret = fields.filter(|(_, template)| reads_secret(template, redactor));
         redactor.add(secret.map(|(name, _)| name.as_str()));
         Ok(Self {
             forwards_query: config.query.forward,
@@ -97,6 +97,21 @@ impl UpstreamChanges {
         set_fields(&mut object, fields);
         Ok(Some(Value::Object(object).to_string().into()))
     }
+}
+
+/// Whether an expression ends with the name of a credential, as in
+/// `$(callouts.login.response.body.access_token)`.
+fn reads_secret(template: &str, redactor: &Redactor) -> bool {
+    template.split("$(").skip(1).any(|rest| {
+        let mut depth = 1;
+        let mut parts = rest.split(|c: char| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            depth == 0
+        });
+        let expression = parts.next().unwrap_or_default();
+        let last = expression.rsplit(['.', '[', '(']).next();
+        last.is_some_and(|name| redactor.is_secret(name))
+    })
 }
 
 fn set_headers(x: &mut Exchange, fields: RenderedFields) {
