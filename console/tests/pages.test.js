@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
 import { certificate, close, launch, open as openAt } from "./support.js";
-import { problems, start, upstream } from "./support.js";
+import { problems, scrollsSideways, start, upstream } from "./support.js";
 
 const CONSUMERS = 1_500;
 
@@ -93,8 +93,7 @@ for (const theme of ["light", "dark"]) {
         const others = width === 390 ? [800] : [1000, 1920];
         for (const other of theme === "light" ? others : []) {
           await page.setViewportSize({ width: other, height: 900 });
-          const isTooWide = () => document.documentElement.scrollWidth > innerWidth;
-          if (await page.evaluate(isTooWide)) found.push([path, other, "scrolls sideways"]);
+          if (await scrollsSideways(page)) found.push([path, other, "scrolls sideways"]);
         }
         await page.setViewportSize({ width, height: 900 });
       }

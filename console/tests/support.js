@@ -198,7 +198,12 @@ export async function problems(page) {
 }
 
 export function scrollsSideways(page) {
-  return page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
+  return page.evaluate(async () => {
+    // charts follow a new width in the next frame
+    await new Promise(requestAnimationFrame);
+    await new Promise(requestAnimationFrame);
+    return document.documentElement.scrollWidth > innerWidth;
+  });
 }
 
 /**

@@ -42,7 +42,7 @@ fn headers_with_tokens_are_hidden_in_logs() {
     let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "token",
         "x-c": "$(callouts.auth.response.body.id).key",
         "x-d": "$(callouts.a.response.body.id) $(callouts.a.response.body['key']) b"});
-    let callouts = json!([{"name": "a", "request": {"url": "http://a.test"}}]);
+    let callouts = ["a", "auth"].map(|name| json!({"name": name, "request": {"url": "http://a"}}));
     let config = json!({"callouts": callouts, "upstream": {"headers": {"custom": custom}}});
     let env = env();
     let _: RequestCallout = plugin_with(config, &env);
