@@ -213,7 +213,7 @@ export function problemOf(id: string): Problem | undefined {
 
 /** How long to wait before the events are followed again, in milliseconds: after the connection was
  * lost, and if the gateway has too many followers. */
-const SOON = 2_000;
+const SHORT_PAUSE = 2_000;
 const LATER = 60_000;
 /** Lists are loaded again at most this often, in milliseconds. */
 const PAUSE = 3_000;
@@ -243,7 +243,7 @@ export function followEvents(): () => void {
     let rest = "";
     for (;;) {
       const { done, value } = await reader.read();
-      if (done) return SOON;
+      if (done) return SHORT_PAUSE;
       const events = (rest + value).split("\n\n");
       rest = events.pop() ?? "";
       events.forEach(receive);
@@ -253,10 +253,10 @@ export function followEvents(): () => void {
   async function connect(isRetry = false) {
     const own = new AbortController();
     connected = own;
-    const pause = await follow(own.signal).catch(() => SOON);
+    const pause = await follow(own.signal).catch(() => SHORT_PAUSE);
     if (own.signal.aborted) return;
     // says at once that the gateway doesn't respond any more
-    if (pause === SOON) void loadHealth().catch(() => {});
+    if (pause === SHORT_PAUSE) void loadHealth().catch(() => {});
     // without events, lists would never show other users' changes
     else if (isRetry) connection.changes++;
     retry = window.setTimeout(() => connect(true), pause);

@@ -30,7 +30,8 @@ export function timeRange(): TimeRange {
   if (from < until && until > now - WEEK) {
     return { id: chosen, from: Math.max(from, now - WEEK), until, isLive: false };
   }
-  const [id, , length] = RANGES.find(([known]) => known === chosen) ?? RANGES[1];
+  const named = (id: string) => RANGES.find(([known]) => known === id);
+  const [id, , length] = named(chosen) ?? named(DEFAULT_RANGE)!;
   return { id, from: now - length, until: now, isLive: true };
 }
 

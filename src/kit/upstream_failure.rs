@@ -7,9 +7,9 @@ use crate::plugin::Exchange;
 pub struct OpenCircuit;
 
 /// Whether the upstream has failed to handle this request: it responded with a server error, too
-/// late or not at all. In the log phase, also if it aborted its response. `None` if the request
-/// wasn't sent to it for another reason than an [`OpenCircuit`], or if the client or the gateway
-/// may have caused the result.
+/// late or not at all. In the log phase, also if it aborted its response. An [`OpenCircuit`] counts
+/// as a failure. `None` if the request says nothing about the upstream: it wasn't sent, or the
+/// client or the gateway may have caused the result. Circuits and canary's rollback use this.
 pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     if x.timing.upstream_started.is_none() {
         return x.find_shared::<OpenCircuit>().map(|_| true);

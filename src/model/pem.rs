@@ -142,11 +142,7 @@ impl Leaf {
 /// When the first of an entity's certificates (`cert` and `cert_alt`) expires, in seconds since the
 /// Unix epoch. `value_of` resolves references to vaults.
 pub fn first_expiry(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<i64> {
-    let texts = ["cert", "cert_alt"].map(|field| entity.get(field)?.as_str());
-    let ends = texts
-        .into_iter()
-        .filter_map(|text| expiry(&value_of(text?)));
-    ends.min()
+    Some(first_to_expire(entity, value_of)?.not_after)
 }
 
 /// A certificate chain and its key.
@@ -181,8 +177,19 @@ pub struct CertificateSummary {
     fingerprint: String,
 }
 
+/// Describes the one of an entity's certificates (`cert` and `cert_alt`) that expires first.
+/// `value_of` resolves references to vaults.
+pub fn first_to_expire(
+    entity: &schema::Object,
+    value_of: impl Fn(&str) -> String,
+) -> Option<CertificateSummary> {
+    let texts = ["cert", "cert_alt"].map(|field| entity.get(field)?.as_str());
+    let summaries = texts.into_iter().filter_map(|text| summary(&value_of(text?)));
+    summaries.min_by_key(|summary| summary.not_after)
+}
+
 /// Describes the first certificate in a PEM text; `None` if there is no valid one.
-pub fn summary(pem: &str) -> Option<CertificateSummary> {
+fn summary(pem: &str) -> Option<CertificateSummary> {
     let list = certificates(pem).ok()?;
     let der = list.first()?;
     let certificate = parse(der).ok()?;

@@ -198,11 +198,9 @@ fn add_health(context: &AdminContext, body: &mut Value) {
 fn add_validity(catalog: &Catalog, body: &mut Value) {
     let vaults = Vaults::of(catalog, &process_variable);
     for certificate in entities(body) {
-        let text = certificate["cert"].as_str().unwrap_or_default();
-        certificate["details"] = pem::summary(&vaults.value_of(text))
-            .map(|summary| json!(summary))
-            .unwrap_or_default();
         if let Some(certificate) = certificate.as_object_mut() {
+            let summary = pem::first_to_expire(certificate, |text| vaults.value_of(text));
+            certificate.insert("details".to_owned(), json!(summary));
             certificate.retain(|name, _| !matches!(name.as_str(), "key" | "key_alt"));
         }
     }
@@ -259,5 +257,18 @@ mod tests {
         let fingerprint = first["fingerprint"].as_str().map(str::len);
         assert_eq!(fingerprint, Some(64));
         assert!(second.is_null(), "the variable is not set");
+    }
+
+    #[test]
+    fn details_describe_the_certificate_that_expires_first() {
+        let [cert, cert_alt] = [2040, 2030].map(|year| {
+            let mut params = rcgen::CertificateParams::new([format!("{year}.test")]).expect("valid");
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let key = rcgen::KeyPair::generate().expect("a key");
+            params.self_signed(&key).expect("signed").pem()
+        });
+        let mut list = json!({"data": [{"cert": cert, "cert_alt": cert_alt}]});
+        add_validity(&Catalog::of([]), &mut list);
+        assert_eq!(list["data"][0]["details"]["names"], json!(["2030.test"]));
     }
 }

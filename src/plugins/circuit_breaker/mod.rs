@@ -109,7 +109,7 @@ pub struct Config {
     #[field(gt(0.0))]
     error_threshold: Option<u64>,
     /// Percentage of failures in the window that opens the circuit. Values up to 1 are proportions:
-    /// `0.5` is 50%.
+    /// `0.01` is 1%, `0.5` is 50% and `1` is 100%.
     #[field(default = 50, gt(0.0), between(0, 100))]
     error_threshold_percentage: Option<f64>,
     /// Number of requests in the window from which the percentage matters.
@@ -144,6 +144,9 @@ impl Plugin for CircuitBreaker {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        if config.error_threshold_percentage == Some(1.0) {
+            tracing::warn!("circuit-breaker: error_threshold_percentage 1 is 100%; for 1%, use 0.01");
+        }
         let options = CircuitOptions {
             failures: config.error_threshold,
             failure_share: config.error_threshold_percentage.map(share),
@@ -181,6 +184,7 @@ impl Plugin for CircuitBreaker {
                 Ok(())
             }
             Err(retry_after) => {
+                // marks the request, so that canary counts it as failed
                 x.shared::<OpenCircuit>();
                 let reply = Reply::error(503, "The service is failing: circuit breaker is open");
                 Err(reply.header("Retry-After", itoa::Buffer::new().format(retry_after)))

@@ -20,9 +20,8 @@ pub fn handshake(snapshot: &Snapshot, x: &Exchange, user: Option<&AdminUser>) ->
     let certificate = sni.as_ref().filter(|_| may_read).map(|sni| {
         let id = sni.certificate.id;
         let row = snapshot.catalog.get(Certificate::entity().name, &id);
-        let row = row.and_then(|row| row.typed::<Certificate>());
         let vaults = Vaults::of(&snapshot.catalog, &process_variable);
-        let details = row.and_then(|row| pem::summary(&vaults.value_of(&row.cert)));
+        let details = row.and_then(|row| pem::first_to_expire(&row.object(), |text| vaults.value_of(text)));
         json!({"id": id, "sni": sni.name.to_string(), "details": details})
     });
     let asks = snapshot.certificate_requests().find(name).is_some();
