@@ -4,8 +4,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 
 /// The fields in order. A name can occur more than once: some parsers use the first value, others
 /// the last (RFC 8259, section 4).
@@ -15,14 +14,23 @@ pub struct JsonFields<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 impl<'a> JsonFields<'a> {
     /// `None` if the text is valid JSON, but not an object.
     pub fn parse(text: &'a str) -> Result<Option<Self>, serde_json::Error> {
-        if text
-            .trim_start_matches([' ', '\t', '\n', '\r'])
-            .starts_with('{')
-        {
-            serde_json::from_str(text).map(Some)
-        } else {
-            serde_json::from_str::<&RawValue>(text).map(|_| None)
+        serde_json::from_str::<IgnoredAny>(text)?;
+        let text = text.trim_ascii_start();
+        text.starts_with('{').then(|| Self::split(text)).transpose()
+    }
+
+    /// The fields of an object that is known to be valid.
+    pub(super) fn split(object: &'a str) -> Result<Self, serde_json::Error> {
+        let mut parts = parts(object);
+        let mut fields = Vec::new();
+        while let (Some(name), Some(value)) = (parts.next(), parts.next()) {
+            let name = match serde_json::from_str::<JsonString<'a>>(name)?.0 {
+                Cow::Borrowed(name) => String::from_utf8_lossy(name),
+                Cow::Owned(name) => String::from_utf8_lossy(&name).into_owned().into(),
+            };
+            fields.push((name, Cow::Borrowed(value)));
         }
+        Ok(Self(fields))
     }
 
     /// The values of this field as JSON.
@@ -75,39 +83,29 @@ pub fn text(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for JsonFields<'a> {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        /// Half of a surrogate pair (`\ud800`) is no text, but many parsers accept it. An object
-        /// that has one must not stay unread.
-        #[derive(serde::Deserialize)]
-        #[serde(transparent)]
-        struct JsonString<'a>(#[serde(borrow)] Cow<'a, [u8]>);
-
-        struct JsonFieldsVisitor;
-        impl<'de> Visitor<'de> for JsonFieldsVisitor {
-            type Value = Vec<(Cow<'de, str>, Cow<'de, str>)>;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Self::Value, A::Error> {
-                let mut fields = Vec::new();
-                while let Some((JsonString(name), value)) =
-                    input.next_entry::<JsonString<'de>, &'de RawValue>()?
-                {
-                    let name = match name {
-                        Cow::Borrowed(name) => String::from_utf8_lossy(name),
-                        Cow::Owned(name) => String::from_utf8_lossy(&name).into_owned().into(),
-                    };
-                    fields.push((name, Cow::Borrowed(value.get())));
-                }
-                Ok(fields)
-            }
+/// The elements of a valid array, or the names and values of a valid object, as JSON.
+///
+/// `serde_json`'s `RawValue` can't do this: it rejects objects that start with its private name.
+pub(super) fn parts(text: &str) -> impl Iterator<Item = &str> {
+    let mut rest = text.get(1..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        rest = rest.trim_start_matches([' ', '\t', '\n', '\r', ',', ':']);
+        if rest.starts_with([']', '}']) {
+            return None;
         }
-        input.deserialize_map(JsonFieldsVisitor).map(Self)
-    }
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        values.next()?.ok()?;
+        let (part, after) = rest.split_at(values.byte_offset());
+        rest = after;
+        Some(part)
+    })
 }
+
+/// Half of a surrogate pair (`\ud800`) is no text, but many parsers accept it. An object that has
+/// one must not stay unread.
+#[derive(serde::Deserialize)]
+#[serde(transparent)]
+struct JsonString<'a>(#[serde(borrow)] Cow<'a, [u8]>);
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 
 use crate::kit::json_fields::{self, JsonFields};
 
@@ -31,10 +31,10 @@ pub enum PathStep {
 }
 
 impl<'a> JsonTree<'a> {
-    /// Checks that the text is valid JSON with at most 127 levels.
+    /// Checks that the text is valid JSON.
     pub fn parse(text: &'a str) -> Result<Self, serde_json::Error> {
-        let value = serde_json::from_str::<&RawValue>(text)?;
-        Ok(Self::Text(value.get().into()))
+        serde_json::from_str::<IgnoredAny>(text)?;
+        Ok(Self::Text(text.trim_ascii().into()))
     }
 
     /// Parses one level of an object or array.
@@ -42,16 +42,14 @@ impl<'a> JsonTree<'a> {
         if let Self::Text(Cow::Borrowed(text)) = *self {
             match text.as_bytes().first() {
                 Some(b'{') => {
-                    if let Ok(Some(fields)) = JsonFields::parse(text) {
+                    if let Ok(fields) = JsonFields::split(text) {
                         let fields = fields.into_fields().into_iter();
                         *self = Self::Object(fields.map(|(n, v)| (n, Self::Text(v))).collect());
                     }
                 }
                 Some(b'[') => {
-                    if let Ok(list) = serde_json::from_str::<Vec<&RawValue>>(text) {
-                        let list = list.into_iter();
-                        *self = Self::Array(list.map(|v| Self::Text(v.get().into())).collect());
-                    }
+                    let list = json_fields::parts(text);
+                    *self = Self::Array(list.map(|v| Self::Text(v.into())).collect());
                 }
                 _ => {}
             }
@@ -171,6 +169,15 @@ mod tests {
                 &[field("a"), field("b")]
             ),
             r#"{"a":{"b":0},"a":{"b":0}}"#
+        );
+    }
+
+    #[test]
+    fn no_name_is_special() {
+        let text = r#"{"l":[{"$serde_json::private::RawValue":"x","a":1}, 2 ,{ },[]]}"#;
+        assert_eq!(
+            zeroed(text, &[field("l"), PathStep::Elements, field("a")]),
+            r#"{"l":[{"$serde_json::private::RawValue":"x","a":0},2,{},[]]}"#
         );
     }
 

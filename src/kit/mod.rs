@@ -14,6 +14,7 @@
 //! | [`json_fields`] | the fields of a JSON object |
 //! | [`json_schema`] | JSON Schema |
 //! | [`json_tree`] | JSON of which only some parts are read or changed |
+//! | [`json_value`] | Parses JSON that has data from clients or upstreams |
 //! | [`ldap`] | LDAP servers: passwords, groups |
 //! | [`limits`] | rate-limiting plugins: identifiers of clients, keys of counters, shared limits |
 //! | [`llm`] | requests to large language models |
@@ -45,6 +46,7 @@ pub mod gzip;
 pub mod json_fields;
 pub mod json_schema;
 pub mod json_tree;
+pub mod json_value;
 pub mod ldap;
 pub mod limits;
 pub mod llm;

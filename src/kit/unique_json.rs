@@ -1,14 +1,13 @@
 //! JSON in which no object has a name twice.
 
-use std::fmt;
-
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+
+use crate::kit::json_value::ParsedJson;
 
 /// Parses JSON in which no object has a name twice. Some parsers use the first value and others the
 /// last (RFC 8259, section 4), so an upstream might use one that was not checked.
 pub fn parse(text: &[u8]) -> Result<Value, serde_json::Error> {
-    serde_json::from_slice::<UniqueNames>(text).map(|json| json.0)
+    serde_json::from_slice::<ParsedJson<true>>(text).map(|json| json.0)
 }
 
 /// Like [`parse`], for an object. `None` for other values and invalid JSON.
@@ -27,71 +26,6 @@ pub fn has_other_case(object: &Map<String, Value>, names: &[&str]) -> bool {
         let folded = found.to_uppercase().to_lowercase();
         names.iter().any(|name| folded == *name && found != name)
     })
-}
-
-/// JSON without repeated names.
-struct UniqueNames(Value);
-
-impl<'de> Deserialize<'de> for UniqueNames {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        input.deserialize_any(JsonVisitor).map(Self)
-    }
-}
-
-struct JsonVisitor;
-
-impl<'de> Visitor<'de> for JsonVisitor {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_string<E>(self, value: String) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<Value, A::Error> {
-        let mut list = Vec::new();
-        while let Some(UniqueNames(value)) = input.next_element()? {
-            list.push(value);
-        }
-        Ok(list.into())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some((name, UniqueNames(value))) = input.next_entry::<String, _>()? {
-            if object.insert(name, value).is_some() {
-                return Err(A::Error::custom("an object has the same name twice"));
-            }
-        }
-        Ok(object.into())
-    }
 }
 
 #[cfg(test)]

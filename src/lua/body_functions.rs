@@ -10,6 +10,7 @@ use super::source::{LuaChunk, LuaScope, LuaSource};
 use super::worker::LuaWorker;
 use super::{check_permission, message};
 use crate::kit::json_tree::PathStep;
+use crate::kit::json_value;
 use crate::plugin::{Env, Exchange};
 
 /// Maximum size of a body that functions change, in bytes. It takes much more memory in Lua.
@@ -45,7 +46,7 @@ impl BodyFunctions {
         if body.len() > MAX_BODY {
             return Err("the body is larger than 1 MiB, the limit for Lua functions".to_owned());
         }
-        let body: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
+        let body: Value = json_value::parse(body).map_err(|error| error.to_string())?;
         let worker = LuaWorker::current().map_err(|error| message(&error))?;
         let mut changed = worker.transform(&self.source, &self.owner, x, &body, &self.fields)?;
         restore_integers(&mut changed, &body);

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use schema::{Field, FieldType};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::current::{LuaOwner, LuaPhase};
 use super::message;
 use super::source::{LuaChunk, LuaScope, LuaSource};
 use super::worker::LuaWorker;
+use crate::kit::json_value;
 use crate::kit::logs::fields::{memory, path_of, set};
 use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::plugin::exchange::RequestId;
@@ -132,8 +133,10 @@ impl CustomFieldCode {
         if values.is_empty() {
             return Ok(shared);
         }
-        let mut record: Map<String, Value> =
-            serde_json::from_slice(&shared).map_err(|error| error.to_string())?;
+        let record = json_value::parse(&shared).map_err(|error| error.to_string())?;
+        let Value::Object(mut record) = record else {
+            return Ok(shared);
+        };
         for (path, value) in self.paths.iter().zip(values) {
             set(&mut record, path, value)?;
         }

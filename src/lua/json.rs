@@ -4,6 +4,7 @@ use mlua::{Lua, Table, Value};
 use serde_json::{Map, Number, Value as Json};
 
 use super::limits;
+use crate::kit::json_value;
 
 /// Maximum nesting depth of tables.
 const MAX_DEPTH: usize = 100;
@@ -31,7 +32,7 @@ pub enum Nulls {
 
 /// Like cjson, accepts control characters and invalid UTF-8 in strings.
 pub fn parse(text: &[u8]) -> serde_json::Result<Json> {
-    serde_json::from_slice(text).or_else(|_| {
+    json_value::parse(text).or_else(|_| {
         let mut escaped = String::with_capacity(text.len());
         let (mut in_string, mut after_backslash) = (false, false);
         for letter in String::from_utf8_lossy(text).chars() {
@@ -42,7 +43,7 @@ pub fn parse(text: &[u8]) -> serde_json::Result<Json> {
                 false => escaped.push(letter),
             }
         }
-        serde_json::from_str(&escaped)
+        json_value::parse(escaped)
     })
 }
 

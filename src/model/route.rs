@@ -84,17 +84,18 @@ pub struct Route {
     pub sources: Option<Set<AddressAndPort>>,
     /// A set of destinations, each of which is a record with at least one of 'ip' or 'port'.
     pub destinations: Option<Set<AddressAndPort>>,
-    /// A set of strings representing HTTP methods. Each method must be a valid HTTP method.
+    /// The request's method must be one of these. Without any, all methods match.
     #[field(elements(|_| schema::types::Method::field()))]
     pub methods: Option<Set<String>>,
-    /// An array of strings representing hosts. A valid host is a string containing one or more
-    /// labels separated by periods, with at most one wildcard label ('*')
+    /// The request's host must be one of these, such as `example.com`, `*.example.com` or
+    /// `example.*`. Without any, all hosts match.
     #[field(elements(route_host), cost(at_most::<10_000>))]
     pub hosts: Option<Vec<String>>,
-    /// An array of strings representing router paths.
+    /// The request's path must start with one of these, such as `/orders`. Regular expressions
+    /// start with `~`, such as `~/orders/[0-9]+$`. Without any, all paths match.
     #[field(elements(route_path), cost(check_paths), separated_before(is_path))]
     pub paths: Option<Vec<String>>,
-    /// A map of header names to arrays of header values.
+    /// The request must have each of these headers, with one of its values. Case doesn't matter.
     #[field(keys(header), cost(check_headers))]
     pub headers: Option<BTreeMap<String, Vec<String>>>,
     /// A number used to choose which route resolves a given request when several routes match it

@@ -54,6 +54,7 @@ use serde::Deserialize;
 use crate::http::Body;
 use crate::kit::form::MAX_BODY;
 use crate::kit::gzip::{self, BodyCoding};
+use crate::kit::json_value;
 use crate::kit::llm::client::{self, LlmClient, TransformerConfig};
 use crate::kit::{functions, llm};
 use crate::plugin::listing::Listing;
@@ -150,7 +151,7 @@ impl Plugin for AiResponseTransformer {
 
 /// Changes the status code and headers as the model says. Returns the new body.
 fn follow(x: &mut Exchange, answer: &str) -> Result<String, String> {
-    let answer: Value = serde_json::from_str(answer).map_err(|error| error.to_string())?;
+    let answer: Value = json_value::parse(answer).map_err(|error| error.to_string())?;
     let status = match &answer["status"] {
         Value::Null => x.response.status,
         status => status

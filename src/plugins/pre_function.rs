@@ -45,6 +45,7 @@
 //! | `kong.client` | Addresses, protocol, consumer and its groups, credential, certificate |
 //! | `kong.db` | `select` and `select_by_*` of consumers, routes, services and upstreams |
 //! | `kong.cache` | `get`, `probe`, `invalidate` |
+//! | `kong.vault` | `get`, `is_reference` |
 //! | `kong.router`, `kong.ctx`, `kong.log`, `kong.ip` | All |
 //! | `kong.node`, `kong.plugin`, `kong.table` | Most |
 //! | `ngx` | `var`, `ctx`, `header`, `status`, `arg`, `req`, `resp`, `re`, `exit`, `say`, `sleep` |

@@ -35,6 +35,7 @@ use crate::http::Need;
 use crate::http::host::split_port;
 use crate::http::query::{self, QueryValue};
 use crate::kit::form::{self, Form, FormBody, MAX_BODY};
+use crate::kit::json_value;
 use crate::plugin::listing::Listing;
 use crate::plugin::{
     AdmissionCheck, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin, Reply,
@@ -220,7 +221,10 @@ fn form_fields(x: &Exchange, body: &Bytes) -> Option<Map<String, Value>> {
             .parse()
             .ok()??
         {
-            Form::Json(_) => serde_json::from_slice(body).ok()?,
+            Form::Json(_) => match json_value::parse(body) {
+                Ok(Value::Object(fields)) => fields,
+                _ => return None,
+            },
             Form::Urlencoded(text) => arguments(&text),
             Form::Multipart(form) => to_object(
                 form.parts

@@ -59,6 +59,9 @@
 //! remove. Bodies of other types are proxied unchanged, or rejected with `allow.body`: many
 //! services read JSON whatever its `Content-Type` is.
 //!
+//! `remove.body` skips JSON that is an array at the top level: use `allow.body` for it.
+//! `allow.body` lets JSON pass that is only a string or a number.
+//!
 //! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
 //! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
 //! forms.

@@ -49,7 +49,9 @@ fn signing_out_ends_the_session_on_every_node() {
     assert_eq!([0, 1].map(|at| read(consoles[at], &ended)), [401; 2]);
     let back = down.restart();
     wait_for("the node has caught up", || {
-        ready(&back) && read(consoles[2], &ended) == 401
+        let status = read(consoles[2], &ended);
+        assert_ne!(status, 200, "not even while the node is catching up");
+        ready(&back) && status == 401
     });
     assert_eq!(consoles.map(|console| read(console, &other)), [200; 3]);
 }

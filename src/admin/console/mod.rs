@@ -23,6 +23,7 @@ use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 
 use crate::admin::access::TokenOrigin;
+use crate::admin::access::admission::require_current_users;
 use crate::admin::response::AdminResponse;
 use crate::admin::transport::{AdminService, is_local_request};
 
@@ -60,7 +61,7 @@ pub async fn handle(
     let path = request.path().to_owned();
     let response = match path.strip_prefix(&*base) {
         Some(rest) if rest.starts_with("api/") => {
-            match prepare(&mut request, &service, &rest["api".len()..]) {
+            match prepare(&mut request, &service, &rest["api".len()..]).await {
                 Ok(()) => {
                     let mut response = next.call(request).await?.map_into_boxed_body();
                     secure(response.headers_mut());
@@ -99,7 +100,7 @@ fn secure(headers: &mut HeaderMap) {
 }
 
 /// Turns a request of the page into one for the Admin API, with the token of the signed-in user.
-fn prepare(
+async fn prepare(
     request: &mut ServiceRequest,
     service: &AdminService,
     path: &str,
@@ -110,6 +111,10 @@ fn prepare(
         query => format!("{path}?{query}"),
     };
     let target: Uri = target.parse().map_err(|_| AdminResponse::not_found())?;
+    request.match_info_mut().get_mut().update(&target);
+    request.head_mut().uri = target;
+    // a node that is catching up may not know yet that the session has ended
+    require_current_users(request.request(), &service.context).await?;
     let signed_in = session::token(request.headers(), &service.context.catalog.load());
     let (token, user) = signed_in.unzip();
     let token = token.and_then(|token| HeaderValue::from_str(&token).ok());
@@ -123,8 +128,6 @@ fn prepare(
         headers.remove(header::ORIGIN);
         request.extensions_mut().insert(TokenOrigin::Session(user));
     }
-    request.match_info_mut().get_mut().update(&target);
-    request.head_mut().uri = target;
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::format::{LlmTask, move_fields, openai_response, openai_usage};
 use super::text;
+use crate::kit::json_value;
 
 /// The API requires a limit. OpenAI's doesn't.
 const MAX_TOKENS: u32 = 4096;
@@ -118,7 +119,7 @@ fn assistant_message(message: &Value) -> Value {
     }
     for call in calls {
         let arguments = call["function"]["arguments"].as_str().unwrap_or_default();
-        let input: Value = serde_json::from_str(arguments).unwrap_or_else(|_| json!({}));
+        let input: Value = json_value::parse(arguments).unwrap_or_else(|_| json!({}));
         content.push(json!({"type": "tool_use", "id": call["id"],
             "name": call["function"]["name"], "input": input}));
     }

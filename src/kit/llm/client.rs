@@ -14,6 +14,7 @@ use super::format::LlmTask;
 use super::model::LlmModel;
 use super::usage::{LlmUsage, add_log_field};
 use crate::http::query;
+use crate::kit::json_value;
 use crate::model::pcre;
 use crate::plugin::{Env, Exchange};
 use crate::services::http::{HttpClient, HttpRequest};
@@ -190,7 +191,7 @@ impl LlmClient {
                 response.status
             ));
         }
-        let response = serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
+        let response = json_value::parse(&response.body).map_err(|error| error.to_string())?;
         let response = self.model.format.response(LlmTask::Chat, &response)?;
         let mut usage = LlmUsage {
             plugin: self.id,

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::format::{LlmTask, move_fields, openai_response, openai_usage};
+use crate::kit::json_value;
 
 pub fn request(mut openai: Map<String, Value>) -> Map<String, Value> {
     let (mut request, mut options) = (Map::new(), Map::new());
@@ -33,7 +34,7 @@ pub fn request(mut openai: Map<String, Value>) -> Map<String, Value> {
             if let Some(arguments) = call.pointer_mut("/function/arguments")
                 && let Some(text) = arguments.as_str()
             {
-                *arguments = serde_json::from_str(text).unwrap_or_else(|_| json!({}));
+                *arguments = json_value::parse(text).unwrap_or_else(|_| json!({}));
             }
         }
     }

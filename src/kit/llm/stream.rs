@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::format::{LlmFormat, LlmTask, openai_usage};
 use super::usage::LlmUsage;
 use super::{anthropic, ollama};
+use crate::kit::json_value;
 
 /// Maximum length of a line, in bytes.
 const MAX_LINE: usize = 1 << 20;
@@ -75,13 +76,13 @@ impl LlmStream {
         let line = std::mem::take(&mut self.line);
         let text = line.trim_ascii();
         if self.format == LlmFormat::Ollama {
-            if let Ok(event) = serde_json::from_slice(text) {
+            if let Ok(event) = json_value::parse(text) {
                 self.convert_ollama(&event, out);
             }
             return;
         }
         let data = text.strip_prefix(b"data:").map(<[u8]>::trim_ascii);
-        let event = data.and_then(|data| serde_json::from_slice::<Value>(data).ok());
+        let event = data.and_then(|data| json_value::parse(data).ok());
         match (self.format, event) {
             (LlmFormat::Anthropic, Some(event)) => self.convert_anthropic(&event, out),
             (LlmFormat::Anthropic, None) => {}

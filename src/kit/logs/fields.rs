@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 
+use crate::kit::json_value;
 use crate::kit::logs::finished::SharedCopy;
 use crate::plugin::Exchange;
 
@@ -49,7 +50,7 @@ impl AddedFields {
 
     /// The record with these changes. Fields below a value that isn't an object are left out.
     pub fn apply(&self, record: &[u8]) -> Vec<u8> {
-        let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(record) else {
+        let Ok(Value::Object(mut fields)) = json_value::parse(record) else {
             return record.to_vec();
         };
         for (path, value, mode) in &self.0 {

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
+use crate::kit::json_value;
+
 /// The maximum size of a UDP datagram.
 pub const MAX_DATAGRAM: usize = 65_507;
 /// The lengths to which values are cut, until the record fits.
@@ -25,7 +27,7 @@ pub fn shorten(record: Bytes, limit: usize) -> Bytes {
     if record.len() <= limit {
         return record;
     }
-    let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(&record) else {
+    let Ok(Value::Object(mut fields)) = json_value::parse(&record) else {
         return record;
     };
     fields.insert("truncated".to_owned(), Value::Bool(true));

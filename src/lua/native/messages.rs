@@ -10,6 +10,7 @@ use super::{headers, set};
 use crate::http::{Body, Headers, Method};
 use crate::kit::durations;
 use crate::kit::form::{self, MAX_BODY};
+use crate::kit::json_value;
 use crate::kit::logs::fields::{self, FieldMode, path_of};
 use crate::kit::logs::finished::FinishedRequest;
 use crate::lua::current::{CurrentRequest, LuaEvent, LuaPhase, LuaRequest, LuaWait, with};
@@ -405,7 +406,7 @@ fn log_record(lua: &Lua, (): ()) -> mlua::Result<Value> {
         with(
             |current| Ok(FinishedRequest::of(current.x).record(&current.owner.services.redactor)),
         )?;
-    let record = serde_json::from_slice(&record).unwrap_or_default();
+    let record = json_value::parse(&record).unwrap_or_default();
     to_lua(lua, &record, Nulls::Dropped)
 }
 

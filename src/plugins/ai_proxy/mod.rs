@@ -101,6 +101,7 @@ use serde_json::Map;
 use uuid::Uuid;
 
 use crate::http::{Method, query};
+use crate::kit::json_value;
 use crate::kit::llm::config::{LlmAuthConfig, LlmLoggingConfig, LlmModelConfig, check_options};
 use crate::kit::llm::format::{LlmFormat, LlmTask};
 use crate::kit::llm::model::LlmModel;
@@ -401,7 +402,7 @@ impl AiProxy {
         let Some(state) = self.state.get(x) else {
             return Ok(None);
         };
-        let response = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let response = json_value::parse(text).map_err(|error| error.to_string())?;
         let converted = self.model.format.response(state.task, &response)?;
         let mut usage = state.usage.clone();
         usage.read(&converted);

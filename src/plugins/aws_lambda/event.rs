@@ -9,6 +9,7 @@ use time::macros::format_description;
 use super::Config;
 use crate::http::multipart::Multipart;
 use crate::kit::form::FormKind;
+use crate::kit::json_value;
 use crate::kit::logs::record;
 use crate::kit::{functions, request_json};
 use crate::plugin::{Exchange, Reply};
@@ -100,7 +101,7 @@ fn add_body(x: &Exchange, body: &Bytes, encodes: bool, event: &mut Map<String, V
 /// The fields of a form, or the value of JSON. `None` for other bodies.
 fn arguments(x: &Exchange, body: &Bytes) -> Option<Value> {
     match FormKind::of(&x.request.headers)? {
-        FormKind::Json => serde_json::from_slice(body).ok(),
+        FormKind::Json => json_value::parse(body).ok(),
         FormKind::Urlencoded => {
             let text = std::str::from_utf8(body).ok()?;
             Some(request_json::parameters(text).into())

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::http::Headers;
+use crate::kit::json_value;
 
 /// What the function wants the client to get, with Lambda proxy integration.
 #[derive(Debug, PartialEq)]
@@ -17,7 +18,7 @@ pub struct FunctionOutput {
 impl FunctionOutput {
     /// Reads `{"statusCode": 200, "headers": {...}, "body": "..."}`. `Err` has Kong's message.
     pub fn parse(payload: &[u8]) -> Result<Self, String> {
-        let output: Value = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
+        let output: Value = json_value::parse(payload).map_err(|error| error.to_string())?;
         let status = match &output["statusCode"] {
             Value::String(text) => text.parse().ok(),
             status => status.as_u64(),

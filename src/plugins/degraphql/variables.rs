@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::http::query;
 use crate::kit::form::Form;
 use crate::kit::graphql;
+use crate::kit::json_value;
 
 /// A variable that a query declares.
 #[derive(Debug, PartialEq)]
@@ -82,7 +83,7 @@ impl QueryVariable {
 
     fn find_in_body(&self, body: &Form<'_>) -> Option<Value> {
         match body {
-            Form::Json(fields) => serde_json::from_str(fields.values(&self.name).last()?).ok(),
+            Form::Json(fields) => json_value::parse(fields.values(&self.name).last()?).ok(),
             Form::Urlencoded(text) => self.find(text),
             Form::Multipart(form) => {
                 let parts = form.parts.iter().filter(|part| part.name == self.name);

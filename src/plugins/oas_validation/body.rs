@@ -9,6 +9,7 @@ use super::schemas::{SchemaCompiler, SchemaUse};
 use crate::http::query;
 use crate::kit::form::Form;
 use crate::kit::json_schema::{self, JsonSchema, JsonSchemaError, ValidationBudget};
+use crate::kit::json_value;
 use crate::kit::media_type::MediaType;
 use crate::kit::openapi::parameter::ParameterStyle;
 use crate::kit::openapi::shape::{ScalarTypes, ValueShape};
@@ -208,7 +209,7 @@ impl FormField {
         match &self.shape {
             ValueShape::Single(types) => types.read(text),
             ValueShape::List(types) => self.list(*types, text),
-            ValueShape::Object(..) => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
+            ValueShape::Object(..) => json_value::parse(text).unwrap_or_else(|_| text.into()),
         }
     }
 

@@ -121,6 +121,7 @@ use serde_json::{Map, Value, json};
 use crate::http::{Body, Headers, Need, percent, query};
 use crate::kit::gzip::{self, BodyCoding};
 use crate::kit::json_schema::{JsonSchemaError, TOO_COMPLEX, ValidationBudget};
+use crate::kit::json_value;
 use crate::kit::media_type::MediaType;
 use crate::kit::openapi::parameter::{ParameterError, ParameterLocation};
 use crate::kit::openapi::specification::Specification;
@@ -531,7 +532,7 @@ async fn validate_response(
     let checked = form::check_body(bytes, large, move |body| {
         let body = coding.decode(body, form::MAX_BODY);
         let body = body.map_err(|error| error.to_string())?;
-        let value = serde_json::from_slice(&body)
+        let value = json_value::parse(&body)
             .map_err(|error| format!("response body is not valid JSON: {error}"))?;
         let mut budget = ValidationBudget::default().with_body(body.len());
         json_schema::validate(&schema, &value, &mut budget).map_err(|error| match error {

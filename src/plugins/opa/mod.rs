@@ -103,6 +103,7 @@ use serde_json::{Map, Value, json};
 
 use crate::http::{Headers, Need};
 use crate::kit::form::{self, FormBody, FormKind};
+use crate::kit::json_value;
 use crate::kit::transform::headers::remove_other_spellings;
 use crate::kit::{request_json, unique_json};
 use crate::plugin::exchange::Captures;
@@ -377,7 +378,7 @@ struct PolicyDecision {
 impl PolicyDecision {
     /// Reads the response of OPA's Data API. It has no `result` if the policy doesn't exist.
     fn parse(response: &[u8]) -> Result<Self, String> {
-        let response: Value = serde_json::from_slice(response)
+        let response: Value = json_value::parse(response)
             .map_err(|error| format!("OPA's response is not JSON: {error}"))?;
         let result = response
             .get("result")

@@ -24,6 +24,7 @@ use super::proxies::{ProviderClient, ProviderProxies};
 use super::tokens::ProviderClaims;
 use crate::kit::auth::key_set::PublicKeySet;
 use crate::kit::auth::token_cache::TokenCache;
+use crate::kit::json_value;
 use crate::plugin::Services;
 use crate::services::disk_cache::DiskCache;
 use crate::services::http::HttpRequest;
@@ -295,7 +296,7 @@ impl Provider {
         if response.status != 200 {
             return Err(format!("status {}", response.status));
         }
-        serde_json::from_slice(&response.body).map_err(|_| "the response is not JSON".to_owned())
+        json_value::parse(&response.body).map_err(|_| "the response is not JSON".to_owned())
     }
 
     /// Fetches everything. Returns whether all of it was there.

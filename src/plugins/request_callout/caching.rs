@@ -9,6 +9,7 @@ use super::config::CalloutCacheConfig;
 use crate::http::Headers;
 use crate::kit::cache::response::CacheStatus;
 use crate::kit::cache::{CacheKey, CacheStorage, CachedResponse};
+use crate::kit::json_value;
 use crate::plugin::{Env, Exchange};
 use crate::services::counters::Moment;
 use crate::services::http::HttpRequest;
@@ -107,7 +108,7 @@ impl CalloutCache {
         let now = Moment::from(x.timing.started_at);
         // if Redis doesn't respond, the service is asked instead
         let found = self.storage.as_ref()?.find(&key.key, now).await.ok()??;
-        serde_json::from_slice(&found.body).ok()
+        json_value::parse(&found.body).ok()
     }
 
     /// Stores a response under this key, or under the one that Lua code has set.

@@ -17,6 +17,7 @@ use super::values::{
     text,
 };
 use crate::http::{HopByHop, Need};
+use crate::kit::json_value;
 use crate::kit::transform::arguments::may_mean;
 use crate::kit::transform::headers::remove_other_spellings;
 use crate::kit::{form, request_json};
@@ -281,7 +282,7 @@ impl Callout {
         let is_failure = statuses.is_some_and(|statuses| statuses.contains(&response.status));
         let mut is_text = true;
         if config.body.store && config.body.decode && !response.body.is_empty() {
-            match serde_json::from_slice::<Value>(&response.body) {
+            match json_value::parse(&response.body) {
                 Ok(body) => value["body"] = body,
                 Err(_) if is_failure => {}
                 Err(_) => return Err(CalloutFailure::new("response body is not valid JSON")),
