@@ -32,6 +32,8 @@ export interface Field {
   multiline?: boolean;
   /** Of a list: whether people who type a comma probably mean several elements. */
   comma_separated?: boolean;
+  /** Whether spaces around a value are never meant. */
+  isTrimmed?: boolean;
   /** Whether one of several fields like this is needed. */
   isAlternative?: boolean;
   /** Whether a rule for several fields is about it. */
@@ -51,6 +53,10 @@ function isFixed(name: string, definition: Row): boolean {
   return FIXED.includes(name) || "eq" in definition || name.endsWith("_ident");
 }
 
+/** The ends of the names of fields for which spaces around a value are never meant. */
+const TRIMMED =
+  /(^|_)(path|host|(host|user)?name|ur[il]|endpoint|header|key|id|group|tag|sni|target|ip|origin)s?$/;
+
 function read(name: string, definition: Row, checked: Checked, path: string): Field {
   const own = path + name;
   const below = `${own}.`;
@@ -58,14 +64,19 @@ function read(name: string, definition: Row, checked: Checked, path: string): Fi
   const isSecret = definition.encrypted || definition.sensitive;
   // maps whose values can come from a vault have headers such as Authorization
   const encrypted = isSecret || definition.values?.referenceable;
+  // lists of patterns and of values for a body can also be separated by commas
+  const isLiteral = name === "json" || /^Regular expression/.test(definition.description ?? "");
+  const isTrimmed = !isLiteral && (TRIMMED.test(name) || definition.comma_separated);
+  const inherited = { multiline, unit, encrypted, isTrimmed };
   return {
     title: name,
+    isTrimmed,
     ...definition,
     ...(isSecret && { encrypted: true }),
     name,
     type: definition.type ?? "any",
     fields: definition.fields && fieldsOf(definition, checked, below),
-    elements: elements && read("", { multiline, unit, encrypted, ...elements }, checked, below),
+    elements: elements && read("", { ...inherited, ...elements }, checked, below),
     isAlternative: checked.alternatives.includes(own),
     isChecked: checked.all.includes(own),
   };
@@ -198,14 +209,17 @@ export function complete(fields: Field[], value: Row): Row {
   );
 }
 
-/** Only the fields that differ from their defaults. */
-export function compact(fields: Field[], value: Row): Row {
+/** Only the fields that differ from their defaults, and the lists that differ in `other`. */
+export function compact(fields: Field[], value: Row, other: Row = value): Row {
   const kept: Row = {};
   for (const field of fields) {
     const own = cleaned(value[field.name]);
-    if (same(field, own, initial(field))) continue;
+    const theirs = cleaned(other[field.name]);
     const isRecord = field.type === "record" && field.fields && own;
-    kept[field.name] = isRecord ? compact(field.fields!, own as Row) : own;
+    const inner = isRecord && compact(field.fields!, own as Row, (theirs ?? own) as Row);
+    const hasItems = Object.keys(inner || (Array.isArray(own) ? own : [])).length > 0;
+    if (same(field, own, initial(field)) && (!hasItems || same(field, own, theirs))) continue;
+    kept[field.name] = inner || own;
   }
   return kept;
 }
@@ -420,9 +434,10 @@ export function located(errors: unknown, path: string[] = []): string[] {
     return [errors.includes(field) ? errors : `${field}: ${errors}`];
   }
   if (!errors || typeof errors !== "object") return [];
-  return Object.entries(errors).flatMap(([name, own]) =>
+  const lines = Object.entries(errors).flatMap(([name, own]) =>
     located(own, Array.isArray(errors) || name === "@entity" ? path : [...path, name]),
   );
+  return [...new Set(lines)];
 }
 
 /** Whether one of these values belongs to a field for secrets. */

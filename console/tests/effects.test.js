@@ -294,8 +294,10 @@ test("a service whose targets are all drained is failing, and a new one isn't re
   await page.getByRole("button", { name: "Create service" }).click();
   await page.getByText("Requests fail until the service is reachable").waitFor();
   await page.goto(`${node.console}/create/consumers`);
-  await page.getByRole("textbox", { name: "Username" }).fill("bob ");
-  await page.getByText("This begins or ends with a space").waitFor();
+  const username = page.getByRole("textbox", { name: "Username" });
+  await username.pressSequentially(" bob b ");
+  await username.blur();
+  assert.equal(await username.inputValue(), "bob b");
   await close(page);
 });
 

@@ -9,6 +9,7 @@
   import Icon from "../parts/Icon.svelte";
   import { scopeOf } from "../parts/scopes";
   import Status from "../parts/Status.svelte";
+  import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { METHODS } from "../schema";
@@ -141,7 +142,7 @@
   <div class="row wrap options">
     {#each headers as header, at}
       <span class="pair">
-        <input
+        <TextInput
           class="input short"
           aria-label="Header {at + 1}"
           placeholder="Header"
@@ -167,10 +168,10 @@
       + Add header
     </button>
     <label class="row small mid">
-      Client IP <input class="input short" placeholder="127.0.0.1" bind:value={client} />
+      Client IP <TextInput class="input short" placeholder="127.0.0.1" bind:value={client} />
     </label>
     <label class="row small mid">
-      Consumer <input class="input short" placeholder="Nobody" bind:value={consumer} />
+      Consumer <TextInput class="input short" placeholder="Nobody" bind:value={consumer} />
     </label>
     <span class="dim small">No request is sent.</span>
   </div>

@@ -21,6 +21,7 @@
   import Copy from "../parts/Copy.svelte";
   import Icon from "../parts/Icon.svelte";
   import Status from "../parts/Status.svelte";
+  import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
@@ -418,7 +419,7 @@
           {...validity("url")}
           bind:value={url}
         />
-        <input
+        <TextInput
           class="input short"
           aria-label="Name"
           placeholder={name || "Name"}
@@ -450,7 +451,7 @@
           {...validity("host")}
           bind:value={host}
         />
-        <input
+        <TextInput
           class="input code"
           aria-label="Path"
           placeholder="/invoices"
@@ -504,7 +505,7 @@
           {#if hasKey}
             <label class="row mid">
               First consumer
-              <input
+              <TextInput
                 class="input short"
                 placeholder={client || "Name"}
                 {...validity("consumer")}

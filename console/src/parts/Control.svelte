@@ -18,6 +18,7 @@
   import MapInput from "./MapInput.svelte";
   import NumberInput, { numberProblem } from "./NumberInput.svelte";
   import Reference from "./Reference.svelte";
+  import TextInput from "./TextInput.svelte";
 
   /** The input of a field. Its schema decides which. */
   interface Props {
@@ -252,10 +253,11 @@
   {/if}
 {:else if field.type === "string"}
   <span class="with-unit">
-    <input
+    <TextInput
       type={field.encrypted && !isShown && !isReference ? "password" : "text"}
       class="input"
       {placeholder}
+      keepsSpaces={!field.isTrimmed}
       autocomplete={field.encrypted ? "new-password" : "off"}
       spellcheck="false"
       {id}

@@ -118,9 +118,8 @@
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
   /** The same without stored secrets. */
   const visible = $derived(masked(fields, snapshot, before));
-  const former = $derived(
-    isReady && !isNew ? yaml(named(masked(fields, compact(fields, before), before))) : "",
-  );
+  const former = $derived(isReady && !isNew ? compared(before, $state.snapshot(doc)) : "");
+  const edited = $derived(isReady ? compared($state.snapshot(doc), before) : "");
   const current = $derived(yaml(snapshot));
   const body = $derived(
     isNew
@@ -277,6 +276,11 @@
     } catch {
       problem = { message: "The edit in this link is incomplete" };
     }
+  }
+
+  /** One side of the diff. */
+  function compared(own: Row, other: Row): string {
+    return yaml(named(masked(fields, compact(fields, own, isNew ? own : other), before)));
   }
 
   function link(): string {
@@ -537,7 +541,7 @@
     {@render notes()}
     {#if isReady}
       <Fields id="entity" {fields} bind:value={doc} errors={unsolved} saved={before} />
-      {#if changed}<Diff before={former} after={yaml(named(visible))} />{/if}
+      {#if changed}<Diff before={former} after={edited} />{/if}
     {/if}
     <div class="row">
       <button
@@ -603,7 +607,9 @@
       {:else}
         {#if invalid}
           <div class="note bad spaced" role="alert" tabindex="-1">
-            {#each located(unsolved) as line}<p>{line}</p>{/each}
+            {#each located(unsolved) as line}
+              <p>{line}{line.endsWith("expected a string") ? ". Put it in quotes." : ""}</p>
+            {/each}
           </div>
         {/if}
         <textarea
@@ -639,7 +645,7 @@
                 .join(", ")}{targets.length > 10 ? " and others" : ""}
             </p>
           {/if}
-          {#if isNew ? current : changed}<Diff before={former} after={yaml(named(visible))} />
+          {#if isNew ? current : changed}<Diff before={former} after={edited} />
           {:else}<p class="dim">
               {isNew ? "Only defaults so far" : "Nothing has changed yet"}
             </p>{/if}

@@ -4,6 +4,7 @@
   import { initial, same, type Field } from "../schema";
   import Control from "./Control.svelte";
   import Icon from "./Icon.svelte";
+  import TextInput from "./TextInput.svelte";
 
   /** Names with a value each, such as headers. */
   interface Props {
@@ -59,7 +60,7 @@
   {#each pairs as pair, at}
     {const problem = $derived(problemOf(pair, at))}
     <div class="pair">
-      <input
+      <TextInput
         class="input short"
         id="{id}-name-{at}"
         aria-label="Name {at + 1}"
