@@ -184,7 +184,9 @@ pub fn first_to_expire(
     value_of: impl Fn(&str) -> String,
 ) -> Option<CertificateSummary> {
     let texts = ["cert", "cert_alt"].map(|field| entity.get(field)?.as_str());
-    let summaries = texts.into_iter().filter_map(|text| summary(&value_of(text?)));
+    let summaries = texts
+        .into_iter()
+        .filter_map(|text| summary(&value_of(text?)));
     summaries.min_by_key(|summary| summary.not_after)
 }
 

@@ -262,7 +262,8 @@ mod tests {
     #[test]
     fn details_describe_the_certificate_that_expires_first() {
         let [cert, cert_alt] = [2040, 2030].map(|year| {
-            let mut params = rcgen::CertificateParams::new([format!("{year}.test")]).expect("valid");
+            let mut params =
+                rcgen::CertificateParams::new([format!("{year}.test")]).expect("valid");
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
             let key = rcgen::KeyPair::generate().expect("a key");
             params.self_signed(&key).expect("signed").pem()

@@ -145,7 +145,9 @@ impl Plugin for CircuitBreaker {
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         if config.error_threshold_percentage == Some(1.0) {
-            tracing::warn!("circuit-breaker: error_threshold_percentage 1 is 100%; for 1%, use 0.01");
+            tracing::warn!(
+                "circuit-breaker: error_threshold_percentage 1 is 100%; for 1%, use 0.01"
+            );
         }
         let options = CircuitOptions {
             failures: config.error_threshold,

@@ -21,7 +21,8 @@ pub fn handshake(snapshot: &Snapshot, x: &Exchange, user: Option<&AdminUser>) ->
         let id = sni.certificate.id;
         let row = snapshot.catalog.get(Certificate::entity().name, &id);
         let vaults = Vaults::of(&snapshot.catalog, &process_variable);
-        let details = row.and_then(|row| pem::first_to_expire(&row.object(), |text| vaults.value_of(text)));
+        let details =
+            row.and_then(|row| pem::first_to_expire(&row.object(), |text| vaults.value_of(text)));
         json!({"id": id, "sni": sni.name.to_string(), "details": details})
     });
     let asks = snapshot.certificate_requests().find(name).is_some();
