@@ -222,6 +222,14 @@ fn a_whole_configuration_only_replaces_the_expected_version() {
     assert_eq!(tried.expect(200)["config_etag"], tag);
     assert_eq!(deploy("second", &tag), 201);
     assert_eq!(deploy("third", &tag), 412);
+
+    // the version is checked before the document
+    let invalid = json!({"_format_version": "3.0", "consumers": [{"unknown": true}]});
+    for (tag, status) in [(tag, 412), (version(), 400)] {
+        let headers = [JSON[0], ("If-Match", tag.as_str())];
+        let sent = (node.admin).send("POST", "/config", &headers, invalid.to_string());
+        assert_eq!(sent.status, status, "{}", sent.text());
+    }
 }
 
 fn run(node: &Node, arguments: &[&str]) -> Output {

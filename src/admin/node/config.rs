@@ -129,6 +129,7 @@ static PARSERS: Semaphore = Semaphore::const_new(4);
 
 /// Replaces the whole configuration, or reports all errors and changes nothing.
 async fn post(mut call: AdminRequest) -> AdminResult {
+    check_precondition(&call).await?;
     let Some(sent) = sent(std::mem::take(&mut call.body)) else {
         return Err(AdminResponse::message(
             400,
@@ -147,6 +148,10 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     // a large document takes longer than other requests should wait
     let read = actix_web::rt::task::spawn_blocking(move || (read(sent, &schemas, present), permit));
     let (read, _permit) = read.await.map_err(|_| AdminResponse::unexpected())?;
+    if read.is_err() {
+        // the configuration may have changed while the document was validated
+        check_precondition(&call).await?;
+    }
     let flat = call.query.is_on("flatten_errors");
     let Some((hash, document, shown)) = read.map_err(|error| rejected(&error, flat))? else {
         return Ok(AdminResponse::empty(304));
@@ -165,6 +170,20 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     call.write(Change::Replace(document.rows)).await?;
     context.configuration_hash.store(Arc::new(hash));
     Ok(AdminResponse::raw(201, shown))
+}
+
+/// A document that is based on an old version gets 412, even if it is invalid (RFC 9110, section
+/// 13.2.1). The write checks this again.
+async fn check_precondition(call: &AdminRequest) -> Result<(), AdminResponse> {
+    if call.precondition.is_empty() {
+        return Ok(());
+    }
+    let (precondition, catalog) = (call.precondition.clone(), call.context.catalog.load_full());
+    let checked = actix_web::rt::task::spawn_blocking(move || {
+        precondition.check(&catalog, &Change::Replace(Vec::new()))
+    });
+    let checked = checked.await.map_err(|_| AdminResponse::unexpected())?;
+    checked.map_err(AdminResponse::from)
 }
 
 fn busy() -> AdminResponse {

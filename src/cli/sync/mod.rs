@@ -47,7 +47,7 @@ pub struct ConfiguredNode {
     only_on_node: Vec<String>,
     /// Whether the node only accepts whole configurations.
     dbless: bool,
-    /// The `ETag` of the configuration before it was read, if it is to be replaced.
+    /// The `ETag` of the configuration before it was read, if a sync replaces it.
     tag: Option<String>,
     /// Whether the node can make several changes at once.
     has_batch: bool,
@@ -90,14 +90,22 @@ impl ConfiguredNode {
         let only_on_node = add_from_node(&mut schemas, &connection, &root)?;
         let dbless = configuration["database"] == "off";
         let is_troop = root["troop_version"].is_string();
-        let tag = match will_change && dbless && is_troop {
+        let mut tag = match will_change && dbless && is_troop {
             true => apply::configuration_tag(&connection)?,
             false => None,
         };
         let progress = Progress::start(&format!("reading {}", connection.target()), None);
-        // a new configuration replaces everything there, so it must contain what it should keep
-        let (rows, forbidden) =
-            running_rows::exported(&connection, dbless, &|count| progress.set(count))?;
+        let mut attempt = 1;
+        let (rows, forbidden) = loop {
+            // a new configuration replaces everything there, so it must contain what it should keep
+            let read = running_rows::exported(&connection, dbless, &|count| progress.set(count));
+            if read.is_ok() || attempt == MAX_ATTEMPTS || !is_outdated(&connection, tag.as_deref())
+            {
+                break read?;
+            }
+            tag = apply::configuration_tag(&connection)?;
+            attempt += 1;
+        };
         progress.finish();
         let declared = ["declarative_config", "declarative_config_string"]
             .into_iter()
@@ -135,6 +143,34 @@ impl ConfiguredNode {
         }
         Ok(file)
     }
+
+    /// The desired configuration and the differences from it. The node is read with several
+    /// requests, so a change between them can cause an error. Then it is read again.
+    fn compare_or_reread(
+        &mut self,
+        document: &StateDocument,
+        options: &SyncOptions,
+        name: Program,
+    ) -> anyhow::Result<(StateFile, Vec<RowDifference>)> {
+        let mut attempt = 1;
+        loop {
+            let compared = self.load(document, options).and_then(|file| {
+                let found = compare(&file, self)?;
+                Ok((file, found))
+            });
+            let tag = self.tag.as_deref();
+            if compared.is_ok() || attempt == MAX_ATTEMPTS || !is_outdated(&self.connection, tag) {
+                return compared;
+            }
+            *self = Self::read_for(&options.node, name, true)?;
+            attempt += 1;
+        }
+    }
+}
+
+/// Whether the node's configuration is known to have changed since it had `tag`.
+fn is_outdated(connection: &NodeConnection, tag: Option<&str>) -> bool {
+    tag.is_some() && apply::configuration_tag(connection).is_ok_and(|now| now.as_deref() != tag)
 }
 
 /// Compares files with those in `against`, or else with a node.
@@ -187,8 +223,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
     let mut state = read()?;
     let document = StateDocument::read(&options.files, &options.select_tags)?;
     for attempt in 1.. {
-        let file = state.load(&document, options)?;
-        let found = compare(&file, &state)?;
+        let (file, found) = state.compare_or_reread(&document, options, name)?;
         report::print(&found, &state.catalog, &state.schemas);
         file.print_warnings();
         if found.is_empty() {
@@ -215,8 +250,8 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
         state = read()?;
     }
     // the node may understand a value differently, or somebody else may have changed it
-    let after = ConfiguredNode::read(&options.node, name)?;
-    let remaining = compare(&after.load(&document, options)?, &after)?;
+    let mut after = ConfiguredNode::read_for(&options.node, name, state.tag.is_some())?;
+    let (_, remaining) = after.compare_or_reread(&document, options, name)?;
     if !remaining.is_empty() {
         print_line("The changes were made, but these differences remain:");
         report::print(&remaining, &after.catalog, &after.schemas);

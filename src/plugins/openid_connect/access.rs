@@ -253,6 +253,31 @@ impl OpenIdConnect {
             && tokens.expires_at.is_some_and(|end| soon >= end)
     }
 
+    /// New tokens for a session. If it is stored, only one node asks the provider.
+    async fn refresh_once(
+        &self,
+        x: &mut Exchange,
+        sessions: &OidcSessions,
+        session: &OpenSession,
+    ) -> Result<OidcIdentity, OidcFailure> {
+        let timeout = self.config.provider.timeout();
+        if let Some(identity) = sessions.refreshed_elsewhere(x, session, timeout).await {
+            return Ok(identity);
+        }
+        let refreshed = match self.refresh_session(x, &session.identity).await {
+            // another node may have been faster, if the lock has expired or Redis has failed
+            Err(failure @ OidcFailure::Unauthorized(_)) => {
+                let other = sessions.refreshed_elsewhere(x, session, timeout);
+                other.await.ok_or(failure)
+            }
+            refreshed => refreshed,
+        };
+        if refreshed.is_err() {
+            sessions.abandon_refresh(session).await;
+        }
+        refreshed
+    }
+
     /// Uses a session, with new tokens if necessary.
     async fn resume(
         &self,
@@ -267,19 +292,7 @@ impl OpenIdConnect {
         let is_refreshed = self.needs_refresh(x, &session.identity);
         let end = session.identity.tokens.expires_at;
         if is_refreshed {
-            let timeout = self.config.provider.timeout();
-            sessions.count_refreshes(&session, 1, timeout).await;
-            let refreshed = self.refresh_session(x, &session.identity).await;
-            if refreshed.is_err() {
-                sessions.count_refreshes(&session, -1, timeout).await;
-            }
-            session.identity = match refreshed {
-                Err(failure @ OidcFailure::Unauthorized(_)) => {
-                    let other = sessions.refreshed_elsewhere(x, &session, timeout);
-                    other.await.ok_or(failure)?
-                }
-                refreshed => refreshed?,
-            };
+            session.identity = self.refresh_once(x, sessions, &session).await?;
         } else if end.is_some_and(|end| unix_time(x) >= end) {
             return Err(OidcFailure::unauthorized("the session has expired"));
         }

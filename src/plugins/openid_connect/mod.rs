@@ -50,11 +50,12 @@
 //! `session_storage: redis`, all copies become invalid.
 //!
 //! Many providers accept a refresh token only once. If requests with an expired access token reach
-//! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, the
-//! others use these. With cookies, the others are treated like requests without a session, and
+//! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, only one
+//! node asks the provider. The others wait for its tokens, and ask themselves if it fails or takes
+//! longer than `timeout`. With cookies, the others are treated like requests without a session, and
 //! later ones work again. Some providers end the session if a refresh token is used twice; for
-//! these, send each user to one node. A node remembers for a minute that the provider has rejected
-//! the refresh token of a session.
+//! these, use Redis or send each user to one node. A node remembers for a minute that the provider
+//! has rejected the refresh token of a session.
 //!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.

@@ -20,9 +20,12 @@ use crate::services::redis::RedisClient;
 
 /// How often to check whether another node has stored the tokens of a refresh.
 const REFRESH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Adds to a counter, and sets its lifetime in milliseconds.
-const ADD: &str = "local sum = redis.call('INCRBY', KEYS[1], ARGV[1]) \
-    redis.call('PEXPIRE', KEYS[1], ARGV[2]) return sum";
+/// Takes a free lock for a node, for some milliseconds. Returns 1 if the node has the lock.
+const LOCK: &str = "redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) \
+    return redis.call('GET', KEYS[1]) == ARGV[1] and 1 or 0";
+/// Releases a lock if the node has it.
+const UNLOCK: &str =
+    "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
 /// How long Redis keeps sessions without timeouts.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -44,6 +47,8 @@ pub struct OidcSessions {
 struct SessionStore {
     client: Arc<dyn RedisClient>,
     prefix: String,
+    /// Identifies this node in locks. Its requests share a refresh, so they share the lock too.
+    owner: String,
 }
 
 /// The content of a cookie.
@@ -93,6 +98,7 @@ impl OidcSessions {
                     .prefix
                     .clone()
                     .unwrap_or_else(|| "sessions".to_owned()),
+                owner: random_text(),
             }),
             _ => None,
         };
@@ -191,30 +197,30 @@ impl OidcSessions {
         self.redis.is_some()
     }
 
-    /// Adds to the number of attempts to refresh a stored session's tokens that haven't failed, on
-    /// all nodes. Returns the sum.
-    pub async fn count_refreshes(
+    /// Runs a script on the lock for refreshing a stored session's tokens. `None` if it fails.
+    async fn change_lock(
         &self,
+        script: &'static str,
         old: &OpenSession,
-        change: i64,
         timeout: Duration,
-    ) -> Option<i64> {
+    ) -> Option<bool> {
         let store = self.redis.as_ref()?;
         let key = store.key(&format!("{} {}", old.id, old.identity.tokens.access_token));
-        let arguments = [change.to_string(), timeout.as_millis().to_string()];
-        let arguments = arguments.each_ref().map(String::as_bytes);
+        let lifetime = timeout.as_millis().to_string();
+        let arguments = [store.owner.as_bytes(), lifetime.as_bytes()];
         match store
             .client
-            .script(ADD, &[key.as_bytes()], &arguments)
+            .script(script, &[key.as_bytes()], &arguments)
             .await
         {
-            Ok(redis::Value::Int(sum)) => Some(sum),
+            Ok(redis::Value::Int(result)) => Some(result == 1),
             _ => None,
         }
     }
 
     /// The new tokens of a stored session, if another node has used its refresh token. Waits for
-    /// them while that node does.
+    /// them while that node does, at most for `timeout`. `None` if this node should refresh them;
+    /// other nodes then wait for it.
     pub async fn refreshed_elsewhere(
         &self,
         x: &Exchange,
@@ -223,16 +229,23 @@ impl OidcSessions {
     ) -> Option<OidcIdentity> {
         let started = Instant::now();
         loop {
-            let attempts = self.count_refreshes(old, 0, timeout).await?;
+            let has_lock = self.change_lock(LOCK, old, timeout).await?;
             let stored = self.open(x).await.ok()??.identity;
-            if stored.tokens.access_token != old.identity.tokens.access_token {
+            if stored.tokens.access_token != old.identity.tokens.access_token
+                || stored.tokens.expires_at != old.identity.tokens.expires_at
+            {
                 return Some(stored);
             }
-            if attempts <= 0 || started.elapsed() >= timeout {
+            if has_lock || started.elapsed() >= timeout {
                 return None;
             }
             tokio::time::sleep(REFRESH_CHECK_INTERVAL).await;
         }
+    }
+
+    /// Lets other nodes try, after a refresh has failed on this one.
+    pub async fn abandon_refresh(&self, old: &OpenSession) {
+        self.change_lock(UNLOCK, old, Duration::ZERO).await;
     }
 
     /// Starts a session. Returns its ID and the `Set-Cookie` headers.

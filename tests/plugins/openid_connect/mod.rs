@@ -7,7 +7,8 @@ mod provider;
 mod requests;
 mod sessions;
 
-use std::net::Shutdown;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpStream};
 
 use serde_json::{Value, json};
 
@@ -289,27 +290,59 @@ fn begin_refresh(provider: &IdentityProvider, node: &Node, cookie: &str) -> Conn
     client
 }
 
+/// Another node with the same plugin.
+fn second_node(node: &Node, upstream: &Upstream) -> Node {
+    let other = Node::with_route_to(upstream, &[]);
+    let plugin = &node.admin.get("/plugins").expect(200)["data"][0];
+    other.add_plugin("openid-connect", plugin["config"].clone());
+    // gets the provider's endpoints
+    wait_for("a login", || {
+        other.proxy.send("GET", "/", &[ANNA], "").status == 200
+    });
+    other
+}
+
 #[test]
 fn a_session_survives_its_refresh_on_two_nodes() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let (node, cookie) = expired_session(&provider, &upstream, None);
+    let other = second_node(&node, &upstream);
+    let paused = provider.state();
+    let clients = [&node, &other].map(|node| begin_refresh(&provider, node, &cookie));
+    drop(paused);
+    let responses = clients.map(|mut client| client.response());
+    let mut rejected = responses.iter().filter(|response| response.status != 200);
+    assert_eq!(rejected.clone().count(), 1);
+    assert!(rejected.all(|response| response.header("Set-Cookie").is_none()));
+}
+
+#[test]
+fn only_one_node_refreshes_a_stored_session() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
-    for server in [None, Some(&server)] {
-        let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
-        let (node, cookie) = expired_session(&provider, &upstream, server);
-        let other = Node::with_route_to(&upstream, &[]);
-        let plugin = &node.admin.get("/plugins").expect(200)["data"][0];
-        other.add_plugin("openid-connect", plugin["config"].clone());
-        // gets the provider's endpoints
-        wait_for("a login", || {
-            other.proxy.send("GET", "/", &[ANNA], "").status == 200
-        });
-        let paused = provider.state();
-        let clients = [&node, &other].map(|node| begin_refresh(&provider, node, &cookie));
-        drop(paused);
-        let responses = clients.map(|mut client| client.response());
-        let mut rejected = responses.iter().filter(|response| response.status != 200);
-        assert_eq!(rejected.clone().count(), usize::from(server.is_none()));
-        assert!(rejected.all(|response| response.header("Set-Cookie").is_none()));
-    }
+    let (node, cookie) = expired_session(&provider, &upstream, Some(&server));
+    let other = second_node(&node, &upstream);
+    let before = provider.received("/token").len();
+    let paused = provider.state();
+    let mut first = begin_refresh(&provider, &node, &cookie);
+    let mut monitor = TcpStream::connect(("127.0.0.1", server.port)).expect("a connection");
+    let timeout = Some(std::time::Duration::from_secs(10));
+    monitor.set_read_timeout(timeout).expect("a timeout");
+    monitor.write_all(b"MONITOR\r\n").expect("a connection");
+    let lines = BufReader::new(monitor).lines();
+    let mut commands = lines.map(|line| line.expect("a command"));
+    assert_eq!(commands.next().as_deref(), Some("+OK"));
+    let mut second = other.proxy.connect();
+    second.send(format!(
+        "GET / HTTP/1.1\r\nHost: a\r\nCookie: {cookie}\r\n\r\n"
+    ));
+    // the other node has asked for the lock twice, so it is waiting
+    let mut attempts = commands.filter(|command| command.contains("lua] \"SET\""));
+    assert!(attempts.nth(1).is_some());
+    drop(paused);
+    assert_eq!(first.response().status, 200);
+    assert_eq!(second.response().status, 200);
+    assert_eq!(provider.received("/token").len(), before + 1);
 }
 
 #[test]
