@@ -37,8 +37,31 @@ export function periodOf(range: TimeRange): Record<string, string> {
     : { from: String(Math.floor(range.from)), until: String(Math.ceil(range.until)) };
 }
 
-/** `of` is `all`, `route`, `service`, `node`, `target` or `consumer`. */
+/** Like `loadSeries`, but unanswered requests count as failed instead of as client errors. */
 export async function loadTraffic(
+  of: string,
+  options: Record<string, string> | string[][] = {},
+  range: TimeRange = timeRange(),
+): Promise<Traffic> {
+  const query = new URLSearchParams(options);
+  for (const name of ["measure", "sort"]) {
+    const names = query.get(name) ?? "";
+    if (names.includes("failed")) query.set(name, `${names},unanswered`);
+  }
+  const traffic = await loadSeries(of, [...query], range);
+  for (const { total, points } of traffic.data) {
+    for (const [name, sign] of Object.entries({ failed: 1, client_errors: -1 })) {
+      total[name] += sign * total.unanswered;
+      points[name] &&= points[name].map(
+        (count, at) => (count ?? 0) + sign * (points.unanswered?.[at] ?? 0),
+      );
+    }
+  }
+  return traffic;
+}
+
+/** `of` is `all`, `route`, `service`, `node`, `target` or `consumer`. */
+export async function loadSeries(
   of: string,
   options: Record<string, string> | string[][] = {},
   range: TimeRange = timeRange(),

@@ -10,7 +10,7 @@ use super::{FindingLevel, Linter};
 use crate::catalog::Row;
 use crate::http::path::normalize;
 use crate::http::{Method, Request};
-use crate::model::{Route, Service};
+use crate::model::{PluginRow, Route, Service};
 use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
 use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
 use crate::plugins::plugin;
@@ -39,7 +39,13 @@ impl Linter<'_> {
             let shares = entry.plan.plugins.iter().any(|planned| {
                 plugin(planned.name).is_some_and(|descriptor| descriptor.shares_route)
             });
-            let Some(probes) = probes(&entry.route).filter(|_| !shares) else {
+            // an aborted release gets no requests on purpose
+            let is_aborted = snapshot
+                .catalog
+                .children("plugins", "route", entry.route.id)
+                .filter_map(|row| row.typed::<PluginRow>())
+                .any(|row| row.route_of_disabled_canary().is_some());
+            let Some(probes) = probes(&entry.route).filter(|_| !shares && !is_aborted) else {
                 continue;
             };
             let Some(row) = snapshot.catalog.get("routes", &entry.route.id) else {

@@ -60,6 +60,24 @@ fn routes_behind_others_are_found() {
 }
 
 #[test]
+fn a_disabled_canary_leaves_the_requests_to_the_stable_route() {
+    let unreachable = vec!["unreachable-route route 'stable'"];
+    for (config, expected) in [
+        (json!({"percentage": 10}), vec![]),
+        // this one never selects a route
+        (json!({"percentage": 10, "upstream_port": 81}), unreachable),
+    ] {
+        let canary = json!({"name": "canary", "enabled": false, "config": config});
+        let routes = json!([
+            {"name": "new", "paths": ["/a"], "created_at": 1, "plugins": [canary]},
+            {"name": "stable", "paths": ["/a"], "created_at": 2},
+        ]);
+        let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
+        assert_eq!(findings(limited(document)), expected);
+    }
+}
+
+#[test]
 fn routes_that_only_share_some_values_with_others_are_reached() {
     let routes = json!([
         {"name": "a", "paths": ["/"], "methods": ["GET"], "headers": {"x": ["a"]}},

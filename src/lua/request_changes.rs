@@ -220,7 +220,7 @@ impl RequestChanges {
                 let before = form.parts.clone();
                 apply_to_multipart(&mut form, changes, self.appends_parts);
                 form.parts.retain(|part| self.allows(&part.name));
-                if form.parts == before {
+                if form.parts == before && !form.has_outer_text {
                     return Ok(None);
                 }
                 let changed = form.into_bytes().ok_or_else(form::bad_form)?;

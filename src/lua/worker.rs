@@ -19,7 +19,7 @@ use super::limits::{self, MAX_MEMORY, MAX_TIME};
 use super::source::{LuaHandler, LuaScope, LuaSource};
 use super::{json, message, native};
 use crate::kit::json_tree::PathStep;
-use crate::plugin::reply::ReplyBody;
+use crate::plugin::reply::{ReplyBody, default_message};
 use crate::plugin::{Exchange, Reply};
 use crate::services::LuaPermissions;
 use crate::services::config_view::EmptyConfig;
@@ -334,9 +334,15 @@ impl LuaWorker {
         owner: &LuaOwner,
         x: &mut Exchange,
     ) -> Result<Reply, String> {
+        let error = x.error.as_ref().and_then(|error| match &error.message {
+            ReplyBody::Message(text) => Some(text.clone()),
+            ReplyBody::Default | ReplyBody::Failure(_) => Some(default_message(x.response.status)),
+            ReplyBody::Bytes(_) | ReplyBody::Empty | ReplyBody::InPlace => None,
+        });
+        let id = x.request_id;
         let (status, body, content_type): (u16, LuaString, Option<LuaString>) =
             self.call_now(source, owner, LuaPhase::HeaderFilter, x, |code| {
-                self.function("exit")?.call(code)
+                self.function("exit")?.call((code, error, id.as_str()))
             })?;
         let mut reply = Reply::empty(status);
         reply.body = ReplyBody::Bytes(Bytes::copy_from_slice(&body.as_bytes()));

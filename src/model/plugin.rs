@@ -5,6 +5,7 @@ use schema::types::{ForeignKey, Id, Set, Tags, UtfName};
 use schema::{Entity, Object};
 use serde::Deserialize;
 use serde_json::Value;
+use uuid::Uuid;
 
 /// A configured plugin and its scope.
 #[derive(Clone, Debug, Deserialize, Entity)]
@@ -49,6 +50,20 @@ pub struct PluginRow {
 }
 
 impl PluginRow {
+    /// Whether a `canary` configuration changes requests itself, instead of selecting a route.
+    pub fn has_canary_upstream(config: &Value) -> bool {
+        ["upstream_uri", "upstream_host", "upstream_port"]
+            .iter()
+            .any(|field| !config[field].is_null())
+    }
+
+    /// The route of the new version, if this is a disabled `canary` that would select it.
+    pub fn route_of_disabled_canary(&self) -> Option<Uuid> {
+        let route = self.route.filter(|_| self.service.is_none())?;
+        let is_disabled = !self.enabled && self.name == "canary";
+        (is_disabled && !Self::has_canary_upstream(&self.config)).then_some(route.id)
+    }
+
     /// Whether a row is a `canary` release whose share grows from its `created_at`.
     pub fn grows_since_creation(row: &Object) -> bool {
         let start = at(row, "config.start").as_f64();

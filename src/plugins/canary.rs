@@ -47,6 +47,14 @@
 //!
 //! If no other route has the same conditions, the plugin has no effect.
 //!
+//! - **To abort the release**, set `enabled: false` on the plugin. The stable route then gets all
+//!   requests. To clean up, delete the new route together with its plugin.
+//! - **To finish it**, delete the stable route first, and then the plugin.
+//!
+//! **Don't delete only the plugin.** Without it, the route that was created first gets all
+//! requests. If both were created in the same second, as with `database = off`, their IDs decide,
+//! so this can be the new version. `troop config lint` reports the route that gets no requests.
+//!
 //! # Who gets the new version
 //! The same client always gets the same version, until the share has grown enough to include it.
 //! `hash` determines what identifies a client:
@@ -411,10 +419,7 @@ fn check_start(value: &Value) -> Result<(), String> {
 /// Without another upstream, the plugin can only select a route.
 fn check_upstream(row: &Map<String, Value>) -> Result<(), Violations> {
     let config = row.get("config").unwrap_or(&Value::Null);
-    let has_upstream = ["upstream_uri", "upstream_host", "upstream_port"]
-        .iter()
-        .any(|field| !config[field].is_null());
-    if has_upstream {
+    if PluginRow::has_canary_upstream(config) {
         return Ok(());
     }
     if row.get("route").is_none_or(Value::is_null) {

@@ -31,6 +31,10 @@
 //! | `body` | A table if the body is JSON, otherwise text, or `nil` if it is empty |
 //! | `headers` | A table of the response's headers. Troop adds some later, such as `Server`. |
 //!
+//! Errors whose format depends on the header `Accept` are a table with `message` and `request_id`
+//! even if the client gets text, HTML or XML. They keep that format unless the functions change
+//! the table or `Content-Type`.
+//!
 //! A table is sent as JSON. If the functions replace JSON with text, its type is `text/html` if it
 //! begins with `<`, otherwise `text/plain`. To use another, set the header `Content-Type`.
 //!
@@ -133,6 +137,8 @@ mod tests {
 
     use super::*;
     use crate::http::Body;
+    use crate::plugin::exchange::GatewayError;
+    use crate::plugin::reply::ReplyBody;
     use crate::plugin::testing::{exchange, plugin, rejected_config, route, values, via};
 
     /// A response of the gateway on a route.
@@ -202,6 +208,30 @@ mod tests {
             );
             let found = values(&x.response.headers, "content-type");
             assert_eq!(found, [content_type], "{function}");
+        }
+    }
+
+    #[test]
+    fn errors_are_tables_in_all_formats() {
+        let id = "0".repeat(32);
+        let page = format!("<p>Unauthorized. {id}</p>");
+        let (page, own) = (page.as_str(), "<p>own</p>");
+        let (html, json) = ("text/html", "application/json; charset=utf-8");
+        for (body, returned, expected, content_type) in [
+            (page, "{ e = b.message }", r#"{"e":"Unauthorized"}"#, json),
+            (page, "b", page, html),
+            (own, "b .. '!'", "<p>own</p>!", html),
+        ] {
+            let mut x = rejected(body);
+            x.request_id = [0_u64; 2].into();
+            x.response.headers.set("Content-Type", html);
+            x.error = Some(GatewayError {
+                plugin: None,
+                message: ReplyBody::Failure("only for operators".to_owned()),
+            });
+            let function = format!("return function(s, b, h) return s, {returned}, h end");
+            assert_eq!(changed(&mut x, &[&function]), expected);
+            assert_eq!(values(&x.response.headers, "content-type"), [content_type]);
         }
     }
 

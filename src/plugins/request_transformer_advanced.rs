@@ -289,6 +289,19 @@ mod tests {
     }
 
     #[test]
+    fn text_around_multipart_forms_is_dropped() {
+        let config = json!({"allow": {"body": ["a"]}});
+        for (sent, expected) in [
+            ("{\"admin\":true}\r\n--b--\r\n", "--b--\r\n"),
+            ("--b--\r\n{\"admin\":true}", "--b--\r\n"),
+            ("\r\n--b-- ", "\r\n--b-- "),
+        ] {
+            let found = body(config.clone(), "multipart/form-data; boundary=b", sent);
+            assert_eq!(found.as_deref(), Ok(expected), "{sent:?}");
+        }
+    }
+
+    #[test]
     fn values_have_json_types() {
         let config = json!({
             "add": {"body": ["source:kong-gateway", "n:1.50", "b:true", "bad:x"],

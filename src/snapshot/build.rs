@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::balancer::dns::literal;
 use crate::balancer::{Balancer, Resolver};
 use crate::catalog::{Catalog, Row};
-use crate::model::{Route, Service};
+use crate::model::{PluginRow, Route, Service};
 use crate::plugin::unusable::{PluginProblems, UNKNOWN, WITH_CONSUMER};
 use crate::plugin::{Descriptor, Phases, Services};
 use crate::plugins::{PLUGINS, plugin};
@@ -38,6 +38,8 @@ pub struct SnapshotBuilder {
     /// Plugins that this node can't use.
     problems: Arc<PluginProblems>,
     by_name: AHashMap<&'static str, InstancesByScope>,
+    /// The routes of disabled canaries, by the IDs of the plugins.
+    disabled_canaries: AHashMap<Uuid, Uuid>,
     plans: AHashMap<(Option<Uuid>, Option<Uuid>), Arc<PluginPlan>>,
     services: AHashMap<Uuid, Arc<ServiceEntry>>,
     tls: TlsConfigCache,
@@ -106,6 +108,7 @@ impl SnapshotBuilder {
             instances: AHashMap::new(),
             problems: Arc::default(),
             by_name: AHashMap::new(),
+            disabled_canaries: AHashMap::new(),
             plans: AHashMap::new(),
             services: AHashMap::new(),
             tls: TlsConfigCache::default(),
@@ -142,7 +145,12 @@ impl SnapshotBuilder {
         let certificates = self.certificates(&catalog);
         self.services(&catalog, &certificates, upstreams, &mut touched);
         self.routes(&catalog, &touched);
-        let shared_routes = SharedRoutes::new(&self.by_name, &self.indexes, &self.routes);
+        let shared_routes = SharedRoutes::new(
+            &self.by_name,
+            &self.disabled_canaries,
+            &self.indexes,
+            &self.routes,
+        );
         let certificate_requests = CertificateRequests::new(&self.by_name, &catalog);
         let global = self.plan(None, None);
         let (certifiers, rewriters) = (
@@ -178,6 +186,12 @@ impl SnapshotBuilder {
         }
         let mut unknown = false;
         for (id, row) in changed {
+            let typed = row.and_then(|row| row.typed::<PluginRow>());
+            if let Some(route) = typed.and_then(|typed| typed.route_of_disabled_canary()) {
+                self.disabled_canaries.insert(id, route);
+            } else {
+                self.disabled_canaries.remove(&id);
+            }
             let built = row.map(|row| BuiltPlugin::of(row, catalog, &self.plugin_services));
             let BuiltPlugin {
                 scoped: next,

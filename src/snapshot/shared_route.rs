@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use imbl::Vector;
 use uuid::Uuid;
 
@@ -13,9 +13,13 @@ use crate::plugins::plugin;
 use crate::snapshot::RouteEntry;
 use crate::snapshot::plan::InstancesByScope;
 
-/// The routes that share requests, by the indexes of both.
 #[derive(Default)]
-pub struct SharedRoutes(AHashMap<usize, SharedRoute>);
+pub struct SharedRoutes {
+    /// The routes that share requests, by the indexes of both.
+    pairs: AHashMap<usize, SharedRoute>,
+    /// For each route whose canary is disabled, the one that gets its requests.
+    replacements: AHashMap<usize, usize>,
+}
 
 #[derive(Clone)]
 struct SharedRoute {
@@ -27,12 +31,33 @@ struct SharedRoute {
 }
 
 impl SharedRoutes {
+    /// `disabled` has the routes of disabled canaries, by the IDs of the plugins.
     pub fn new(
         plugins: &AHashMap<&'static str, InstancesByScope>,
+        disabled: &AHashMap<Uuid, Uuid>,
         indexes: &AHashMap<Uuid, usize>,
         routes: &Vector<Option<Arc<RouteEntry>>>,
     ) -> Self {
+        let disabled: AHashSet<usize> = disabled
+            .values()
+            .filter_map(|id| indexes.get(id).copied())
+            .collect();
+        // the equal route that the router would select; those of disabled canaries come last
+        let equal_route = |index: usize| -> Option<usize> {
+            let own = routes.get(index)?.as_ref()?;
+            let others = routes.iter().enumerate().filter_map(|(other, entry)| {
+                let route = &entry.as_ref()?.route;
+                let is_same = other != index && has_same_conditions(route, &own.route);
+                is_same.then(|| (disabled.contains(&other), route.created_at, route.id, other))
+            });
+            others.min().map(|(_, _, _, other)| other)
+        };
         let mut shared = Self::default();
+        for &index in &disabled {
+            if let Some(other) = equal_route(index).filter(|other| !disabled.contains(other)) {
+                shared.replacements.insert(index, other);
+            }
+        }
         for (name, instances) in plugins {
             if !plugin(name).is_some_and(|descriptor| descriptor.shares_route) {
                 continue;
@@ -41,23 +66,14 @@ impl SharedRoutes {
                 let Some(index) = indexes.get(&id).copied() else {
                     continue;
                 };
-                let Some(Some(own)) = routes.get(index) else {
-                    continue;
-                };
-                // the one that the router would select
-                let others = routes.iter().enumerate().filter_map(|(other, entry)| {
-                    let route = &entry.as_ref()?.route;
-                    let is_same = other != index && has_same_conditions(route, &own.route);
-                    is_same.then_some((route.created_at, route.id, other))
-                });
-                if let Some((_, _, other)) = others.min() {
+                if let Some(other) = equal_route(index) {
                     let route = SharedRoute {
                         plugin: instance.clone(),
                         route: index,
                         other,
                     };
-                    shared.0.insert(other, route.clone());
-                    shared.0.insert(index, route);
+                    shared.pairs.insert(other, route.clone());
+                    shared.pairs.insert(index, route);
                 }
             }
         }
@@ -66,10 +82,11 @@ impl SharedRoutes {
 
     /// The index of the route for a request, if the router has selected this one.
     pub fn select(&self, found: usize, x: &Exchange) -> usize {
-        if self.0.is_empty() {
+        if self.pairs.is_empty() && self.replacements.is_empty() {
             return found;
         }
-        let Some(shared) = self.0.get(&found) else {
+        let found = self.replacements.get(&found).copied().unwrap_or(found);
+        let Some(shared) = self.pairs.get(&found) else {
             return found;
         };
         match shared.plugin.takes_request(x) {
@@ -82,7 +99,10 @@ impl SharedRoutes {
     /// Why the route with this index doesn't get a request that the one with the index `selected`
     /// gets, if a plugin has decided between them.
     pub fn reason(&self, index: usize, selected: usize, x: &Exchange) -> Option<&'static str> {
-        let shared = self.0.get(&selected)?;
+        if self.replacements.contains_key(&index) && self.select(index, x) == selected {
+            return Some("its canary is disabled");
+        }
+        let shared = self.pairs.get(&selected)?;
         shared.plugin.takes_request(x)?;
         if index == shared.route {
             Some("this request is outside its canary's share")

@@ -382,6 +382,30 @@ fn an_explanation_says_that_the_share_of_a_canary_has_decided() {
 }
 
 #[test]
+fn a_route_whose_canary_is_disabled_loses_against_its_equal() {
+    let node = Node::start(&[]);
+    for name in ["one", "two"] {
+        let route = json!({"name": name, "paths": ["/message"]});
+        node.admin.add("/routes", route);
+    }
+    let explain = || {
+        let request = json!({"url": "/message"});
+        node.admin.post("/explain", request).expect(200)
+    };
+    let winner = explain()["route"]["name"].clone();
+    let canary = json!({"name": "canary", "instance_name": "release", "enabled": false,
+        "route": {"name": winner}, "config": {"percentage": 100}});
+    node.admin.add("/plugins", canary);
+    let explained = explain();
+    assert_ne!(explained["route"]["name"], winner);
+    let reason = "matches too, but its canary is disabled";
+    assert_eq!(explained["other_routes"][0]["reason"], reason);
+    let enable = json!({"enabled": true});
+    node.admin.patch("/plugins/release", enable).expect(200);
+    assert_eq!(explain()["route"]["name"], winner);
+}
+
+#[test]
 fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
     let node = Node::start(&[]);
     node.admin.add("/consumers", json!({"username": "anna"}));

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use crate::support::{Folder, PostgresServer, troop, wait_for};
+use crate::support::{Client, Folder, PostgresServer, free_ports, troop, wait_for};
 
 #[test]
 fn commands_know_that_the_store_is_in_the_database() {
@@ -60,7 +60,9 @@ fn the_database_is_encrypted_with_a_key_that_can_be_replaced() {
     });
     assert_eq!(server.query(plain), "0|0|0");
 
-    let outdated = server.node(&[("encryption_keys", &old)]);
+    let [address] = free_ports();
+    let (listen, console) = (address.to_string(), Client::to(address));
+    let outdated = server.node(&[("encryption_keys", &*old), ("admin_gui_listen", &*listen)]);
     let node = node.restart_with(&[("encryption_keys", format!("{new}, {old}"))]);
     wait_for("the database is encrypted with the new key", || {
         node.log().matches("encrypted again").count() == 2
@@ -83,6 +85,13 @@ fn the_database_is_encrypted_with_a_key_that_can_be_replaced() {
     let status = outdated.status.get("/status").expect(200);
     assert_eq!(status["database"]["reachable"], true);
     assert!(!outdated.run(&["health"]).success);
+    // so does its console, except when the page only asks for a sign of life
+    let session = [("X-Troop-Session", "a.b"), ("Cookie", "troop_session_a=c")];
+    for method in ["GET", "POST"] {
+        let refused = console.send(method, "/session", &session, "").expect(503);
+        assert!(refused.to_string().contains("is missing"), "{refused}");
+    }
+    assert_eq!(console.get("/session").status, 200);
 
     // it recovers when it can read the database again
     drop(latest);

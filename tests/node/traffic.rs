@@ -189,6 +189,18 @@ fn requests_are_unanswered_if_the_upstream_hangs_but_not_if_uploads_are_slow() {
     let series = node.admin.get(path).expect(200);
     let unanswered = series["data"][0]["total"]["unanswered"].as_u64();
     assert!(matches!(unanswered, Some(3..=12)), "{series}");
+    let path = "/series?of=route&sort=-failed,unanswered";
+    assert_eq!(node.admin.get(path).expect(200)["data"][0]["name"], "r");
+    let targets = node.admin.get("/series?of=target").expect(200);
+    let target = &targets["data"][0];
+    assert!(target["total"]["unanswered"].as_u64() >= Some(3));
+    let address = target["id"].as_str().expect("an address");
+    let reason = format!("the upstream at {address} didn't respond before the client gave up");
+    wait_for("a request names the target", || {
+        let found = node.admin.get("/requests?outcome=canceled").expect(200);
+        let requests = found["data"].as_array().expect("a list");
+        requests.iter().any(|request| request["reason"] == reason)
+    });
     drop(received);
 }
 

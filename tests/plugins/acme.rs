@@ -113,6 +113,13 @@ impl AcmeServerState {
                 let response = Response::ok(json!({"status": "valid"}).to_string());
                 return response.with("Location", &format!("{url}/account/1"));
             }
+            "/order" if self.account.lock().is_ok_and(|account| account.is_null()) => {
+                let problem = json!({"type": "urn:ietf:params:acme:error:accountDoesNotExist"});
+                return Response {
+                    status: 400,
+                    ..Response::ok(problem.to_string())
+                };
+            }
             "/order" => {
                 self.orders.fetch_add(1, Ordering::Relaxed);
                 self.is_issued.store(false, Ordering::Relaxed);
@@ -284,6 +291,22 @@ fn after_a_failure_the_plugin_waits() {
         assert!(message.contains(text), "{message}");
     }
     assert_eq!(server.orders(), 1);
+}
+
+#[test]
+fn an_account_that_the_server_has_lost_is_replaced() {
+    let (server, node) = (AcmeServer::start(), Node::start(&[]));
+    server.verify_with(&node);
+    node.add_plugin("acme", server.config());
+    // the last order only succeeds if the new account was stored
+    for is_lost in [false, true, false] {
+        if is_lost {
+            let account = server.state.account.lock();
+            *account.unwrap_or_else(PoisonError::into_inner) = Value::Null;
+        }
+        let ordered = node.admin.post("/acme", json!({"host": "a.test"}));
+        ordered.expect(201);
+    }
 }
 
 /// The document of nodes without a database.

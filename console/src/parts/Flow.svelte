@@ -76,15 +76,17 @@
    * all. */
   function lossesAt(plugin: string | null): Loss[] {
     if (!total?.requests) return [];
-    return [false, true].flatMap((isFailure) => {
+    const losses: Loss[] = [false, true].flatMap((isFailure) => {
       const alike = sample.filter((request) => (request.outcome === "failed") === isFailure);
       const own = alike.filter((request) => request.plugin === plugin);
-      const all = isFailure ? total.failed : total.rejected;
+      const all = isFailure ? total.failed - total.unanswered : total.rejected;
       if (all && !alike.length && isFailure && !plugin) return [unexplained(all, true)];
       if (!own.length || !all) return [];
       const share = (own.length / alike.length) * (all / total.requests);
       return [{ share, status: own[0].status, reason: own[0].reason, isFailure }];
     });
+    if (plugin || !total.unanswered) return losses;
+    return [...losses, { ...unexplained(total.unanswered, true), reason: "unanswered" }];
   }
 
   const steps: Step[] = $derived.by(() => {

@@ -4,7 +4,7 @@
   import { DAY, capitalized, elapsed, number, seconds } from "../format";
   import { causedBy, isFailing } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
-  import { ends, loadTraffic, markOf, rates, type Points, type Traffic } from "../traffic";
+  import { ends, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
   import Status from "./Status.svelte";
@@ -100,7 +100,7 @@
       isLive: false,
     };
     const measures = Object.keys(MEASURES) as Effect["measure"][];
-    const traffic = await loadTraffic(of, { measure: measures.join(), ...(id && { id }) }, range);
+    const traffic = await loadSeries(of, { measure: measures.join(), ...(id && { id }) }, range);
     const effects = measures.map((measure) => compared(measure, traffic, time));
     const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
     // the others only matter if they have clearly changed

@@ -7,7 +7,7 @@
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
   import { keepFresh } from "../state.svelte";
-  import { ends, latest, loadTraffic, rates, split, withCause, type Mark } from "../traffic";
+  import { ends, latest, loadSeries, rates, split, withCause, type Mark } from "../traffic";
   import { author, edits, summary } from "./changes";
   import Chart from "./Chart.svelte";
   import Icon from "./Icon.svelte";
@@ -63,7 +63,7 @@
     const [wanted, { since, entity }] = [measure?.name, problem];
     if (!wanted) return;
     const range = { id: "", from: since - LEAD, until: Date.now() / 1000 + 1, isLive: false };
-    const traffic = await loadTraffic("route", { id: entity, measure: wanted }, range);
+    const traffic = await loadSeries("route", { id: entity, measure: wanted }, range);
     const points = rates(traffic, traffic.data[0]?.points[wanted]);
     const times = ends(traffic, points.length);
     const [before, after] = split(times, points, since);

@@ -13,6 +13,9 @@ const MAX_BOUNDARY: usize = 200;
 pub struct Multipart {
     pub boundary: String,
     pub parts: Vec<FormPart>,
+    /// Whether there is more than whitespace before the first boundary or after the last one.
+    /// Services that ignore the type could read it as JSON. [`Multipart::into_bytes`] drops it.
+    pub has_outer_text: bool,
 }
 
 /// A part: the value of a field, or a file.
@@ -51,6 +54,7 @@ impl Multipart {
             return Some(Self {
                 boundary,
                 parts: Vec::new(),
+                has_outer_text: false,
             });
         }
         let delimiter = format!("\r\n--{boundary}");
@@ -80,7 +84,13 @@ impl Multipart {
         // some servers also find parts where the boundary isn't at the start of a line, and before
         // the first part or after the last one
         let boundaries = memmem::find_iter(body, first).count();
-        (boundaries == parts.len() + 1).then_some(Self { boundary, parts })
+        let has_preamble = !body.trim_ascii_start().starts_with(first);
+        let has_epilogue = !rest[2..].trim_ascii().is_empty();
+        (boundaries == parts.len() + 1).then_some(Self {
+            boundary,
+            parts,
+            has_outer_text: has_preamble || has_epilogue,
+        })
     }
 
     /// `None` if a part contains the boundary: a new value could add other parts.
@@ -229,6 +239,7 @@ mod tests {
             let form = Multipart {
                 boundary: "XX".to_owned(),
                 parts: vec![FormPart::field("a", value)],
+                has_outer_text: false,
             };
             assert_eq!(form.into_bytes().is_some(), is_valid, "{value:?}");
         }

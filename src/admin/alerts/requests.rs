@@ -37,7 +37,9 @@ const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
 /// The same for unanswered requests, which any client can cause on a slow route.
-const MIN_UNANSWERED_SHARE: f64 = 0.5;
+const MIN_UNANSWERED_SHARE: f64 = 0.1;
+/// The same while it isn't known what is usual: the route may be for long polling.
+const MIN_UNANSWERED_SHARE_IF_NEW: f64 = 0.5;
 /// A failure rate above this is always a problem.
 const MAX_FAILED_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
@@ -168,7 +170,11 @@ fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: boo
         AlertRule::Rejections => count >= MIN_REJECTED && traffic.usual.requests >= MIN_USUAL,
         _ => count >= MIN_FAILED,
     };
-    let limit = limit(rule, usual);
+    let is_new = relevant(rule, traffic.usual.requests, traffic.usual.rejected) < MIN_USUAL;
+    let limit = match rule {
+        AlertRule::Unanswered if is_new && !is_known => MIN_UNANSWERED_SHARE_IF_NEW,
+        _ => limit(rule, usual),
+    };
     // it may be over already, but must not come and go all the time
     let latest_limit = if is_known { limit / 2.0 } else { limit };
     let has_latest = relevant(rule, latest.requests, latest.rejected) >= MIN_REQUESTS;
@@ -585,12 +591,23 @@ mod tests {
     }
 
     #[test]
-    fn a_route_hangs_if_most_clients_give_up() {
+    fn a_route_hangs_if_more_clients_give_up_than_usual() {
         let rule = AlertRule::Unanswered;
         assert!(finds(rule, (9000, 20), (22, 20), false), "just begun");
         assert!(finds(rule, (12, 11), (3, 3), false), "little traffic");
-        assert!(!finds(rule, (1000, 300), (250, 75), false), "most succeed");
+        assert!(finds(rule, (1000, 125), (240, 30), false), "1 of 8 targets");
+        assert!(!finds(rule, (1000, 80), (250, 20), false), "below 10%");
         assert!(!finds(rule, (1000, 700), (250, 0), true), "it is over");
+        for earlier in [(0, 0), (1000, 300)] {
+            let polling = RouteTraffic {
+                recent: totals(rule, (1000, 400)),
+                latest: totals(rule, (250, 100)),
+                usual: totals(rule, earlier),
+                ..RouteTraffic::default()
+            };
+            let usual = usual_share(rule, &polling.usual);
+            assert!(!is_unusual(rule, &polling, usual, false), "{earlier:?}");
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 use super::{check_caller, restrictions};
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
+use crate::admin::access::admission::require_current_users;
 use crate::admin::access::{AdminUser, TokenOrigin, roles};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::transport::{AdminService, header_text};
@@ -47,6 +48,11 @@ pub async fn respond(request: &HttpRequest, service: &AdminService, base: &str) 
 
 async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     check_caller(request, service)?;
+    // A node that is catching up may not know yet that the session has ended. Without a session,
+    // the page asks for a sign of life, which must not wait.
+    if ConsoleSession::of(request.headers()).is_some() {
+        require_current_users(request, &service.context).await?;
+    }
     let access = &service.context.options.access;
     if !access.is_enforced(&service.context.catalog.load()) {
         return Ok(AdminResponse::ok(
@@ -75,6 +81,7 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
 }
 
 async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResult {
+    require_current_users(request, &service.context).await?;
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
         .unwrap_or_default();

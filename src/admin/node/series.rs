@@ -296,9 +296,11 @@ async fn series(call: AdminRequest) -> AdminResult {
     let measures = measures(call.query.get("measure").unwrap_or_default())?;
     let sort = call.query.get("sort").unwrap_or("-requests");
     let (descends, sort) = match sort.strip_prefix('-') {
-        Some(name) => (true, measure(name)?),
-        None => (false, measure(sort)?),
+        Some(names) => (true, names),
+        None => (false, sort),
     };
+    let sort: Result<BTreeSet<&str>, AdminResponse> = sort.split(',').map(measure).collect();
+    let sort = sort?;
     let size = call.query.size()?;
     let mut query = TrafficQuery {
         of,
@@ -322,7 +324,7 @@ async fn series(call: AdminRequest) -> AdminResult {
     });
     let mut chosen: Vec<ShownSeries> = found.collect();
     chosen.sort_by(|a, b| {
-        let values = [a, b].map(|each| value(&each.series.total, sort).unwrap_or(-1.0));
+        let values = [a, b].map(|each| sum_of(&each.series.total, &sort).unwrap_or(-1.0));
         let order = values[0].total_cmp(&values[1]);
         let order = if descends { order.reverse() } else { order };
         order.then_with(|| a.id.cmp(&b.id))
@@ -501,6 +503,10 @@ fn value(counts: &TrafficCounts, measure: &str) -> Option<f64> {
         "gateway_p95" => counts.gateway_percentile(0.95),
         _ => counts.gateway_percentile(0.99),
     }
+}
+
+fn sum_of(counts: &TrafficCounts, measures: &BTreeSet<&str>) -> Option<f64> {
+    measures.iter().map(|name| value(counts, name)).sum()
 }
 
 /// Small numbers keep two decimals.

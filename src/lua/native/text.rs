@@ -305,6 +305,7 @@ fn encode_form(_: &Lua, (content_type, fields): (String, Table)) -> mlua::Result
     let mut form = Multipart {
         boundary,
         parts: Vec::new(),
+        has_outer_text: false,
     };
     let mut name = None;
     for text in fields.sequence_values::<String>() {

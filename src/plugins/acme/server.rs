@@ -30,6 +30,8 @@ const MAX_RESPONSE: usize = 1024 * 1024;
 const PATIENCE: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 /// How long challenges are kept.
 const CHALLENGE_TTL: Duration = Duration::from_secs(600);
+/// The type of the error for an account that the server doesn't know (RFC 8555, section 6.7).
+const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
 /// A certificate chain and its private key, in PEM format.
 pub struct IssuedCertificate {
@@ -50,7 +52,12 @@ pub async fn order(
 ) -> Result<IssuedCertificate, String> {
     let account = account(settings, http).await?;
     let identifiers = [Identifier::Dns(name.to_owned())];
-    let order = account.new_order(&NewOrder::new(&identifiers)).await;
+    let new = NewOrder::new(&identifiers);
+    let mut order = account.new_order(&new).await;
+    if order.as_ref().is_err_and(is_unknown_account) {
+        let account = register(settings, http).await?;
+        order = account.new_order(&new).await;
+    }
     let mut order = order.map_err(text)?;
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -84,19 +91,35 @@ pub async fn order(
     })
 }
 
-/// The account, which is created on first use.
-async fn account(settings: &AcmeSettings, http: &HttpClient) -> Result<Account, String> {
-    let builder = Account::builder_with_http(Box::new(AcmeTransport(http.clone())));
+/// Whether the server has lost the account, as after a reset of a private CA.
+fn is_unknown_account(error: &Error) -> bool {
+    matches!(error, Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
+}
+
+/// The storage key of the account.
+fn account_key(settings: &AcmeSettings) -> String {
     let id = Sha256::new()
         .chain_update(&settings.server)
         .chain_update([0_u8])
         .chain_update(&settings.email);
-    let key = format!("account:{}", hex(&id.finalize()));
-    if let Some(known) = settings.storage.get(&key).await? {
-        let credentials = serde_json::from_str(&known);
-        let credentials = credentials.map_err(|_| "the stored account is unreadable")?;
-        return builder.from_credentials(credentials).await.map_err(text);
-    }
+    format!("account:{}", hex(&id.finalize()))
+}
+
+/// The account, which is created on first use.
+async fn account(settings: &AcmeSettings, http: &HttpClient) -> Result<Account, String> {
+    let Some(known) = settings.storage.get(&account_key(settings)).await? else {
+        return register(settings, http).await;
+    };
+    let credentials = serde_json::from_str(&known);
+    let credentials = credentials.map_err(|_| "the stored account is unreadable")?;
+    let builder = Account::builder_with_http(Box::new(AcmeTransport(http.clone())));
+    builder.from_credentials(credentials).await.map_err(text)
+}
+
+/// Creates an account, which replaces the stored one.
+async fn register(settings: &AcmeSettings, http: &HttpClient) -> Result<Account, String> {
+    let builder = Account::builder_with_http(Box::new(AcmeTransport(http.clone())));
+    let key = account_key(settings);
     let external = settings.external_account.as_ref();
     let external = external.map(|(id, key)| ExternalAccountKey::new(id.clone(), key));
     let directory = directory(settings, http).await?;

@@ -129,7 +129,7 @@ use crate::kit::{form, json_schema, unique_json};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use body::{BodyFormat, BodyType};
-use form::FormBody;
+use form::{Form, FormBody};
 use operation::{OperationRules, Operations, RequestBodyRules};
 
 /// Larger bodies are checked on another thread, in bytes.
@@ -435,7 +435,11 @@ impl OasValidation {
             BodyFormat::Form(schema) => {
                 let body = FormBody::read(x).await?;
                 match body.as_ref().map_or(Ok(None), FormBody::parse)? {
-                    Some(form) => schema.validate(&form, &mut budget),
+                    Some(form) => schema.validate(&form, &mut budget).map(|()| {
+                        if matches!(&form, Form::Multipart(parts) if parts.has_outer_text) {
+                            form::replace(x, form.into_bytes());
+                        }
+                    }),
                     None => Err(JsonSchemaError::Invalid("expected a form".to_owned())),
                 }
             }

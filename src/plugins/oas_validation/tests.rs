@@ -416,3 +416,15 @@ fn invalid_specifications_are_rejected() {
         assert!(found.contains(error), "{found}");
     }
 }
+
+#[test]
+fn text_around_multipart_forms_is_dropped() {
+    let content = json!({"multipart/form-data": {"schema": {"type": "object"}}});
+    let specification = json!({"openapi": "3.0.3", "paths": {
+        "/a": {"post": {"requestBody": {"content": content}}}}});
+    let plugin = validator(&specification, json!({}));
+    let headers = [("Content-Type", "multipart/form-data; boundary=b")];
+    let mut x = exchange_with_body("POST", "/a", &headers, "{\"admin\":true}\r\n--b--\r\n");
+    assert_eq!(outcome(&plugin, &mut x).0, 200);
+    assert_eq!(run(x.request.body.collect(100)).unwrap(), "--b--\r\n");
+}

@@ -53,9 +53,14 @@
 //! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, only one
 //! node asks the provider. The others wait for its tokens, and ask themselves if it fails or takes
 //! longer than `timeout`. With cookies, the others are treated like requests without a session, and
-//! later ones work again. Some providers end the session if a refresh token is used twice; for
-//! these, use Redis or send each user to one node. A node remembers for a minute that the provider
-//! has rejected the refresh token of a session.
+//! later ones work again. A node remembers for a minute that the provider has rejected the refresh
+//! token of a session.
+//!
+//! If a client disconnects during a refresh, only that node has the new tokens, for up to a minute,
+//! even with Redis. If the next request reaches another node, that node sends the used refresh
+//! token, with Redis after waiting for up to `timeout`, and the user may have to log in again. Some
+//! providers end the session if a refresh token is used twice. Redis makes this rare, and sending
+//! each user to one node makes it rarer still.
 //!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.

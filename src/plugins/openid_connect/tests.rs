@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::client::private_key;
 use super::config::ClientJwk;
+use super::identity::OidcTokens;
 use super::*;
 use crate::kit::auth::key_set::PublicKeySet;
 use crate::model::{Consumer, ConsumerGroup};
@@ -421,4 +422,22 @@ fn old_names_of_options() {
     assert_eq!(config["redis"]["host"], "r.test");
     let config: Config = schema::read(Config::record(), config).expect("options");
     assert_eq!(config.session.session_rolling_timeout, 5.0);
+}
+
+#[test]
+fn id_tokens_need_a_subject() {
+    let plugin = oidc(json!({}));
+    let x = exchange("GET", "/", &[]);
+    for (sub, is_valid) in [
+        (json!("u1"), true),
+        (json!(""), false),
+        (Value::Null, false),
+    ] {
+        let tokens = OidcTokens {
+            id_token: Some(token(json!({"sub": sub}))),
+            ..OidcTokens::default()
+        };
+        let verified = run(plugin.verify_id_token(&x, "api", &tokens, None));
+        assert_eq!(verified.is_ok(), is_valid, "{sub}");
+    }
 }

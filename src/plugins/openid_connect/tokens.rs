@@ -289,6 +289,10 @@ impl OpenIdConnect {
                 "the ID token is for another client",
             ));
         }
+        let subject = claims.get("sub");
+        if subject.is_none_or(|sub| sub.is_null() || sub.as_str() == Some("")) {
+            return Err(OidcFailure::unauthorized("the ID token has no subject"));
+        }
         let found = claims.get("nonce").and_then(Value::as_str);
         if nonce.is_some() && found != nonce {
             return Err(OidcFailure::unauthorized(

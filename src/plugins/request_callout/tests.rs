@@ -41,13 +41,22 @@ fn headers_with_tokens_are_hidden_in_logs() {
     use crate::plugin::testing::{env, plugin_with};
     let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "token",
         "x-c": "$(callouts.auth.response.body.id).key",
-        "x-d": "$(callouts.a.response.body.id) $(callouts.a.response.body['key']) b"});
+        "x-d": "$(callouts.a.response.body.id) $(callouts.a.response.body['key']) b",
+        "x-e": "$(callouts.a.response.body.token.value)",
+        "x-f": "$(callouts.auth.response.body)",
+        "x-g": "$(callouts.a.response.body.access_token:sub(8))",
+        "x-h": "$(callouts['auth'].response.body:sub(8))",
+        "x-i": "$(callouts.a.response.body or callouts['auth'].response.status)"});
     let callouts = ["a", "auth"].map(|name| json!({"name": name, "request": {"url": "http://a"}}));
     let config = json!({"callouts": callouts, "upstream": {"headers": {"custom": custom}}});
     let env = env();
     let _: RequestCallout = plugin_with(config, &env);
-    let hidden = ["x-a", "x-b", "x-c", "x-d"].map(|name| env.services.redactor.is_secret(name));
-    assert_eq!(hidden, [true, false, false, true]);
+    for name in ["x-a", "x-d", "x-e", "x-f", "x-g", "x-h"] {
+        assert!(env.services.redactor.is_secret(name), "{name}");
+    }
+    for name in ["x-b", "x-c", "x-i"] {
+        assert!(!env.services.redactor.is_secret(name), "{name}");
+    }
 }
 
 #[test]

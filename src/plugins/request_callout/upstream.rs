@@ -99,7 +99,7 @@ impl UpstreamChanges {
     }
 }
 
-/// Whether an expression ends with the name of a credential, as in
+/// Whether an expression contains the name of a credential, as in
 /// `$(callouts.login.response.body.access_token)`.
 fn reads_secret(template: &str, redactor: &Redactor) -> bool {
     template.split("$(").skip(1).any(|rest| {
@@ -108,9 +108,23 @@ fn reads_secret(template: &str, redactor: &Redactor) -> bool {
             depth += i32::from(c == '(') - i32::from(c == ')');
             depth == 0
         });
-        let expression = parts.next().unwrap_or_default();
-        let last = expression.rsplit(['.', '[', '(']).next();
-        last.is_some_and(|name| redactor.is_secret(name))
+        // `..` joins strings
+        let expression = parts.next().unwrap_or_default().replace("..", " ");
+        expression
+            .split(|c: char| !c.is_alphanumeric() && !"_-.[]'\"".contains(c))
+            .any(|path| is_secret_path(path, redactor))
+    })
+}
+
+/// Whether a part of a path such as `a.b['c']` is the name of a credential. The name of a callout
+/// only counts for its whole body.
+fn is_secret_path(path: &str, redactor: &Redactor) -> bool {
+    let parts = path.split(['.', '[', ']', '\'', '"']);
+    let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
+    let is_body = parts.last() == Some(&"body");
+    parts.iter().enumerate().any(|(at, part)| {
+        let is_callout = parts[..at].ends_with(&["callouts"]);
+        (is_body || !is_callout) && redactor.is_secret(part)
     })
 }
 

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use super::traffic::is_unanswered;
 use crate::balancer::NoPeer;
 use crate::clock;
 use crate::plugin::Exchange;
@@ -239,9 +240,13 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
         RequestOutcome::Canceled if x.timing.upstream_headers.is_some() => {
             "the client closed the connection before the end of the response".to_owned()
         }
-        RequestOutcome::Canceled => {
-            "the client closed the connection before the response".to_owned()
-        }
+        RequestOutcome::Canceled => match x.attempts.last() {
+            Some(attempt) if is_unanswered(x) => {
+                let target = SocketAddr::new(attempt.ip, attempt.port);
+                format!("the upstream at {target} didn't respond before the client gave up")
+            }
+            _ => "the client closed the connection before the response".to_owned(),
+        },
     })
 }
 

@@ -169,7 +169,7 @@ impl Drop for TrafficRecorder {
 
 /// Whether a client that has left had waited long for the upstream's response headers.
 #[cold]
-fn is_unanswered(x: &Exchange) -> bool {
+pub(super) fn is_unanswered(x: &Exchange) -> bool {
     let (Some(first), Some(left)) = (x.attempts.first(), x.timing.finished) else {
         return false;
     };
