@@ -20,7 +20,7 @@ use troop::http::{
 use troop::kit::auth::header_credentials;
 use troop::kit::auth::token::JsonWebToken;
 use troop::kit::cache::cache_control::Directives;
-use troop::kit::form::{FormBody, FormKind};
+use troop::kit::form::{Form, FormBody, FormKind};
 use troop::kit::media_type::MediaType;
 use troop::kit::tracing::extract::extract;
 use troop::kit::tracing::inject::inject;
@@ -293,11 +293,15 @@ fn http_form(bytes: &[u8]) -> bool {
     let Some(body) = FormBody::new(&headers, Bytes::copy_from_slice(body)) else {
         return false;
     };
-    let Ok(Some(form)) = body.parse() else {
+    let Ok(Some(mut form)) = body.parse() else {
         return false;
     };
     let _ = form.find("name");
     let written = form.clone().into_bytes();
+    // text around the parts isn't written
+    if let Form::Multipart(multipart) = &mut form {
+        multipart.has_outer_text = false;
+    }
     let again = FormBody::new(&headers, written.clone()).expect("the type is the same");
     assert_eq!(
         again.parse().ok().flatten(),
