@@ -49,7 +49,8 @@
 //!
 //! - **To abort the release**, set `enabled: false` on the plugin. The stable route then gets all
 //!   requests. To clean up, delete the new route together with its plugin.
-//! - **To finish it**, delete the stable route first, and then the plugin.
+//! - **To finish it**, delete the stable route first, and then the plugin. Don't leave it disabled:
+//!   the next route with the same conditions would get all requests.
 //!
 //! **Don't delete only the plugin.** Without it, the route that was created first gets all
 //! requests. If both were created in the same second, as with `database = off`, their IDs decide,
