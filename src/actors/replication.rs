@@ -172,8 +172,8 @@ impl Replication {
         self.migrating.load(Ordering::Acquire)
     }
 
-    /// Becomes true when a new node has made its store that of the cluster, which is after it is
-    /// synchronized. `None` if the node has joined before this start.
+    /// Becomes true when a new node has synchronized and merged its own configuration into the
+    /// cluster. `None` if the node has joined before this start.
     pub fn first_join(&self) -> Option<watch::Receiver<bool>> {
         self.first_join.clone()
     }

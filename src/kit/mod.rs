@@ -14,7 +14,7 @@
 //! | [`json_fields`] | the fields of a JSON object |
 //! | [`json_schema`] | JSON Schema |
 //! | [`json_tree`] | JSON of which only some parts are read or changed |
-//! | [`json_value`] | Parses JSON that has data from clients or upstreams |
+//! | [`json_value`] | JSON from clients or upstreams |
 //! | [`ldap`] | LDAP servers: passwords, groups |
 //! | [`limits`] | rate-limiting plugins: identifiers of clients, keys of counters, shared limits |
 //! | [`llm`] | requests to large language models |

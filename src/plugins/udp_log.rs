@@ -13,7 +13,7 @@
 //!     port: 9999
 //! ```
 //!
-//! UDP servers don't confirm what they receive, so records can be lost. To lose none, use
+//! UDP servers don't confirm what they receive, so records can be lost. If that matters, use
 //! [http-log](http-log.md).
 //!
 //! A datagram holds 65,507 bytes. Larger records get `"truncated": true`, and their longest values

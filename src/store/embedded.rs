@@ -93,7 +93,7 @@ impl Embedded {
         self
     }
 
-    /// Closes the file, so that it doesn't look like after a crash. Later calls reopen it.
+    /// Closes the file, so that it doesn't look as if the node had crashed. Later calls reopen it.
     pub fn close(&self) {
         *self.database.lock() = None;
     }

@@ -82,7 +82,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 pub enum AlertRule {
     /// A route has too many responses that are aborted or have a status of 500 or more.
     Failures,
-    /// Most clients of a route give up while they wait for its upstream.
+    /// Too many clients of a route give up while they wait for its upstream.
     Unanswered,
     /// Since a change, the requests of a route get errors from another route, or match none.
     LostRequests,

@@ -70,7 +70,7 @@ enum ProblemState {
 }
 
 impl UnusualRoute<'_> {
-    /// No requests aren't a recovery: if an upstream hangs, they finish in bursts.
+    /// A quiet period isn't a recovery: if an upstream hangs, requests finish in bursts.
     fn state(&self) -> ProblemState {
         let (rule, traffic) = (self.rule, &self.traffic);
         let has_requests = |all: &RequestTotals| relevant(rule, all.requests, all.rejected) > 0;
@@ -178,7 +178,7 @@ fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: boo
     // it may be over already, but must not come and go all the time
     let latest_limit = if is_known { limit / 2.0 } else { limit };
     let has_latest = relevant(rule, latest.requests, latest.rejected) >= MIN_REQUESTS;
-    // clients that wait send few requests, so that earlier ones would outweigh them for long
+    // waiting clients send few requests, so older requests would hide the problem for too long
     let is_latest_enough = has_latest && rule == AlertRule::Unanswered;
     is_enough
         && relevant(rule, recent.requests, recent.rejected) >= MIN_REQUESTS
@@ -414,7 +414,7 @@ async fn totals(
     let queries = groups.into_iter().take(MAX_QUERIES);
     let queries = queries.map(|((resolution, first), routes)| async move {
         let step = RESOLUTIONS[resolution].step;
-        // workers send their counts late, so that the next step can have earlier requests too
+        // workers report their counts late, so the next step can include earlier requests
         let last_start = routes.iter().map(|route| route.alert.since / 1000).max();
         let counted_at = last_start.unwrap_or(now) + 2 * traffic::INTERVAL.as_secs();
         let whole = counted_at / step + 1;
@@ -443,8 +443,8 @@ async fn totals(
     join_all(queries).await.into_iter().flatten().collect()
 }
 
-/// The total of a series, without an estimate of the requests before the problem. Its `steps` are
-/// those in which the problem began, and `part` is how much of their time came after that.
+/// The total of a series, minus the estimated requests before the problem. Its `steps` are those
+/// in which the problem began, and `part` is the fraction of their time after that.
 fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCounts {
     let mut mixed = TrafficCounts::default();
     for counts in series.steps.values() {

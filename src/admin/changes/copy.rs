@@ -25,7 +25,7 @@ const MAX_BYTES: usize = 64 << 20;
 /// response even if JSON doubles them.
 const PAGE_BYTES: usize = 512 << 10;
 const MAX_ROW_BYTES: usize = 1 << 20;
-/// What a row or a change needs besides the text of rows, in bytes.
+/// Estimated overhead of each row and change, in bytes.
 const OVERHEAD: usize = 300;
 /// How many changes or rows are read at a time.
 const BATCH: usize = 200;
@@ -43,7 +43,7 @@ impl NodeQuery for HistoryStartQuery {
     }
 }
 
-/// Asks a node for its newest changes, or for those from a change and one of its rows on.
+/// Asks a node for its newest changes, or for the page that starts at this change and row.
 #[derive(Serialize, Deserialize)]
 pub struct HistoryPageQuery(Option<(HistoryPosition, u32)>);
 

@@ -35,8 +35,8 @@
 //! again when the file is loaded again or another node handles their request.
 //!
 //! After a login, users return to the URL that they have requested. A URL of more than 1,000 bytes
-//! waits in a cookie and must be at most 2,200 bytes when compressed, which typical links of up to
-//! 8 KB are. A browser has one such cookie, in the place of the session's second one (`session2`),
+//! is kept in a cookie, and must be at most 2,200 bytes when compressed. A browser has only one
+//! such cookie, which shares its name with the session's second cookie (`session2`),
 //! so only the last of several tabs keeps its URL. If a URL is lost or doesn't fit, the user
 //! returns to its path, or to `/` if that is too long as well. The log has a warning about URLs
 //! that don't fit.

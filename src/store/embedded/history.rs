@@ -174,7 +174,7 @@ impl EncodedChange {
         out
     }
 
-    /// Whether this knows better than `saved` what the same row was before the same change.
+    /// Whether this has the row's real previous version, and `saved` doesn't.
     fn improves(&self, saved: &Self) -> bool {
         saved.missed && !self.missed
     }

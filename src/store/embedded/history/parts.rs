@@ -34,7 +34,7 @@ impl HistoryTables<'_> {
         self.add(&change)
     }
 
-    /// Takes the rows out of `change` that a saved part of it has, or that the last part can get.
+    /// Removes the rows from `change` that this saved part has, or that can be appended to it.
     fn amend(
         &mut self,
         position: HistoryPosition,
