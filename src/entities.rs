@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
-use schema::{EntitySchema, EntityType};
+use schema::check::at;
+use schema::{EntitySchema, EntityType, Object};
 
 use crate::model::{self, TaggedEntity};
-use crate::plugins::PLUGINS;
+use crate::plugins::{PLUGINS, grows_since_creation};
 
 /// All entities, parents before children.
 pub static ENTITIES: LazyLock<Vec<&'static EntitySchema>> = LazyLock::new(|| {
@@ -25,4 +26,16 @@ pub fn entity(name: &str) -> Option<&'static EntitySchema> {
 /// has no rows.
 pub fn schema_named(name: &str) -> Option<&'static EntitySchema> {
     entity(name).or_else(|| Some(TaggedEntity::entity()).filter(|tags| tags.name == name))
+}
+
+/// Sets `created_at` of a plugin whose release grows from it, when it replaces another version of
+/// the row. A release that was already growing continues. Any other starts with this change.
+pub fn set_release_start(row: &mut Object, before: &Object) {
+    if grows_since_creation(row) {
+        let start = match grows_since_creation(before) {
+            true => at(before, "created_at").clone(),
+            false => at(row, "updated_at").clone(),
+        };
+        row.insert("created_at".to_owned(), start);
+    }
 }

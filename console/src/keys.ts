@@ -12,12 +12,17 @@ export function maybeSecret(text: string): boolean {
   );
 }
 
+/** Whether a text is a curl command, possibly after a prompt. */
+export function isCurl(text: string): boolean {
+  return /^\s*(\$ +)?curl\s/.test(text);
+}
+
 /**
  * What may be in an address of a request to explain. Keys are sent in queries, before the host, and
- * in the headers of a curl command.
+ * in the headers of a command.
  */
 export function shareable(request: string): string {
-  if (request.startsWith("curl ")) return "";
+  if (/^[^/]*\s/.test(request)) return "";
   return request.replace(/[?#][^]*/, "").replace(/^(\w+:\/\/)?[^/]*@/, "$1");
 }
 

@@ -91,27 +91,20 @@ export async function loadHealth(): Promise<void> {
     const member = rule === "lag" && nodes.find(({ id }) => id === entity.id);
     return !member || (member.alive && extent?.reachable !== false);
   });
-  const found: Problem[] = [
-    ...others.map(ofAlert),
-    ...(status.unusable_plugins ?? []).map(ofPlugin),
-    // after failing requests, as the other nodes take over
+  const plugins: Problem[] = (status.unusable_plugins ?? []).map(ofPlugin);
+  // alerts stay in the gateway's order, and other problems follow those that are failing now
+  const found = others.map(ofAlert);
+  found.splice(
+    found.findLastIndex(({ is, hasEnded }) => is === "bad" && !hasEnded) + 1,
+    0,
+    ...plugins.filter(({ is }) => is === "bad"),
     ...lost.map((member) => ofNode(member, alerts.data ?? [])),
-  ];
-  found.sort(worstFirst);
+    ...plugins.filter(({ is }) => is === "warn"),
+  );
   // a new list draws all charts again
   if (JSON.stringify(found) !== JSON.stringify(health.problems)) health.problems = found;
   // without the alerts, nobody knows that all is well
   if (alerts.data) health.at = clock.now = Date.now() / 1000 + offset;
-}
-
-/** As in `/alerts`: what is wrong now, then what has ended, then what will expire. */
-function rank({ is, rule, hasEnded, isIdle }: Problem): number {
-  if (is === "warn" && ["certificate", "credential"].includes(rule)) return 8;
-  return (hasEnded ? 4 : 0) + (is === "bad" ? 0 : 2) + (isIdle ? 1 : 0);
-}
-
-export function worstFirst(a: Problem, b: Problem): number {
-  return rank(a) - rank(b);
 }
 
 function ofAlert(alert: Row): Problem {
@@ -181,7 +174,8 @@ function ofPlugin(plugin: Row): Problem {
 
 /** The node that this page is connected to. */
 export function ownName(): string {
-  return health.nodes.find((member) => member.self)?.name ?? node.info?.hostname ?? "";
+  const member = health.nodes.find((member) => member.self);
+  return member?.name ?? node.info?.configuration.node_name ?? node.info?.hostname ?? "";
 }
 
 /** `doesn't respond`, or `isn't ready` if the node has closed its Admin API. */

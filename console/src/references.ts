@@ -3,7 +3,7 @@
 
 import { ApiError, apiPath, get, type Row } from "./api.svelte";
 import { plain } from "./document";
-import { nameOf } from "./format";
+import { nameOf, utc } from "./format";
 import { kindOf, noun } from "./kinds";
 import { nameBy } from "./state.svelte";
 
@@ -50,9 +50,30 @@ export function withNames(field: string, value: any, rows: Row[] = []): unknown 
   return value?.id ? name(value.id) : value;
 }
 
+/** A version from the history, with what its certificates say in place of their base64 lines. */
+export function withCertificates(version: Row): Row {
+  const { cert_details, cert_alt_details, ...own } = version;
+  if (cert_details) own.cert = described(cert_details);
+  if (cert_alt_details) own.cert_alt = described(cert_alt_details);
+  return own;
+}
+
+function described([first, ...chain]: Row[]): Row {
+  const { subject, names, issuer, key, not_after, fingerprint } = first;
+  return {
+    subject,
+    expires: utc(not_after),
+    names: names.join(", ") || null,
+    issuer,
+    key,
+    fingerprint,
+    chain: chain.length ? described(chain) : null,
+  };
+}
+
 /** A version of an entity with the names of those it refers to. Deleted ones are in `rows`. */
 export function readableVersion(version: Row | null, rows: Row[] = []): string {
-  const fields = Object.entries(version ?? {}).map(([field, value]) => [
+  const fields = Object.entries(withCertificates(version ?? {})).map(([field, value]) => [
     field,
     withNames(field, value, rows),
   ]);

@@ -129,6 +129,16 @@ test("a private key is hidden, kept and replaced", async () => {
   await close(page);
 });
 
+test("Explain reads a pasted command, and shows its request", async () => {
+  const page = await open(browser, node, "/explain");
+  const command = "$ curl -X PUT \\\n  http://a.test/pasted \\\n  -H 'apikey: k' | jq .";
+  await page.getByRole("textbox", { name: "URL or curl command" }).fill(command);
+  await page.keyboard.press("Enter");
+  await page.getByText("Request: PUT http://a.test/pasted").waitFor();
+  assert.doesNotMatch(page.url(), /apikey/);
+  await close(page);
+});
+
 test("Explain takes another request from the search", async () => {
   const page = await open(browser, node, "/explain?url=http://a.test/old");
   const url = page.getByRole("textbox", { name: "URL or curl command" });
@@ -295,4 +305,23 @@ test("the secrets of credentials are hidden until they are asked for", async () 
     assert.doesNotMatch(await page.locator("main").innerText(), /hush/);
     await close(page);
   }
+});
+
+test("a field that was cleared can be edited again", async () => {
+  await node.add("/services", { name: "cleared", host: "a.test" });
+  await node.send("PATCH", "/services/cleared", { retries: null });
+  const page = await open(browser, node, "/services/cleared");
+  await page.getByRole("button", { name: "Edit Retries" }).click();
+  await page.getByRole("spinbutton", { name: "Retries" }).waitFor();
+  await close(page);
+});
+
+test("an origin with a final slash gets a hint", async () => {
+  const config = { origins: ["https://app.test/"] };
+  const { id } = await node.add("/plugins", { name: "cors", config });
+  const page = await open(browser, node, `/plugins/${id}`);
+  await page.getByRole("button", { name: "Remove the slash" }).click();
+  assert.equal(await page.locator('[id="config.origins-0"]').inputValue(), "https://app.test");
+  await close(page);
+  await node.send("DELETE", `/plugins/${id}`);
 });

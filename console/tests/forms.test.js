@@ -50,6 +50,9 @@ test("a new service is checked while people type", async () => {
   await page.getByRole("textbox", { name: "Path" }).fill("~/bills/(");
   await page.getByRole("group", { name: "Host and path" }).getByRole("alert").waitFor();
   await page.getByRole("textbox", { name: "Path" }).fill("~/bills/\\d+$");
+  await page.getByRole("textbox", { name: "Host" }).fill("http://a.test");
+  await page.getByText("Leave out http://").waitFor();
+  assert.doesNotMatch(await page.getByLabel("Test request").innerText(), /Host:/);
   await page.getByRole("textbox", { name: "Host" }).fill("a.test, b.test");
   await page.getByRole("button", { name: "Create service" }).click();
   await page.getByText("bills is ready").waitFor();
@@ -195,6 +198,10 @@ test("a certificate is replaced after showing what differs", async () => {
   await page.getByText("Replaced the certificate").waitFor();
   const saved = await node.get(`/certificates/${id}`);
   assert.equal(saved.cert.trim(), next.cert.trim());
+  await page.goto(`${node.console}/changes`);
+  const diff = page.locator(".detail .diff").first();
+  await diff.locator(".a", { hasText: "expires:" }).waitFor();
+  assert.doesNotMatch(await diff.innerText(), /BEGIN CERTIFICATE/);
   await close(page);
 });
 

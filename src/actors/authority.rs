@@ -85,7 +85,7 @@ pub trait ChangeGuard: std::fmt::Debug + Send + Sync {
 }
 
 /// What a change was made through.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeSource {
     AdminApi,

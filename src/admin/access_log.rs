@@ -3,12 +3,24 @@
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use percent_encoding::percent_decode_str;
+
+use crate::admin::node::workspaces;
 use crate::admin::request;
-use crate::admin::table::PathParams;
+use crate::admin::table::{EndpointTable, PathParams};
 use crate::services::files::{LogFile, nginx_time};
 
 /// Entities whose endpoint key is a secret.
 const SECRET_NAMES: &[&str] = &["keyauth_credentials", "oauth2_tokens", "sessions"];
+/// What the names of these entities and of the cache contain, however clients spell them.
+const SECRET_WORDS: [&str; 6] = [
+    "keyauth",
+    "apikey",
+    "credential",
+    "token",
+    "session",
+    "cache",
+];
 
 /// An access log.
 #[derive(Clone)]
@@ -58,7 +70,36 @@ impl AccessLog {
 }
 
 /// The path for logs: without the query and secret keys.
-pub fn logged_path(pattern: &str, params: &PathParams, path: &str) -> String {
+pub fn logged_path(table: &EndpointTable, path: &str) -> String {
+    match table.find(workspaces::without_prefix(path)) {
+        Some((endpoint, params)) => known_path(&endpoint.pattern, &params, path),
+        None => unknown_path(path),
+    }
+}
+
+/// A misspelled path can still contain a valid key. Hides all but IDs after the name of a secret.
+fn unknown_path(path: &str) -> String {
+    let mut follows_name = false;
+    let segments = path.split('/').map(|segment| {
+        if follows_name && !segment.is_empty() && request::uuid(segment).is_none() {
+            return "******";
+        }
+        follows_name = follows_name || resembles_secret_name(segment);
+        segment
+    });
+    segments.collect::<Vec<_>>().join("/")
+}
+
+fn resembles_secret_name(segment: &str) -> bool {
+    let letters = percent_decode_str(segment).filter(u8::is_ascii_alphabetic);
+    let mut word: String = letters.map(char::from).collect();
+    word.make_ascii_lowercase();
+    let singular = word.trim_end_matches('s');
+    SECRET_WORDS.iter().any(|secret| word.contains(secret))
+        || ((5..=12).contains(&singular.len()) && schema::closest(singular, SECRET_WORDS).is_some())
+}
+
+fn known_path(pattern: &str, params: &PathParams, path: &str) -> String {
     // cache keys contain API keys and tokens
     if pattern == "/cache/{key}" {
         return "/cache/******".to_owned();
@@ -87,22 +128,40 @@ mod tests {
     }
 
     #[test]
+    fn secrets_in_misspelled_paths_are_hidden() {
+        let table = EndpointTable::default();
+        for start in [
+            "/consumers/x/key-auths",
+            "/keyauth_credentials",
+            "/other/Key%2DAuth/",
+            "/key-aut",
+            "/oauth2-token",
+            "/session",
+            "/other/cache",
+        ] {
+            let logged = logged_path(&table, &format!("{start}/hunter2"));
+            assert_eq!(logged, format!("{start}/******"));
+        }
+        assert_eq!(logged_path(&table, "/service/a"), "/service/a");
+    }
+
+    #[test]
     fn secrets_in_paths_are_hidden() {
         let pattern = "/consumers/{consumers}/key-auth/{keyauth_credentials}";
         let by_key = params(&[("consumers", "bob"), ("keyauth_credentials", "hunter2")]);
         assert_eq!(
-            logged_path(pattern, &by_key, "/consumers/bob/key-auth/hunter2"),
+            known_path(pattern, &by_key, "/consumers/bob/key-auth/hunter2"),
             "/consumers/bob/key-auth/******"
         );
         let cached = params(&[("key", "keyauth_credentials:hunter2:::::")]);
         let path = "/cache/keyauth_credentials:hunter2:::::";
-        assert_eq!(logged_path("/cache/{key}", &cached, path), "/cache/******");
+        assert_eq!(known_path("/cache/{key}", &cached, path), "/cache/******");
         let id = "4e13f54a-bbf1-47a8-8777-255fed7116f2";
         let by_id = params(&[("consumers", "bob"), ("keyauth_credentials", id)]);
         let path = format!("/consumers/bob/key-auth/{id}");
-        assert_eq!(logged_path(pattern, &by_id, &path), path);
+        assert_eq!(known_path(pattern, &by_id, &path), path);
         assert_eq!(
-            logged_path(
+            known_path(
                 "/services/{services}",
                 &params(&[("services", "a b")]),
                 "/services/a%20b"

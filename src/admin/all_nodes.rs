@@ -134,7 +134,7 @@ pub async fn ask<Q: NodeQuery>(
     let Some(cluster) = &context.cluster else {
         match own.await {
             Ok(response) => all.responses.push((own_label(context).await, response)),
-            Err(_) => all.missing.push(context.node.hostname.clone()),
+            Err(_) => all.missing.push(context.node.name()),
         }
         return all;
     };
@@ -187,7 +187,7 @@ pub async fn own_label(context: &AdminContext) -> NodeLabel {
         Some(cluster) => label(cluster, cluster.node()).await,
         None => NodeLabel {
             id: context.node.id.to_string(),
-            name: context.node.hostname.clone(),
+            name: context.node.name(),
         },
     }
 }
@@ -196,7 +196,7 @@ pub async fn own_label(context: &AdminContext) -> NodeLabel {
 pub async fn name(context: &AdminContext, id: &str) -> String {
     match (&context.cluster, id.parse::<NodeId>()) {
         (Some(cluster), Ok(node)) => label(cluster, node).await.name,
-        _ => context.node.hostname.clone(),
+        _ => context.node.name(),
     }
 }
 

@@ -51,7 +51,7 @@ struct BatchedRequest {
     method: String,
     /// With an optional query.
     path: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "schema::json_value::deserialize")]
     body: Value,
 }
 

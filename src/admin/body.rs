@@ -65,7 +65,7 @@ impl DecodedBody {
                     format!("the request body has more than {limit} JSON values"),
                 ));
             }
-            return match serde_json::from_slice(bytes) {
+            return match schema::json_value::parse(bytes) {
                 Ok(Value::Object(body)) => Ok(Self::Json(Value::Object(body))),
                 // Kong cannot distinguish an empty list from an empty table
                 Ok(Value::Array(list)) if list.is_empty() => {

@@ -80,6 +80,13 @@ impl NodeIdentity {
             configuration: Arc::new(ArcSwap::from_pointee(configuration(settings))),
         }
     }
+
+    /// The setting `node_name`, or the host name.
+    pub fn name(&self) -> String {
+        let configuration = self.configuration.load();
+        let name = configuration["node_name"].as_str();
+        name.unwrap_or(&self.hostname).to_owned()
+    }
 }
 
 /// The settings for `GET /`. Kong's clients (decK, Kong Ingress Controller) check `database` to

@@ -221,7 +221,7 @@ async fn opened_and_closed(
 /// The JSON body of a response, as a part of another one.
 pub fn body_of(response: &AdminResponse) -> Value {
     match &response.body {
-        ResponseBody::Json(text) => serde_json::from_slice(text).unwrap_or_default(),
+        ResponseBody::Json(text) => schema::json_value::parse(text).unwrap_or_default(),
         ResponseBody::Text(_, text) => String::from_utf8_lossy(text).into(),
         ResponseBody::Empty | ResponseBody::Events(_) => Value::Null,
     }

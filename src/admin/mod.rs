@@ -14,6 +14,7 @@
 //! | [`allowed_callers`] | protects against requests from web pages |
 //! | [`body`], [`args`], [`query`] | parsing |
 //! | [`request`] | a call, as handlers see it |
+//! | [`request_log`] | writes a request to all logs |
 //! | [`console`] | the console, a web page for the Admin API |
 //! | [`connections`] | limits connections and closes slow ones |
 //! | [`minute_limit`] | limits what reveals something if it is repeated |
@@ -64,6 +65,7 @@ pub mod overrides;
 pub mod plugins;
 pub mod query;
 pub mod request;
+mod request_log;
 pub mod response;
 pub mod running_node;
 pub mod server;

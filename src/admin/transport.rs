@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::header::HeaderName;
-use actix_web::http::{Method, StatusCode, Version, header};
+use actix_web::http::{Method, StatusCode, header};
 use actix_web::rt::time::timeout;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
@@ -19,7 +19,7 @@ use futures_util::{FutureExt, StreamExt};
 use crate::actors::authority::{ChangeTool, WriteConcern};
 use crate::admin::access::admission::{Admission, require_current_users};
 use crate::admin::access::{AdminUser, TokenOrigin};
-use crate::admin::access_log::{self, AccessLog, AccessLogEntry};
+use crate::admin::access_log::AccessLog;
 use crate::admin::audit::AuditedRequest;
 use crate::admin::body::DecodedBody;
 use crate::admin::changes::groups::COMMAND_HEADER;
@@ -32,6 +32,7 @@ use crate::admin::node::workspaces;
 use crate::admin::not_found;
 use crate::admin::query::QueryParams;
 use crate::admin::request::{AdminRequest, WriteOptions};
+use crate::admin::request_log::RequestLog;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{Endpoint, EndpointTable, PathParams};
 use crate::catalog::Catalog;
@@ -56,19 +57,26 @@ pub struct AdminService {
     pub console: Option<Arc<str>>,
 }
 
-/// Handles a request. The server drops this future when the connection is lost, so requests that
-/// can change something have their own task: a change must also be completed and logged then.
+/// Handles a request.
 pub async fn serve(
     request: HttpRequest,
     payload: web::Payload,
     service: web::Data<AdminService>,
 ) -> HttpResponse {
+    complete(&request, handle(request.clone(), payload, service)).await
+}
+
+/// The server drops this future when the connection is lost, so requests that can change something
+/// have their own task: a change must also be completed and logged then.
+pub async fn complete(
+    request: &HttpRequest,
+    handling: impl Future<Output = HttpResponse> + 'static,
+) -> HttpResponse {
     if request.method().is_safe() {
-        return handle(request, payload, service).await;
+        return handling.await;
     }
-    let connection = connection(&request).cloned();
-    let task = actix_web::rt::spawn(handle(request, payload, service));
-    if let Some(connection) = connection {
+    let task = actix_web::rt::spawn(handling);
+    if let Some(connection) = connection(request) {
         connection.set_task(task.abort_handle());
     }
     task.await.unwrap_or_else(|_| {
@@ -83,16 +91,10 @@ async fn handle(
 ) -> HttpResponse {
     // a client that sends many requests at once must not delay others
     tokio::task::yield_now().await;
-    let start = Instant::now();
+    let mut log = RequestLog::begin(&request, &service, request.path());
     let found = service
         .table
         .find(workspaces::without_prefix(request.path()));
-    let path = match &found {
-        Some((endpoint, params)) => {
-            access_log::logged_path(&endpoint.pattern, params, request.path())
-        }
-        None => request.path().to_owned(),
-    };
     // the control socket has no address
     let loopback = connection(&request)
         .is_none_or(|connection| connection.listener.ip().to_canonical().is_loopback());
@@ -104,13 +106,7 @@ async fn handle(
         .err();
     let readable = rejected.is_none();
     let mut user = None;
-    let mut audited = if service.is_status_api {
-        None
-    } else {
-        let (method, query) = (request.method().as_str(), request.query_string());
-        service.context.audit.begin(method, request.path(), query)
-    };
-    let (mut api_response, allow) = match found {
+    let (api_response, allow) = match found {
         _ if !readable => (
             AdminResponse::message(403, rejected.unwrap_or_default()),
             None,
@@ -119,40 +115,14 @@ async fn handle(
             (AdminResponse::empty(204), Some(endpoint.allow()))
         }
         found => {
-            let audited = audited.as_mut();
+            let audited = log.audited.as_mut();
             let response =
                 api_response(&request, &mut payload, &service, found, &mut user, audited);
             (response.await.unwrap_or_else(|rejection| rejection), None)
         }
     };
-    let took = start.elapsed().as_millis();
-    if let Some(log) = &service.log {
-        log.add(&AccessLogEntry {
-            client: &request
-                .peer_addr()
-                .map(|a| a.ip().to_string())
-                .unwrap_or_default(),
-            user: user.as_ref().map_or("-", |user| &user.name),
-            method: request.method().as_str(),
-            path: &path,
-            version: match request.version() {
-                Version::HTTP_2 => "HTTP/2.0",
-                Version::HTTP_10 => "HTTP/1.0",
-                _ => "HTTP/1.1",
-            },
-            status: api_response.status,
-            bytes: api_response.body.len() as u64,
-            agent: header_text(&request, header::USER_AGENT).unwrap_or("-"),
-        });
-    }
-    if let Some(audited) = audited {
-        api_response = api_response.header("X-Kong-Admin-Request-ID", &*audited.id);
-        let client = request.peer_addr().map(|client| client.ip().to_canonical());
-        let (status, user) = (api_response.status, user.as_deref());
-        (service.context.audit).finish(audited, &path, status, client, user);
-    }
-    tracing::debug!(method = %request.method(), path, status = api_response.status, ms = took,
-        "admin request");
+    let took = log.start.elapsed().as_millis();
+    let api_response = log.finish(&request, &service, api_response, user.as_deref());
     respond(
         &request,
         &service.context,
@@ -370,8 +340,8 @@ async fn api_response(
         .catch_unwind()
         .await
         .unwrap_or_else(|_| {
-            tracing::error!(method = %request.method(), path = request.path(), "Admin API request \
-            panicked");
+            tracing::error!(method = %request.method(), path = %endpoint.pattern,
+                "Admin API request panicked");
             Err(AdminResponse::unexpected())
         });
     let outcome = outcome.map_err(|api_response| {

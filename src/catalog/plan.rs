@@ -14,7 +14,7 @@ use super::{
     is_access_control, row, table,
 };
 use crate::entities;
-use crate::model::{PluginRow, remove_enterprise_fields};
+use crate::model::remove_enterprise_fields;
 
 /// Maximum `ttl`, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -205,7 +205,7 @@ impl CatalogDraft<'_> {
         let body = extras.check(validate::update(
             entity,
             input,
-            &existing.object(),
+            &existing.adjusted_object(),
             self.context,
         ))?;
         self.finish(
@@ -235,7 +235,7 @@ impl CatalogDraft<'_> {
         if entity.name == "plugins" {
             self.check_plugin_protocols(&body)?;
             if let Some(before) = self.catalog.get(entity.name, &id) {
-                PluginRow::set_release_start(&mut body, &before.object());
+                entities::set_release_start(&mut body, &before.object());
             }
         }
         self.check_unique(entity, id, &body)?;

@@ -12,7 +12,10 @@ use uuid::Uuid;
 use super::table::parents;
 use super::text::some_fields;
 use crate::clock;
-use crate::model::{PluginRow, WORKSPACE_ID};
+use crate::entities::set_release_start;
+use crate::model::WORKSPACE_ID;
+use crate::plugin::Descriptor;
+use crate::plugins::plugin;
 
 /// Fields that can name an entity, in order of preference. None of them is secret.
 /// The `name` of a vault is its kind, so `prefix` comes first.
@@ -164,7 +167,7 @@ impl Row {
             body.insert("updated_at".to_owned(), updated_at);
         }
         if self.schema.name == "plugins" && self.is_automatic("created_at") {
-            PluginRow::set_release_start(&mut body, &before);
+            set_release_start(&mut body, &before);
         }
         Arc::new(Self::new(self.schema, self.id, &body).expiring(self.expires()))
     }
@@ -206,6 +209,31 @@ impl Row {
         serde_json::from_str(self.text()).expect("a row's body was written by this program")
     }
 
+    /// The body, with the configuration of a custom plugin adjusted to its schema on this node. The
+    /// stored text doesn't change, as it must be the same on all nodes.
+    pub fn adjusted_object(&self) -> Object {
+        let mut body = self.object();
+        if let (Some(custom), Some(config)) = (self.custom_plugin(), body.get_mut("config")) {
+            custom.adjust(config);
+        }
+        body
+    }
+
+    /// [`Row::adjusted_object`] as a row, for exports.
+    pub fn adjusted(self: &Arc<Self>) -> Arc<Self> {
+        match self.custom_plugin() {
+            Some(_) => Arc::new(Self::new(self.schema, self.id, &self.adjusted_object())),
+            None => Arc::clone(self),
+        }
+    }
+
+    fn custom_plugin(&self) -> Option<&'static Descriptor> {
+        if self.schema.name != "plugins" {
+            return None;
+        }
+        plugin(&self.name()?).filter(|found| found.is_custom())
+    }
+
     /// Whether the row has `enabled: false`. Also works if its other fields are invalid.
     pub fn is_disabled(&self) -> bool {
         self.object().get("enabled") == Some(&Value::Bool(false))
@@ -214,7 +242,7 @@ impl Row {
     /// The body, with the remaining time for entities with `ttl`. As in Kong, the current second
     /// doesn't count. But it is never 0, which would mean "forever" if a client sent it back.
     pub fn shown(&self) -> Object {
-        let mut body = self.object();
+        let mut body = self.adjusted_object();
         if self.schema.ttl {
             let ttl = self.ttl().map(|ttl| ttl.saturating_sub(1).max(1));
             body.insert("ttl".to_owned(), ttl.into());
@@ -224,7 +252,7 @@ impl Row {
 
     /// [`Row::shown`] as JSON text. Most rows are returned as they are stored.
     pub fn shown_text(&self) -> Cow<'_, str> {
-        if self.schema.ttl {
+        if self.schema.ttl || self.custom_plugin().is_some() {
             Value::Object(self.shown()).to_string().into()
         } else {
             self.text().into()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use schema::{Object, Value};
 
-use super::vault::{Environment, Vaults, is_reference};
+use super::vault::{Environment, VaultError, Vaults, is_reference};
 use super::{Catalog, Change, Edit, Row};
 use crate::model::VaultKind;
 
@@ -130,14 +130,31 @@ fn add(value: &Value, vaults: &Vaults<'_>, found: &mut HashSet<RemoteSecret>) {
             found.extend(vaults.remote(text).ok().flatten());
         }
         Value::String(text) => {
-            for (start, _) in text.match_indices(START) {
-                let reference = text[start..].split_inclusive('}').next();
-                found.extend(reference.and_then(|text| vaults.remote(text).ok().flatten()));
-            }
+            found.extend(references(text).filter_map(|text| vaults.remote(text).ok().flatten()));
         }
         Value::Array(items) => items.iter().for_each(|item| add(item, vaults, found)),
         Value::Object(table) => table.values().for_each(|item| add(item, vaults, found)),
         _ => {}
+    }
+}
+
+/// The references in the middle of a text.
+fn references(text: &str) -> impl Iterator<Item = &str> {
+    let starts = text.match_indices(START);
+    starts.filter_map(move |(start, _)| text[start..].split_inclusive('}').next())
+}
+
+/// Fails if Lua code in a plugin's configuration names a secret that its vault hasn't returned.
+pub fn check_code(value: &Value, vaults: &Vaults<'_>) -> Result<(), VaultError> {
+    match value {
+        Value::String(code) if code.contains("kong.vault") => references(code)
+            // parts from which the code builds a reference
+            .filter(|text| !text.contains(['"', '\'', ' ', '%']))
+            .filter_map(|text| vaults.remote(text).ok().flatten())
+            .try_for_each(|secret| vaults.fetched(&secret).map(|_| ())),
+        Value::Array(items) => items.iter().try_for_each(|item| check_code(item, vaults)),
+        Value::Object(table) => table.values().try_for_each(|item| check_code(item, vaults)),
+        _ => Ok(()),
     }
 }
 
@@ -239,6 +256,21 @@ mod tests {
         });
         let resolved = catalog.clone().with_secrets(Arc::new(secrets.collect()));
         assert!(!resolved.same_vaults(&catalog) && resolved.same_references(&catalog));
+        let vaults = Vaults::of(&resolved, &environment);
+        for (path, is_unavailable) in [
+            ("v/p/k", false),
+            ("v/p/x", false),
+            ("env/unset", false),
+            ("v/p/other?ttl=9#2", true),
+            ("v/q", true),
+        ] {
+            let reference = format!("{{vault://{path}}}");
+            assert_eq!(vaults.is_unavailable(&reference), is_unavailable, "{path}");
+            let config = json!({"access": [format!("kong.vault.get('{reference}')")]});
+            let checked = check_code(&config, &vaults);
+            assert_eq!(checked.is_err(), is_unavailable, "{path}");
+        }
+        assert!(vaults.is_unavailable("{vault://nope/x}"));
         for (reference, expected) in [
             ("{vault://v/p/k}", Ok("open sesame")),
             (

@@ -247,15 +247,28 @@ impl<'a> Vaults<'a> {
         }
     }
 
+    /// What a vault on another server has returned for a secret.
+    pub fn fetched(&self, secret: &RemoteSecret) -> Result<&str, VaultError> {
+        match self.secrets.get(secret) {
+            Some(Ok(value)) => Ok(&**value),
+            Some(Err(reason)) => Err(VaultError::NoRemoteValue(Arc::clone(reason))),
+            None => Err(VaultError::NoRemoteValue("it has not responded yet".into())),
+        }
+    }
+
+    /// Whether it is unknown if a reference has a value, as there is no answer from its vault.
+    pub fn is_unavailable(&self, reference: &str) -> bool {
+        VaultReference::parse(reference).is_ok_and(|reference| match self.secret(&reference) {
+            Ok(secret) => secret.is_some_and(|secret| self.fetched(&secret).is_err()),
+            Err(_) => true,
+        })
+    }
+
     /// The value of a reference.
     pub fn resolve(&self, reference: &str) -> Result<String, VaultError> {
         let reference = VaultReference::parse(reference)?;
         let (secret, place) = if let Some(secret) = self.secret(&reference)? {
-            let value = match self.secrets.get(&secret) {
-                Some(Ok(value)) => value.to_string(),
-                Some(Err(reason)) => return Err(VaultError::NoRemoteValue(Arc::clone(reason))),
-                None => return Err(VaultError::NoRemoteValue("it has not responded yet".into())),
-            };
+            let value = self.fetched(&secret)?.to_owned();
             (value, format!("the secret {}", reference.resource))
         } else {
             let name = self.variable(&reference);

@@ -50,6 +50,9 @@ pub fn on_command(unknown: &str, parents: &[String], name: Program) -> String {
     if let Some((_, instead)) = ALTERNATIVES.iter().find(|(word, _)| *word == lower) {
         return instead.replace("{}", name.command);
     }
+    if parents == ["changes"] && unknown.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
+        return format!("did you mean '{within} show {unknown}'?");
+    }
     match schema::closest(unknown, known.by_ref()) {
         Some(known) => format!("did you mean '{within} {known}'?"),
         None => format!("'{within} --help' lists the commands"),

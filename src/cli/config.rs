@@ -194,7 +194,9 @@ fn import_to_node(
 
 /// The store of a node that isn't running.
 fn open_store(settings: &Settings) -> anyhow::Result<Embedded> {
-    Ok(Embedded::open(&settings.prefix)?.encrypted_with(node::encryption(settings)?))
+    let store = Embedded::open(&settings.prefix)?.encrypted_with(node::encryption(settings)?);
+    store.limit_history(node::history_limits(settings));
+    Ok(store)
 }
 
 fn import_to(
@@ -236,7 +238,8 @@ fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult 
         process::must_not_be(&running, &[Readiness::Joining, Readiness::Removed])?;
         running_rows::all(&NodeConnection::Local(Box::new(running)))?
     } else {
-        stored_rows(&with_store(location)?, name)?
+        let stored = stored_rows(&with_store(location)?, name)?;
+        stored.iter().map(Row::adjusted).collect()
     };
     write(file, &declarative::export(&rows))?;
     Ok(ExitCode::SUCCESS)

@@ -193,25 +193,31 @@ fn check(location: &NodeLocation) -> CommandResult {
         let missing_key = migrations::postgres::missing_key(&settings);
         errors.0.extend(missing_key);
     }
-    for warning in settings.warnings() {
+    let warnings = settings.warnings();
+    for warning in &warnings {
         let setting = warning.split([' ', ':']).next();
         if !errors
             .0
             .iter()
             .any(|error| error.split([' ', ':']).next() == setting)
         {
-            print_error(&warning);
+            print_error(warning);
         }
     }
     if !errors.0.is_empty() {
         return Err(errors.into());
     }
-    match settings.file() {
-        Some(file) => print_line(&format!("configuration at {} is valid", file.display())),
-        None => print_line(
-            "no configuration file found; the defaults and environment variables are valid",
-        ),
-    }
+    let valid = match settings.file() {
+        Some(file) => format!("configuration at {} is valid", file.display()),
+        None => {
+            "no configuration file found; the defaults and environment variables are valid".into()
+        }
+    };
+    print_line(&match warnings.len() {
+        0 => valid,
+        1 => format!("{valid}, with 1 warning"),
+        count => format!("{valid}, with {count} warnings"),
+    });
     Ok(ExitCode::SUCCESS)
 }
 

@@ -610,7 +610,11 @@ fn conflicts(
             let text = format!("invalid reference '{field}: {written}' (no such entry in '{to}')");
             let known = names.known[at].then(|| names.ids[at].to_string());
             let place_number = item.path.last().map_or(0, |(_, at)| *at);
+            let key = item.entity.endpoint_key;
+            let key = key.and_then(|key| item.entity.record.get(key));
+            let is_secret = key.is_some_and(|key| key.sensitive || key.encrypted);
             let label = endpoint_key(item)
+                .filter(|_| !is_secret)
                 .map(str::to_owned)
                 .or(known)
                 .unwrap_or_else(|| (place_number + 1).to_string());

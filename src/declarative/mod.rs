@@ -38,7 +38,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use md5::{Digest, Md5};
-use schema::{Object, ValidationContext};
+use schema::{Object, ValidationContext, json_value};
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -107,7 +107,7 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
             "it has more than {values} values"
         )));
     }
-    let (value, warnings, json) = match serde_json::from_str::<Value>(text) {
+    let (value, warnings, json) = match json_value::parse(text) {
         Ok(value) => (value, Vec::new(), true),
         Err(_) => match yaml::parse(text, most, values) {
             Ok(mut loaded) => {
@@ -131,7 +131,7 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
 
 /// The value of JSON or YAML text, with warnings for its author. Rejects a second YAML document.
 pub fn read_value(text: &str) -> Result<(Value, Vec<String>), DeclarativeError> {
-    if let Ok(value) = serde_json::from_str(text) {
+    if let Ok(value) = json_value::parse(text) {
         return Ok((value, Vec::new()));
     }
     let loaded = yaml::parse(text, usize::MAX, usize::MAX);
@@ -145,7 +145,7 @@ pub fn read_value(text: &str) -> Result<(Value, Vec<String>), DeclarativeError> 
 /// Adds lines and names to messages about rows of a document that is valid by itself. A row is
 /// given by its entity and its place among the rows of that entity, from 0.
 pub fn located(text: &str, messages: Vec<(&str, usize, String)>) -> Vec<String> {
-    let (value, json) = match serde_json::from_str::<Value>(text) {
+    let (value, json) = match json_value::parse(text) {
         Ok(value) => (value, true),
         Err(_) => (
             yaml::parse(text, usize::MAX, usize::MAX)

@@ -493,3 +493,13 @@ fn a_second_yaml_document_is_not_ignored_silently() {
     let document = document.unwrap_or_else(|error| panic!("{}", error.listing()));
     assert!(document.warnings.concat().contains(expected));
 }
+
+#[test]
+fn a_credential_with_a_wrong_reference_is_not_named_by_its_key() {
+    let error = refused(json!({"_format_version": "3.0",
+        "keyauth_credentials": [{"key": "top-secret", "consumer": "nobody"}]}));
+    for body in [error.envelope(), error.flattened()].map(|body| body.to_string()) {
+        assert!(body.contains("invalid reference"), "{body}");
+        assert!(!body.contains("top-secret"), "{body}");
+    }
+}

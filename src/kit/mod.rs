@@ -46,7 +46,6 @@ pub mod gzip;
 pub mod json_fields;
 pub mod json_schema;
 pub mod json_tree;
-pub mod json_value;
 pub mod ldap;
 pub mod limits;
 pub mod llm;
@@ -65,3 +64,5 @@ pub mod tracing;
 pub mod transform;
 pub mod unique_json;
 pub mod upstream_failure;
+
+pub use schema::json_value;

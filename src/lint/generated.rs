@@ -1,7 +1,7 @@
 //! Values that a file leaves to the gateway, so that they differ between nodes that load it.
 
 use super::{FindingLevel, Linter};
-use crate::model::PluginRow;
+use crate::plugins::grows_since_creation;
 
 impl Linter<'_> {
     pub(super) fn generated_secrets(&mut self) {
@@ -22,9 +22,9 @@ impl Linter<'_> {
     }
 
     /// Releases that start when their plugin is created.
-    pub(super) fn canaries_without_start(&mut self) {
+    pub(super) fn releases_without_start(&mut self) {
         for (row, _) in self.enabled_plugins() {
-            if row.is_automatic("created_at") && PluginRow::grows_since_creation(&row.object()) {
+            if row.is_automatic("created_at") && grows_since_creation(&row.object()) {
                 let reason = "with database = off, the release starts again on each new node";
                 let fix = "set it to a Unix time, such as the output of `date +%s`";
                 self.add(

@@ -112,7 +112,7 @@ pub fn lint(
         linter.forbidden_modules(allowed);
     }
     linter.generated_secrets();
-    linter.canaries_without_start();
+    linter.releases_without_start();
     linter.unnoticed_hangs();
     linter.vault_references();
     linter.weak_secrets();

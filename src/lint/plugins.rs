@@ -18,17 +18,12 @@ use crate::plugins;
 const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Linter<'_> {
-    /// Services with a circuit breaker or canary whose clients probably time out first.
+    /// Services whose failures a plugin counts, and whose clients probably time out first.
     pub(super) fn unnoticed_hangs(&mut self) {
         let snapshot = self.snapshot;
         let watched = self.routes_where(|_, effective| {
-            let plugins = effective.plugins.iter();
-            let mut running = plugins.filter_map(|plugin| plugin.running.as_ref());
-            running.any(|plugin| match plugin.name.as_str() {
-                "circuit-breaker" => true,
-                "canary" => plugin.config["rollback_error_percentage"].is_number(),
-                _ => false,
-            })
+            let mut running = effective.descriptors();
+            running.any(|(row, plugin)| (plugin.counts_failures)(&row.config))
         });
         let watched: HashSet<Uuid> = watched.iter().map(|route| route.id).collect();
         let mut seen = HashSet::new();

@@ -13,7 +13,7 @@ use crate::http::{Method, Request};
 use crate::model::{PluginRow, Route, Service};
 use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
 use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
-use crate::plugins::plugin;
+use crate::plugins::shared_route;
 use crate::services::config_view::EmptyConfig;
 
 /// Stands for any text that no other route names.
@@ -36,16 +36,13 @@ impl Linter<'_> {
                 // has a finding of its own
                 continue;
             }
-            let shares = entry.plan.plugins.iter().any(|planned| {
-                plugin(planned.name).is_some_and(|descriptor| descriptor.shares_route)
-            });
-            // an aborted release gets no requests on purpose
-            let is_aborted = snapshot
+            // a release that is aborted or hasn't started gets no requests on purpose
+            let shares = snapshot
                 .catalog
                 .children("plugins", "route", entry.route.id)
                 .filter_map(|row| row.typed::<PluginRow>())
-                .any(|row| row.route_of_disabled_canary().is_some());
-            let Some(probes) = probes(&entry.route).filter(|_| !shares && !is_aborted) else {
+                .any(|row| shared_route(&row).is_some());
+            let Some(probes) = probes(&entry.route).filter(|_| !shares) else {
                 continue;
             };
             let Some(row) = snapshot.catalog.get("routes", &entry.route.id) else {

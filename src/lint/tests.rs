@@ -78,6 +78,18 @@ fn a_disabled_canary_leaves_the_requests_to_the_stable_route() {
 }
 
 #[test]
+fn a_canary_with_an_upstream_does_not_hide_an_unreachable_route() {
+    let canary = json!({"name": "canary", "config": {"percentage": 10, "upstream_port": 81}});
+    let routes = json!([
+        {"name": "first", "paths": ["/a"], "created_at": 1},
+        {"name": "second", "paths": ["/a"], "created_at": 2, "plugins": [canary]},
+    ]);
+    let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
+    let expected = ["unreachable-route route 'second'"];
+    assert_eq!(findings(limited(document)), expected);
+}
+
+#[test]
 fn routes_that_only_share_some_values_with_others_are_reached() {
     let routes = json!([
         {"name": "a", "paths": ["/"], "methods": ["GET"], "headers": {"x": ["a"]}},

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::http::Headers;
 use crate::plugin::{Env, Exchange, Phases, Reply, Services};
+use crate::services::config_view::EmptyConfig;
 use crate::services::http::{HttpRequest, HttpResponse};
 
 /// The phases that can have Lua code.
@@ -89,6 +90,12 @@ impl LuaOwner {
             id: env.id,
             services: Arc::clone(&env.services),
         }
+    }
+
+    /// For code that runs without a request. It sees the current configuration and its secrets.
+    pub fn without_request(&self) -> Exchange {
+        let configuration = self.services.configuration.load();
+        Exchange::empty(configuration.unwrap_or_else(|| Arc::new(EmptyConfig)))
     }
 }
 

@@ -18,7 +18,6 @@ use crate::kit::form::{self, MAX_BODY};
 use crate::kit::replace_response::{fail, replace_response};
 use crate::plugin::exchange::ClientTls;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Reply};
-use crate::services::config_view::EmptyConfig;
 
 /// Maximum time that code can sleep at once.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
@@ -125,7 +124,7 @@ impl PhaseCode {
         if !self.has(LuaPhase::Certificate) {
             return;
         }
-        let mut x = Exchange::empty(Arc::new(EmptyConfig));
+        let mut x = self.owner.without_request();
         x.client.scheme = "https";
         x.client.tls = Some(Arc::new(ClientTls {
             sni: server_name.map(str::to_owned),

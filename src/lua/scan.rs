@@ -4,6 +4,8 @@ use std::sync::LazyLock;
 
 use regex::{Match, Regex};
 
+use super::native::db_entity;
+
 static REQUIRE: LazyLock<Regex> =
     LazyLock::new(|| outside_of_strings(r#"\brequire [\s(]* ["'] ([\w.-]+) ["']"#));
 static FUNCTION: LazyLock<Regex> =
@@ -25,13 +27,9 @@ fn is_unavailable(name: &str) -> bool {
     let mut missing = include_str!("library/unavailable.lua").split_whitespace();
     match name.split('.').collect::<Vec<_>>()[..] {
         ["ngx", "shared", ..] | ["kong", "configuration", ..] => true,
-        ["kong", "db", entity, ..] if !has_entity(entity) => true,
+        ["kong", "db", entity, ..] if db_entity(entity.as_bytes()).is_none() => true,
         _ => missing.any(|missing| missing == name),
     }
-}
-
-fn has_entity(name: &str) -> bool {
-    include_str!("library/entities.lua").contains(&format!(" {name} = finder("))
 }
 
 fn captured<'c>(pattern: &Regex, code: &'c str) -> Vec<Match<'c>> {

@@ -1,7 +1,6 @@
 //! `ngx.timer`: functions that run later, without a request.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use mlua::{Function, Lua};
@@ -10,8 +9,6 @@ use super::current::LuaOwner;
 use super::message;
 use super::phases::run_to_end;
 use super::worker::LuaWorker;
-use crate::plugin::Exchange;
-use crate::services::config_view::EmptyConfig;
 
 /// Maximum number of timers per worker, including those that are running.
 const MAX_TIMERS: usize = 1000;
@@ -78,8 +75,7 @@ pub fn start(
 }
 
 async fn run(worker: &LuaWorker, owner: &LuaOwner, function: &Function) -> Result<(), String> {
-    let configuration = owner.services.configuration.load();
-    let mut x = Exchange::empty(configuration.unwrap_or_else(|| Arc::new(EmptyConfig)));
+    let mut x = owner.without_request();
     let call = worker.timer_call(owner, function);
     let call = call.map_err(|error| message(&error))?;
     // there is no client that a response could be sent to

@@ -22,7 +22,6 @@ use crate::kit::json_tree::PathStep;
 use crate::plugin::reply::{ReplyBody, default_message};
 use crate::plugin::{Exchange, Reply};
 use crate::services::LuaPermissions;
-use crate::services::config_view::EmptyConfig;
 
 /// Numbers the states, so that tables of one are never used in another.
 static STATES: AtomicU64 = AtomicU64::new(0);
@@ -33,7 +32,9 @@ const MIN_PURGE: usize = 100;
 const MAX_IDLE: usize = 16;
 /// What a coroutine yields when it has run a phase. Lua code cannot create this value.
 const DONE: LightUserData = LightUserData(std::ptr::dangling_mut());
-/// The error for a request whose tables were in an earlier state.
+/// In place of the number of a state, for tables that were cleared to free memory.
+const CLEARED: u64 = u64::MAX;
+/// The error for a request whose tables were cleared, or were in an earlier state.
 const TABLES_LOST: &str = "the request's variables were reset, as Lua code used too much memory";
 
 /// The files of Troop's library in Lua, which `init.lua` puts together.
@@ -270,7 +271,7 @@ impl LuaWorker {
     ) -> mlua::Result<Vec<Table>> {
         let config = json::to_lua(&self.lua, &handler.config, json::Nulls::Dropped)?;
         let phases = LuaPhase::ALL.map(LuaPhase::name).to_vec();
-        let mut x = Exchange::empty(Arc::new(EmptyConfig));
+        let mut x = owner.without_request();
         let groups = self.run_now(owner, LuaPhase::InitWorker, &mut x, plugin, || {
             let load = self.function("handler")?;
             load.call((handler.plugin, handler.paths, config, phases))
@@ -435,7 +436,9 @@ impl LuaWorker {
         limits::start(MAX_TIME);
         let (result, _) = enter(x, owner, phase, call);
         let stopped = limits::stop(&self.lua);
-        self.limit_memory();
+        if self.is_short_of_memory() {
+            self.free_memory(x);
+        }
         stopped.and(result).map_err(|error| message(&error))
     }
 
@@ -449,6 +452,23 @@ impl LuaWorker {
 
     /// Runs code until it ends or waits.
     pub fn resume(
+        &self,
+        call: LuaCall,
+        x: &mut Exchange,
+        owner: &LuaOwner,
+    ) -> Result<LuaProgress, String> {
+        let mut progress = self.run_call(call, x, owner);
+        if self.is_short_of_memory() {
+            // drops the coroutine with its local variables
+            if matches!(progress, Ok(LuaProgress::Waiting(..))) {
+                progress = Err(TABLES_LOST.to_owned());
+            }
+            self.free_memory(x);
+        }
+        progress
+    }
+
+    fn run_call(
         &self,
         mut call: LuaCall,
         x: &mut Exchange,
@@ -471,7 +491,6 @@ impl LuaWorker {
             (call.left, call.is_started) = (limits::left(), true);
         }
         let stopped = limits::stop(&self.lua);
-        self.limit_memory();
         let yielded = stopped
             .and(result)
             .map_err(|error| self.located(call.phase, message(&error)))?;
@@ -542,16 +561,28 @@ impl LuaWorker {
         self.state.raw_set("last", last)
     }
 
-    /// Replaces the state if its code keeps too much in memory. Requests with tables in this state
-    /// fail when they need them again.
-    fn limit_memory(&self) {
-        if self.lua.used_memory() < MAX_MEMORY / 2 {
-            return;
+    /// Whether code keeps too much in memory, even after a full garbage collection.
+    fn is_short_of_memory(&self) -> bool {
+        let is_short = || self.lua.used_memory() >= MAX_MEMORY / 2;
+        is_short() && (self.lua.gc_collect().is_err() || is_short())
+    }
+
+    /// Clears the tables of the request that has reached the limit. If that isn't enough, replaces
+    /// the state. Requests that have lost their tables fail when they need them again.
+    fn free_memory(&self, x: &mut Exchange) {
+        if let Some((number, tables)) = &mut x.shared::<LuaRequest>().tables {
+            *number = CLEARED;
+            // if this fails, memory stays short
+            let _ = tables.clear();
         }
-        let collected = self.lua.gc_collect();
-        if collected.is_err() || self.lua.used_memory() >= MAX_MEMORY / 2 {
+        if self.is_short_of_memory() {
             tracing::warn!("Lua code uses too much memory; its global variables were reset");
             WORKER.with_borrow_mut(|worker| worker.take_if(|worker| worker.number == self.number));
+        } else {
+            tracing::warn!(
+                request_id = x.request_id.as_str(),
+                "Lua code uses too much memory; the variables of a request were reset"
+            );
         }
     }
 }

@@ -190,6 +190,12 @@ pub fn first_to_expire(
     summaries.min_by_key(|summary| summary.not_after)
 }
 
+/// Describes the valid certificates in a PEM text, leaf first.
+pub fn summaries(pem: &str) -> Vec<CertificateSummary> {
+    let blocks = pem.split_inclusive("-----END CERTIFICATE-----");
+    blocks.filter_map(summary).collect()
+}
+
 /// Describes the first certificate in a PEM text; `None` if there is no valid one.
 fn summary(pem: &str) -> Option<CertificateSummary> {
     let list = certificates(pem).ok()?;

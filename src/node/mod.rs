@@ -64,7 +64,7 @@ mod documents_tests;
 use crate::settings::Settings;
 
 pub use database::{connect, has_copy};
-pub use options::encryption;
+pub use options::{encryption, history_limits};
 pub use setting_secrets::fetch_secrets;
 pub use start::{enabled_plugins, schemas};
 

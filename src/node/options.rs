@@ -24,7 +24,7 @@ use crate::services::{LuaPermissions, TracingOptions};
 use crate::settings::value::{LogTarget, UntrustedLua};
 use crate::settings::{Settings, files};
 use crate::snapshot::{ServiceDefaults, UpstreamTls};
-use crate::store::Encryption;
+use crate::store::{Encryption, HistoryLimits};
 
 /// Name and version in Kong's headers.
 pub const PRODUCT: &str = "kong/3.10.0";
@@ -233,10 +233,13 @@ pub fn lua(settings: &Settings) -> LuaPermissions {
     }
 }
 
-/// How long to keep changes, in milliseconds. The audit log reads the entities of new changes.
-pub fn history_age(settings: &Settings) -> u64 {
+/// How much of the history to keep. The audit log reads the entities of new changes.
+pub fn history_limits(settings: &Settings) -> HistoryLimits {
     let needed = Duration::from_secs(if settings.audit_log { 3_600 } else { 0 });
-    settings.change_history_ttl.0.max(needed).as_millis() as u64
+    HistoryLimits {
+        age: settings.change_history_ttl.0.max(needed).as_millis() as u64,
+        bytes: settings.change_history_size.0,
+    }
 }
 
 /// `passive_recovery_interval`; `None` if it is 0.

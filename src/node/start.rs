@@ -141,6 +141,7 @@ impl Node {
         let keys = encryption.describe();
         let first_copy = FirstCopy::pending();
         let mut store = Embedded::open(&store_directory(&settings))?.encrypted_with(encryption);
+        store.limit_history(options::history_limits(&settings));
         if membership.is_none() {
             store = store.not_clustered()?;
         }
@@ -150,10 +151,6 @@ impl Node {
             error,
         })?;
         let store = Arc::new(store);
-        store.limit_history(
-            options::history_age(&settings),
-            settings.change_history_size.0,
-        );
         let history = Arc::clone(&store);
         let postgres = match settings.database {
             Database::Postgres => {

@@ -1,11 +1,13 @@
 //! Plugin instances with a common, object-safe interface, and descriptions of plugins.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use schema::{
     Check, EntitySchema, Field, FieldKind, Object, RecordSchema, RecordType, Subschema, Violations,
@@ -45,7 +47,12 @@ pub struct Descriptor {
     /// See [`Plugin::preview`].
     pub preview: fn(&Object, &mut Exchange) -> AccessPreview,
     pub changes_body: bool,
-    pub shares_route: bool,
+    /// See [`Plugin::SHARES_ROUTE`].
+    pub shares_route: Option<fn(&Value) -> bool>,
+    /// See [`Plugin::grows_since_creation`].
+    pub grows_since_creation: fn(&Value) -> bool,
+    /// See [`Plugin::counts_failures`].
+    pub counts_failures: fn(&Value) -> bool,
     pub asks_for_certificate: bool,
     pub protocols: &'static [&'static str],
     pub allowed_protocols: &'static [&'static str],
@@ -82,6 +89,8 @@ impl Descriptor {
             preview: P::preview,
             changes_body: P::CHANGES_BODY,
             shares_route: P::SHARES_ROUTE,
+            grows_since_creation: P::grows_since_creation,
+            counts_failures: P::counts_failures,
             asks_for_certificate: P::ASKS_FOR_CERTIFICATE,
             protocols: P::PROTOCOLS,
             allowed_protocols: P::ALLOWED_PROTOCOLS,
@@ -175,6 +184,29 @@ impl Descriptor {
                 id,
             }),
         })
+    }
+
+    /// Whether it is a custom plugin in Lua, whose schema can change with any restart.
+    pub fn is_custom(&self) -> bool {
+        self.version.is_some()
+    }
+
+    /// Adjusts a stored configuration of a custom plugin to its schema, as Kong does when it reads
+    /// a row. Other plugins keep unknown fields: they are from a newer version, so edits must fail.
+    pub fn adjust(&self, config: &mut Value) {
+        static REPORTED: Mutex<BTreeSet<(&str, String)>> = Mutex::new(BTreeSet::new());
+        let Some(config) = config.as_object_mut().filter(|_| self.is_custom()) else {
+            return;
+        };
+        for field in schema::complete::adjust((self.config)(), config) {
+            if REPORTED.lock().insert((self.name, field.clone())) {
+                tracing::warn!(
+                    plugin = self.name,
+                    field,
+                    "a stored field is ignored, as it is not in the plugin's schema.lua"
+                );
+            }
+        }
     }
 
     /// Creates an instance from a validated configuration.

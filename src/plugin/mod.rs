@@ -44,6 +44,7 @@ use bytes::Bytes;
 use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, Object, RecordType, Violations};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use uuid::Uuid;
 
 use limits::RequestLimits;
@@ -96,9 +97,9 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// Whether the body filter changes the length of all bodies. If it only changes some, call
     /// `Response::body_will_change`.
     const CHANGES_BODY: bool = false;
-    /// Whether a route with the plugin can share its requests with another one: see
-    /// [`Plugin::takes_request`].
-    const SHARES_ROUTE: bool = false;
+    /// For a plugin with [`Plugin::takes_request`]: whether a valid configuration shares the
+    /// requests of its route with another one. While it is disabled, the other route gets all.
+    const SHARES_ROUTE: Option<fn(&Value) -> bool> = None;
     /// Whether clients are asked for a certificate during the TLS handshake, if they might send
     /// requests to the plugin. It is in `x.client.tls` then. Nothing has verified it, except that
     /// the client has its private key.
@@ -129,6 +130,18 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// fields that aren't defaults are listed.
     fn summary(_config: &Object) -> Option<String> {
         None
+    }
+
+    /// Whether a valid configuration is a release that grows from its row's `created_at`, because
+    /// `config.start` has no time. A change that makes this true sets `created_at` again.
+    fn grows_since_creation(_config: &Value) -> bool {
+        false
+    }
+
+    /// Whether a valid configuration reacts to failures of the upstream. It only notices one that
+    /// hangs if the service's `read_timeout` ends before clients give up.
+    fn counts_failures(_config: &Value) -> bool {
+        false
     }
 
     /// What to do instead of [`Plugin::access`] for a request that is only explained. For plugins

@@ -138,11 +138,7 @@ use crate::services::counters::Moment;
 use rollback::CanaryRelease;
 pub use rollback::rolled_back_canaries;
 
-const UPSTREAM: &[&str] = &[
-    "config.upstream_uri",
-    "config.upstream_host",
-    "config.upstream_port",
-];
+const UPSTREAM: [&str; 3] = ["upstream_uri", "upstream_host", "upstream_port"];
 
 pub struct Canary {
     /// ID of the plugin row.
@@ -212,9 +208,19 @@ impl Plugin for Canary {
     const PRIORITY: i32 = 101;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER).or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
-    const SHARES_ROUTE: bool = true;
+    const SHARES_ROUTE: Option<fn(&Value) -> bool> = Some(selects_route);
     const MESSAGES: Option<&'static str> = Some("canary_resumptions");
     type Config = Config;
+
+    fn grows_since_creation(config: &Value) -> bool {
+        config["percentage"].is_null()
+            && hash_of_groups(config).is_none()
+            && config["start"].as_f64().is_none_or(|start| start <= 1.0)
+    }
+
+    fn counts_failures(config: &Value) -> bool {
+        config["rollback_error_percentage"].is_number()
+    }
 
     fn start(services: &Arc<Services>) {
         rollback::show(services);
@@ -379,7 +385,7 @@ impl Canary {
         first + (1.0 - first) * progress
     }
 
-    /// The configured start, or the one from [`PluginRow::set_release_start`].
+    /// The configured start, or the row's `created_at`: see [`Plugin::grows_since_creation`].
     fn find_start(&self, x: &Exchange) -> SystemTime {
         let configured = self.config.start.filter(|start| *start > 1.0);
         let seconds = configured.or_else(|| {
@@ -417,25 +423,36 @@ fn check_start(value: &Value) -> Result<(), String> {
     }
 }
 
+/// Whether a configuration selects a route, instead of changing requests itself.
+fn selects_route(config: &Value) -> bool {
+    UPSTREAM.iter().all(|field| config[field].is_null())
+}
+
+/// The `hash` of a configuration, if it depends on groups.
+fn hash_of_groups(config: &Value) -> Option<&str> {
+    let hash = config["hash"].as_str();
+    hash.filter(|hash| matches!(*hash, "allow" | "deny"))
+}
+
 /// Without another upstream, the plugin can only select a route.
 fn check_upstream(row: &Map<String, Value>) -> Result<(), Violations> {
     let config = row.get("config").unwrap_or(&Value::Null);
-    if PluginRow::has_canary_upstream(config) {
+    if !selects_route(config) {
         return Ok(());
     }
     if row.get("route").is_none_or(Value::is_null) {
-        let fields: Vec<_> = UPSTREAM.iter().map(|field| format!("'{field}'")).collect();
+        let fields = UPSTREAM.map(|field| format!("'config.{field}'"));
         return Err(Violations::entity(format!(
             "at least one of these fields must be non-empty: {}",
             fields.join(", ")
         )));
     }
-    match config["hash"].as_str() {
-        Some(hash @ ("allow" | "deny")) => Err(Violations::entity(format!(
+    match hash_of_groups(config) {
+        Some(hash) => Err(Violations::entity(format!(
             "hash '{hash}' needs one of 'config.upstream_host', 'config.upstream_port' and \
                 'config.upstream_uri'"
         ))),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 

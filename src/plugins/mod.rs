@@ -85,10 +85,14 @@ pub use canary::rolled_back_canaries;
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
+use schema::Object;
+use schema::check::at;
+use uuid::Uuid;
 
 pub use crate::lua::changed_files as changed_lua_files;
 use crate::lua::custom_plugin;
 pub use crate::lua::custom_plugin::{described_schema, handler_warnings, unavailable_uses};
+use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Plugin};
 
 /// The plugins that are part of Troop.
@@ -299,6 +303,20 @@ pub fn unavailable(name: &str) -> Option<UnavailablePlugin> {
 /// The plugin with this name.
 pub fn plugin(name: &str) -> Option<&'static Descriptor> {
     PLUGINS.iter().find(|p| p.name == name)
+}
+
+/// The route whose requests a plugin shares with another one, or would if it were enabled. See
+/// [`Plugin::SHARES_ROUTE`].
+pub fn shared_route(row: &PluginRow) -> Option<Uuid> {
+    let route = row.route.filter(|_| row.service.is_none())?;
+    let shares = plugin(&row.name)?.shares_route?;
+    shares(&row.config).then_some(route.id)
+}
+
+/// [`Plugin::grows_since_creation`] for a row of `plugins`.
+pub fn grows_since_creation(row: &Object) -> bool {
+    let kind = at(row, "name").as_str().and_then(plugin);
+    kind.is_some_and(|kind| (kind.grows_since_creation)(at(row, "config")))
 }
 
 #[cfg(test)]

@@ -101,10 +101,10 @@
 //! `access[1]:3: attempt to index a nil value`, and the request gets status 500.
 //! If `body_filter` fails, the response is aborted, or replaced with 502 if it has no body.
 //!
-//! All requests of a worker share its memory. If code keeps more than 32 MiB, all Lua variables of
-//! the worker are reset, and other requests in progress that use `kong.ctx` or `ngx.ctx` also fail
-//! with status 500. So keep only small values there, not bodies: a parsed body can need many times
-//! its size.
+//! All requests of a worker share its memory. If code keeps more than 32 MiB, the request that has
+//! reached this limit loses `kong.ctx` and `ngx.ctx`, and fails with status 500 if it waits or uses
+//! them again. If that isn't enough, all Lua variables of the worker are reset, also those of other
+//! requests. So keep only small values there: a parsed body can need many times its size.
 //!
 //! JSON with more than 100,000 objects and arrays is an error. Clients can make `get_body` slow
 //! with many of them, so limit untrusted bodies with `request-size-limiting` and read them in

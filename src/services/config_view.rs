@@ -55,8 +55,9 @@ pub trait ConfigView: Send + Sync {
     fn logged(&self, entity: &'static str, id: Uuid) -> Option<&RawValue>;
 
     /// The value of a reference to a vault, or why there is none. Never waits for a vault.
-    fn secret(&self, reference: &str) -> Result<String, String> {
-        Err(format!("there is no vault for {reference}"))
+    fn secret(&self, reference: &str) -> Result<String, SecretError> {
+        let reason = format!("there is no vault for {reference}");
+        Err(SecretError::Unavailable(reason))
     }
 
     /// The last valid chain and key of a certificate, with references to vaults resolved.
@@ -68,6 +69,14 @@ pub trait ConfigView: Send + Sync {
     fn is_upstream_healthy(&self, _name: &str) -> Option<bool> {
         None
     }
+}
+
+/// Why a reference to a vault has no value.
+pub enum SecretError {
+    /// It is certain that there is none.
+    Absent(String),
+    /// There may be one, but the vault hasn't returned it.
+    Unavailable(String),
 }
 
 /// Returns the current configuration.

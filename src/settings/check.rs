@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use schema::host::HostPort;
+
 use crate::model::{VaultKind, pem};
 use crate::plugins::{self, UnavailablePlugin};
 use crate::settings::value::{ClientVerification, Database, Role};
@@ -237,6 +239,18 @@ fn stores_and_roles(settings: &Settings, errors: &mut Vec<String>) {
     ] {
         if timeout == Some(0) {
             errors.push(format!("{name} must be greater than 0"));
+        }
+    }
+    for (prefix, host) in [
+        ("pg", Some(&settings.pg_host)),
+        ("pg_ro", settings.pg_ro_host.as_ref()),
+    ] {
+        if settings.database != Database::Off
+            && let Some(port) = host.and_then(|host| HostPort::parse(host).ok()?.port)
+        {
+            errors.push(format!(
+                "{prefix}_host must not have a port; remove it, and set {prefix}_port to {port}"
+            ));
         }
     }
     if settings.role != Role::Traditional {

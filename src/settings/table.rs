@@ -359,7 +359,7 @@ settings! {
     /// `http.path ^= "/api"`.
     router_flavor: RouterFlavor = "traditional_compatible";
     /// How long past changes of the configuration are kept, for `troop changes` and `troop revert`.
-    /// 0: not at all.
+    /// 0: not at all. If `audit_log` is on, they are kept for at least an hour.
     change_history_ttl: TimeSpan = "30d";
     /// Maximum disk space for past changes. When it is used up, the oldest ones are deleted.
     change_history_size: Size = "256m";

@@ -627,3 +627,15 @@ fn by_default_the_console_is_as_closed_as_the_admin_api() {
         "{error}"
     );
 }
+
+#[test]
+fn the_port_of_postgres_is_a_setting_of_its_own() {
+    assert_eq!(
+        errors(&[("pg_host", "127.0.0.1:5433"), ("pg_ro_host", "[::1]:5434")]),
+        [
+            "pg_host must not have a port; remove it, and set pg_port to 5433",
+            "pg_ro_host must not have a port; remove it, and set pg_ro_port to 5434"
+        ]
+    );
+    assert!(Settings::from_pairs(&[("pg_host", "::1")]).is_ok());
+}

@@ -12,7 +12,7 @@ use crate::catalog::{Catalog, Row};
 use crate::model::{PluginRow, Route, Service};
 use crate::plugin::unusable::{PluginProblems, UNKNOWN, WITH_CONSUMER};
 use crate::plugin::{Descriptor, Phases, Services};
-use crate::plugins::{PLUGINS, plugin};
+use crate::plugins::{PLUGINS, plugin, shared_route};
 use crate::router::{self, RouterFlavor};
 use crate::snapshot::instance::BuiltPlugin;
 use crate::snapshot::latencies::PluginLatencies;
@@ -38,8 +38,8 @@ pub struct SnapshotBuilder {
     /// Plugins that this node can't use.
     problems: Arc<PluginProblems>,
     by_name: AHashMap<&'static str, InstancesByScope>,
-    /// The routes of disabled canaries, by the IDs of the plugins.
-    disabled_canaries: AHashMap<Uuid, Uuid>,
+    /// The routes that disabled plugins would share, by the IDs of the plugins.
+    disabled_shares: AHashMap<Uuid, Uuid>,
     plans: AHashMap<(Option<Uuid>, Option<Uuid>), Arc<PluginPlan>>,
     services: AHashMap<Uuid, Arc<ServiceEntry>>,
     tls: TlsConfigCache,
@@ -108,7 +108,7 @@ impl SnapshotBuilder {
             instances: AHashMap::new(),
             problems: Arc::default(),
             by_name: AHashMap::new(),
-            disabled_canaries: AHashMap::new(),
+            disabled_shares: AHashMap::new(),
             plans: AHashMap::new(),
             services: AHashMap::new(),
             tls: TlsConfigCache::default(),
@@ -147,7 +147,7 @@ impl SnapshotBuilder {
         self.routes(&catalog, &touched);
         let shared_routes = SharedRoutes::new(
             &self.by_name,
-            &self.disabled_canaries,
+            &self.disabled_shares,
             &self.indexes,
             &self.routes,
         );
@@ -187,10 +187,11 @@ impl SnapshotBuilder {
         let mut unknown = false;
         for (id, row) in changed {
             let typed = row.and_then(|row| row.typed::<PluginRow>());
-            if let Some(route) = typed.and_then(|typed| typed.route_of_disabled_canary()) {
-                self.disabled_canaries.insert(id, route);
+            let disabled = typed.filter(|typed| !typed.enabled);
+            if let Some(route) = disabled.and_then(|typed| shared_route(&typed)) {
+                self.disabled_shares.insert(id, route);
             } else {
-                self.disabled_canaries.remove(&id);
+                self.disabled_shares.remove(&id);
             }
             let built = row.map(|row| BuiltPlugin::of(row, catalog, &self.plugin_services));
             let BuiltPlugin {

@@ -252,7 +252,7 @@ impl EffectivePlugins {
             match descriptor.listing {
                 Listing::Functions(_) => has_code("rewrite") || has_code("access"),
                 // only custom plugins have a version
-                _ => descriptor.version.is_some() && descriptor.can_reject(),
+                _ => descriptor.is_custom() && descriptor.can_reject(),
             }
         });
         deciding.map(|(_, descriptor)| descriptor.name)

@@ -7,6 +7,7 @@ use schema::Violations;
 use serde_json::Value;
 use uuid::Uuid;
 
+use crate::catalog::secret::check_code;
 use crate::catalog::vault::{Vaults, process_variable};
 use crate::catalog::{Catalog, Row};
 use crate::model::PluginRow;
@@ -148,11 +149,16 @@ fn instance(
 ) -> Result<Instance, Violations> {
     let descriptor = plugin(&row.name).ok_or_else(|| Violations::field("name", NOT_INSTALLED))?;
     let mut config = row.config.clone();
+    descriptor.adjust(&mut config);
     if let Value::Object(table) = &mut config {
         let mut missing = Violations::default();
-        for (field, error) in
-            Vaults::of(catalog, &process_variable).resolve_row((descriptor.config)(), None, table)
-        {
+        let vaults = Vaults::of(catalog, &process_variable);
+        for (field, value) in &*table {
+            if let Err(error) = check_code(value, &vaults) {
+                missing.push_entity(format!("config.{field}: {error}"));
+            }
+        }
+        for (field, error) in vaults.resolve_row((descriptor.config)(), None, table) {
             missing.push_entity(format!("config.{field}: {error}"));
         }
         if !missing.is_empty() {

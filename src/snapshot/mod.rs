@@ -51,6 +51,7 @@ use crate::plugin::exchange::Captures;
 use crate::plugin::unusable::PluginProblems;
 use crate::plugin::{ConfigView, Exchange, Instance};
 use crate::router::{PathHandling, Router, RouterFlavor, RouterInput};
+use crate::services::config_view::SecretError;
 
 pub use build::{Destinations, SnapshotBuilder};
 pub use certificate_requests::CertificateRequests;
@@ -268,7 +269,7 @@ impl ConfigView for Snapshot {
         ConfigView::logged(&*self.catalog, entity, id)
     }
 
-    fn secret(&self, reference: &str) -> Result<String, String> {
+    fn secret(&self, reference: &str) -> Result<String, SecretError> {
         ConfigView::secret(&*self.catalog, reference)
     }
 
@@ -335,10 +336,13 @@ impl ConfigView for Catalog {
         Some(self.get(entity, &id)?.logged())
     }
 
-    fn secret(&self, reference: &str) -> Result<String, String> {
+    fn secret(&self, reference: &str) -> Result<String, SecretError> {
         let vaults = Vaults::of(self, &process_variable);
         let value = vaults.resolve(reference);
-        value.map_err(|error| error.to_string())
+        value.map_err(|error| match vaults.is_unavailable(reference) {
+            true => SecretError::Unavailable(error.to_string()),
+            false => SecretError::Absent(error.to_string()),
+        })
     }
 }
 

@@ -17,7 +17,7 @@ use crate::snapshot::plan::InstancesByScope;
 pub struct SharedRoutes {
     /// The routes that share requests, by the indexes of both.
     pairs: AHashMap<usize, SharedRoute>,
-    /// For each route whose canary is disabled, the one that gets its requests.
+    /// For each route whose plugin is disabled, the one that gets its requests.
     replacements: AHashMap<usize, usize>,
 }
 
@@ -31,7 +31,7 @@ struct SharedRoute {
 }
 
 impl SharedRoutes {
-    /// `disabled` has the routes of disabled canaries, by the IDs of the plugins.
+    /// `disabled` has the routes that disabled plugins would share, by the IDs of the plugins.
     pub fn new(
         plugins: &AHashMap<&'static str, InstancesByScope>,
         disabled: &AHashMap<Uuid, Uuid>,
@@ -42,7 +42,7 @@ impl SharedRoutes {
             .values()
             .filter_map(|id| indexes.get(id).copied())
             .collect();
-        // the equal route that the router would select; those of disabled canaries come last
+        // the equal route that the router would select; those of disabled plugins come last
         let equal_route = |index: usize| -> Option<usize> {
             let own = routes.get(index)?.as_ref()?;
             let others = routes.iter().enumerate().filter_map(|(other, entry)| {
@@ -59,7 +59,7 @@ impl SharedRoutes {
             }
         }
         for (name, instances) in plugins {
-            if !plugin(name).is_some_and(|descriptor| descriptor.shares_route) {
+            if plugin(name).is_none_or(|descriptor| descriptor.shares_route.is_none()) {
                 continue;
             }
             for (id, instance) in instances.of_routes() {

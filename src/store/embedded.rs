@@ -17,8 +17,10 @@ use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, 
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
-use self::history::{ChangeInProgress, EncodedChange, HistoryLimits, former};
-use super::{Encryption, EncryptionError, Store, StoreError, StoreHealth, StoredRows};
+use self::history::{ChangeInProgress, EncodedChange, HistoryRetention, former};
+use super::{
+    Encryption, EncryptionError, HistoryLimits, Store, StoreError, StoreHealth, StoredRows,
+};
 use crate::catalog::text::some_fields;
 use crate::catalog::{Edit, Row, StoredChange};
 use crate::entities;
@@ -55,7 +57,7 @@ pub struct Embedded {
     /// `None` after a disk error, until the file is reopened.
     database: Mutex<Option<Database>>,
     health: Arc<StoreHealth>,
-    history: HistoryLimits,
+    history: HistoryRetention,
     encryption: Encryption,
     /// Held while the store is open, so that no other process can open it.
     _lock: Flock<File>,
@@ -81,7 +83,7 @@ impl Embedded {
             path,
             database: Mutex::new(Some(database)),
             health,
-            history: HistoryLimits::default(),
+            history: HistoryRetention::default(),
             encryption: Encryption::default(),
             _lock: lock,
         })
@@ -108,13 +110,13 @@ impl Embedded {
         &self.path
     }
 
-    /// Limits the history of changes: their age in milliseconds, and their size in bytes.
-    pub fn limit_history(&self, age: u64, bytes: u64) {
-        self.history.set(age, bytes);
+    /// Limits the history of changes. Until then, all of it is kept.
+    pub fn limit_history(&self, limits: HistoryLimits) {
+        self.history.set(limits);
     }
 
     /// What [`Self::limit_history`] has set.
-    pub fn history_limits(&self) -> (u64, u64) {
+    pub fn history_limits(&self) -> HistoryLimits {
         self.history.get()
     }
 

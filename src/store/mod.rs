@@ -27,6 +27,14 @@ pub use health::StoreHealth;
 pub use memory::MemoryStore;
 use postgres::{NewChanges, PostgresError};
 
+/// How much of the history of changes to keep.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryLimits {
+    /// In milliseconds.
+    pub age: u64,
+    pub bytes: u64,
+}
+
 /// Saves the configuration. Calls block, so they need a blocking thread.
 pub trait Store: Send + Sync + 'static {
     /// Loads all rows. Called once, at the start.

@@ -115,6 +115,22 @@ fn documents_commands_and_urls_are_logged_without_secrets() {
 }
 
 #[test]
+fn a_large_batch_cannot_hide_a_read_of_secrets() {
+    let node = Node::start(&[("audit_log", "on"), ("audit_log_ignore_methods", "GET")]);
+    let path = format!("/services?a={}", "b".repeat(400));
+    let mut requests = vec![json!({"method": "GET", "path": path}); 300];
+    requests.push(json!({"method": "get", "path": "/key-auths"}));
+    requests.push(json!(["GET", "/consumers/a/key-auths/s3cret"]));
+    node.admin.post("/batch", json!({"requests": requests}));
+    let logged = entries(&node, "/audit/requests", 1);
+    let text = logged[0]["batch"].as_str().expect("a summary");
+    assert!(text.len() < 65_536 && !text.contains("s3cret"), "{text}");
+    let batch: Value = serde_json::from_str(text).expect("JSON");
+    let read = json!({"endpoint": "GET /key-auths", "count": 1, "paths": ["/key-auths"]});
+    assert_eq!((&batch[0], &batch[1]["count"]), (&read, &json!(300)));
+}
+
+#[test]
 fn clients_without_a_token_cannot_fill_the_log() {
     let node = Node::start(&[("audit_log", "on")]);
     let created = node.run(&["admin", "create", "root", "--role", "super-admin"]);

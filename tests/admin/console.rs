@@ -119,6 +119,44 @@ fn wrong_tokens_from_the_same_address_do_not_lock_out_a_session() {
 }
 
 #[test]
+fn signing_in_and_out_is_audited() {
+    let (node, console) = node(&[
+        ("password", "first-token"),
+        ("audit_log", "on"),
+        ("audit_log_ignore_methods", "GET"),
+    ]);
+    let wrong = [("Authorization", "Bearer wrong")];
+    console.send("POST", "/session", &wrong, "").expect(401);
+    let right = [("Authorization", "Bearer first-token")];
+    let signed_in = console.send("POST", "/session", &right, "");
+    let session = signed_in.expect(200)["session"].clone();
+    let cookie = signed_in.header("set-cookie").expect("a cookie");
+    let both = [
+        ("X-Troop-Session", session.as_str().expect("a session")),
+        ("Cookie", cookie.split(';').next().expect("a value")),
+    ];
+    assert_eq!(console.send("DELETE", "/session", &both, "").status, 204);
+    let mut logged = Vec::new();
+    crate::support::wait_for("the entries are saved", || {
+        let token = [("Kong-Admin-Token", "first-token")];
+        let list = node.admin.send("GET", "/audit/requests", &token, "");
+        let list = list.expect(200);
+        let entries = list["data"].as_array().into_iter().flatten();
+        logged = entries
+            .map(|entry| json!([entry["path"], entry["status"], entry["rbac_user_name"]]))
+            .collect();
+        logged.len() == 3
+    });
+    for entry in [
+        json!(["/session", 401, null]),
+        json!(["/session", 200, "kong_admin"]),
+        json!(["/session", 204, "kong_admin"]),
+    ] {
+        assert!(logged.contains(&entry), "{logged:?}");
+    }
+}
+
+#[test]
 fn signing_out_ends_the_session() {
     let (node, console) = node(&[("password", "first-token")]);
     let sign_in = || {

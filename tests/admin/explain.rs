@@ -268,6 +268,7 @@ fn invalid_requests_get_errors_that_help() {
         (json!({"url": "ftp://a.test"}), "begins with http://"),
         (json!({"url": "http://a.test:x/"}), "invalid port"),
         (json!({"curl": "wget a.test"}), "begins with `curl`"),
+        (json!({"url": "http :8000/pay"}), "a URL or a curl command"),
         (
             json!({"url": "a.test", "client_ip": "anna"}),
             "expected an IP address",

@@ -82,7 +82,8 @@ fn a_check_warns_about_settings_without_effect() {
     let path = file.path().display().to_string();
     let done = troop(&["check", &path], &[]);
     assert!(done.success);
-    assert_eq!(done.stdout, format!("configuration at {path} is valid\n"));
+    let valid = format!("configuration at {path} is valid, with 1 warning\n");
+    assert_eq!(done.stdout, valid);
     assert_eq!(
         done.stderr,
         "prxy_listen has no effect: unknown setting; did you mean proxy_listen?\n"

@@ -141,3 +141,34 @@ fn lint_says_that_a_regular_expression_needs_a_tilde() {
         assert!(!linted.stdout.contains("unreachable-route"), "{linted:?}");
     }
 }
+
+#[test]
+fn arguments_in_the_wrong_form_get_the_right_one() {
+    let shown = troop(&["changes", "b1086757"], &[]);
+    fails_with(&shown, "did you mean 'troop changes show b1086757'?");
+    let migrated = troop(&["migrate-from-kong", "db.internal/kong", "--dry-run"], &[]);
+    fails_with(&migrated, "expected postgres://USER:PASSWORD@HOST");
+}
+
+#[test]
+fn unknown_values_of_filters_list_the_valid_ones() {
+    let node = Node::start(&[]);
+    assert_eq!(
+        node.admin.get("/events?type=nope").expect(400)["message"],
+        "type: expected one of change, health, node, alert"
+    );
+    let error = node.admin.get("/changes?source=console,nope").expect(400);
+    assert!(error.to_string().contains("admin_api"), "{error}");
+}
+
+#[test]
+fn a_revert_that_fails_on_a_foreign_key_has_a_next_step() {
+    let node = Node::start(&[]);
+    node.admin
+        .add("/services", json!({"name": "s", "host": "a.test"}));
+    let changes = node.admin.get("/changes").expect(200);
+    let id = changes["data"][0]["id"].as_str().expect("an ID");
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
+    fails_with(&node.run(&["revert", id]), "find it with 'troop changes'");
+}

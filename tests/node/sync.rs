@@ -448,6 +448,25 @@ fn without_a_database_concurrent_syncs_keep_each_others_entities() {
 }
 
 #[test]
+fn identical_concurrent_syncs_all_succeed() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let address = &node.admin.to_string();
+    let consumers: Vec<_> = (0..200)
+        .map(|n| json!({"username": format!("c{n}")}))
+        .collect();
+    let document = json!({"_format_version": "3.0", "consumers": consumers});
+    let file = &folder.write("consumers.json", document.to_string());
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(move || {
+                let (code, text) = run(&["config", "sync", file, "--address", address]);
+                assert_eq!(code, 0, "{text}");
+            });
+        }
+    });
+}
+
+#[test]
 fn without_a_database_a_sync_keeps_unchanged_entities() {
     let folder = Folder::create();
     let document = |more: &str| {

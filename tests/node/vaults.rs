@@ -126,6 +126,39 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
 }
 
 #[test]
+fn lua_code_does_not_let_requests_through_without_its_secret() {
+    let content = VaultContent::new(Mutex::new(json!({"key": "one"})));
+    let (vault, upstream) = (hashicorp(&content), Upstream::start(""));
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
+        "mount": "kv", "token": "t1"});
+    let entity = json!({"name": "hcv", "prefix": "my-vault", "config": config});
+    node.admin.add("/vaults", entity);
+    let guard = |reference: &str| {
+        let code = format!(
+            "if kong.request.get_header('x-key') ~= kong.vault.get({reference}) then \
+                return kong.response.exit(401) end"
+        );
+        json!({"access": [code]})
+    };
+    let whole = guard("'{vault://my-vault/team/gateway/key}'");
+    let plugin = node.add_plugin("pre-function", whole);
+    let built = guard("'{vault:' .. '//my-vault/team/gateway/key}'");
+    node.add_plugin("post-function", built);
+    assert_eq!(node.proxy.get("/").status, 401);
+
+    set(&content, Value::Null);
+    let node = node.restart();
+    assert_eq!(node.proxy.get("/").status, 503);
+    let status = node.admin.get("/status").expect(200);
+    assert_eq!(status["unusable_plugins"][0]["id"], plugin["id"]);
+
+    let path = format!("/plugins/{}", plugin["id"].as_str().expect("an ID"));
+    node.admin.delete(&path).expect(204);
+    assert_eq!(node.proxy.get("/").status, 500);
+}
+
+#[test]
 fn settings_refer_to_a_vault_that_settings_configure() {
     let secret = json!({"new": "n".repeat(32), "old": "o".repeat(32), "level": "info"});
     let content = VaultContent::new(Mutex::new(secret));

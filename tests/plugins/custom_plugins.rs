@@ -118,6 +118,50 @@ fn a_plugin_of_kong_protects_a_service() {
 }
 
 #[test]
+fn stored_configurations_follow_a_changed_schema() {
+    let (folder, paths) = installed(
+        "return { PRIORITY = 1, VERSION = '1.0.0', access = function(_, conf) \
+            return kong.response.exit(200, conf.inner.text .. tostring(conf.url)) end }",
+    );
+    let upstream = Upstream::start("hello");
+    let settings = [("plugins", "bundled,tokens"), ("lua_package_path", &paths)];
+    let node = Node::with_route_to(&upstream, &settings);
+    let plugin = node.add_plugin("tokens", json!({"url": "http://issuer.test"}));
+    let path = format!("/plugins/{}", plugin["id"].as_str().expect("an ID"));
+    let schema = folder.path().join("kong/plugins/tokens/schema.lua");
+    let changed = SCHEMA.replace(
+        "url = typedefs.url { required = true }",
+        "inner = { type = 'record', fields = { { text = { type = 'string', default = 'a' } } } }",
+    );
+    std::fs::write(&schema, &changed).expect("written");
+    let node = node.restart_with(&[]);
+    assert_eq!(node.proxy.get("/").text(), "anil");
+    let adjusted = json!({"inner": {"text": "a"}, "timeout": 5000});
+    assert_eq!(node.admin.get(&path).expect(200)["config"], adjusted);
+    let file = folder.path().join("export.yml").display().to_string();
+    let export = troop(
+        &["config", "db_export", &file, "-p", node.prefix_text()],
+        &[],
+    );
+    assert!(export.success, "{}", export.stderr);
+    let exported = std::fs::read_to_string(&file).expect("an export");
+    assert!(!exported.contains("issuer.test"), "{exported}");
+    wait_for("the log names the field", || {
+        node.log().contains("a stored field is ignored")
+    });
+
+    // reading doesn't change the row
+    std::fs::write(&schema, SCHEMA).expect("written");
+    let node = node.restart_with(&[]);
+    assert_eq!(node.admin.get(&path).expect(200), plugin);
+
+    std::fs::write(&schema, &changed).expect("written");
+    let node = node.restart_with(&[]);
+    let patched = node.admin.patch(&path, json!({"enabled": false}));
+    assert_eq!(patched.expect(200)["config"], adjusted);
+}
+
+#[test]
 fn files_can_configure_it() {
     let (folder, paths) = installed(HANDLER);
     let settings = [("plugins", "bundled,tokens"), ("lua_package_path", &*paths)];

@@ -86,7 +86,7 @@
   const behind = $derived(nodes.filter((each) => each.alive && each.lag > 0).length);
   const answer = $derived(
     !isClustered
-      ? `${node.info?.hostname}${!readiness ? "" : isReady ? " is ready" : " isn't ready"}`
+      ? `${ownName()}${!readiness ? "" : isReady ? " is ready" : " isn't ready"}`
       : !cluster
         ? "Cluster"
         : connection.lostAt
@@ -231,8 +231,9 @@
               {#if report?.draining}<span class="chip warn wide">Draining</span>{/if}
             </span>
           </td>
-          <td class={["flex above-900", { dim: !each.last_error, bad: each.last_error }]}>
-            {each.last_error ?? each.address ?? ""}
+          <td class="flex above-900" title={each.last_error}>
+            <span class="dim">{each.address ?? ""}</span>
+            {#if each.last_error}<span class="bad">{each.last_error}</span>{/if}
           </td>
           <td class="above-1320">{each.version ?? "–"}</td>
           <td class="above-1320"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>

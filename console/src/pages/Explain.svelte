@@ -2,7 +2,7 @@
   import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
   import { capitalized, count, date, duration, expiry, nameOf } from "../format";
-  import { handedOver, maybeSecret, plainQuery, shareable } from "../keys";
+  import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../keys";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -49,9 +49,8 @@
     event?.preventDefault();
     error = "";
     if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
-    const isCurl = url.trim().startsWith("curl ");
     const named = headers.filter((header) => header.name);
-    const body: Row = isCurl ? { curl: url } : { url: url.trim(), method };
+    const body: Row = isCurl(url) ? { curl: url } : { url: url.trim(), method };
     if (named.length) body.headers = Object.fromEntries(named.map((h) => [h.name, h.value]));
     if (client) body.client_ip = client;
     if (consumer) body.consumer = consumer;
@@ -59,7 +58,7 @@
     replace(
       withQuery({
         url: shareable(url.trim()) + plainQuery(url.trim()),
-        method: isCurl ? "" : method,
+        method: isCurl(url) ? "" : method,
         client_ip: client,
         consumer: maybeSecret(consumer) ? "" : consumer,
         route: "",
@@ -185,6 +184,9 @@
         {:else}<Status is={fails ? "bad" : "ok"} label={fails ? "fails" : "works"} />{/if}<span>
           {found.summary}
         </span>
+      </p>
+      <p class="mid wrapped">
+        Request: <code>{found.request.method} {found.request.url}</code>
       </p>
       <ol class="steps">
         {#if found.tls}

@@ -23,6 +23,7 @@
   import Status from "../parts/Status.svelte";
   import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
+  import { pending } from "../pending.svelte";
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
   import { located, messagesOf } from "../schema";
@@ -56,6 +57,7 @@
     acl: { config: "group" },
     "rate-limiting": { config: "limit" },
   };
+  const HOST_ERROR = "The host must be a name such as api.example.com or *.example.com";
   const URL_ERRORS: Record<string, string> = {
     protocol: "The URL must start with http:// or https://",
     host: "The URL needs a valid host, such as invoices.internal",
@@ -107,7 +109,10 @@
       .split(/\s*,\s*/)
       .filter(Boolean),
   );
-  const testHost = $derived(hosts[0]?.replace("*", "example") ?? "");
+  const hostProblem = $derived(
+    host.includes("/") ? `${HOST_ERROR}. Leave out http:// and the path.` : "",
+  );
+  const testHost = $derived(hostProblem ? "" : (hosts[0]?.replace("*", "example") ?? ""));
   const plugin = $derived(ACCESS[access]);
   const needsKey = $derived(access === "API key" || access === "Basic auth");
   /** Whether the first consumer and its key or password are created too. */
@@ -275,7 +280,7 @@
   $effect(() => {
     void [ownPath, hosts];
     [taken, isFree] = [null, false];
-    const isPlain = !isPattern && hosts.length < 2 && !host.includes("/");
+    const isPlain = !isPattern && hosts.length < 2 && !hostProblem;
     if (!(hasUrl || path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
       const route = await currentRoute();
@@ -339,10 +344,7 @@
     if (input === "name" && text.includes("accepted ascii")) {
       return "The name can only contain letters, digits and . - _ ~";
     }
-    if (input === "host") {
-      const advice = host.includes("/") ? ". Leave out http:// and the path." : "";
-      return `The host must be a name such as api.example.com or *.example.com${advice}`;
-    }
+    if (input === "host") return HOST_ERROR;
     if (input === "path") {
       if (text.startsWith("invalid regex")) {
         const detail = text.match(/failed: (.+?) in "/)?.[1];
@@ -355,7 +357,11 @@
   }
 
   const failure: Failure | null = $derived.by(() => problem ?? obstacle);
-  const errors = $derived({ ...failure?.errors, ...(urlProblem && { url: urlProblem }) });
+  const errors = $derived({
+    ...failure?.errors,
+    ...(urlProblem && { url: urlProblem }),
+    ...(hostProblem && { host: hostProblem }),
+  });
 
   /** Marks an input as invalid and links it to its error. */
   function validity(input: Input) {
@@ -593,11 +599,12 @@
     {#if created}
       {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
       {const isRefused = $derived(!!refusal && plugin !== "jwt" && needsKey === hasKey)}
+      {const isPending = $derived(pending.affects(created.id))}
       {const works = $derived(reached?.reachable && !rival && !isRefused)}
       <div class={["note", obstruction || rival || isRefused ? "warn" : "ok"]} role="status">
-        <p class="m">{name} is {writes.divert ? "not applied yet" : works ? "ready" : "created"}</p>
+        <p class="m">{name} is {isPending ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
-          {#if writes.divert}The test request works after you have applied the changes.
+          {#if isPending}The test request works after you have applied the changes.
           {:else if rival}
             <a class="link" href={pageOf("routes", rival)}>{rival.name ?? rival.id}</a>
             {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the path

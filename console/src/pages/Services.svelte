@@ -45,7 +45,7 @@
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
 
   const WEEK = 7 * 86_400;
-  const MONTH = 30 * 86_400;
+  const UNUSED_DAYS = 30;
   const VIEWS = $derived<[string, string, (route: Row) => boolean][]>([
     ["", "All", () => true],
     ["failing", "Failing", (route) => problemOf(route.id)?.is === "bad"],
@@ -56,7 +56,7 @@
       `No traffic ${rangeName() ? `for ${rangeName()}` : "in this range"}`,
       (route) => route.details && isIdle(route),
     ],
-    ["unused", "No traffic for 30 days", isUnused],
+    ["unused", `No traffic for ${UNUSED_DAYS} days`, isUnused],
     ["changed", "Changed this week", (route) => route.updated_at > Date.now() / 1000 - WEEK],
     ["disabled", "Disabled", isDisabled],
   ]);
@@ -135,7 +135,7 @@
     if (!usage.last.has(route.id) || loads.has(route.id)) return false;
     // the end of the hour
     const last = (usage.last.get(route.id) ?? Math.max(route.created_at, usage.since)) + 3_600;
-    return last < Date.now() / 1000 - MONTH;
+    return last < Date.now() / 1000 - UNUSED_DAYS * 86_400;
   }
 
   const byId = $derived(new Map(services.map((service) => [service.id, service])));

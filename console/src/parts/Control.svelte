@@ -30,19 +30,24 @@
     errors?: unknown;
     /** The value that is saved. */
     saved?: any;
+    /** Whether it is an element of a list. */
+    isElement?: boolean;
   }
-  let { id, field, label, value = $bindable(), errors, saved }: Props = $props();
+  let { id, field, label, value = $bindable(), errors, saved, isElement }: Props = $props();
 
   /** Texts such as `Accept: a, b` and `cn=a, ou=b`, but not URLs. */
   const MAY_BE_ONE = /^[\w-]+(=|:(?!\/\/))/;
+  /** Not the slashes of `https://`, while people type. */
+  const FINAL_SLASH = /(?<=[^:/])\/+$/;
 
   const isWrong = $derived(!!errors);
   const choices = $derived(optionsOf(field));
   const isOptional = $derived(!field.required && (field.default ?? null) === null);
+  /** The check boxes of a set. In arrays, order and repeats can matter, except for methods. */
   const listed = $derived(
-    field.name === "methods" && field.elements && !field.elements.one_of
-      ? [...new Set([...METHODS, ...(value ?? [])])]
-      : field.elements?.one_of,
+    field.name === "methods" && field.elements
+      ? (field.elements.one_of ?? [...new Set([...METHODS, ...(value ?? [])])])
+      : field.type === "set" && field.elements?.one_of,
   );
   const placeholder = $derived(field.auto ? "Generated" : isNeeded(field) ? "Required" : "");
   const isReference = $derived(isVaultReference(value));
@@ -58,7 +63,8 @@
   }
 
   async function add() {
-    value = [...(value ?? []), initial({ ...field.elements!, required: true }) ?? ""];
+    const first = initial({ ...field.elements!, required: true }) ?? field.elements?.one_of?.[0];
+    value = [...(value ?? []), first ?? ""];
     await tick();
     document.getElementById(`${id}-${value.length - 1}`)?.focus();
   }
@@ -143,7 +149,7 @@
       <Icon name="plus" />Add<span class="hidden"> {label}</span>
     </button>
   {/if}
-{:else if choices && choices.length <= MAX_BUTTONS}
+{:else if choices && choices.length <= MAX_BUTTONS && !isElement}
   <div class="opts" role="radiogroup" aria-label={label} aria-invalid={isWrong} tabindex="-1">
     {#each isOptional ? [null, ...choices] : choices as choice}
       <label class="opt">
@@ -157,8 +163,8 @@
     {/each}
   </div>
 {:else if choices}
-  <select class="input" {id} aria-invalid={isWrong} bind:value>
-    {#if isOptional}<option value={null}>Default</option>{/if}
+  <select class="input" {id} aria-label={label} aria-invalid={isWrong} bind:value>
+    {#if isOptional && !isElement}<option value={null}>Default</option>{/if}
     {#each choices as choice}<option value={choice}>{choice}</option>{/each}
   </select>
 {:else if field.type === "boolean"}
@@ -206,6 +212,7 @@
             id="{id}-{at}"
             label="{label} {at + 1}"
             errors={(errors as unknown[])?.[at]}
+            isElement
             bind:value={value[at]}
           />
           {#if field.comma_separated && typeof value[at] === "string" && /,\s*\S/.test(value[at])}
@@ -213,6 +220,18 @@
               This is one value with a comma.
               <button type="button" class="link" onclick={() => split(at, value[at].split(","))}>
                 Split it
+              </button>
+            </p>
+          {/if}
+          {#if field.name === "origins" && FINAL_SLASH.test(value[at])}
+            <p class="warn small">
+              This never matches: an origin doesn't end with a slash.
+              <button
+                type="button"
+                class="link"
+                onclick={() => (value[at] = value[at].replace(FINAL_SLASH, ""))}
+              >
+                Remove the slash
               </button>
             </p>
           {/if}

@@ -41,6 +41,7 @@
   import Fields from "./Fields.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import OtherScopes from "./OtherScopes.svelte";
+  import { SCOPE } from "./scopes";
   import Status from "./Status.svelte";
   import Verbatim from "./Verbatim.svelte";
 
@@ -76,7 +77,6 @@
     cancel,
   }: Props = $props();
 
-  const SCOPE = ["route", "service", "consumer", "consumer_group"];
   const EDIT = "#edit=";
 
   let fields: Field[] = $state.raw([]);

@@ -41,8 +41,11 @@
         (field) =>
           !BESIDE.includes(field.name) &&
           !(field.multiline && field.type === "string") &&
-          (row[field.name] ?? null) !== null &&
-          (!same(field, row[field.name], initial(field)) ||
+          row[field.name] !== undefined &&
+          // an empty field differs from its default, if it has one
+          (field.name === edited || (row[field.name] ?? initial(field)) !== null) &&
+          (field.name === edited ||
+            !same(field, row[field.name], initial(field)) ||
             pending.affects(row.id, field.name) ||
             (isEditable && IMPORTANT.includes(field.name))),
       )
@@ -113,7 +116,8 @@
     {#if edited === field.name}{@render form(field.title)}{:else}
       <dt>{field.title}</dt>
       <dd>
-        {#if field.type === "foreign"}
+        {#if value === null}<span class="dim">None</span>
+        {:else if field.type === "foreign"}
           {const kind = $derived(kindOf(field.reference!))}
           <a class="m" href={to(kind?.path ?? field.reference!, value.id)}>
             {nameBy(kind?.path ?? field.reference!, value.id, kind?.key)}

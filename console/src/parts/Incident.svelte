@@ -22,6 +22,7 @@
   /** How long before the problem the chart begins, in seconds. */
   const LEAD = 600;
   const MAX_EDITS = 4;
+  const CHART_HEIGHT = 84;
   /** After how many seconds without failures a revert seems to have helped. */
   const QUIET = 5;
   /** For each rule, what its requests are called in `/series`, in `/requests` and in a sentence. */
@@ -59,7 +60,7 @@
   let edited = $state.raw<{ row: Row; fields: Field[] } | null>(null);
   const values = $derived(edited ? edits(edited.fields, edited.row.before, edited.row.after) : []);
 
-  keepFresh(async () => {
+  const charting = keepFresh(async () => {
     const [wanted, { since, entity }] = [measure?.name, problem];
     if (!wanted) return;
     const range = { id: "", from: since - LEAD, until: Date.now() / 1000 + 1, isLive: false };
@@ -75,7 +76,7 @@
         { label, values: after, color: "--c-5xx", fill: "--c-5xx-soft" },
       ],
       unit: "/s",
-      height: 84,
+      height: CHART_HEIGHT,
       parts: 1,
       hasTimes: true,
     };
@@ -163,13 +164,16 @@
       {/if}
     </div>
     {#if drawing}
-      <div class="marked">
+      <div class="marked" style:min-height="{CHART_HEIGHT}px">
         <Chart
           label="{drawing.lines[0].label} requests of {problem.name}: {now?.toFixed(1) ?? 0}/s now"
           {drawing}
         />
         <Marks {...marked} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
       </div>
+    {:else if measure && !charting.error}
+      <!-- keeps the buttons below from moving when the chart appears -->
+      <div class="marked" style:min-height="{CHART_HEIGHT}px"></div>
     {/if}
   </div>
   {#if change && problem.otherChanges?.length}

@@ -4,6 +4,7 @@
   import { count, nameOf, number, percent, seconds } from "../format";
   import { pageOf } from "../kinds";
   import Chart from "./Chart.svelte";
+  import { SCOPE } from "./scopes";
 
   /** What a limit would have rejected in the last hour, next to the one that is saved. */
   let { id, body }: { id?: string; body: Row } = $props();
@@ -14,7 +15,8 @@
 
   let saved = $state.raw<Row | null>(null);
   let edited = $state.raw<Row | null>(null);
-  let isInvalid = $state(false);
+  /** What people have to enter before there is a preview. */
+  let needed = $state("");
   const wanted = $derived(JSON.stringify(body));
 
   $effect(() => {
@@ -26,14 +28,21 @@
           post("/plugins/dry-run", { id, ...JSON.parse(sent) }),
           id && sent !== "{}" ? post("/plugins/dry-run", { id }) : null,
         ]);
-        if (sent === wanted) [edited, saved, isInvalid] = [after, before, false];
+        if (sent === wanted) [edited, saved, needed] = [after, before, ""];
       } catch (error) {
         if (sent !== wanted) return;
-        [edited, isInvalid] = [null, error instanceof ApiError && error.status === 400];
+        const isInvalid = error instanceof ApiError && error.status === 400;
+        [edited, needed] = [null, isInvalid ? neededFor(error.body.fields ?? {}) : ""];
       }
     }, PAUSE);
     return () => clearTimeout(timer);
   });
+
+  function neededFor(errors: Row): string {
+    const field = Object.keys(errors).find((name) => !["config", "@entity"].includes(name));
+    if (!field) return "a valid limit";
+    return SCOPE.includes(field) ? `an existing ${field.replace("_", " ")}` : "valid values";
+  }
 
   function drawing(after: Row): Drawing {
     const lines = [
@@ -45,14 +54,14 @@
   }
 </script>
 
-{#if edited || isInvalid}
+{#if edited || needed}
   <section class="region stack" aria-labelledby="impact">
     <div class="row">
       <h2 id="impact">Impact preview</h2>
       <span class="dim small">Based on the last hour</span>
     </div>
     <p class="mid" role="status">
-      {#if !edited}Enter a valid limit to see what it would have rejected.
+      {#if !edited}Enter {needed} to see what it would have rejected.
       {:else if !edited.requests}This limit would not have applied to any request.
       {:else if edited.unknown === edited.requests}
         It is unknown how many of {count(edited.requests, "request")} would have been rejected.

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
-  import { clock, health, isFailing, worstFirst, type Problem } from "../live.svelte";
+  import { clock, health, isFailing, type Problem } from "../live.svelte";
   import type { Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
@@ -18,13 +18,19 @@
   function isReverted({ change }: Problem): boolean {
     return !!change && (reverted.includes(change.id) || reverted.includes(change.group));
   }
-  /** The worst comes first. Among equals, what is still to do, then what was reverted last. */
-  const problems = $derived(
-    [
-      ...health.problems.filter((problem) => !isReverted(problem)),
-      ...health.problems.filter(isReverted).sort((a, b) => b.since - a.since),
-    ].sort(worstFirst),
-  );
+  /** In the gateway's order. Among equals, what is still to do, then what was reverted last. */
+  const problems = $derived.by(() => {
+    const runs: Problem[][] = [];
+    const state = (problem?: Problem) => `${problem?.is} ${!problem?.hasEnded} ${!problem?.isIdle}`;
+    for (const problem of health.problems) {
+      if (state(problem) !== state(runs.at(-1)?.[0])) runs.push([]);
+      runs.at(-1)!.push(problem);
+    }
+    return runs.flatMap((equals) => [
+      ...equals.filter((problem) => !isReverted(problem)),
+      ...equals.filter(isReverted).sort((a, b) => b.since - a.since),
+    ]);
+  });
   const shown = $derived(isWhole ? problems : problems.slice(0, MAX));
   const first = $derived(problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "");
 </script>

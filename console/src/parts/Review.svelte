@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, allowed, type Row } from "../api.svelte";
-  import { count, expiry } from "../format";
+  import { count, expiry, SOON } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
@@ -30,7 +30,7 @@
     <li>
       <a class="link" href={to(path)}>
         {count(rows.length, noun)}
-      </a>{#if expiring}, <span class="warn">{expiring} to replace within 30 days</span>{/if}
+      </a>{#if expiring}, <span class="warn">{expiring} to replace within {SOON} days</span>{/if}
     </li>
   {/if}
 {/snippet}

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
-  import { handedOver, maybeSecret, ownerOf, shareable } from "../keys";
+  import { handedOver, isCurl, maybeSecret, ownerOf, shareable } from "../keys";
   import { formKinds, kindOf, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
@@ -62,7 +62,7 @@
   const places = $derived(
     PLACES.filter((place) => place.name.toLowerCase().includes(q.trim().toLowerCase())),
   );
-  const isRequest = $derived(/^(https?:\/\/|\/|curl )/.test(q.trim()));
+  const isRequest = $derived(/^(https?:\/\/|\/)/.test(q.trim()) || isCurl(q));
   /** A plain path may be that of a route. Other requests can contain secrets, so they aren't sent. */
   const isSearchable = $derived(isRequest ? /^\/[^\s?#]*$/.test(q.trim()) : !!q.trim());
   const hits: Hit[] = $derived([

@@ -3,7 +3,7 @@
 import type { Row } from "../api.svelte";
 import { count, nameOf, number } from "../format";
 import { noun } from "../kinds";
-import { nameOfChanged, withNames } from "../references";
+import { nameOfChanged, withCertificates, withNames } from "../references";
 import { readable, type Field } from "../schema";
 
 /** How many kinds of entities a summary names. */
@@ -144,6 +144,7 @@ function isRecord(value: unknown): value is Row {
 
 /** The fields that differ between two versions of an entity. */
 export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit[] {
+  if (!path) [before, after] = [before, after].map(withCertificates);
   const names = [...new Set([...Object.keys(before), ...Object.keys(after)])];
   return names.flatMap((name) => {
     const [old, now] = [before[name] ?? null, after[name] ?? null];

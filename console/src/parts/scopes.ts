@@ -11,3 +11,6 @@ export function scopeOf(plugin: Row, id: string): string {
   );
   return capitalized(names.join(", ")) || "Global";
 }
+
+/** The fields that say what a plugin applies to. */
+export const SCOPE = ["route", "service", "consumer", "consumer_group"];

@@ -20,6 +20,8 @@ pub enum WriteKind {
     Insert,
     /// A patch that was already merged into the row.
     Update,
+    /// A stored row that is only read. Nothing is generated.
+    Read,
 }
 
 /// The fields of a record for this row and node: without those of disabled features, and with those
@@ -284,7 +286,7 @@ fn automatic(
     write: WriteKind,
     context: &ValidationContext,
 ) -> Option<Value> {
-    if !field.auto {
+    if !field.auto || write == WriteKind::Read {
         return None;
     }
     match field.kind {
@@ -391,6 +393,50 @@ fn integer(number: Number) -> Number {
             Number::from(n as i64)
         }
         _ => number,
+    }
+}
+
+/// Adjusts a stored record to a schema that may have changed since: sets the defaults of new fields
+/// and removes unknown ones. Returns the paths of the removed fields that had a value.
+pub fn adjust(record: &RecordSchema, table: &mut Object) -> Vec<String> {
+    let mut removed = Vec::new();
+    remove_outdated(record, table, "", &mut removed);
+    let context = ValidationContext::bare();
+    let shape = EffectiveSchema::of(record, &context);
+    fill(shape, table, WriteKind::Read);
+    removed
+}
+
+/// Removes unknown fields, and nulls of fields that are now required, so that they get a default.
+fn remove_outdated(
+    record: &RecordSchema,
+    table: &mut Object,
+    within: &str,
+    removed: &mut Vec<String>,
+) {
+    table.retain(|name, value| {
+        let path = format!("{within}{name}");
+        let Some(field) = record.get(name) else {
+            removed.extend((!value.is_null()).then_some(path));
+            return false;
+        };
+        outdated_inside(&field.kind, value, &path, removed);
+        !(field.required && value.is_null())
+    });
+}
+
+fn outdated_inside(kind: &FieldKind, value: &mut Value, path: &str, removed: &mut Vec<String>) {
+    match (kind, value) {
+        (FieldKind::Record(inside), Value::Object(table)) => {
+            remove_outdated(inside, table, &format!("{path}."), removed);
+        }
+        (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => list
+            .iter_mut()
+            .for_each(|item| outdated_inside(&of.kind, item, path, removed)),
+        (FieldKind::Map { values, .. }, Value::Object(table)) => table
+            .values_mut()
+            .for_each(|item| outdated_inside(&values.kind, item, path, removed)),
+        _ => {}
     }
 }
 

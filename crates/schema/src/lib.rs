@@ -15,6 +15,7 @@
 //! | [`hints`] | suggestions for errors |
 //! | [`closest`] | finds similar names for misspelled ones |
 //! | [`rules`] | rules for a value, with their messages |
+//! | [`json_value`] | parses JSON without the special names of `serde_json` |
 //! | [`lua`] | Lua patterns and Lua's table format |
 //! | [`violations`] | a tree of errors, and Kong's message for it |
 //! | [`form`] | what forms need to know about a field: title, group, unit |
@@ -33,6 +34,7 @@ pub mod form;
 pub mod hints;
 pub mod host;
 pub mod infer;
+pub mod json_value;
 pub mod lua;
 pub mod reach;
 pub mod record;

@@ -457,3 +457,11 @@ fn descriptions() {
         })
     );
 }
+
+#[test]
+fn the_private_name_of_serde_json_is_rejected() {
+    let map = json!({"$serde_json::private::RawValue": "x"});
+    let error = insert(json!({"name": "a", "labels": map})).expect_err("a reserved key");
+    assert!(error.contains("is reserved"), "{error}");
+    assert!(validate::value(&Field::new(FieldKind::Any), &json!([{"a": map}])).is_err());
+}

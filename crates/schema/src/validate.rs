@@ -6,6 +6,7 @@ use crate::Object;
 use crate::check::CheckedRecord;
 use crate::complete::{self, EffectiveSchema, WriteKind};
 use crate::field::{Field, FieldKind, Rule};
+use crate::json_value::RESERVED_NAME;
 use crate::record::{EntitySchema, RecordSchema, Subschema};
 use crate::violations::Violations;
 use crate::{hints, rules};
@@ -316,6 +317,9 @@ pub(crate) fn check_value(
         rules::as_violation(rules::check_cost(field, value))?;
     }
     match (&field.kind, value) {
+        (FieldKind::Any | FieldKind::Map { .. }, _) if has_reserved_name(value) => {
+            return Err(format!("the key '{RESERVED_NAME}' is reserved").into());
+        }
         (FieldKind::Any, _)
         | (FieldKind::String, Value::String(_))
         | (FieldKind::Boolean, Value::Bool(_))
@@ -354,6 +358,16 @@ pub(crate) fn check_value(
         (kind, _) => return Err(kind.expected().into()),
     }
     rules::as_violation(rules::check_all(field, value))
+}
+
+fn has_reserved_name(value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().any(has_reserved_name),
+        Value::Object(table) => {
+            table.contains_key(RESERVED_NAME) || table.values().any(has_reserved_name)
+        }
+        _ => false,
+    }
 }
 
 fn check_element(shape: EffectiveSchema, field: &Field, value: &Value) -> Result<(), Value> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use uuid::Uuid;
 
-use super::report::{self, END, NodeReport, WINDOW};
+use super::report::{self, NodeReport, TAIL, WINDOW};
 use super::routing::{self, RoutingChange, RoutingChanges};
 use super::strays::{self, ProbedRequests, RouteProbe, StrayGroup};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, cause};
@@ -106,8 +106,8 @@ pub async fn alerts(
 fn by_decline(reports: &[(NodeLabel, NodeReport)]) -> Vec<Uuid> {
     let mut routes = Vec::from_iter(report::of_routes(reports));
     routes.sort_by_key(|(_, traffic)| {
-        let latest = i128::from(traffic.latest.requests) * i128::from(WINDOW / END);
-        Reverse(i128::from(traffic.recent.requests) - latest)
+        let tail = i128::from(traffic.tail.requests) * i128::from(WINDOW / TAIL);
+        Reverse(i128::from(traffic.window.requests) - tail)
     });
     routes.into_iter().map(|(id, _)| id).collect()
 }
@@ -234,13 +234,13 @@ impl RouteLoss {
 
     /// Whether there are still many strays, and the route doesn't have its requests back.
     fn continues(&self, found: &ProbedRequests, since: u64, now: u64) -> bool {
-        let [recent, latest] = [WINDOW, END].map(|length| first_step(since, length, now));
+        let [window, tail] = [WINDOW, TAIL].map(|length| first_step(since, length, now));
         let is_over = |first: u32| {
             let (strays, served) = (self.count(found, first), found.served.sum(first..u32::MAX));
             strays < (self.min_rate * seconds(first, now)).floor()
                 || served >= MIN_REQUESTS && served > 2.0 * strays
         };
-        self.count(found, recent) > 0.0 && !is_over(recent) && !is_over(latest)
+        self.count(found, window) > 0.0 && !is_over(window) && !is_over(tail)
     }
 
     fn includes(&self, group: &StrayGroup) -> bool {
@@ -380,7 +380,7 @@ mod tests {
     fn a_loss_ends_when_the_requests_are_back_or_stop() {
         let mut found = requests([100, 0], None, [0, 100]);
         let loss = loss(&found, None).expect("a loss");
-        assert!(!loss.continues(&found, AT, NOW + END), "they have stopped");
+        assert!(!loss.continues(&found, AT, NOW + TAIL), "they have stopped");
         found.strays[0].errors = StepCounts((500..504).map(|step| (step, 50)).collect());
         assert!(loss.continues(&found, AT, 5_040), "an hour later");
         found.served = StepCounts((502..504).map(|step| (step, 200)).collect());

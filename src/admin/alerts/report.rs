@@ -25,8 +25,8 @@ use crate::snapshot::certificates::CertificateProblem;
 pub const WINDOW: u64 = 120;
 /// How many earlier requests are needed to know how many failures or rejections are usual.
 pub const MIN_USUAL: u64 = 100;
-/// The end of the window, in which a problem must still exist.
-pub const END: u64 = 30;
+/// How long the last part of the window is, in seconds. A problem must still exist in it.
+pub const TAIL: u64 = 30;
 
 /// Asks nodes for their reports.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -64,25 +64,27 @@ pub struct NodeReport {
     pub unusable_certificates: Vec<CertificateProblem>,
 }
 
-/// The traffic of a route.
+/// The traffic of a route. The renamed fields keep the names that other nodes expect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteTraffic {
-    /// During the last 2 minutes.
-    pub recent: RequestTotals,
-    /// During the last 30 seconds.
-    pub latest: RequestTotals,
+    /// During the last [`WINDOW`] seconds.
+    #[serde(rename = "recent")]
+    pub window: RequestTotals,
+    /// During the last [`TAIL`] seconds.
+    #[serde(rename = "latest")]
+    pub tail: RequestTotals,
     /// During the current step of 10 seconds and the one before.
-    #[serde(default)]
-    pub current: RequestTotals,
+    #[serde(default, rename = "current")]
+    pub last_two_steps: RequestTotals,
     /// During the day before, without outages.
     pub usual: RequestTotals,
 }
 
 impl RouteTraffic {
     pub fn add(&mut self, other: Self) {
-        self.recent.add(other.recent);
-        self.latest.add(other.latest);
-        self.current.add(other.current);
+        self.window.add(other.window);
+        self.tail.add(other.tail);
+        self.last_two_steps.add(other.last_two_steps);
         self.usual.add(other.usual);
     }
 }
@@ -162,16 +164,16 @@ fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {
     let mut routes = Vec::new();
     context.services.traffic.visit(None, |key, series| {
         let TrafficKey::Route(id) = key else { return };
-        let recent = series.totals(0, last.saturating_sub((WINDOW / short.step) as u32), last);
-        if recent.requests > 0 {
+        let window = series.totals(0, last.saturating_sub((WINDOW / short.step) as u32), last);
+        if window.requests > 0 {
             // a young route has too few steps of 5 minutes
             let [hour, day] = [1, 2].map(|at| series.totals(at, 0, end(at)).requests);
             let at = if hour >= day { 1 } else { 2 };
             let earlier = series.step_totals(at, 0, end(at));
             let traffic = RouteTraffic {
-                recent,
-                latest: series.totals(0, last.saturating_sub((END / short.step) as u32), last),
-                current: series.totals(0, last.saturating_sub(1), last),
+                window,
+                tail: series.totals(0, last.saturating_sub((TAIL / short.step) as u32), last),
+                last_two_steps: series.totals(0, last.saturating_sub(1), last),
                 usual: requests::without_outages(earlier.collect()),
             };
             routes.push((*id, traffic));

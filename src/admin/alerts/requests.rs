@@ -38,14 +38,14 @@ const MAX_OTHER_CHANGES: usize = 3;
 const MIN_SHARE: f64 = 0.01;
 /// The same for unanswered requests, which any client can cause on a slow route.
 const MIN_UNANSWERED_SHARE: f64 = 0.1;
-/// The same while it isn't known what is usual: the route may be for long polling.
-const MIN_UNANSWERED_SHARE_IF_NEW: f64 = 0.5;
-/// A failure rate above this is always a problem.
-const MAX_FAILED_SHARE: f64 = 0.9;
+/// More failed or unanswered requests are never usual, even if a route has always had them.
+const MAX_FAILED_SHARE: f64 = 0.25;
 /// How much the clocks of nodes can differ, in milliseconds.
 const CLOCK_TOLERANCE: u64 = 100;
 /// Between how many of the last changes of a route pauses are looked for.
 const MAX_PAUSES: usize = 4;
+/// The field of an alert's extent with the usual part. It is read again while the alert is open.
+const USUAL_PERCENT: &str = "usual_percent";
 
 /// A route whose requests are failing or rejected more often than usual.
 struct UnusualRoute<'a> {
@@ -74,14 +74,14 @@ impl UnusualRoute<'_> {
     fn state(&self) -> ProblemState {
         let (rule, traffic) = (self.rule, &self.traffic);
         let has_requests = |all: &RequestTotals| relevant(rule, all.requests, all.rejected) > 0;
-        let is_bad = |all: &RequestTotals| share(rule, all) > limit(rule, self.usual) / 2.0;
-        if is_bad(&traffic.current) {
+        let is_bad = |all: &RequestTotals| share(rule, all) > end_limit(rule, self.usual);
+        if is_bad(&traffic.last_two_steps) {
             return ProblemState::Ongoing;
         }
-        let earlier = [traffic.latest, traffic.recent];
+        let earlier = [traffic.tail, traffic.window];
         let last = earlier.into_iter().find(has_requests);
         let was_bad = !self.had_ended && last.as_ref().is_some_and(is_bad);
-        match was_bad && !has_requests(&traffic.current) {
+        match was_bad && !has_requests(&traffic.last_two_steps) {
             true => ProblemState::Idle,
             false => ProblemState::Ended,
         }
@@ -97,8 +97,8 @@ fn counted(rule: AlertRule, totals: &RequestTotals) -> u64 {
     }
 }
 
-/// The requests that these are a part of. Rejected requests can't fail, so that a flood of them
-/// doesn't hide failures.
+/// How many requests a rule's count is compared with. Rejected requests can't fail, and are left
+/// out for failed and unanswered ones, so that a flood of them doesn't hide failures.
 fn relevant(rule: AlertRule, requests: u64, rejected: u64) -> u64 {
     match rule {
         AlertRule::Rejections => requests,
@@ -157,33 +157,38 @@ fn limit(rule: AlertRule, usual: f64) -> f64 {
         AlertRule::Unanswered => (5.0, MIN_UNANSWERED_SHARE, MAX_FAILED_SHARE),
         _ => (5.0, MIN_SHARE, MAX_FAILED_SHARE),
     };
-    // many failures can be usual, but not twice as many as requests
+    // at most halfway from the usual part to 100%, so that the limit can be exceeded
     let limit = (usual * factor).min((1.0 + usual) / 2.0);
     limit.clamp(min, max)
 }
 
+/// The part of requests above which a known problem goes on.
+fn end_limit(rule: AlertRule, usual: f64) -> f64 {
+    let limit = limit(rule, usual);
+    usual.clamp(limit / 2.0, limit)
+}
+
 /// Whether there is a problem. `is_known` is true if there was one already.
 fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: bool) -> bool {
-    let (recent, latest) = (&traffic.recent, &traffic.latest);
-    let count = counted(rule, recent);
+    let (window, tail) = (&traffic.window, &traffic.tail);
+    let count = counted(rule, window);
     let is_enough = match rule {
         AlertRule::Rejections => count >= MIN_REJECTED && traffic.usual.requests >= MIN_USUAL,
         _ => count >= MIN_FAILED,
     };
-    let is_new = relevant(rule, traffic.usual.requests, traffic.usual.rejected) < MIN_USUAL;
-    let limit = match rule {
-        AlertRule::Unanswered if is_new && !is_known => MIN_UNANSWERED_SHARE_IF_NEW,
-        _ => limit(rule, usual),
-    };
+    let limit = limit(rule, usual);
     // it may be over already, but must not come and go all the time
-    let latest_limit = if is_known { limit / 2.0 } else { limit };
-    let has_latest = relevant(rule, latest.requests, latest.rejected) >= MIN_REQUESTS;
+    let tail_limit = match is_known {
+        true => end_limit(rule, usual),
+        false => limit,
+    };
+    let has_tail = relevant(rule, tail.requests, tail.rejected) >= MIN_REQUESTS;
     // waiting clients send few requests, so older requests would hide the problem for too long
-    let is_latest_enough = has_latest && rule == AlertRule::Unanswered;
+    let is_tail_enough = has_tail && rule == AlertRule::Unanswered;
     is_enough
-        && relevant(rule, recent.requests, recent.rejected) >= MIN_REQUESTS
-        && (is_latest_enough || share(rule, recent) > limit)
-        && (!has_latest || share(rule, latest) > latest_limit)
+        && relevant(rule, window.requests, window.rejected) >= MIN_REQUESTS
+        && (is_tail_enough || share(rule, window) > limit)
+        && (!has_tail || share(rule, tail) > tail_limit)
 }
 
 pub async fn alerts(
@@ -203,12 +208,12 @@ pub async fn alerts(
             AlertRule::Unanswered,
             AlertRule::Rejections,
         ] {
-            if counted(rule, &traffic.recent) == 0 {
+            if counted(rule, &traffic.window) == 0 {
                 continue;
             }
             let before = known.find(&alert_id(rule, &id.to_string()));
             // the problem itself must not become usual
-            let usual = before.and_then(|before| before.extent["usual_percent"].as_f64());
+            let usual = before.and_then(|before| before.extent[USUAL_PERCENT].as_f64());
             let usual = match usual {
                 Some(percent) => percent / 100.0,
                 None => usual_share(rule, &traffic.usual),
@@ -231,10 +236,10 @@ pub async fn alerts(
     let described = unusual.into_iter().map(|route| {
         let since = totals.get(&route.alert.id).copied();
         let counts = since.unwrap_or_else(|| TrafficCounts {
-            requests: route.traffic.recent.requests,
-            rejected: route.traffic.recent.rejected,
-            failed: route.traffic.recent.failed,
-            unanswered: route.traffic.recent.unanswered,
+            requests: route.traffic.window.requests,
+            rejected: route.traffic.window.rejected,
+            failed: route.traffic.window.failed,
+            unanswered: route.traffic.window.unanswered,
             ..TrafficCounts::default()
         });
         describe(route, &counts)
@@ -515,7 +520,8 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     alert.message = message;
     let [count, all] = [count, requests].map(grouped);
     let step = RESOLUTIONS[0].step;
-    let quiet = match (traffic.current.requests, counted(rule, &traffic.current)) {
+    let last = &traffic.last_two_steps;
+    let quiet = match (last.requests, counted(rule, last)) {
         (0, _) => format!(", no request has finished in the last {step} seconds"),
         (_, 0) => format!(", none in the last {step} seconds"),
         _ => String::new(),
@@ -527,7 +533,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     alert.extent["idle"] = (state == ProblemState::Idle).into();
     alert.extent["requests"] = requests.into();
     alert.extent["percent"] = percent.into();
-    alert.extent["usual_percent"] = usual.into();
+    alert.extent[USUAL_PERCENT] = usual.into();
     alert
 }
 
@@ -568,10 +574,10 @@ mod tests {
     }
 
     /// Whether a rule finds a problem, with 0.04% of usual failures.
-    fn finds(rule: AlertRule, recent: (u64, u64), latest: (u64, u64), is_known: bool) -> bool {
+    fn finds(rule: AlertRule, window: (u64, u64), tail: (u64, u64), is_known: bool) -> bool {
         let traffic = RouteTraffic {
-            recent: totals(rule, recent),
-            latest: totals(rule, latest),
+            window: totals(rule, window),
+            tail: totals(rule, tail),
             usual: totals(rule, (100_000, 40)),
             ..RouteTraffic::default()
         };
@@ -598,15 +604,29 @@ mod tests {
         assert!(finds(rule, (1000, 125), (240, 30), false), "1 of 8 targets");
         assert!(!finds(rule, (1000, 80), (250, 20), false), "below 10%");
         assert!(!finds(rule, (1000, 700), (250, 0), true), "it is over");
-        for earlier in [(0, 0), (1000, 300)] {
-            let polling = RouteTraffic {
-                recent: totals(rule, (1000, 400)),
-                latest: totals(rule, (250, 100)),
-                usual: totals(rule, earlier),
-                ..RouteTraffic::default()
-            };
-            let usual = usual_share(rule, &polling.usual);
-            assert!(!is_unusual(rule, &polling, usual, false), "{earlier:?}");
+        let polling = RouteTraffic {
+            window: totals(rule, (1000, 180)),
+            tail: totals(rule, (250, 45)),
+            ..RouteTraffic::default()
+        };
+        for is_known in [false, true] {
+            assert!(!is_unusual(rule, &polling, 0.2, is_known), "as usual");
+        }
+    }
+
+    #[test]
+    fn a_third_of_the_requests_is_a_problem_however_old_the_route_is() {
+        for rule in [AlertRule::Failures, AlertRule::Unanswered] {
+            for (steps, count) in [(0, 0), (60, 10), (60, 33)] {
+                let traffic = RouteTraffic {
+                    window: totals(rule, (1200, 400)),
+                    tail: totals(rule, (300, 100)),
+                    usual: without_outages(vec![totals(rule, (100, count)); steps]),
+                    ..RouteTraffic::default()
+                };
+                let usual = usual_share(rule, &traffic.usual);
+                assert!(is_unusual(rule, &traffic, usual, false), "{steps} {count}");
+            }
         }
     }
 
@@ -644,8 +664,8 @@ mod tests {
         let rule = AlertRule::Failures;
         for (earlier, expected) in [((1, 1), 0.0), ((1000, 1000), 1.0)] {
             let traffic = RouteTraffic {
-                recent: totals(rule, (50, 50)),
-                latest: totals(rule, (50, 50)),
+                window: totals(rule, (50, 50)),
+                tail: totals(rule, (50, 50)),
                 usual: totals(rule, earlier),
                 ..RouteTraffic::default()
             };
@@ -664,8 +684,8 @@ mod tests {
             unanswered: 0,
         };
         let traffic = RouteTraffic {
-            recent: flood,
-            latest: flood,
+            window: flood,
+            tail: flood,
             ..RouteTraffic::default()
         };
         assert!(is_unusual(AlertRule::Failures, &traffic, 0.0, false));
@@ -678,7 +698,7 @@ mod tests {
         assert!(finds(rule, (1000, 60), (250, 15), false));
         assert!(!finds(rule, (1000, 49), (250, 15), false));
         assert_eq!(limit(rule, 0.1), 0.2);
-        assert_eq!(limit(AlertRule::Failures, 0.5), 0.75);
+        assert_eq!(limit(rule, 0.5), 0.75);
     }
 
     #[test]
@@ -706,7 +726,7 @@ mod tests {
         let body = body.as_object().expect("an object");
         let row = Arc::new(Row::new(Route::entity(), uuid::Uuid::from_u128(1), body));
         let (bad, good, none) = ((10, 5), (10, 0), (0, 0));
-        for (failures, [current, latest], had_ended, expected) in [
+        for (failures, [last, tail], had_ended, expected) in [
             ([1, 0, 0, 99], [bad, bad], true, "is returning 504"),
             ([0, 0, 0, 100], [good, bad], false, "was returning 504"),
             ([0, 40, 0, 60], [bad, bad], false, "is returning 502 or 504"),
@@ -721,9 +741,9 @@ mod tests {
                 rule,
                 usual: 0.0,
                 traffic: RouteTraffic {
-                    current: totals(rule, current),
-                    latest: totals(rule, latest),
-                    recent: totals(rule, (200, 100)),
+                    last_two_steps: totals(rule, last),
+                    tail: totals(rule, tail),
+                    window: totals(rule, (200, 100)),
                     ..RouteTraffic::default()
                 },
                 alert: Alert::new(rule, AlertEntity::of(&row), &AlertList::default()),

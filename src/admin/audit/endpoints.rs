@@ -37,7 +37,7 @@ async fn read(call: AdminRequest, path: &'static str, kind: AuditKind) -> AdminR
     let page = page.ok_or_else(AdminResponse::unexpected)?;
     let (now, ttl) = (row::now() / 1000, log.options.ttl.as_secs());
     let entries = page.records.iter().filter_map(|((at, _), text)| {
-        let mut entry: Value = serde_json::from_str(text).ok()?;
+        let mut entry: Value = schema::json_value::parse(text).ok()?;
         entry["ttl"] = (at / 1000 + ttl).saturating_sub(now).into();
         Some(entry)
     });

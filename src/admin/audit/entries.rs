@@ -25,6 +25,8 @@ use crate::services::secret_fields;
 
 /// Maximum length of a path with its query, in bytes. The rest is left out.
 const MAX_PATH: usize = 2_048;
+/// Segments and parameters aren't cut to less than this, in bytes.
+const MIN_PART: usize = 40;
 /// Maximum length of a method, in bytes.
 const MAX_METHOD: usize = 32;
 
@@ -40,6 +42,8 @@ pub struct RequestEntry {
     path: String,
     query: String,
     pub payload: Option<String>,
+    /// The summary of a batch's requests.
+    pub batch: Option<String>,
     removed: Vec<String>,
     status: u16,
     client: Option<IpAddr>,
@@ -56,6 +60,7 @@ impl RequestEntry {
             path: String::new(),
             query: shown_query(query),
             payload: None,
+            batch: None,
             removed: Vec::new(),
             status: 0,
             client: None,
@@ -86,10 +91,7 @@ impl RequestEntry {
         client: Option<IpAddr>,
         user: Option<&AdminUser>,
     ) {
-        self.path = match std::mem::take(&mut self.query).as_str() {
-            "" => shortened(path, MAX_PATH),
-            query => shortened(&format!("{path}?{query}"), MAX_PATH),
-        };
+        self.path = shortened_target(path, &std::mem::take(&mut self.query), MAX_PATH);
         self.status = status;
         self.client = client;
         self.user = user.map(|user| (user.id, user.name.clone()));
@@ -99,7 +101,7 @@ impl RequestEntry {
         // failed requests share a topic, as clients can make up methods
         let topic = topic_of((self.status < 400).then_some((&self.method, &self.endpoint)));
         let (id, name) = self.user.unzip();
-        let entry = json!({
+        let mut entry = json!({
             "client_ip": self.client,
             "method": self.method,
             "path": self.path,
@@ -113,6 +115,9 @@ impl RequestEntry {
             "status": self.status,
             "workspace": WORKSPACE_ID,
         });
+        if let Some(batch) = self.batch {
+            entry["batch"] = batch.into();
+        }
         AuditRecord {
             kind: AuditKind::Requests,
             at: self.at,
@@ -216,6 +221,28 @@ fn shortened(text: &str, max: usize) -> String {
     text[..text.floor_char_boundary(max)].to_owned()
 }
 
+/// A path and its query in at most `max` bytes.
+pub fn shortened_target(path: &str, query: &str, max: usize) -> String {
+    if query.is_empty() {
+        return shortened_parts(path, "/", max);
+    }
+    let path = shortened_parts(path, "/", max / 2);
+    let query = shortened_parts(query, "&", max - path.len() - 1);
+    format!("{path}?{query}")
+}
+
+/// Shortens each part of a long text, so that one can't push out those after it.
+fn shortened_parts(text: &str, separator: &str, max: usize) -> String {
+    if text.len() <= max {
+        return text.to_owned();
+    }
+    let parts = text.split(separator);
+    let count = parts.clone().filter(|part| !part.is_empty()).count();
+    let share = (max / count.max(1)).max(MIN_PART);
+    let parts: Vec<_> = parts.take(max).map(|part| shortened(part, share)).collect();
+    shortened(&parts.join(separator), max)
+}
+
 /// Replaces texts that can contain secrets in any form by their size: documents, scripts and curl
 /// commands. Also leaves out the keys in paths of a batch. `name` is the value's field.
 fn leave_out(name: &str, value: &mut Value, table: &EndpointTable) {
@@ -234,7 +261,7 @@ fn leave_out(name: &str, value: &mut Value, table: &EndpointTable) {
             *text = format!("({} bytes)", text.len());
         }
         Value::String(text) => {
-            if let Some(shown) = without_keys(text, table) {
+            if let Some(shown) = without_keys(name, text, table) {
                 *text = shown;
             }
         }
@@ -243,21 +270,21 @@ fn leave_out(name: &str, value: &mut Value, table: &EndpointTable) {
 }
 
 /// A path and its query without keys; `None` if the text is no path.
-fn without_keys(text: &str, table: &EndpointTable) -> Option<String> {
+fn without_keys(name: &str, text: &str, table: &EndpointTable) -> Option<String> {
     let (written, query) = text.split_at(text.find('?').unwrap_or(text.len()));
-    let path = workspaces::without_prefix(written);
-    let shown = table.find(path);
-    let shown = shown.map(|(endpoint, params)| logged_path(&endpoint.pattern, &params, path));
-    let shown = match shown {
-        Some(shown) if shown != path => shown,
-        None if !written.starts_with('/') => return None,
-        _ => written.to_owned(),
+    // other fields have paths that aren't meant for the Admin API, such as those of routes
+    let shown = if name == "path" || table.find(workspaces::without_prefix(written)).is_some() {
+        logged_path(table, written)
+    } else if written.starts_with('/') {
+        written.to_owned()
+    } else {
+        return None;
     };
     Some(format!("{shown}{}", shown_query(query)))
 }
 
 /// A query without credentials and searches, as users also search for keys.
-fn shown_query(query: &str) -> String {
+pub fn shown_query(query: &str) -> String {
     let redactor = Redactor::default();
     redactor.add(["q", "where"].into_iter());
     redactor.hide(query).into_owned()
@@ -321,5 +348,9 @@ mod tests {
         let mut entry = RequestEntry::new("id", &"A".repeat(99), &"b".repeat(9_999));
         entry.finish(&"é".repeat(1_000), 401, None, None);
         assert_eq!((entry.method.len(), entry.path.len()), (32, 2_048));
+        let long = "a".repeat(9_999);
+        let (path, query) = (format!("/consumers/{long}/jwt"), format!("{long}&size=5"));
+        let shown = shortened_target(&path, &query, MAX_PATH);
+        assert!(shown.contains("/jwt?") && shown.ends_with("&size=5"));
     }
 }

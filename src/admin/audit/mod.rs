@@ -6,6 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`batch`] | summarizes the requests of a batch |
 //! | [`endpoints`] | `/audit/requests` and `/audit/objects` |
 //! | [`entries`] | the fields of an entry |
 //! | [`options`] | the settings `audit_log_*` |
@@ -13,6 +14,7 @@
 //! | [`secrets`] | hides the fields that schemas mark as secret |
 //! | [`writer`] | saves entries |
 
+mod batch;
 pub mod endpoints;
 mod entries;
 pub mod options;
@@ -91,6 +93,8 @@ enum AuditMessage {
 /// A request that is being handled.
 pub struct AuditedRequest {
     pub id: Arc<str>,
+    /// Whether the request counts as rejected unless it is from a user, whatever its status.
+    pub needs_user: bool,
     entry: Option<RequestEntry>,
 }
 
@@ -130,7 +134,11 @@ impl AuditLog {
         let id: Arc<str> = Alphanumeric.sample_string(&mut rand::rng(), 32).into();
         let is_ignored = log.options.ignores(method, path);
         let entry = (!is_ignored).then(|| RequestEntry::new(&id, method, query));
-        Some(AuditedRequest { id, entry })
+        Some(AuditedRequest {
+            id,
+            needs_user: false,
+            entry,
+        })
     }
 
     /// Adds the body of a request. Only the size of whole configurations, as they contain secrets
@@ -145,6 +153,9 @@ impl AuditLog {
     ) {
         if let (Some(log), Some(entry)) = (&self.0, &mut request.entry) {
             entry.endpoint.clone_from(&endpoint.pattern);
+            if endpoint.pattern == "/batch" {
+                entry.batch = batch::summary(body, table);
+            }
             if bytes > MAX_PAYLOAD || bytes > 0 && endpoint.accepts.yaml {
                 entry.payload = Some(format!("({bytes} bytes)"));
             } else {
@@ -163,9 +174,12 @@ impl AuditLog {
         user: Option<&AdminUser>,
     ) {
         if let (Some(log), Some(mut entry)) = (&self.0, request.entry) {
-            let is_rejected =
-                matches!(status, 401 | 403 | 429) || entry.method.eq_ignore_ascii_case("OPTIONS");
-            if user.is_none() && is_rejected && !log.rejected.lock().add(entry.at) {
+            let is_rejected = request.needs_user
+                || matches!(status, 401 | 403 | 429)
+                || entry.method.eq_ignore_ascii_case("OPTIONS");
+            // a batch can be rejected after it has read secrets
+            let is_stranger = user.is_none() && entry.endpoint.is_empty();
+            if is_stranger && is_rejected && !log.rejected.lock().add(entry.at) {
                 return;
             }
             entry.finish(path, status, client, user);

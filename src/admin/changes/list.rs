@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::places::Places;
 use super::search::ChangeSearch;
 use super::{fold, groups, read, shown, summary, times};
-use crate::actors::authority::ChangeTool;
+use crate::actors::authority::{ChangeSource, ChangeTool};
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::WriteError;
@@ -144,12 +144,17 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
             "tool: expected deck, troop or none",
         ));
     }
+    let source = call.query.get("source");
+    for name in source.into_iter().flat_map(|names| names.split(',')) {
+        serde_json::from_value::<ChangeSource>(name.into())
+            .map_err(|error| AdminResponse::message(400, format!("source: {error}")))?;
+    }
     Ok(HistoryFilter {
         tool: tool.map(str::to_owned),
         entity,
         row,
         user: call.query.get("user").map(str::to_owned),
-        source: call.query.get("source").map(str::to_owned),
+        source: source.map(str::to_owned),
         from: times::parameter(call, "after")?.unwrap_or(0),
         until: times::parameter(call, "before")?.unwrap_or(u64::MAX),
     })

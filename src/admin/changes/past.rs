@@ -53,6 +53,7 @@ async fn config_at(call: &AdminRequest, at: u64) -> AdminResult {
         }
         let mut rows = rows_at(&catalog, history.rows_at(at)?, at);
         rows.retain(|row| !hidden.contains(&row.schema.name));
+        rows = rows.iter().map(Row::adjusted).collect();
         if hides_secrets {
             let context = schemas.context();
             for row in &mut rows {

@@ -33,12 +33,13 @@ impl<'a> Places<'a> {
         Self { catalog, changed }
     }
 
-    /// Like [`shown::row`], with the row's place.
+    /// Like [`shown::row`], with the row's place and the details of its certificates.
     pub fn shown(&self, row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
         let mut shown = shown::row(row, schemas, versions);
         if let Some(place) = self.of(row) {
             shown["place"] = place.into();
         }
+        shown::describe_certificates(&mut shown);
         shown
     }
 

@@ -192,7 +192,7 @@ fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, W
         transform: false,
         ..*context
     };
-    let mut body = validate::upsert(row.entity, former.object(), None, &context)
+    let mut body = validate::upsert(row.entity, former.adjusted_object(), None, &context)
         .map_err(WriteError::schema_violation)?;
     for field in row.entity.record.fields.iter().filter(|f| f.transient) {
         body.remove(field.name);
@@ -206,6 +206,12 @@ fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, W
 
 /// Names the later changes that prevent a revert.
 async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) -> AdminResponse {
+    if error.is_missing_entity() {
+        return AdminResponse::from(error).hint(
+            "another change uses these entities or has deleted one that they need; find it with \
+             'troop changes' (GET /changes) and revert it first",
+        );
+    }
     let Some(Value::Array(changed)) = error.changed_rows() else {
         return error.into();
     };

@@ -6,6 +6,7 @@ use super::times;
 use crate::catalog::history::{ChangedRow, PastChange};
 use crate::catalog::row::NAMES;
 use crate::catalog::{Row, Schemas};
+use crate::model::pem;
 use crate::services::secret_fields::{self, HIDDEN};
 
 /// Says that a row's version before a change may be outdated.
@@ -68,6 +69,22 @@ pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
     shown
 }
 
+/// Adds `cert_details` and `cert_alt_details` to the versions of a [`row()`] with certificates.
+pub fn describe_certificates(shown: &mut Value) {
+    for version in ["before", "after"] {
+        let Some(Value::Object(body)) = shown.get_mut(version) else {
+            continue;
+        };
+        for field in ["cert", "cert_alt"] {
+            let text = body.get(field).and_then(Value::as_str);
+            let chain = pem::summaries(text.unwrap_or_default());
+            if !chain.is_empty() {
+                body.insert(format!("{field}_details"), json!(chain));
+            }
+        }
+    }
+}
+
 /// A row without its secrets, and with the time at which its `ttl` ends.
 fn with_end(row: &Row, context: &ValidationContext) -> Object {
     let mut body = public(row, context);
@@ -124,6 +141,20 @@ mod tests {
         let body = json!({"id": Uuid::from_u128(1), "cert": "c", "key": key, "tags": ["a"]});
         let body = body.as_object().expect("an object");
         Some(Row::new(Certificate::entity(), Uuid::from_u128(1), body).into())
+    }
+
+    #[test]
+    fn all_certificates_of_a_chain_are_described() {
+        let chain = ["shop.test", "ca.test"].map(|name| {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]);
+            made.expect("valid").cert.pem()
+        });
+        let mut shown = json!({"before": null, "after": {"cert": chain.concat()}});
+        describe_certificates(&mut shown);
+        let details = &shown["after"]["cert_details"];
+        assert_eq!(details[0]["names"], json!(["shop.test"]));
+        assert_eq!(details[1]["names"], json!(["ca.test"]));
+        assert!(shown["before"].is_null());
     }
 
     #[test]

@@ -24,8 +24,9 @@ use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 
 use crate::admin::access::TokenOrigin;
 use crate::admin::access::admission::require_current_users;
+use crate::admin::request_log::RequestLog;
 use crate::admin::response::AdminResponse;
-use crate::admin::transport::{AdminService, is_local_request};
+use crate::admin::transport::{self, AdminService, is_local_request};
 
 /// The page can't load, call or embed anything from elsewhere, and can't be embedded.
 const SECURITY_HEADERS: [(&str, &str); 4] = [
@@ -61,7 +62,8 @@ pub async fn handle(
     let path = request.path().to_owned();
     let response = match path.strip_prefix(&*base) {
         Some(rest) if rest.starts_with("api/") => {
-            match prepare(&mut request, &service, &rest["api".len()..]).await {
+            let path = &rest["api".len()..];
+            match prepare(&mut request, &service, path).await {
                 Ok(()) => {
                     let mut response = next.call(request).await?.map_into_boxed_body();
                     secure(response.headers_mut());
@@ -72,13 +74,20 @@ pub async fn handle(
                         .insert(header::CACHE_CONTROL, no_store);
                     return Ok(response);
                 }
-                Err(rejection) => rejection.into_http(HttpResponse::build(StatusCode::OK)),
+                Err(rejection) => {
+                    let log = RequestLog::begin(request.request(), &service, path).needing_user();
+                    let rejection = log.finish(request.request(), &service, rejection, None);
+                    rejection.into_http(HttpResponse::build(StatusCode::OK))
+                }
             }
         }
         Some("session") => {
-            let response = session::respond(request.request(), &service, &base).await;
-            let response = response.unwrap_or_else(|rejection| rejection);
-            response.into_http(HttpResponse::build(StatusCode::OK))
+            let (sent, base) = (request.request().clone(), Arc::clone(&base));
+            let handling = async move {
+                let response = session::respond(&sent, &service, &base).await;
+                response.into_http(HttpResponse::build(StatusCode::OK))
+            };
+            transport::complete(request.request(), handling).await
         }
         Some(name) => files::respond(request.request(), name, &base),
         None => HttpResponse::build(StatusCode::FOUND)

@@ -25,6 +25,7 @@ use super::{check_caller, restrictions};
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
 use crate::admin::access::admission::require_current_users;
 use crate::admin::access::{AdminUser, TokenOrigin, roles};
+use crate::admin::request_log::RequestLog;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::transport::{AdminService, header_text};
 use crate::catalog::{Catalog, Change, RowKey};
@@ -36,14 +37,21 @@ const SESSION_HEADER: &str = "x-troop-session";
 const LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// `/session`: GET says who is signed in, POST signs in with the token in `Authorization`, and
-/// DELETE signs out.
-pub async fn respond(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResult {
-    match *request.method() {
-        Method::GET => status(request, service).await,
-        Method::POST => sign_in(request, service, base).await,
-        Method::DELETE => sign_out(request, service, base).await,
-        _ => Err(AdminResponse::method_not_allowed()),
+/// DELETE signs out. GET isn't logged, as the page also uses it as a sign of life.
+pub async fn respond(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResponse {
+    if request.method() == Method::GET {
+        let response = status(request, service).await;
+        return response.unwrap_or_else(|rejection| rejection);
     }
+    let log = RequestLog::begin(request, service, "/session").needing_user();
+    let mut user = None;
+    let response = match *request.method() {
+        Method::POST => sign_in(request, service, base, &mut user).await,
+        Method::DELETE => sign_out(request, service, base, &mut user).await,
+        _ => Err(AdminResponse::method_not_allowed()),
+    };
+    let response = response.unwrap_or_else(|rejection| rejection);
+    log.finish(request, service, response, user.as_deref())
 }
 
 async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
@@ -80,13 +88,20 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     Ok(AdminResponse::ok(&body))
 }
 
-async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResult {
+/// Sets `sender` to the user, for the logs.
+async fn sign_in(
+    request: &HttpRequest,
+    service: &AdminService,
+    base: &str,
+    sender: &mut Option<Arc<AdminUser>>,
+) -> AdminResult {
     require_current_users(request, &service.context).await?;
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
         .unwrap_or_default();
     let client = TokenOrigin::Client(request.peer_addr().map(|client| client.ip()));
     let user = authenticate(service, token, client).await?;
+    *sender = Some(Arc::clone(&user));
     let session = stored_hash(&service.context.catalog.load(), user.id)
         .and_then(|hash| ConsoleSession::new(token, user.id, &hash, now()))
         .ok_or_else(AdminResponse::unexpected)?;
@@ -105,15 +120,23 @@ async fn sign_in(request: &HttpRequest, service: &AdminService, base: &str) -> A
         .header("Cache-Control", "no-store"))
 }
 
-async fn sign_out(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResult {
+/// Sets `sender` to the user, for the logs.
+async fn sign_out(
+    request: &HttpRequest,
+    service: &AdminService,
+    base: &str,
+    sender: &mut Option<Arc<AdminUser>>,
+) -> AdminResult {
     let response = AdminResponse::empty(204);
     let Some(session) = ConsoleSession::of(request.headers()) else {
         return Ok(response);
     };
     let context = &service.context;
     // only valid sessions, or anybody could fill the store
-    let is_valid = token(request.headers(), &context.catalog.load()).is_some();
-    if is_valid {
+    let signed_in = token(request.headers(), &context.catalog.load());
+    if let Some((token, user)) = signed_in {
+        let user = authenticate(service, &token, TokenOrigin::Session(user));
+        *sender = user.await.ok();
         let ended = Change::Upsert {
             entity: RbacEndedSession::entity(),
             key: RowKey::Id(session.row_id()),

@@ -49,6 +49,9 @@ pub struct HealthEvent {
 }
 
 impl EventKind {
+    /// All values of [`Self::name`].
+    pub const NAMES: [&str; 4] = ["change", "health", "node", "alert"];
+
     pub fn name(&self) -> &'static str {
         match self {
             Self::Change(_) => "change",

@@ -18,7 +18,7 @@ use tokio::time::{Interval, interval};
 
 use crate::admin::access::AdminUser;
 use crate::admin::context::AdminContext;
-use crate::admin::events::event::NodeEvent;
+use crate::admin::events::event::{EventKind, NodeEvent};
 use crate::admin::events::log::Follower;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -80,6 +80,10 @@ async fn events(call: AdminRequest) -> AdminResult {
 /// The last events, newest first.
 fn list(call: &AdminRequest) -> AdminResult {
     let (size, wanted) = (call.query.size()?, call.query.get("type"));
+    if wanted.is_some_and(|wanted| !EventKind::NAMES.contains(&wanted)) {
+        let message = format!("type: expected one of {}", EventKind::NAMES.join(", "));
+        return Err(AdminResponse::message(400, message));
+    }
     let events = call.context.events.recent();
     let wanted = events
         .iter()

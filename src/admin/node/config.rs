@@ -85,8 +85,9 @@ pub async fn export(
         let entities = ENTITIES
             .iter()
             .filter(|entity| includes_users || !is_access_control(entity));
-        let document = declarative::export(entities.flat_map(|entity| catalog.rows(entity.name)));
-        (document, basis.configuration_tag())
+        let rows = entities.flat_map(|entity| catalog.rows(entity.name));
+        let rows: Vec<_> = rows.map(Row::adjusted).collect();
+        (declarative::export(&rows), basis.configuration_tag())
     });
     exported.await.map_err(|_| AdminResponse::unexpected())
 }

@@ -131,7 +131,7 @@ async fn group(call: AdminRequest) -> AdminResult {
     let plugins: Vec<Object> = call
         .catalog
         .children("plugins", "consumer_group", row.id)
-        .map(|p| p.object())
+        .map(|p| p.adjusted_object())
         .collect();
     let mut body = json!({"consumer_group": row.object(), "plugins": plugins});
     if call.query.get("list_consumers").is_none() || call.query.is_on("list_consumers") {

@@ -30,12 +30,13 @@ enum ApplyError {
     Unknown(String),
 }
 
+/// Makes the changes. Returns the node's reason if it has rejected them and nothing was changed.
 pub fn differences(
     found: &[RowDifference],
     file: &StateFile,
     state: &ConfiguredNode,
     in_parts: bool,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
     let requests = requests(found, file, &state.catalog);
     if !state.has_batch && requests.iter().any(|request| request.has_hash) {
         return fail(
@@ -62,7 +63,7 @@ pub fn differences(
                      an error can then leave some of them in effect"
                 ),
                 (ApplyError::Rejected(reason) | ApplyError::TooLarge(reason), 0) => {
-                    format!("nothing was changed: {reason}")
+                    return Ok(Some(reason));
                 }
                 (ApplyError::Rejected(reason) | ApplyError::TooLarge(reason), done) => format!(
                     "{done} of {all} differences were applied, then: {reason}. After correcting \
@@ -76,7 +77,7 @@ pub fn differences(
         progress.set(at * size + batch.len());
     }
     progress.finish();
-    Ok(())
+    Ok(None)
 }
 
 fn send(batch: &[ApplyRequest], state: &ConfiguredNode) -> Result<(), ApplyError> {

@@ -36,7 +36,7 @@ use progress::Progress;
 const DIFFERENT: u8 = 2;
 /// Maximum number of entities that an error names.
 const MAX_NAMED: usize = 10;
-/// How often a sync tries to replace a configuration that others change at the same time.
+/// How often a sync tries to change a configuration that others change at the same time.
 const MAX_ATTEMPTS: u32 = 5;
 
 /// A node and its configuration.
@@ -126,6 +126,18 @@ impl ConfiguredNode {
             forbidden,
             connection,
         })
+    }
+
+    fn has_same_rows(&self, other: &Self) -> bool {
+        let is_in = |one: &Catalog, other: &Catalog| {
+            let entities = crate::entities::ENTITIES.iter();
+            let mut rows = entities.flat_map(|entity| one.rows(entity.name));
+            rows.all(|row| {
+                let same = other.get(row.schema.name, &row.id);
+                same.is_some_and(|same| same.text() == row.text())
+            })
+        };
+        is_in(&self.catalog, &other.catalog) && is_in(&other.catalog, &self.catalog)
     }
 
     /// The desired configuration.
@@ -234,20 +246,25 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
             return Ok(ExitCode::SUCCESS);
         }
         if !state.dbless {
-            apply::differences(&found, &file, &state, in_parts)?;
+            let Some(reason) = apply::differences(&found, &file, &state, in_parts)? else {
+                break;
+            };
+            // the node may have rejected them because of a change since it was read
+            match read() {
+                Ok(now) if attempt < MAX_ATTEMPTS && !now.has_same_rows(&state) => state = now,
+                _ => return fail(format!("nothing was changed: {reason}")),
+            }
+        } else if apply::replace(&file, &state)? {
             break;
-        }
-        if apply::replace(&file, &state)? {
-            break;
-        }
-        if attempt == MAX_ATTEMPTS {
+        } else if attempt < MAX_ATTEMPTS {
+            state = read()?;
+        } else {
             return fail(
                 "nothing was changed: others keep changing the configuration; sync again. If the \
                  address is that of a load balancer, use that of one node",
             );
         }
         print_error("Somebody else has just changed the configuration; comparing again.");
-        state = read()?;
     }
     // the node may understand a value differently, or somebody else may have changed it
     let mut after = ConfiguredNode::read_for(&options.node, name, state.tag.is_some())?;

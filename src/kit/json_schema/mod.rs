@@ -11,6 +11,7 @@ pub use jsonschema::Draft;
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{PatternOptions, ValidationError, Validator};
 use metered::MeteredJson;
+use schema::json_value;
 use serde_json::Value;
 
 /// Maximum length of a name in bytes, and number of backtracking steps for it, if the schema has
@@ -58,7 +59,7 @@ pub enum JsonSchemaError {
 /// Parses and compiles a JSON Schema.
 pub fn parse(draft: Draft, text: &str) -> Result<JsonSchema, String> {
     let schema: Value =
-        serde_json::from_str(text).map_err(|error| format!("schema is not valid JSON: {error}"))?;
+        json_value::parse(text).map_err(|error| format!("schema is not valid JSON: {error}"))?;
     compile(draft, &schema)
 }
 

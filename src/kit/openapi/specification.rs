@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use regex::Regex;
+use schema::json_value;
 use serde_json::Value;
 
 use crate::http::path::{normalize, without_parameters};
@@ -246,7 +247,7 @@ pub struct Operation<'a> {
 
 impl Specification {
     pub fn parse(text: &str) -> Result<Self, String> {
-        let document: Value = match serde_json::from_str(text) {
+        let document: Value = match json_value::parse(text) {
             Ok(document) => document,
             Err(_) => {
                 yaml::parse(text, MAX_VALUES, MAX_VALUES)

@@ -2,10 +2,10 @@
 
 local native, kong = ...
 local concat = table.concat
-local ipairs, type = ipairs, type
+local ipairs, pairs, type = ipairs, pairs, type
 
 -- Functions that find entities by ID or by a unique field, like Kong's DAOs.
-local function finder(collection, ...)
+local function finder(collection, fields)
   local dao = {
     select = function(_, key)
       return native.find_entity(collection, "id", type(key) == "table" and key.id or key)
@@ -14,7 +14,7 @@ local function finder(collection, ...)
       return collection .. ":" .. concat({ ... }, ":")
     end,
   }
-  for _, field in ipairs({ ... }) do
+  for _, field in ipairs(fields) do
     dao["select_by_" .. field] = function(_, value)
       return native.find_entity(collection, field, value)
     end
@@ -22,9 +22,7 @@ local function finder(collection, ...)
   return dao
 end
 
-kong.db = {
-  consumers = finder("consumers", "username", "custom_id"),
-  routes = finder("routes", "name"),
-  services = finder("services", "name"),
-  upstreams = finder("upstreams", "name"),
-}
+kong.db = {}
+for collection, fields in pairs(native.entities) do
+  kong.db[collection] = finder(collection, fields)
+end

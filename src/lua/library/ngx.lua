@@ -93,6 +93,7 @@ end
 for name, encode in pairs({
   escape_uri = escape_uri, unescape_uri = native.unescape, encode_base64 = native.encode_base64,
   md5_bin = native.md5, sha1_bin = native.sha1,
+  crc32_short = native.crc32, crc32_long = native.crc32,
 }) do
   ngx[name] = function(value, ...) return encode(value == nil and "" or tostring(value), ...) end
 end
@@ -100,6 +101,15 @@ local md5_bin = ngx.md5_bin
 
 function ngx.md5(value)
   return (md5_bin(value):gsub(".", function(c) return ("%02x"):format(c:byte()) end))
+end
+
+local SQL_ESCAPES = {
+  ["\0"] = "\\0", ["\b"] = "\\b", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t", ["\26"] = "\\Z",
+  ["\\"] = "\\\\", ["'"] = "\\'", ['"'] = '\\"',
+}
+
+function ngx.quote_sql_str(value)
+  return "'" .. tostring(value):gsub("[%c\\'\"]", SQL_ESCAPES) .. "'"
 end
 
 function ngx.decode_args(arguments, limit)
@@ -155,6 +165,7 @@ function ngx.say(...)
   return 1
 end
 
+function ngx.send_headers() return ngx.print() end
 function ngx.flush() return 1 end
 function ngx.eof() return 1 end
 

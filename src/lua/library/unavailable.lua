@@ -32,10 +32,10 @@ local NAMES = [[
   kong.vault.parse_reference kong.vault.try kong.vault.update kong.vault.warmup
   kong.worker_events.post kong.worker_events.register
   ngx.config.nginx_configure ngx.config.prefix
-  ngx.crc32_long ngx.crc32_short ngx.exec ngx.location.capture ngx.location.capture_multi
-  ngx.on_abort ngx.quote_sql_str ngx.req.append_body ngx.req.discard_body ngx.req.finish_body
+  ngx.exec ngx.location.capture ngx.location.capture_multi
+  ngx.on_abort ngx.req.append_body ngx.req.discard_body ngx.req.finish_body
   ngx.req.init_body ngx.req.raw_header ngx.req.set_body_file ngx.req.set_uri ngx.req.socket
-  ngx.send_headers ngx.socket.connect ngx.socket.stream ngx.socket.tcp ngx.socket.udp
+  ngx.socket.connect ngx.socket.stream ngx.socket.tcp ngx.socket.udp
   ngx.thread.kill ngx.thread.spawn ngx.thread.wait ngx.timer.at ngx.timer.every
 ]]
 

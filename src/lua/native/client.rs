@@ -17,7 +17,15 @@ use crate::lua::json::{self, Nulls};
 use crate::model::{Consumer, Route, Service, Upstream};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::Credential;
+use crate::services::config_view::SecretError;
 
+/// The entities in `kong.db`, with the unique fields by which code can find them.
+const ENTITIES: [(&str, &[&str]); 4] = [
+    ("consumers", &["username", "custom_id"]),
+    ("routes", &["name"]),
+    ("services", &["name"]),
+    ("upstreams", &["name"]),
+];
 /// Entities with credentials that code can see, except for [`SECRETS`].
 const CREDENTIALS: [&str; 4] = [
     "basicauth_credentials",
@@ -27,7 +35,15 @@ const CREDENTIALS: [&str; 4] = [
 ];
 const SECRETS: [&str; 2] = ["password", "secret"];
 
+/// The entity in `kong.db` with this name.
+pub fn db_entity(name: &[u8]) -> Option<&'static str> {
+    let mut names = ENTITIES.into_iter().map(|(known, _)| known);
+    names.find(|known| known.as_bytes() == name)
+}
+
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
+    let entities = ENTITIES.map(|(name, fields)| (name, fields.to_vec()));
+    native.set("entities", lua.create_table_from(entities)?)?;
     set(lua, native, "entity", entity)?;
     set(lua, native, "load_consumer", load_consumer)?;
     set(lua, native, "find_entity", find_entity)?;
@@ -95,11 +111,8 @@ fn find_entity(
 ) -> mlua::Result<Value> {
     let row = with(|current| {
         let configuration = &current.x.configuration;
-        let collection = match &*collection.as_bytes() {
-            b"consumers" => "consumers",
-            b"routes" => "routes",
-            b"services" => "services",
-            _ => "upstreams",
+        let Some(collection) = db_entity(&collection.as_bytes()) else {
+            return Ok(None);
         };
         let id = match (collection, &*field.as_bytes()) {
             (_, b"id") => Uuid::from_str(&value).ok(),
@@ -127,10 +140,15 @@ fn find_entity(
     }
 }
 
-/// The value of a reference to a vault, or nil and the reason.
+/// The value of a reference to a vault, or nil and the reason if there is none. Fails without an
+/// answer from the vault, as code that compares a missing header with nil would accept the request.
 fn secret(_: &Lua, reference: String) -> mlua::Result<(Option<String>, Option<String>)> {
     let found = with(|current| Ok(current.x.configuration.secret(&reference)))?;
-    Ok((found.as_ref().ok().cloned(), found.err()))
+    match found {
+        Ok(value) => Ok((Some(value), None)),
+        Err(SecretError::Absent(reason)) => Ok((None, Some(reason))),
+        Err(SecretError::Unavailable(reason)) => Err(mlua::Error::runtime(reason)),
+    }
 }
 
 /// The client's certificate chain in PEM format.

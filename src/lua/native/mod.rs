@@ -29,6 +29,7 @@ use super::custom_plugin::typedefs::TYPEDEFS;
 use super::json::{ARRAY, ARRAY_FIELD};
 use super::limits;
 
+pub use client::db_entity;
 pub use headers::apply_early;
 pub use modules::{any_file, changed_files, files, find as find_module};
 

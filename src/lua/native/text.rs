@@ -47,6 +47,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "sha1", digest::<Sha1>)?;
     set(lua, native, "sha256", digest::<Sha256>)?;
     set(lua, native, "sha512", digest::<Sha512>)?;
+    set(lua, native, "crc32", crc32)?;
     set(lua, native, "hmac", keyed_digest)?;
     set(lua, native, "random_bytes", random_bytes)?;
     set(lua, native, "encode_json", encode_json)?;
@@ -229,6 +230,12 @@ fn decode_base64(_: &Lua, text: LuaString) -> mlua::Result<Option<BString>> {
 
 fn digest<D: Digest>(_: &Lua, text: LuaString) -> mlua::Result<BString> {
     Ok(D::digest(text.as_bytes()).to_vec().into())
+}
+
+fn crc32(_: &Lua, text: LuaString) -> mlua::Result<u32> {
+    let mut crc = flate2::Crc::new();
+    crc.update(&text.as_bytes());
+    Ok(crc.sum())
 }
 
 /// An HMAC with the digest of this name; `nil` if it is unknown.

@@ -254,6 +254,16 @@ fn memory_is_limited() {
 }
 
 #[test]
+fn only_the_request_that_reaches_the_memory_limit_fails() {
+    let source = "local t = kong.ctx.shared \
+        for i = #t + 1, 18 do t[i] = ('x'):rep(1e6) .. tostring(t) .. i end";
+    let keeps = code(LuaPhase::Access, source);
+    let mut requests = [(); 2].map(|()| exchange("GET", "/", &[]));
+    let passed = [0, 1, 0, 1].map(|at| run(keeps.run(&mut requests[at], LuaPhase::Access)).is_ok());
+    assert_eq!(passed, [true, true, true, false]);
+}
+
+#[test]
 fn a_returned_function_is_used_also_if_the_first_run_has_failed() {
     let source = "if not ran then ran = true error('once') end \
         return function() kong.response.exit(401) end";
@@ -388,6 +398,9 @@ fn the_request() {
             "ngx.unescape_uri(nil) .. ngx.escape_uri(nil) .. ngx.encode_base64(nil)",
             "",
         ),
+        ("ngx.crc32_short('123456789')", "3421780262"),
+        ("ngx.crc32_long('a')", "3904355907"),
+        (r#"ngx.quote_sql_str("a'b\n")"#, r"'a\'b\n'"),
         ("ngx.md5(nil) == ngx.md5('')", "true"),
         ("ngx.re.match('/a/x', '^/a/(?!public)(.)')[1]", "x"),
         (r"ngx.re.find('\255${jndi:', [[\${jndi(?=:)]])", "2"),

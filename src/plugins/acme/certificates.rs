@@ -28,8 +28,8 @@ const TAG: &str = "managed-by-acme";
 const PERIOD: Duration = Duration::from_secs(3600);
 /// How long an order takes at most.
 const ORDER_TTL: Duration = Duration::from_secs(300);
-/// How long other nodes wait if the one that orders has crashed. Longer than `ORDER_TTL`.
-const LOCK_TTL: Duration = Duration::from_secs(360);
+/// How long other nodes wait if the one that orders has stopped. Until then, it renews its lock.
+const LOCK_TTL: Duration = Duration::from_secs(30);
 /// How long to ignore further clients that ask for a name.
 const REQUEST_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of names that wait for an order.
@@ -303,19 +303,17 @@ pub async fn obtain(
     if !settings.storage.claim(LOCK, &claim, LOCK_TTL).await? {
         return Err(AcmeError::Busy);
     }
-    // another node may have finished before this one got the lock
-    let outcome = match use_stored(services, settings, name).await {
-        Ok(true) if !replace => Ok(()),
-        Ok(_) => {
-            let ordering = order(settings, &services.http, name);
-            match tokio::time::timeout(ORDER_TTL, ordering).await {
-                Ok(Ok(issued)) => save(services, settings, name, &issued).await,
-                Ok(Err(error)) => Err(error),
-                Err(_) => Err("timed out".to_owned()),
-            }
+    let ordering = async {
+        // another node may have finished before this one got the lock
+        if use_stored(services, settings, name).await? && !replace {
+            return Ok(());
         }
-        Err(error) => Err(error),
+        let issued = tokio::time::timeout(ORDER_TTL, order(settings, &services.http, name)).await;
+        let issued = issued.map_err(|_| "timed out".to_owned())??;
+        save(services, settings, name, &issued).await
     };
+    let storage = &settings.storage;
+    let outcome: Result<(), String> = storage.hold(LOCK, &claim, LOCK_TTL, ordering).await;
     if outcome.is_err() && !settings.backoff.is_zero() {
         let remembered = settings.storage.set(&backoff, "1", settings.backoff).await;
         if let Err(error) = remembered {

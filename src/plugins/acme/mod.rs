@@ -36,8 +36,8 @@
 //!
 //! # Storage
 //! Certificates are stored as `/certificates` with the tag `managed-by-acme`. Nodes of a cluster
-//! share them, and only one node orders at a time. A node that stops during an order leaves its
-//! lock behind, so no node can order for up to 6 minutes.
+//! share them, and only one node orders at a time. If it stops during an order, another node can
+//! order after at most 30 seconds.
 //!
 //! Nodes without a database (`database = off`) keep certificates in memory, and order new ones
 //! after each restart. If there are several, set `storage` to `redis`, so that each can respond to

@@ -2,10 +2,12 @@
 //! to challenges, and only one of them orders a certificate at a time.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::redis::Value as RedisValue;
+use futures_util::future::select;
 use parking_lot::Mutex;
 use schema::types::Id;
 use schema::{Entity, EntityType, Object};
@@ -113,12 +115,42 @@ impl AcmeStorage {
         }
     }
 
-    /// Deletes a claimed key.
+    /// Renews a claim until `work` is done. If the node stops, it expires within `ttl`.
+    pub async fn hold<T>(
+        &self,
+        key: &str,
+        value: &str,
+        ttl: Duration,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let renewing = async {
+            loop {
+                tokio::time::sleep(ttl / 3).await;
+                if let Err(error) = self.renew(key, value, ttl).await {
+                    tracing::warn!(error, key, "cannot renew lock of the acme plugin");
+                }
+            }
+        };
+        let (work, renewing) = (pin!(work), pin!(renewing));
+        select(work, renewing).await.factor_first().0
+    }
+
+    /// Extends a claim, unless it has expired. Another node may have the key then.
+    async fn renew(&self, key: &str, value: &str, ttl: Duration) -> Result<(), String> {
+        if self.get(key).await?.as_deref() != Some(value) {
+            return Err("it has expired".to_owned());
+        }
+        self.set(key, value, ttl).await
+    }
+
+    /// Deletes a claimed key, unless somebody else has claimed it since.
     pub async fn release(&self, key: &str, value: &str) {
         let released = match self {
-            Self::Entries(entries) => entries.delete(key).await,
+            Self::Entries(entries) => entries.delete(key, value).await,
             Self::Memory(memory) => {
-                memory.0.lock().remove(key);
+                if memory.get(key).as_deref() == Some(value) {
+                    memory.0.lock().remove(key);
+                }
                 Ok(())
             }
             Self::Redis { client, namespace } => {
@@ -164,8 +196,8 @@ impl StoredEntries {
         self.change(change).await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), String> {
-        let Some(entry) = self.get(key) else {
+    async fn delete(&self, key: &str, value: &str) -> Result<(), String> {
+        let Some(entry) = self.get(key).filter(|entry| entry.value == value) else {
             return Ok(());
         };
         self.change(EntityChange::Delete {
@@ -208,4 +240,30 @@ impl MemoryStorage {
 /// A value that nobody else uses for a claim.
 pub fn unique_claim() -> String {
     Uuid::new_v4().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plugin::testing::run;
+
+    #[test]
+    fn only_the_owner_of_a_claim_renews_and_releases_it() {
+        let storage = AcmeStorage::Memory(Arc::default());
+        run(async {
+            assert_eq!(storage.claim("lock", "own", FOREVER).await, Ok(true));
+            assert!(storage.renew("lock", "other", FOREVER).await.is_err());
+            storage.release("lock", "other").await;
+            assert_eq!(storage.get("lock").await, Ok(Some("own".to_owned())));
+            // a renewal for no time ends the claim
+            let ended = async {
+                while storage.get("lock").await != Ok(None) {
+                    tokio::task::yield_now().await;
+                }
+            };
+            let held = storage.hold("lock", "own", Duration::ZERO, ended);
+            let held = tokio::time::timeout(Duration::from_secs(10), held).await;
+            held.expect("the claim is renewed");
+        });
+    }
 }

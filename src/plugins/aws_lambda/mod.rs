@@ -76,7 +76,7 @@ use crate::kit::aws::credentials::{
 };
 use crate::kit::aws::domain;
 use crate::kit::aws::signature::{RequestSigner, SignedParts, encode};
-use crate::kit::{form, functions};
+use crate::kit::{form, functions, json_value};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use crate::services::http::{HttpClient, HttpRequest};
@@ -392,7 +392,7 @@ impl AwsLambda {
     /// The response if the Lambda service has rejected the call. What it says about the account is
     /// only logged.
     fn reject(&self, x: &Exchange, status: u16, body: &[u8]) -> Reply {
-        let reason: Value = serde_json::from_slice(body).unwrap_or_default();
+        let reason: Value = json_value::parse(body).unwrap_or_default();
         let reason = reason["Message"].as_str().or(reason["message"].as_str());
         tracing::error!(
             plugin = Self::NAME,

@@ -77,6 +77,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
+use serde_json::Value;
 use uuid::Uuid;
 
 use crate::kit::upstream_failure::{OpenCircuit, has_upstream_failed};
@@ -134,6 +135,10 @@ impl Plugin for CircuitBreaker {
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER).or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     type Config = Config;
+
+    fn counts_failures(_: &Value) -> bool {
+        true
+    }
 
     fn start(services: &Arc<Services>) {
         status::register_metrics(services);

@@ -303,8 +303,24 @@ fn json_number(value: &Value) -> Option<f64> {
 }
 
 fn text_number(text: &str) -> Option<f64> {
-    let number: f64 = text.trim().parse().ok()?;
-    (!number.is_nan()).then_some(amount(number))
+    match text.trim().parse::<f64>() {
+        Ok(number) => (!number.is_nan()).then_some(amount(number)),
+        Err(_) => is_unusual_number(text.trim()).then_some(MAX_COST),
+    }
+}
+
+/// Whether only some languages read this as a number: `1_000`, `0x3e8`, digits of other scripts.
+fn is_unusual_number(text: &str) -> bool {
+    let digits = text.trim_start_matches(['+', '-']).to_ascii_lowercase();
+    let has_radix = [("0x", 16), ("0o", 8), ("0b", 2)]
+        .iter()
+        .any(|(prefix, radix)| {
+            let rest = digits.strip_prefix(prefix);
+            rest.is_some_and(|rest| u32::from_str_radix(rest, *radix).is_ok())
+        });
+    has_radix
+        || digits.starts_with(char::is_numeric)
+            && digits.chars().all(|c| c.is_numeric() || c == '_')
 }
 
 /// The numbers in an operation's variables: those that the client has sent, and default values.

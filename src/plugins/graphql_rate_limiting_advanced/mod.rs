@@ -48,7 +48,8 @@
 //! value in the schema counts, so clients can't save anything by omitting it. If there is no
 //! default, make the argument mandatory in the schema, because the field isn't multiplied.
 //! A negative argument has the highest possible cost, as many services read it as "no limit".
-//! So has `null` if the argument has a default, because the service then doesn't get the default.
+//! So has a string that only some languages read as a number, such as `"1_000"`, and
+//! `null` if the argument has a default, because the service then doesn't get the default.
 //! It doesn't count if there is no default, or if another of these arguments has a number, as in
 //! `first: null, last: 10`.
 //!

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::schemas::{SchemaCompiler, SchemaUse};
-use crate::http::query;
-use crate::kit::form::Form;
+use crate::http::{Headers, query};
+use crate::kit::form::{Form, FormKind};
 use crate::kit::json_schema::{self, JsonSchema, JsonSchemaError, ValidationBudget};
 use crate::kit::json_value;
 use crate::kit::media_type::MediaType;
@@ -19,6 +19,8 @@ pub struct BodyType {
     pub media_type: MediaType,
     /// `None` if any body is valid.
     pub schema: Option<BodyFormat>,
+    /// The schema for requests with a form, if the type is a range such as `*/*`.
+    form_in_range: Option<BodyFormat>,
 }
 
 pub enum BodyFormat {
@@ -49,20 +51,38 @@ impl BodyType {
     ) -> Result<Self, String> {
         let media_type = MediaType::parse(name)
             .ok_or_else(|| format!("'{name}' is not a media type such as application/json"))?;
+        let form = |schema: &Value, compiler: &mut SchemaCompiler| {
+            FormSchema::new(schema, &media["encoding"], kind, compiler).map(BodyFormat::Form)
+        };
+        let is_range = name.ends_with("/*");
         let schema = match media.get("schema") {
             None => None,
-            Some(schema) if is_form(name) => Some(BodyFormat::Form(FormSchema::new(
-                schema,
-                &media["encoding"],
-                kind,
-                compiler,
-            )?)),
-            Some(schema) if media_type.is_json() || name.ends_with("/*") => {
+            Some(schema) if is_form(name) => Some(form(schema, compiler)?),
+            Some(schema) if media_type.is_json() || is_range => {
                 Some(BodyFormat::Json(compiler.compile(schema, kind)?))
             }
             Some(_) => None,
         };
-        Ok(Self { media_type, schema })
+        let form_in_range = match (media.get("schema"), kind) {
+            // a string stands for a file of any type
+            (Some(schema), SchemaUse::Request) if is_range && schema["type"] != "string" => {
+                Some(form(schema, compiler)?)
+            }
+            _ => None,
+        };
+        Ok(Self {
+            media_type,
+            schema,
+            form_in_range,
+        })
+    }
+
+    /// The schema for a request with these headers. `None` if any body is valid.
+    pub fn request_schema(&self, headers: &Headers) -> Option<&BodyFormat> {
+        match (&self.form_in_range, FormKind::of(headers)) {
+            (Some(form), Some(FormKind::Urlencoded | FormKind::Multipart)) => Some(form),
+            _ => self.schema.as_ref(),
+        }
     }
 }
 
@@ -75,6 +95,12 @@ pub fn sorted(mut types: Vec<(String, BodyType)>) -> Vec<BodyType> {
 fn is_form(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.starts_with("application/x-www-form-urlencoded") || name.starts_with("multipart/form-data")
+}
+
+/// Whether a service that ignores `Content-Type` may read a form as JSON, and find other fields.
+fn may_be_json(form: &str) -> bool {
+    let text = form.trim_start_matches('\u{feff}').trim_start();
+    text.starts_with(['{', '['])
 }
 
 impl FormSchema {
@@ -112,7 +138,7 @@ impl FormSchema {
     ) -> Result<(), JsonSchemaError> {
         let mut texts: Vec<(Cow<str>, Cow<str>)> = Vec::new();
         match form {
-            Form::Urlencoded(text) => {
+            Form::Urlencoded(text) if !may_be_json(text) => {
                 for argument in query::arguments(text) {
                     texts.push((argument.name, argument.value.unwrap_or_default()));
                 }
@@ -123,7 +149,9 @@ impl FormSchema {
                     texts.push((part.name.as_str().into(), text));
                 }
             }
-            Form::Json(_) => return Err(JsonSchemaError::Invalid("expected a form".to_owned())),
+            Form::Json(_) | Form::Urlencoded(_) => {
+                return Err(JsonSchemaError::Invalid("expected a form".to_owned()));
+            }
         }
         json_schema::validate(&self.schema, &self.object(&texts)?, budget)
     }

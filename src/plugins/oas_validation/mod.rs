@@ -63,7 +63,8 @@
 //! an operation has no `requestBody`, it accepts any body.
 //!
 //! A body without a `Content-Type` is validated and proxied as `application/json`, because some
-//! services would read it as a form.
+//! services would read it as a form. A URL-encoded form that starts with `{` or `[` is invalid,
+//! because some services would read it as JSON.
 //!
 //! Properties with `readOnly` are accepted in requests, so your service must ignore them.
 //!
@@ -411,7 +412,7 @@ impl OasValidation {
         }
         let headers = &x.request.headers;
         let body = find_type(&rules.types, headers).map_err(|error| self.invalid_body(&error))?;
-        let Some(schema) = &body.schema else {
+        let Some(schema) = body.request_schema(headers) else {
             return Ok(());
         };
         if form::is_encoded(headers) {

@@ -305,6 +305,24 @@ fn openapi_2() {
 }
 
 #[test]
+fn bodies_that_are_declared_as_forms_must_be_valid_forms() {
+    let failed = "request body validation failed";
+    for name in [FORM.1, "*/*"] {
+        let schema = json!({"properties": {"role": {"enum": ["user"]}}});
+        let body = json!({"content": {name: {"schema": schema}}});
+        let specification =
+            json!({"openapi": "3.0.0", "paths": {"/": {"post": {"requestBody": body}}}});
+        let post = |body: &str| exchange_with_body("POST", "/", &[FORM], body);
+        let cases = vec![
+            (post("role=user"), ""),
+            (post("role=admin"), failed),
+            (post(r#" {"role":"admin","a":"&role=user&"}"#), failed),
+        ];
+        check(&validator(&specification, json!({})), cases);
+    }
+}
+
+#[test]
 fn nested_fields_of_forms_are_validated() {
     let user = json!({"type": "object", "properties": {"role": {"enum": ["user"]},
         "age": {"type": "integer"}, "address": {"type": "object"}}});

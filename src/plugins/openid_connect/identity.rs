@@ -1,7 +1,7 @@
 //! Who has sent a request, and what is known about them.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use schema::types::Id;
@@ -9,6 +9,7 @@ use schema::{Object, Value};
 use serde::{Deserialize, Serialize};
 
 use super::config::{AuthMethod, ParamType};
+use crate::clock::unix_now;
 use crate::kit::auth::key_set::SignedToken;
 use crate::kit::durations::seconds;
 use crate::plugin::Reply;
@@ -35,7 +36,7 @@ pub struct OidcTokens {
 impl OidcTokens {
     /// How long to remember the tokens: for `longest`, but not after the access token expires.
     pub fn remembered_for(&self, longest: Duration) -> Duration {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        let now = unix_now().as_secs_f64();
         let in_token = || claims(&self.access_token)?.get("exp")?.as_f64();
         let end = self.expires_at.or_else(in_token);
         end.map_or(longest, |end| seconds(end - now).min(longest))

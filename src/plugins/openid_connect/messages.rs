@@ -9,7 +9,7 @@ use super::client::RegisteredClient;
 use super::identity::{OidcFailure, OidcTokens};
 use crate::http::query::{self, QueryValue};
 use crate::kit::form::FormBody;
-use crate::kit::unique_json;
+use crate::kit::{json_value, unique_json};
 use crate::plugin::Exchange;
 use crate::services::http::HttpResponse;
 
@@ -132,7 +132,7 @@ pub fn object(response: &HttpResponse) -> Result<Object, ProviderError> {
 
 /// The error code in a response (RFC 6749, section 5.2).
 fn error_code(response: &HttpResponse) -> String {
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let body: Value = json_value::parse(&response.body).unwrap_or_default();
     let code = body["error"].as_str().unwrap_or_default();
     code.chars()
         .filter(char::is_ascii_graphic)

@@ -2,7 +2,7 @@
 
 use regex::bytes::Regex;
 use schema::rules;
-use schema::{Rule, lua, validate};
+use schema::{Rule, json_value, lua, validate};
 use serde_json::{Map, Value};
 
 /// The attributes that fields can have, depending on their type.
@@ -47,7 +47,7 @@ struct PatternRule {
 
 impl KongSchema {
     pub fn parse(text: &str) -> Result<Self, String> {
-        let fields: Value = serde_json::from_str(text)
+        let fields: Value = json_value::parse(text)
             .map_err(|error| format!("schema is not valid JSON: {error}"))?;
         if fields.is_object() {
             let hint = "expected a list of fields; for a JSON Schema, set config.version=draft4";

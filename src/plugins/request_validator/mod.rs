@@ -131,7 +131,7 @@ use crate::kit::media_type::{self, MediaType};
 use crate::kit::openapi::parameter::{
     Parameter, ParameterError, ParameterLocation, ParameterStyle, ParameterValue,
 };
-use crate::kit::{form, unique_json};
+use crate::kit::{form, json_value, unique_json};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use kong_schema::KongSchema;
@@ -332,7 +332,7 @@ impl ParameterConfig {
         let value = match (self.schema, style) {
             (Some(text), Some(style)) => {
                 let schema = Arc::new(json_schema::parse(Draft::Draft4, &text)?);
-                let text = serde_json::from_str(&text).unwrap_or_default();
+                let text = json_value::parse(&text).unwrap_or_default();
                 let explode = self.explode.unwrap_or(false);
                 Some(ParameterValue::new(style, explode, &text, schema))
             }

@@ -20,6 +20,7 @@ use crate::services::recent_requests::{
     RecentRequest, RecentRequests, RequestLatency, RequestOutcome, UpstreamAttempt, shortened,
 };
 use crate::services::redact::Redactor;
+use crate::services::traffic::counts::has_failed;
 
 /// Number of limits. Several routes may share one.
 const LIMITS: usize = 64;
@@ -184,16 +185,14 @@ impl RequestRecorder {
 }
 
 fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
-    match x.response.status {
-        // connections with another protocol end when one side closes them
-        101 => RequestOutcome::Ok,
-        500.. => RequestOutcome::Failed,
-        status => match end {
-            ExchangeEnd::Truncated | ExchangeEnd::UpstreamGone => RequestOutcome::Failed,
-            ExchangeEnd::ClientGone => RequestOutcome::Canceled,
-            ExchangeEnd::Complete if status >= 400 && x.error.is_some() => RequestOutcome::Rejected,
-            ExchangeEnd::Complete => RequestOutcome::Ok,
-        },
+    let status = x.response.status;
+    // truncated responses are listed, but not counted for alerts, as clients can cause them
+    let is_incomplete = matches!(end, ExchangeEnd::Truncated | ExchangeEnd::UpstreamGone);
+    match end {
+        _ if has_failed(status, is_incomplete) => RequestOutcome::Failed,
+        ExchangeEnd::ClientGone if status != 101 => RequestOutcome::Canceled,
+        ExchangeEnd::Complete if status >= 400 && x.error.is_some() => RequestOutcome::Rejected,
+        _ => RequestOutcome::Ok,
     }
 }
 
@@ -253,7 +252,7 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
 /// The message in a plugin's JSON response, such as `{"message": "..."}`.
 fn json_message(body: &[u8]) -> Option<String> {
     let short = (body.len() <= MAX_REASON * 4).then_some(body)?;
-    let body: serde_json::Value = serde_json::from_slice(short).ok()?;
+    let body = schema::json_value::parse(short).ok()?;
     Some(body.get("message")?.as_str()?.to_owned())
 }
 
@@ -393,6 +392,7 @@ mod tests {
             (200, ExchangeEnd::Complete, RequestOutcome::Ok),
             (404, ExchangeEnd::Complete, RequestOutcome::Ok),
             (101, ExchangeEnd::ClientGone, RequestOutcome::Ok),
+            (101, ExchangeEnd::UpstreamGone, RequestOutcome::Ok),
             (200, ExchangeEnd::ClientGone, RequestOutcome::Canceled),
             (499, ExchangeEnd::ClientGone, RequestOutcome::Canceled),
             (200, ExchangeEnd::UpstreamGone, RequestOutcome::Failed),

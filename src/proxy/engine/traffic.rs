@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::plugin::exchange::{Attempt, EntityRef, ResponseSource};
 use crate::plugin::{ConfigView, Exchange};
-use crate::services::traffic::counts::TrafficCounts;
+use crate::services::traffic::counts::{TrafficCounts, has_failed};
 use crate::services::traffic::{CountedRequests, TrafficHistory, TrafficKey, host_hash};
 
 /// Maximum number of combinations. When there are more, they are sent early.
@@ -110,9 +110,8 @@ impl TrafficRecorder {
             counts: TrafficCounts::default(),
         });
         let status = x.response.status;
-        // after 101, the connection ends when one side closes it
-        if x.upstream.has_aborted && (200..500).contains(&status) {
-            cell.counts.count_aborted();
+        if has_failed(status, x.upstream.has_aborted) {
+            cell.counts.count_failed(status);
         } else {
             let by_gateway = x.source == ResponseSource::Gateway;
             cell.counts.count(status, by_gateway);

@@ -18,6 +18,12 @@ const UPSTREAM_BOUNDS: [f64; 17] = [
 const GATEWAY_BUCKETS: usize = GATEWAY_BOUNDS.len() + 1;
 const UPSTREAM_BUCKETS: usize = UPSTREAM_BOUNDS.len() + 1;
 
+/// Whether a request has failed. `has_aborted` is true if the upstream has aborted its response.
+pub fn has_failed(status: u16, has_aborted: bool) -> bool {
+    // after 101, the connection ends when one side closes it
+    status >= 500 || has_aborted && status != 101
+}
+
 /// Numbers of requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "CountsTuple", from = "CountsTuple")]
@@ -27,7 +33,7 @@ pub struct TrafficCounts {
     pub client_errors: u64,
     /// Those that the gateway has sent itself.
     pub rejected: u64,
-    /// Responses with a status of 500 or more, and those that the upstream has aborted.
+    /// See [`has_failed`].
     pub failed: u64,
     /// Those with a status in [`FAILURES`].
     pub failures: [u64; FAILURES.len()],
@@ -86,15 +92,11 @@ impl From<CountsTuple> for TrafficCounts {
 impl TrafficCounts {
     /// Counts a response. `by_gateway` is true if the gateway has created it.
     pub fn count(&mut self, status: u16, by_gateway: bool) {
+        if has_failed(status, false) {
+            return self.count_failed(status);
+        }
         self.requests += 1;
         if status < 400 {
-            return;
-        }
-        if status >= 500 {
-            self.failed += 1;
-            if let Some(at) = FAILURES.iter().position(|known| *known == status) {
-                self.failures[at] += 1;
-            }
             return;
         }
         self.client_errors += 1;
@@ -104,10 +106,13 @@ impl TrafficCounts {
         }
     }
 
-    /// Counts a response with a status below 500 that the upstream has aborted.
-    pub fn count_aborted(&mut self) {
+    /// Counts a request that has failed.
+    pub fn count_failed(&mut self, status: u16) {
         self.requests += 1;
         self.failed += 1;
+        if let Some(at) = FAILURES.iter().position(|known| *known == status) {
+            self.failures[at] += 1;
+        }
     }
 
     /// Counts the time until an upstream was contacted, and the time until its response headers.

@@ -15,7 +15,7 @@ use super::{DatabaseFailure, METADATA, wrap};
 use crate::catalog::history::{AppliedChange, ChangedRow, HistoryPosition};
 use crate::catalog::{Row, row};
 use crate::entities;
-use crate::store::Encryption;
+use crate::store::{Encryption, HistoryLimits};
 
 mod gaps;
 mod parts;
@@ -55,34 +55,35 @@ const MAX_SETBACK: u64 = 86_400_000;
 /// the deletion of expired rows, copying a whole database, and ended sessions of the console.
 const LEFT_OUT: &[&str] = &["plugin", "expiry", "copy", "sign_out"];
 
-/// How much of the history to keep.
-pub(super) struct HistoryLimits {
-    /// In milliseconds.
+/// The limits that are in effect. There are none until they are set.
+pub(super) struct HistoryRetention {
     age: AtomicU64,
     bytes: AtomicU64,
     /// When the last warning about a full history was written, in hours since the Unix epoch.
     warned: AtomicU64,
 }
 
-impl Default for HistoryLimits {
+impl Default for HistoryRetention {
     fn default() -> Self {
         Self {
-            age: AtomicU64::new(30 * 24 * 3_600_000),
-            bytes: AtomicU64::new(256 << 20),
+            age: AtomicU64::new(u64::MAX),
+            bytes: AtomicU64::new(u64::MAX),
             warned: AtomicU64::new(0),
         }
     }
 }
 
-impl HistoryLimits {
-    pub fn set(&self, age: u64, bytes: u64) {
-        self.age.store(age, Ordering::Relaxed);
-        self.bytes.store(bytes, Ordering::Relaxed);
+impl HistoryRetention {
+    pub fn set(&self, limits: HistoryLimits) {
+        self.age.store(limits.age, Ordering::Relaxed);
+        self.bytes.store(limits.bytes, Ordering::Relaxed);
     }
 
-    pub fn get(&self) -> (u64, u64) {
-        let age = self.age.load(Ordering::Relaxed);
-        (age, self.bytes.load(Ordering::Relaxed))
+    pub fn get(&self) -> HistoryLimits {
+        HistoryLimits {
+            age: self.age.load(Ordering::Relaxed),
+            bytes: self.bytes.load(Ordering::Relaxed),
+        }
     }
 }
 
@@ -285,7 +286,7 @@ pub fn recorded_at(origin: &Arc<str>) -> Option<u64> {
 pub(super) fn save_shared(
     write: &WriteTransaction,
     shared: &SharedHistory,
-    limits: &HistoryLimits,
+    limits: &HistoryRetention,
     encryption: &Encryption,
 ) -> Result<(), DatabaseFailure> {
     if shared.replaces {
@@ -314,7 +315,7 @@ pub(super) fn save_applied(
     write: &WriteTransaction,
     changes: &[AppliedChange],
     order: HistoryOrder,
-    limits: &HistoryLimits,
+    limits: &HistoryRetention,
     encryption: &Encryption,
 ) -> Result<(), DatabaseFailure> {
     let mut saved = Vec::with_capacity(changes.len());
@@ -356,7 +357,7 @@ pub(super) fn save(
     write: &WriteTransaction,
     changes: Vec<ChangeInProgress>,
     order: HistoryOrder,
-    limits: &HistoryLimits,
+    limits: &HistoryRetention,
     encryption: &Encryption,
 ) -> Result<(), DatabaseFailure> {
     let mut history = HistoryTables::open(write)?;
@@ -388,7 +389,7 @@ pub(super) fn save(
 /// Deletes a batch of expired changes. Returns whether there were any.
 pub(super) fn delete_expired(
     write: &WriteTransaction,
-    limits: &HistoryLimits,
+    limits: &HistoryRetention,
 ) -> Result<bool, DatabaseFailure> {
     let mut history = HistoryTables::open(write)?;
     let has_deleted = history.prune(limits, PRUNED)?;
@@ -490,15 +491,15 @@ impl<'t> HistoryTables<'t> {
 
     /// Deletes changes that are too old or too many, until about `rows` rows were deleted.
     /// Returns whether there were any.
-    fn prune(&mut self, limits: &HistoryLimits, rows: u64) -> Result<bool, DatabaseFailure> {
-        let (age, max) = limits.get();
+    fn prune(&mut self, limits: &HistoryRetention, rows: u64) -> Result<bool, DatabaseFailure> {
+        let HistoryLimits { age, bytes } = limits.get();
         let start = row::now().saturating_sub(age);
         let mut deleted = 0;
         while deleted < rows {
             let Some((at, number, header)) = self.first()? else {
                 break;
             };
-            if at > start && self.bytes <= max {
+            if at > start && self.bytes <= bytes {
                 break;
             }
             let hour = row::now() / 3_600_000;

@@ -267,7 +267,7 @@ mod tests {
     use crate::catalog::history::AppliedChange;
     use crate::catalog::{Edit, Row, StoredChange};
     use crate::model::Consumer;
-    use crate::store::{RecordHistory, RecordName, Store, StoredRecord};
+    use crate::store::{HistoryLimits, RecordHistory, RecordName, Store, StoredRecord};
 
     fn consumer(name: &str) -> Arc<Row> {
         let id = Uuid::from_u128(7);
@@ -359,16 +359,17 @@ mod tests {
     fn old_changes_are_deleted_and_the_history_says_so() {
         let (_directory, store) = store();
         let now = row::now();
-        store.limit_history(60_000, 1 << 20);
+        let limit = |age, bytes| store.limit_history(HistoryLimits { age, bytes });
+        limit(60_000, 1 << 20);
         rename(&store, "admin_api", "old", now - 50_000);
         rename(&store, "admin_api", "new", now);
         assert_eq!(names(&store), ["new", "old"]);
-        store.limit_history(10_000, 1 << 20);
+        limit(10_000, 1 << 20);
         rename(&store, "admin_api", "newer", now);
         assert_eq!(names(&store), ["newer", "new"]);
         assert!(store.since().expect("a time") > now - 50_000);
         // the last change is larger than all that may be kept
-        store.limit_history(10_000, 1);
+        limit(10_000, 1);
         rename(&store, "admin_api", "newest", now);
         assert!(names(&store).is_empty());
         assert!(store.since().expect("a time") > now);

@@ -23,7 +23,7 @@ pub enum PostgresError {
     ReadOnly { server: String },
     #[error("PostgreSQL at {server} has no space left, so it accepts no changes")]
     Full { server: String },
-    #[error("another node is changing the configuration; try again")]
+    #[error("another node or session holds a lock in PostgreSQL; try again")]
     Locked,
     #[error(
         "the configuration was changed by another node at the same time; the change was not made; \

@@ -15,9 +15,9 @@ use super::server::PostgresServer;
 use super::{PostgresError, lock, log};
 use crate::catalog::history::{AppliedChange, ChangedRow};
 use crate::catalog::{Edit, Row, StoredChange, row};
-use crate::store::Encryption;
 use crate::store::embedded::position::SharedHistory;
 use crate::store::embedded::recorded_at;
+use crate::store::{Encryption, HistoryLimits};
 
 /// Size in bytes after which a change continues in the next row.
 const PART_SIZE: usize = 256 << 10;
@@ -117,7 +117,7 @@ async fn insert(
 pub async fn prune(
     server: &PostgresServer,
     connection: &mut PgConnection,
-    (age, bytes): (u64, u64),
+    HistoryLimits { age, bytes }: HistoryLimits,
 ) -> Result<(), PostgresError> {
     let query = sqlx::query(
         "WITH old AS (DELETE FROM troop_history WHERE version <= greatest( \
@@ -135,7 +135,7 @@ pub async fn prune(
 }
 
 /// Deletes expired changes regularly, as there may be no new change that does so.
-pub async fn expire(server: PostgresServer, limits: (u64, u64), interval: Duration) {
+pub async fn expire(server: PostgresServer, limits: HistoryLimits, interval: Duration) {
     loop {
         // outages are logged by the health check
         if let Err(error) = delete_expired(&server, limits).await
@@ -147,12 +147,15 @@ pub async fn expire(server: PostgresServer, limits: (u64, u64), interval: Durati
     }
 }
 
-async fn delete_expired(server: &PostgresServer, limits: (u64, u64)) -> Result<(), PostgresError> {
+async fn delete_expired(
+    server: &PostgresServer,
+    limits: HistoryLimits,
+) -> Result<(), PostgresError> {
     // the session's connection may be in the middle of a change
     let mut connection = server.connect().await?;
     let query =
         sqlx::query_scalar::<_, bool>("SELECT EXISTS (SELECT 1 FROM troop_history WHERE at <= $1)");
-    let query = query.bind(row::now().saturating_sub(limits.0).cast_signed());
+    let query = query.bind(row::now().saturating_sub(limits.age).cast_signed());
     let has_expired = server.within(query.fetch_one(&mut connection)).await?;
     if has_expired {
         lock(server, &mut connection).await?;

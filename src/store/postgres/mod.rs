@@ -43,7 +43,7 @@ use uuid::Uuid;
 use self::copy::LocalCopy;
 use self::server::PostgresServer;
 use super::embedded::position::Position;
-use super::{Embedded, Store, StoreError, StoredRows};
+use super::{Embedded, HistoryLimits, Store, StoreError, StoredRows};
 use crate::catalog::StoredChange;
 
 pub use counters::SharedWindow;
@@ -72,8 +72,8 @@ pub struct PostgresStore {
     replica: Option<PostgresServer>,
     session: Mutex<DatabaseSession>,
     health: Arc<PostgresHealth>,
-    /// The maximum age and size of the history. `None` for commands, which only add to it.
-    history_limits: Option<(u64, u64)>,
+    /// `None` for commands, which only add to the history.
+    history_limits: Option<HistoryLimits>,
 }
 
 struct DatabaseSession {

@@ -88,9 +88,12 @@ impl PostgresServer {
         }
         let options = PgConnectOptions::from_str(address).map_err(|error| {
             // the address may contain a password
+            let expected = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE";
             let reason = match &error {
-                sqlx::Error::Configuration(reason) => reason.to_string(),
-                _ => "it must be postgres://USER:PASSWORD@HOST/DATABASE".to_owned(),
+                sqlx::Error::Configuration(reason) if address.contains("://") => {
+                    format!("{reason}; {expected}")
+                }
+                _ => expected.to_owned(),
             };
             PostgresError::InvalidAddress { reason }
         })?;

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::shell::{self, Word};
 use crate::admin::entities::page::escape;
 
 /// What curl calls itself. The version is only an example.
@@ -10,33 +11,38 @@ const USER_AGENT: &str = "curl/8.5.0";
 /// Separates the fields of `--form`.
 const BOUNDARY: &str = "------------------------d74496d66958873e";
 
-/// Options of curl with a value that doesn't change which plugins and route apply.
-const IGNORED_VALUES: &[&str] = &[
-    "--cacert",
-    "--cert",
-    "--cert-type",
-    "--connect-timeout",
-    "--connect-to",
-    "--cookie-jar",
-    "--interface",
-    "--key",
-    "--key-type",
-    "--limit-rate",
-    "--max-time",
-    "--output",
-    "--proxy",
-    "--resolve",
-    "--retry",
-    "--unix-socket",
-    "--write-out",
-];
-/// The long names of options with a value, by their letter.
+/// Options with a value that is a part of the request.
+const VALUES: &str = "\
+    --cookie --data --data-ascii --data-binary --data-raw --data-urlencode --form --form-string \
+    --header --json --oauth2-bearer --referer --request --upload-file --url --user --user-agent";
+/// Options with a value that doesn't change which plugins and route apply.
+const IGNORED_VALUES: &str = "\
+    --cacert --capath --cert --cert-type --ciphers --connect-timeout --connect-to --cookie-jar \
+    --dump-header --interface --keepalive-time --key --key-type --limit-rate --local-port \
+    --max-filesize --max-redirs --max-time --noproxy --output --output-dir --pass --pinnedpubkey \
+    --proto --proxy --proxy-user --resolve --retry --retry-delay --retry-max-time --stderr \
+    --tls-max --trace --trace-ascii --unix-socket --write-out";
+/// Options without a value that don't change that either.
+const IGNORED_FLAGS: &str = "\
+    --basic --compressed --create-dirs --disable --fail --fail-early --fail-with-body --globoff \
+    --http1.0 --http1.1 --http2 --http2-prior-knowledge --http3 --include --insecure --ipv4 \
+    --ipv6 --location --location-trusted --no-buffer --no-keepalive --no-progress-meter \
+    --path-as-is --progress-bar --raw --remote-header-name --remote-name --retry-all-errors \
+    --retry-connrefused --show-error --show-headers --silent --ssl-no-revoke --tcp-nodelay \
+    --tlsv1 --tlsv1.2 --tlsv1.3 --trace-time --verbose";
+/// The letters of such options.
+const IGNORED_LETTERS: &str = "#0146JLNOSfgikqsv";
+/// The long names of the other options, by their letter.
 const SHORT: &[(char, &str)] = &[
     ('A', "--user-agent"),
+    ('D', "--dump-header"),
     ('E', "--cert"),
     ('F', "--form"),
+    ('G', "--get"),
     ('H', "--header"),
+    ('I', "--head"),
     ('T', "--upload-file"),
+    ('U', "--proxy-user"),
     ('X', "--request"),
     ('b', "--cookie"),
     ('c', "--cookie-jar"),
@@ -63,29 +69,29 @@ pub struct CurlRequest {
 
 /// Parses a command such as `curl -H 'apikey: x' https://a.test/`.
 pub fn parse(command: &str) -> Result<CurlRequest, String> {
-    let mut words = words(command)?.into_iter();
-    if words.next().as_deref() != Some("curl") {
-        return Err("a curl command begins with `curl`".to_owned());
-    }
     let (mut request, mut data) = (CurlRequest::default(), Vec::new());
     let (mut method, mut is_head, mut is_query) = (None, false, false);
     let (mut is_json, mut is_form, mut has_file) = (false, false, false);
-    while let Some(word) = words.next() {
-        let (name, attached) = option(&word);
-        if !takes_value(&name) {
-            match name.as_str() {
-                "--head" => is_head = true,
-                "--get" => is_query = true,
-                "" => request.url = word,
-                _ => {}
-            }
-            continue;
+    for (name, word) in options(command)? {
+        let value = word.text;
+        let is_host = name == "--header" && value.to_ascii_lowercase().starts_with("host:");
+        if word.has_variable && (is_host || name == "--url" || name == "--request") {
+            return Err("replace the variable in the URL, host or method by its value".to_owned());
         }
-        let value = attached
-            .or_else(|| words.next())
-            .ok_or_else(|| format!("the option {word} needs a value"))?;
         match name.as_str() {
+            "--head" => is_head = true,
+            "--get" => is_query = true,
+            "--url" if !request.url.is_empty() => {
+                return Err("the command has more than one URL; are quotes missing?".to_owned());
+            }
             "--url" => request.url = value,
+            "--header" if value.starts_with('@') => {
+                return Err("headers can't be read from a file".to_owned());
+            }
+            "--cookie" if !value.is_empty() && !value.contains('=') => {
+                return Err("cookies can't be read from a file".to_owned());
+            }
+            "--oauth2-bearer" => request.add("Authorization", &format!("Bearer {value}")),
             "--request" => method = Some(value),
             "--header" => {
                 let (name, value) = value.split_once(':').unwrap_or((&value, ""));
@@ -181,71 +187,71 @@ impl CurlRequest {
     }
 }
 
-/// The long name of an option, and the value in the same word. The name is empty for other words.
-fn option(word: &str) -> (String, Option<String>) {
-    if word.starts_with("--") {
-        return match word.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (word.to_owned(), None),
-        };
+/// The options of a command by their long names, with their values. Other words are a `--url`.
+fn options(command: &str) -> Result<Vec<(String, Word)>, String> {
+    let mut words = shell::words(command)?.into_iter();
+    if words.next().is_none_or(|word| word.text != "curl") {
+        return Err("a curl command begins with `curl`".to_owned());
     }
-    let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty()) else {
-        return (String::new(), None);
-    };
-    // several letters can be combined, and the last one can have a value: `-sXPOST`
-    for (at, letter) in letters.char_indices() {
-        if let Some((_, name)) = SHORT.iter().find(|(short, _)| *short == letter) {
-            let value = &letters[at + letter.len_utf8()..];
-            let value = (!value.is_empty()).then(|| value.to_owned());
-            return ((*name).to_owned(), value);
+    let mut options = Vec::new();
+    while let Some(word) = words.next() {
+        if !word.text.starts_with('-') {
+            options.push(("--url".to_owned(), word));
+            continue;
+        }
+        for (name, attached) in names(&word.text)? {
+            let value = match attached {
+                Some(text) => Word {
+                    text: text.to_owned(),
+                    has_variable: word.has_variable,
+                },
+                None if takes_value(name) => words
+                    .next()
+                    .ok_or_else(|| format!("the option {} needs a value", word.text))?,
+                None => Word::default(),
+            };
+            options.push((name.to_owned(), value));
         }
     }
-    let flag = match letters {
-        letters if letters.contains('I') => "--head",
-        letters if letters.contains('G') => "--get",
-        _ => "--flag",
-    };
-    (flag.to_owned(), None)
+    Ok(options)
+}
+
+/// The long names of the options in a word, and the value in the same word.
+fn names(word: &str) -> Result<Vec<(&str, Option<&str>)>, String> {
+    // it may change the request, and the next word may be its value
+    let unknown = |name: &str| format!("the option {name} can't be explained; leave it out");
+    if word.starts_with("--") {
+        let split = word.split_once('=');
+        let (name, value) = split.map_or((word, None), |(name, value)| (name, Some(value)));
+        let is_flag = is_in(IGNORED_FLAGS, name) || SHORT.iter().any(|(_, long)| *long == name);
+        if !is_flag && !takes_value(name) {
+            return Err(unknown(name));
+        }
+        return Ok(vec![(name, value)]);
+    }
+    // several letters can be combined, and the last one can have a value: `-sXPOST`
+    let mut names = Vec::new();
+    for (at, letter) in word.char_indices().skip(1) {
+        match SHORT.iter().find(|(short, _)| *short == letter) {
+            Some(&(_, name)) if takes_value(name) => {
+                let value = &word[at + letter.len_utf8()..];
+                names.push((name, (!value.is_empty()).then_some(value)));
+                break;
+            }
+            Some(&(_, name)) => names.push((name, None)),
+            None if IGNORED_LETTERS.contains(letter) => {}
+            None => return Err(unknown(&format!("-{letter}"))),
+        }
+    }
+    Ok(names)
 }
 
 fn takes_value(option: &str) -> bool {
-    SHORT.iter().any(|(_, name)| *name == option)
-        || IGNORED_VALUES.contains(&option)
-        || ["--url", "--json"].contains(&option)
-        || option.starts_with("--data-")
-        || option == "--form-string"
+    is_in(VALUES, option) || is_in(IGNORED_VALUES, option)
 }
 
-/// Splits a command like a shell, without expanding variables.
-fn words(command: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word) = (Vec::new(), None::<String>);
-    let mut characters = command.chars().peekable();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => match characters.next() {
-                // a continued line
-                Some('\n') | None => {}
-                Some(escaped) => word.get_or_insert_default().push(escaped),
-            },
-            '\'' | '"' => {
-                let quoted = word.get_or_insert_default();
-                loop {
-                    match characters.next() {
-                        None => return Err(format!("a quote is missing: {character}")),
-                        Some(end) if end == character => break,
-                        Some('\\') if character == '"' => quoted.extend(characters.next()),
-                        Some(other) => quoted.push(other),
-                    }
-                }
-            }
-            // `$'...'`, which browsers use for special characters
-            '$' if characters.peek() == Some(&'\'') => {}
-            character if character.is_whitespace() => words.extend(word.take()),
-            character => word.get_or_insert_default().push(character),
-        }
-    }
-    words.extend(word);
-    Ok(words)
+fn is_in(options: &str, option: &str) -> bool {
+    options.split(' ').any(|each| each == option)
 }
 
 #[cfg(test)]
@@ -296,6 +302,22 @@ mod tests {
     }
 
     #[test]
+    fn pasted_commands_are_the_same_request() {
+        let plain = parse("curl 'a.test/$b' -H a:b!");
+        assert!(plain.is_ok(), "{plain:?}");
+        for command in [
+            r"$ curl -i -X GET \  --url 'a.test/$b' \ --header a:b!",
+            "curl 'a.test/$b' \\\r\n -H a:b! --compressed",
+            r"curl 'a.test/$b'\ -H $'\x61:b\041' | jq .",
+            "curl -sSLo x -w '%{http_code}' -m 5 -D - 'a.test/$b' -H a:b! # comment",
+            "curl 'a.test/$b' > out.json 2>&1 -H a:b!; echo",
+            "curl 'a.test/$b' -H a:b! &>/dev/null && echo done",
+        ] {
+            assert_eq!(parse(command), plain, "{command}");
+        }
+    }
+
+    #[test]
     fn bodies_have_the_type_that_curl_gives_them() {
         for (options, media_type, body) in [
             (
@@ -321,6 +343,12 @@ mod tests {
             ("curl -s", "no URL"),
             ("curl 'a.test", "a quote is missing"),
             ("curl a.test -H", "-H needs a value"),
+            ("curl a.test b.test", "more than one URL"),
+            ("curl \"$PROXY/a\"", "replace the variable"),
+            ("curl a.test?a=1&b=2", "needs quotes"),
+            ("curl a.test -sK file", "-K can't be explained"),
+            ("curl a.test --request-target /b", "can't be explained"),
+            ("curl a.test -H @file", "from a file"),
         ] {
             let found = parse(command).expect_err("an error");
             assert!(found.contains(error), "{command}: {found}");

@@ -6,6 +6,7 @@ mod curl;
 mod headers;
 mod identity;
 mod request;
+mod shell;
 mod shown;
 mod tls;
 

@@ -92,6 +92,9 @@ impl ExplainedRequest {
             _ => return Err(violation("url", "a URL begins with http:// or https://")),
         };
         let host = parsed.host.unwrap_or_default();
+        if host.contains(char::is_whitespace) {
+            return Err(violation("url", "expected a URL or a curl command"));
+        }
         let port = match parsed.port.map(str::parse) {
             None => default_port,
             Some(Ok(port)) => port,

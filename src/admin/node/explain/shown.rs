@@ -42,7 +42,7 @@ pub fn reply(found: &PluginReply) -> Value {
     let reason = match &found.reply.body {
         ReplyBody::Message(message) | ReplyBody::Failure(message) => message.as_str().into(),
         ReplyBody::Bytes(body) => {
-            let body: Value = serde_json::from_slice(body).unwrap_or_default();
+            let body: Value = schema::json_value::parse(body).unwrap_or_default();
             body["message"].clone()
         }
         ReplyBody::Default | ReplyBody::Empty | ReplyBody::InPlace => Value::Null,
@@ -159,8 +159,12 @@ fn configured(snapshot: &Snapshot, row: &PluginRow) -> Value {
 
 /// The configuration without secrets.
 fn config(row: &PluginRow) -> Object {
-    let mut config = row.config.as_object().cloned().unwrap_or_default();
-    match plugin(&row.name) {
+    let (descriptor, mut config) = (plugin(&row.name), row.config.clone());
+    if let Some(descriptor) = descriptor {
+        descriptor.adjust(&mut config);
+    }
+    let mut config = config.as_object().cloned().unwrap_or_default();
+    match descriptor {
         Some(descriptor) => secret_fields::hide((descriptor.config)(), None, &mut config),
         None => secret_fields::hide(&RecordSchema::new(), None, &mut config),
     }

@@ -16,6 +16,7 @@ use x509_parser::time::ASN1Time;
 use super::der::{DerReader, SEQUENCE};
 use super::signed::SignedData;
 use super::trust::PathCertificate;
+use crate::clock::unix_now;
 
 const MALFORMED: &str = "the list is malformed";
 const UNSUPPORTED: &str = "the list is partial, indirect, or has an unknown critical extension";
@@ -126,7 +127,7 @@ impl RevocationList {
             return Ok(true);
         }
         match self.expires {
-            Some(end) if ASN1Time::now() < end => Ok(false),
+            Some(end) if unix_now().as_secs_f64() < end.timestamp() as f64 => Ok(false),
             Some(_) => Err("the list has expired"),
             None => Err("the list has no expiry time"),
         }

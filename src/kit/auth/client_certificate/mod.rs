@@ -18,7 +18,7 @@ mod trust;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use lru::LruCache;
@@ -28,6 +28,7 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use x509_parser::parse_x509_certificate;
 
+use crate::clock::unix_now;
 use crate::http::syntax::same_variable;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::kit::shared_results::ResultKey;
@@ -162,7 +163,7 @@ impl TrustedCertificate {
         let parsed = parse_x509_certificate(&chain[0]);
         let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
         let end = Duration::from_secs(path.expires.as_secs());
-        let rest = end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default());
+        let rest = end.saturating_sub(unix_now());
         let certificate = Self {
             names: CertificateNames::of(&parsed),
             authorities: path.authorities,

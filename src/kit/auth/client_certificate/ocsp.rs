@@ -14,6 +14,7 @@ use super::der::{
     OCTET_STRING, SEQUENCE, element,
 };
 use super::signed::SignedData;
+use crate::clock::unix_now;
 
 /// SHA-1, as AlgorithmIdentifier. All servers support it. It only identifies the certificate.
 const SHA1: &[u8] = &[
@@ -192,7 +193,7 @@ impl SignedData<'_> {
                     ALL_VERIFICATION_ALGS,
                     &issuer,
                     &[],
-                    UnixTime::now(),
+                    UnixTime::since_unix_epoch(unix_now()),
                     KeyUsage::required(OCSP_SIGNING),
                     None,
                     None,

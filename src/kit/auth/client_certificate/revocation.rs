@@ -3,7 +3,7 @@
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use lru::LruCache;
@@ -16,6 +16,7 @@ use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtensio
 use super::list::{ListSubject, RevocationList};
 use super::ocsp::{CertificateStatus, OcspSubject};
 use super::trust::PathCertificate;
+use crate::clock::unix_now;
 use crate::kit::shared_results::{ResultKey, SharedResults, result_key};
 use crate::services::Services;
 use crate::services::http::{HttpClient, HttpRequest};
@@ -177,11 +178,11 @@ impl RevocationChecker {
     pub async fn is_revoked(&self, sources: &RevocationSources) -> Result<bool, String> {
         let status = self.statuses.get(sources.key, || async {
             let status = self.status(sources).await?;
-            let rest = status.expires.duration_since(SystemTime::now());
+            let rest = status.expires.duration_since(UNIX_EPOCH + unix_now());
             Ok((status, rest.unwrap_or_default().min(self.options.refresh)))
         });
         let status = status.await?;
-        if status.expires < SystemTime::now() {
+        if status.expires < UNIX_EPOCH + unix_now() {
             return Err("the last known status has expired".to_owned());
         }
         Ok(status.revoked)
@@ -195,7 +196,7 @@ impl RevocationChecker {
             };
             let response = self.fetch(url, Some(subject.request()), MAX_RESPONSE).await;
             let status = response.and_then(|response| {
-                let status = subject.status(&response, SystemTime::now());
+                let status = subject.status(&response, UNIX_EPOCH + unix_now());
                 status.map_err(|error| format!("{url}: {error}"))
             });
             match status {
@@ -211,7 +212,7 @@ impl RevocationChecker {
                     // it
                     return Ok(CertificateStatus {
                         revoked,
-                        expires: SystemTime::now() + self.options.refresh + PAUSE,
+                        expires: UNIX_EPOCH + unix_now() + self.options.refresh + PAUSE,
                     });
                 }
                 Err(reason) => error = format!("{url}: {reason}"),

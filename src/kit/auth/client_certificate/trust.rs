@@ -10,6 +10,7 @@ use x509_parser::parse_x509_certificate;
 use super::constraints;
 use super::der::{SEQUENCE, element};
 use super::names::CertificateNames;
+use crate::clock::unix_now;
 use crate::model::anchors::{TrustAnchors, ValidityPeriod};
 use crate::model::{CaCertificate, pem};
 
@@ -105,7 +106,8 @@ impl TrustStore {
         let intermediates: Vec<_> = sent
             .chain(configured.map(|(_, der)| CertificateDer::from(der.as_ref())))
             .collect();
-        let (now, usage) = (UnixTime::now(), KeyUsage::client_auth());
+        let now = UnixTime::since_unix_epoch(unix_now());
+        let usage = KeyUsage::client_auth();
         let (path, anchor) = self.anchors.verify(&own, &intermediates, now, usage)?;
         let mut authorities = Vec::new();
         for certificate in path.intermediate_certificates() {

@@ -1,4 +1,4 @@
-//! Parses JSON that has data from clients or upstreams.
+//! Parses JSON that has data from clients, upstreams or administrators.
 //!
 //! Don't let `serde_json` parse it into a `Value`: that reads
 //! `{"$serde_json::private::RawValue":"[1]"}` as `[1]`, and fails for other values of this name.
@@ -8,13 +8,21 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// A repeated name gets its last value. To check a request, use [`super::unique_json`] instead.
+/// The name that `serde_json` treats specially. Rows can't have it, as `serde_json` parses them.
+pub(crate) const RESERVED_NAME: &str = "$serde_json::private::RawValue";
+
+/// A repeated name gets its last value. To check a request, use `kit::unique_json` instead.
 pub fn parse(text: impl AsRef<[u8]>) -> Result<Value, serde_json::Error> {
     serde_json::from_slice::<ParsedJson<false>>(text.as_ref()).map(|json| json.0)
 }
 
+/// For `#[serde(deserialize_with)]`.
+pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Value, D::Error> {
+    input.deserialize_any(JsonVisitor::<false>)
+}
+
 /// With `UNIQUE`, a repeated name is an error.
-pub(super) struct ParsedJson<const UNIQUE: bool>(pub(super) Value);
+pub struct ParsedJson<const UNIQUE: bool>(pub Value);
 
 impl<'de, const UNIQUE: bool> Deserialize<'de> for ParsedJson<UNIQUE> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
@@ -80,7 +88,7 @@ impl<'de, const UNIQUE: bool> Visitor<'de> for JsonVisitor<UNIQUE> {
 
 #[cfg(test)]
 mod tests {
-    use schema::json;
+    use serde_json::json;
 
     #[test]
     fn no_name_is_special() {
