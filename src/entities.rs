@@ -6,7 +6,7 @@ use schema::check::at;
 use schema::{EntitySchema, EntityType, Object};
 
 use crate::model::{self, TaggedEntity};
-use crate::plugins::{PLUGINS, grows_since_creation};
+use crate::plugins::{PLUGINS, grows_since_creation, plugin};
 
 /// All entities, parents before children.
 pub static ENTITIES: LazyLock<Vec<&'static EntitySchema>> = LazyLock::new(|| {
@@ -26,6 +26,19 @@ pub fn entity(name: &str) -> Option<&'static EntitySchema> {
 /// has no rows.
 pub fn schema_named(name: &str) -> Option<&'static EntitySchema> {
     entity(name).or_else(|| Some(TaggedEntity::entity()).filter(|tags| tags.name == name))
+}
+
+/// Whether the plugin with this name is written in Lua by a user.
+pub fn is_custom_plugin(name: &str) -> bool {
+    plugin(name).is_some_and(|found| found.is_custom())
+}
+
+/// Adjusts the configuration in the row of a custom plugin to its current schema.
+pub fn adjust_custom_plugin(row: &mut Object) {
+    let custom = at(row, "name").as_str().and_then(plugin);
+    if let (Some(custom), Some(config)) = (custom, row.get_mut("config")) {
+        custom.adjust(config);
+    }
 }
 
 /// Sets `created_at` of a plugin whose release grows from it, when it replaces another version of

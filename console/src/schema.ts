@@ -21,6 +21,8 @@ export interface Field {
   reference?: string;
   /** Of a record. */
   fields?: Field[];
+  /** Of a record: the old names of its fields. */
+  shorthand_fields?: Row[];
   /** Of a list, and the values of a map. */
   elements?: Field;
   title: string;

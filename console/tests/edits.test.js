@@ -325,3 +325,51 @@ test("an origin with a final slash gets a hint", async () => {
   await close(page);
   await node.send("DELETE", `/plugins/${id}`);
 });
+
+test("a service takes a URL, pasted as its host or as `url` in YAML", async () => {
+  await node.add("/services", { name: "moved", host: "a.test" });
+  const address = async () => {
+    const { protocol, host, port, path } = await node.get("/services/moved");
+    return [protocol, host, port, path];
+  };
+  const page = await open(browser, node, "/services/moved/edit");
+  const host = page.locator("[id='entity.host']");
+  await host.evaluate((input) => {
+    const clipboardData = new DataTransfer();
+    clipboardData.setData("text/plain", "http://127.0.0.1:28210/v1");
+    input.dispatchEvent(new ClipboardEvent("paste", { clipboardData, bubbles: true }));
+  });
+  assert.equal(await host.inputValue(), "127.0.0.1");
+  await save(page);
+  assert.deepEqual(await address(), ["http", "127.0.0.1", 28210, "/v1"]);
+
+  await page.goto(`${node.console}/services/moved/edit`);
+  await host.waitFor();
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: "The service as YAML" });
+  await text.fill("name: moved\nurl: https://b.test");
+  await save(page);
+  assert.deepEqual(await address(), ["https", "b.test", 443, null]);
+  await close(page);
+});
+
+test("YAML has the names of other entities, and takes old names of fields", async () => {
+  await node.add("/services", { name: "first", host: "a.test" });
+  const second = await node.add("/services", { name: "second", host: "a.test" });
+  const plugin = { name: "rate-limiting", config: { minute: 5 } };
+  const { id } = await node.add("/services/first/plugins", plugin);
+  const page = await open(browser, node, `/plugins/${id}/edit`);
+  await page.locator("[id='entity.service']").waitFor();
+  await settle(page);
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByRole("textbox", { name: "The plugin as YAML" });
+  const shown = await text.inputValue();
+  assert.match(shown, /^service: first$/m);
+  await text.fill(`${shown}\n`);
+  await page.getByText("Nothing has changed yet").waitFor();
+  await text.fill("service: second\nconfig: { minute: 5, redis_host: redis.test }");
+  await save(page);
+  const { service, config } = await node.get(`/plugins/${id}`);
+  assert.deepEqual([service.id, config.redis.host], [second.id, "redis.test"]);
+  await close(page);
+});

@@ -96,10 +96,10 @@ test("on call: the overview names the change that broke one of 500 routes, and r
 
     const hasText = new RegExp(`${name}-api\\s+(is|was) returning 504`);
     const incident = page.locator(".alert.first", { hasText });
-    const cause = incident.getByText(`read_timeout 60 s → ${TIMEOUT} ms`).first();
+    const cause = incident.getByText(`read_timeout 60,000 → ${TIMEOUT} ms`).first();
     await cause.waitFor({ timeout: GOAL });
     assert.ok(Date.now() - traffic.failedAt < GOAL, "the cause is visible in time");
-    await incident.getByText("No response within 0.1 s (read_timeout)").waitFor();
+    await incident.getByText("No response within 100 ms (read_timeout)").waitFor();
     const revert = incident.getByRole("button", { name: "Revert change" });
     const { y, height } = await revert.boundingBox();
     assert.ok(y + height < 900 - 56, "the way back is visible without scrolling");

@@ -472,7 +472,7 @@ test("users sign in with their token, and see when the gateway is gone", async (
   const page = await open("/cluster", { node });
   await page.getByLabel("Token").fill("wrong");
   await page.keyboard.press("Enter");
-  await page.getByText("Invalid RBAC credentials").waitFor();
+  await page.getByText("This token isn't valid").waitFor();
   await page.getByLabel("Token").fill("a-token-for-tests");
   await page.keyboard.press("Enter");
   await page.getByText("This node", { exact: true }).waitFor();

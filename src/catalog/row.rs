@@ -12,10 +12,8 @@ use uuid::Uuid;
 use super::table::parents;
 use super::text::some_fields;
 use crate::clock;
-use crate::entities::set_release_start;
+use crate::entities::{adjust_custom_plugin, is_custom_plugin, set_release_start};
 use crate::model::WORKSPACE_ID;
-use crate::plugin::Descriptor;
-use crate::plugins::plugin;
 
 /// Fields that can name an entity, in order of preference. None of them is secret.
 /// The `name` of a vault is its kind, so `prefix` comes first.
@@ -213,25 +211,22 @@ impl Row {
     /// stored text doesn't change, as it must be the same on all nodes.
     pub fn adjusted_object(&self) -> Object {
         let mut body = self.object();
-        if let (Some(custom), Some(config)) = (self.custom_plugin(), body.get_mut("config")) {
-            custom.adjust(config);
+        if self.is_custom_plugin() {
+            adjust_custom_plugin(&mut body);
         }
         body
     }
 
     /// [`Row::adjusted_object`] as a row, for exports.
     pub fn adjusted(self: &Arc<Self>) -> Arc<Self> {
-        match self.custom_plugin() {
-            Some(_) => Arc::new(Self::new(self.schema, self.id, &self.adjusted_object())),
-            None => Arc::clone(self),
+        match self.is_custom_plugin() {
+            true => Arc::new(Self::new(self.schema, self.id, &self.adjusted_object())),
+            false => Arc::clone(self),
         }
     }
 
-    fn custom_plugin(&self) -> Option<&'static Descriptor> {
-        if self.schema.name != "plugins" {
-            return None;
-        }
-        plugin(&self.name()?).filter(|found| found.is_custom())
+    fn is_custom_plugin(&self) -> bool {
+        self.schema.name == "plugins" && self.name().is_some_and(|name| is_custom_plugin(&name))
     }
 
     /// Whether the row has `enabled: false`. Also works if its other fields are invalid.
@@ -252,7 +247,7 @@ impl Row {
 
     /// [`Row::shown`] as JSON text. Most rows are returned as they are stored.
     pub fn shown_text(&self) -> Cow<'_, str> {
-        if self.schema.ttl || self.custom_plugin().is_some() {
+        if self.schema.ttl || self.is_custom_plugin() {
             Value::Object(self.shown()).to_string().into()
         } else {
             self.text().into()

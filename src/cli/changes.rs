@@ -176,6 +176,15 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let Some((id, line)) = id.zip(newest.and_then(ListedGroup::line)) else {
         return fail("there is no change to undo");
     };
+    let mut changes = newest.into_iter().flat_map(|group| &group.changes);
+    if changes.any(|change| change["future"] == true) {
+        return fail(format!(
+            "cannot tell which change was the last, as this one is dated in the future:\n  \
+             {line}\na clock is or was wrong; find the change with '{0} changes', and run \
+             '{0} revert ID'",
+            name.command
+        ));
+    }
     revert_in(&node, id, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))
 }

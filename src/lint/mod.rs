@@ -104,6 +104,7 @@ pub fn lint(
     }
     if coverage.has_all_entities {
         linter.missing_entities();
+        linter.ignored_groups();
     }
     linter.code_that_never_runs();
     linter.paths_taken_as_names();

@@ -11,6 +11,7 @@ use super::{FindingLevel, Linter};
 use crate::catalog::Catalog;
 use crate::catalog::vault::is_reference;
 use crate::entities;
+use crate::kit::auth::acl_group::AclGroup;
 use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins;
@@ -115,6 +116,42 @@ impl Linter<'_> {
                     "has acl, but no plugin that provides a consumer or groups",
                     "acl rejects all requests",
                     "add a plugin such as key-auth, or set consumer_claim in openid-connect",
+                ],
+            );
+        }
+    }
+
+    /// `acl` with groups that can only come from an authentication plugin, but are ignored.
+    pub(super) fn ignored_groups(&mut self) {
+        let rows = self.snapshot.catalog.rows("acls");
+        let known: HashSet<String> = rows
+            .filter_map(|row| Some(row.typed::<AclGroup>()?.group.clone()))
+            .collect();
+        let never_matches = |acl: &PluginRow| {
+            let config = &acl.config;
+            let lists = [&config["allow"], &config["deny"]].into_iter();
+            let groups = lists.filter_map(|list| list.as_array()).flatten();
+            let mut groups = groups.filter_map(|group| group.as_str());
+            config["always_use_authenticated_groups"] != true
+                && !groups.any(|group| {
+                    known.contains(group)
+                        || config["include_consumer_groups"] == true
+                            && self.has_entity("consumer_groups", group)
+                })
+        };
+        let routes = self.routes_where(|_, plugins| {
+            let running = || plugins.descriptors().map(|(row, _)| row);
+            running().any(provides_consumer_and_groups)
+                && running().any(|row| row.name == "acl" && never_matches(row))
+        });
+        for row in routes {
+            self.add(
+                (FindingLevel::Warning, "acl-ignores-groups"),
+                row,
+                [
+                    "has acl with groups that no consumer has",
+                    "for consumers, acl ignores the groups of the authentication plugin",
+                    "set config.always_use_authenticated_groups in acl",
                 ],
             );
         }
@@ -231,6 +268,16 @@ fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Catalog) -> b
     };
     let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
     plugin.may_identify || authenticates && (has_anonymous || identifies)
+}
+
+fn provides_consumer_and_groups(row: &PluginRow) -> bool {
+    match row.name.as_str() {
+        "ldap-auth-advanced" => row.config["consumer_optional"] != true,
+        "openid-connect" => ["consumer_claim", "authenticated_groups_claim"]
+            .into_iter()
+            .all(|claim| row.config[claim].get(0).is_some()),
+        _ => false,
+    }
 }
 
 /// Whether a name contains something like `[1]`.

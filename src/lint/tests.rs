@@ -181,6 +181,21 @@ fn acls_need_a_consumer_or_groups() {
 }
 
 #[test]
+fn groups_that_acl_ignores_are_found() {
+    let login = json!({"name": "openid-connect", "config": {"issuer": "https://i.test",
+        "auth_methods": ["bearer"], "consumer_claim": ["a"], "authenticated_groups_claim": ["b"]}});
+    for (group, always, expected) in [("a", false, true), ("a", true, false), ("b", false, false)] {
+        let config = json!({"deny": [group], "always_use_authenticated_groups": always});
+        let found = linted(json!({
+            "routes": [{"paths": ["/"], "plugins": [{"name": "acl", "config": config}, login]}],
+            "consumers": [{"username": "anna", "acls": [{"group": "b"}]}],
+        }));
+        let warns = found.iter().any(|found| found.rule == "acl-ignores-groups");
+        assert_eq!(warns, expected, "{config}");
+    }
+}
+
+#[test]
 fn routes_need_a_service_or_a_plugin_that_responds() {
     let routes = json!([
         {"name": "key", "paths": ["/a"], "plugins": [{"name": "key-auth"}]},

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::catalog::row;
+use crate::clock;
 use crate::settings::Settings;
 use crate::store::Embedded;
 use crate::store::postgres::PostgresStore;
@@ -26,7 +26,7 @@ pub fn start(store: &Arc<Embedded>, postgres: Option<&PostgresStore>, settings: 
 /// `audit_ttl` is in milliseconds.
 async fn run(store: Weak<Embedded>, audit_ttl: u64) {
     while let Some(store) = store.upgrade() {
-        let oldest_entry = row::now().saturating_sub(audit_ttl);
+        let oldest_entry = clock::expiry_cutoff(audit_ttl);
         match spawn_blocking(move || store.delete_expired(oldest_entry)).await {
             Ok(Ok(true)) => continue,
             Ok(Ok(false)) => {}

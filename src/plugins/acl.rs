@@ -31,7 +31,8 @@
 //!
 //! The upstream gets the consumer's groups in `X-Consumer-Groups`. If an authentication plugin
 //! provides groups itself, they are used for requests without a consumer, and sent in
-//! `X-Authenticated-Groups`.
+//! `X-Authenticated-Groups`. For authenticated consumers, they are ignored, also in `deny`, unless
+//! you set `always_use_authenticated_groups`. They then replace the consumer's groups.
 //!
 //! # Scope
 //! Global, service or route.

@@ -37,6 +37,9 @@
 //! browsers may show a dialog. Clients that were already connected when you add the plugin are
 //! asked when they connect again.
 //!
+//! If a client sends a certificate with an unknown critical extension, the TLS handshake fails, so
+//! it can't use routes without the plugin either.
+//!
 //! # Revoked certificates
 //! The plugin asks the certificate's OCSP server or, if this fails, reads its revocation list
 //! (CRL). With the `revocation_check_mode` `IGNORE_CA_ERROR`, certificates are accepted if neither

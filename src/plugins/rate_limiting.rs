@@ -100,7 +100,7 @@ use crate::plugin::{
 };
 use crate::services::counters::{Counters, Moment, Period, Periods, TakeResult};
 use crate::services::redis::{self, RedisClient, RedisConfig};
-use crate::services::redis_counters::{RedisCounter, SyncedCounters, count, taken};
+use crate::services::redis_counters::{FirstRequest, RedisCounter, SyncedCounters, count, taken};
 
 /// Longer `sync_rate`s are reduced to this.
 const MAX_SYNC_RATE: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -335,7 +335,8 @@ impl RateLimiting {
             }
             CounterStore::Batches(synced_counters) if self.config.fault_tolerant => {
                 let windows = self.windows(identifier, now);
-                Ok(synced_counters.spend(&windows, &self.limits, 1).await)
+                let mode = FirstRequest::Omitted;
+                Ok(synced_counters.spend(&windows, &self.limits, 1, mode).await)
             }
             CounterStore::Batches(synced_counters) => synced_counters
                 .take(&self.windows(identifier, now), &self.limits)

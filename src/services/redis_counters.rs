@@ -167,10 +167,9 @@ pub fn taken(
 /// Counters that are synchronized with Redis periodically.
 ///
 /// The first request of a window reads the counter from Redis and increments it there. Later ones
-/// are counted locally, and each synchronization sends them and reads the counter again. As in
-/// Kong, the first request is not included in the local count until then, so a limit can be
-/// exceeded by one, in addition to concurrent requests on other nodes. While Redis doesn't respond,
-/// counting continues from the last known values.
+/// are counted locally, and each synchronization sends them and reads the counter again. Until
+/// then, requests on other nodes can exceed a limit. While Redis doesn't respond, counting
+/// continues from the last known values.
 pub struct SyncedCounters {
     client: Arc<dyn RedisClient>,
     /// The time between synchronizations.
@@ -206,6 +205,14 @@ struct UsedCounter {
 enum WithoutRedis {
     Fail,
     CountLocally,
+}
+
+/// Whether the local count includes the first request of a window before the next synchronization.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FirstRequest {
+    Included,
+    /// As in Kong's `rate-limiting`. A limit can be exceeded by one.
+    Omitted,
 }
 
 /// Maximum number of counters per synchronization. Changes of others are sent immediately.
@@ -282,7 +289,7 @@ impl SyncedCounters {
     ) -> Result<TakeResult, RedisError> {
         let unknown = self.refresh(windows, WithoutRedis::Fail).await?;
         let first = self.count_first(&unknown).await?;
-        Ok(self.decide(windows, &first, limits, 1))
+        Ok(self.decide(windows, &first, limits, 1, FirstRequest::Omitted))
     }
 
     /// Like [`SyncedCounters::take`], for a request that counts as `cost` requests. Counts locally
@@ -292,10 +299,11 @@ impl SyncedCounters {
         windows: &[RedisCounter],
         limits: &Periods<Option<f64>>,
         cost: i64,
+        mode: FirstRequest,
     ) -> TakeResult {
         let unknown = self.refresh(windows, WithoutRedis::CountLocally).await;
         let first = self.count_first(&unknown.unwrap_or_default()).await;
-        self.decide(windows, &first.unwrap_or_default(), limits, cost)
+        self.decide(windows, &first.unwrap_or_default(), limits, cost, mode)
     }
 
     /// The counts of these windows, or the last known ones if Redis doesn't respond.
@@ -384,7 +392,9 @@ impl SyncedCounters {
         first: &[(&RedisCounter, i64)],
         limits: &Periods<Option<f64>>,
         cost: i64,
+        mode: FirstRequest,
     ) -> TakeResult {
+        let is_included = mode == FirstRequest::Included;
         let found = |window: &RedisCounter| {
             let found = first.iter().find(|(first, _)| *first == window);
             found.map(|(_, before)| *before)
@@ -397,7 +407,7 @@ impl SyncedCounters {
                 let before = found + local.unsent(&window.key);
                 // concurrent first requests get their responses in any order
                 if before >= known {
-                    local.update(&window.key, Some(found));
+                    local.update(&window.key, Some(found + i64::from(is_included)));
                 }
                 before
             }));
@@ -409,7 +419,7 @@ impl SyncedCounters {
         for window in windows {
             let amount = if taken.counted { cost } else { 0 } - i64::from(found(window).is_some());
             if let Some(known) = local.counts.peek_mut(&window.key) {
-                known.count += amount.max(0);
+                known.count += if is_included { amount } else { amount.max(0) };
             }
             if !local.schedule(window, amount) && amount != 0 {
                 overflow.push(window.increment_command(amount));
@@ -671,6 +681,16 @@ mod tests {
         assert_eq!(fake.value(&counters[0]), 6, "rejected requests don't count");
         run(batches.sync());
         assert_eq!(fake.asked.load(Ordering::Relaxed), 3, "nothing to bring");
+    }
+
+    #[test]
+    fn an_included_first_request_counts_unless_it_is_rejected() {
+        let (counters, limits) = (counters(&[Period::Day]), limits(2.0, 2.0));
+        for (cost, expected) in [(1, [true, true, false]), (3, [false, true, true])] {
+            let batches = SyncedCounters::new(Arc::new(FakeRedis::default()), PERIOD);
+            let spend = |cost| run(batches.spend(&counters, &limits, cost, FirstRequest::Included));
+            assert_eq!([cost, 1, 1].map(spend).map(|taken| taken.counted), expected);
+        }
     }
 
     #[test]

@@ -49,9 +49,8 @@ use crate::model::Route;
 use crate::model::pem::PemCertificate;
 use crate::plugin::exchange::Captures;
 use crate::plugin::unusable::PluginProblems;
-use crate::plugin::{ConfigView, Exchange, Instance};
+use crate::plugin::{ConfigView, Exchange, Instance, SecretError};
 use crate::router::{PathHandling, Router, RouterFlavor, RouterInput};
-use crate::services::config_view::SecretError;
 
 pub use build::{Destinations, SnapshotBuilder};
 pub use certificate_requests::CertificateRequests;

@@ -21,7 +21,7 @@ fn a_timeout_is_explained_without_secrets() {
     let request = newest(&node, "&route=r&status=5xx");
     assert_eq!(request["outcome"], "failed");
     assert_eq!(request["status"], 504);
-    let reason = "no response within 0.1 s (read_timeout)";
+    let reason = "no response within 100 ms (read_timeout)";
     assert_eq!(request["reason"], reason);
     assert_eq!(request["path"], "/checkout");
     let service = json!({"id": service.json()["id"], "name": "s"});

@@ -125,3 +125,33 @@ fn the_history_expires_without_further_changes() {
         count(&node) == 0 && server.query("SELECT count(*) FROM troop_history") == "0"
     });
 }
+
+#[test]
+fn undo_refuses_a_change_from_the_future() {
+    let server = PostgresServer::start();
+    let first = server.node(&[]);
+    first.admin.add("/consumers", json!({"username": "anna"}));
+    server.query(
+        "UPDATE troop_history SET at = at + 172800000, \
+         origin = jsonb_set(origin::jsonb, '{at}', to_jsonb(at + 172800000))::json",
+    );
+    let node = server.node(&[]);
+    node.admin.add("/consumers", json!({"username": "bob"}));
+    let refused = node.run(&["undo"]);
+    assert!(
+        !refused.success && refused.stderr.contains("revert ID"),
+        "{refused:?}"
+    );
+    node.admin.get("/consumers/anna").expect(200);
+}
+
+#[test]
+fn a_change_from_the_past_does_not_make_earlier_ones_expire() {
+    let server = PostgresServer::start();
+    let node = server.node(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin.add("/consumers", json!({"username": "bob"}));
+    server.query("UPDATE troop_history SET at = 1 WHERE start > 0");
+    node.admin.add("/consumers", json!({"username": "carl"}));
+    assert_eq!(server.query("SELECT count(*) FROM troop_history"), "3");
+}

@@ -12,7 +12,7 @@
   import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
-  import { METHODS } from "../schema";
+  import { messagesOf, METHODS } from "../schema";
 
   const isHandedOver = place.query.url === shareable(handedOver.request);
   const asked = isHandedOver ? handedOver.request : (place.query.url ?? "");
@@ -71,7 +71,8 @@
     } catch (failure) {
       if (own !== turn) return;
       const { message, body } = failure as ApiError;
-      [found, error] = [null, [message, body.hint].filter(Boolean).join(". ")];
+      const reasons = body.fields ? messagesOf(body.fields) : [message];
+      [found, error] = [null, capitalized([...reasons, body.hint].filter(Boolean).join(". "))];
     }
   }
 

@@ -288,6 +288,15 @@
     });
   });
 
+  // a change that no longer waits was either applied or discarded
+  $effect(() => {
+    const route = created;
+    if (!route || !writes.divert || pending.affects(route.id)) return;
+    get(`/routes/${route.id}`).catch(({ status }: ApiError) => {
+      if (status === 404 && created === route) created = null;
+    });
+  });
+
   async function create(event: Event) {
     event.preventDefault();
     if (isSaving || created) return;

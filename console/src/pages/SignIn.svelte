@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Snippet } from "svelte";
-  import { connection, signIn } from "../api.svelte";
+  import { connection, signIn, type ApiError } from "../api.svelte";
 
   let { brand }: { brand: Snippet } = $props();
   let token = $state("");
@@ -12,7 +12,8 @@
     try {
       await signIn(token.trim());
     } catch (failure) {
-      error = (failure as Error).message;
+      const { status, message } = failure as ApiError;
+      error = status === 401 ? "This token isn't valid" : message;
     }
   }
 </script>

@@ -34,6 +34,7 @@
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
+  import { expandOldNames, expandUrl, partsOfUrl } from "../shorthands";
   import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
@@ -113,7 +114,10 @@
   let fixedName: string | undefined;
   /** The name of a new vault, which decides the fields of `config`. */
   let vaultName: unknown = null;
+  /** The IDs of the references that the YAML has shown, by field and name. */
+  const shownIds = new Map<string, string>();
 
+  const isService = $derived(kind.schema === "services");
   const isVault = $derived(kind.schema === "vaults");
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
   /** The same without stored secrets. */
@@ -290,7 +294,33 @@
   function show(next: typeof format) {
     if ((textError || focusUnreadable()) && next !== format) return;
     format = next;
-    text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(visible);
+    text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(named(visible));
+    for (const own of [before, visible]) {
+      for (const [field, name] of Object.entries(named(own))) {
+        if (own[field]?.id) shownIds.set(`${field} ${name}`, own[field].id);
+      }
+    }
+  }
+
+  /** Reads `service: pay` as a reference. Other names than those shown are looked up on saving. */
+  function expandReferences(value: Row) {
+    for (const { name, type } of fields) {
+      if (type !== "foreign" || !["string", "number"].includes(typeof value[name])) continue;
+      const id = shownIds.get(`${name} ${value[name]}`);
+      value[name] = id ? { id } : { name: String(value[name]) };
+    }
+  }
+
+  /** Spreads a URL that was meant for Host over its fields, and returns whether it is one. */
+  function splitUrl(url: unknown): boolean {
+    const parts = isService && !only && format === "form" && partsOfUrl(url);
+    if (parts) Object.assign(doc, parts);
+    return !!parts;
+  }
+
+  function pasted(event: ClipboardEvent) {
+    const isHost = (event.target as Element).id === "entity.host";
+    if (isHost && splitUrl(event.clipboardData?.getData("text"))) event.preventDefault();
   }
 
   function readText() {
@@ -299,6 +329,9 @@
       // as in the entries of a file
       if (fixedName && value.name === fixedName) delete value.name;
       void adaptToVault(value.name ?? null);
+      if (isService) expandUrl(value);
+      expandOldNames(fields, value);
+      expandReferences(value);
       const names = unknown(fields, value);
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
       doc = complete(fields, unmasked(fields, value, before));
@@ -373,6 +406,7 @@
     isSaving = true;
     [errors, problem, clashes, holder] = [{}, null, [], null];
     try {
+      splitUrl(doc.host);
       await resolve();
       if (unconfirmed) recognizeSave(complete(fields, await get(path)));
       if (!isNew && !changed) return discard();
@@ -471,10 +505,10 @@
   function named(own: Row, shown = (reference: Row): unknown => reference.name ?? reference.id) {
     const entity = { ...own };
     for (const field of fields) {
-      const id = entity[field.name]?.id;
-      if (field.type !== "foreign" || !id) continue;
+      const { id, name: typed } = entity[field.name] ?? {};
+      if (field.type !== "foreign" || !(id || typed)) continue;
       const target = kindOf(field.reference!);
-      const name = target?.key && keyBy(target.path, id, target.key);
+      const name = !id ? typed : target?.key && keyBy(target.path, id, target.key);
       entity[field.name] = shown(name ? { name } : { id });
     }
     return entity;
@@ -522,7 +556,7 @@
   }
 </script>
 
-<svelte:window onkeydown={keys} />
+<svelte:window onkeydown={keys} onpaste={pasted} />
 
 {#snippet notes()}
   {#if outdated && !clashes.length}<p class="note warn" role="status">{outdated}</p>{/if}

@@ -1,7 +1,7 @@
 // Changes in a few words.
 
 import type { Row } from "../api.svelte";
-import { count, nameOf, number } from "../format";
+import { count, grouped, nameOf, number } from "../format";
 import { noun } from "../kinds";
 import { nameOfChanged, withCertificates, withNames } from "../references";
 import { readable, type Field } from "../schema";
@@ -132,7 +132,10 @@ const BY_ITSELF = ["created_at", "updated_at"];
 const MAX_LENGTH = 48;
 
 function short(value: unknown, field?: Field): string {
-  if (field && typeof value === "number") return readable(field, value);
+  if (field && typeof value === "number") {
+    // as in the gateway's summaries, which don't convert units
+    return field.unit === "ms" ? `${grouped(value)} ms` : readable(field, value);
+  }
   if (value === null || value === undefined) return "none";
   const text = typeof value === "string" ? value : JSON.stringify(value);
   return text.length > MAX_LENGTH ? `${text.slice(0, MAX_LENGTH)}…` : text;
@@ -153,6 +156,8 @@ export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit
     const known = fields.find((each) => each.name === name);
     const [from, to] = [old, now].map((value) => withNames(field, value));
     if (isRecord(from) && isRecord(to)) return edits(known?.fields ?? [], from, to, `${field}.`);
-    return [{ field, before: short(from, known), after: short(to, known) }];
+    const hasOneUnit = known?.unit && typeof from === "number" && typeof to === "number";
+    const first = hasOneUnit ? grouped(from) : short(from, known);
+    return [{ field, before: first, after: short(to, known) }];
   });
 }

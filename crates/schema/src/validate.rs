@@ -317,7 +317,9 @@ pub(crate) fn check_value(
         rules::as_violation(rules::check_cost(field, value))?;
     }
     match (&field.kind, value) {
-        (FieldKind::Any | FieldKind::Map { .. }, _) if has_reserved_name(value) => {
+        (FieldKind::Any | FieldKind::Map { .. } | FieldKind::Foreign { .. }, _)
+            if has_reserved_name(value) =>
+        {
             return Err(format!("the key '{RESERVED_NAME}' is reserved").into());
         }
         (FieldKind::Any, _)

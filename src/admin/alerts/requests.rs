@@ -38,8 +38,10 @@ const MAX_OTHER_CHANGES: usize = 3;
 const MIN_SHARE: f64 = 0.01;
 /// The same for unanswered requests, which any client can cause on a slow route.
 const MIN_UNANSWERED_SHARE: f64 = 0.1;
-/// More failed or unanswered requests are never usual, even if a route has always had them.
+/// More failed or unanswered requests are a problem even if a route has always had them.
 const MAX_FAILED_SHARE: f64 = 0.25;
+/// More are an outage, which says nothing about what is usual.
+const OUTAGE_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
 const CLOCK_TOLERANCE: u64 = 100;
 /// Between how many of the last changes of a route pauses are looked for.
@@ -131,7 +133,7 @@ pub fn without_outages(mut steps: Vec<RequestTotals>) -> RequestTotals {
             let order =
                 |a: &RequestTotals, b: &RequestTotals| share(rule, a).total_cmp(&share(rule, b));
             steps.select_nth_unstable_by(quartile, order);
-            let limit = limit(rule, share(rule, &steps[quartile]));
+            let limit = relative_limit(rule, share(rule, &steps[quartile])).min(OUTAGE_SHARE);
             steps.retain(|step| !is_enough(step) || share(rule, step) <= limit);
         }
     }
@@ -152,14 +154,21 @@ fn outcome(rule: AlertRule) -> RequestOutcome {
 
 /// The part of requests above which there is a problem.
 fn limit(rule: AlertRule, usual: f64) -> f64 {
-    let (factor, min, max) = match rule {
-        AlertRule::Rejections => (2.0, MIN_SHARE, 1.0),
-        AlertRule::Unanswered => (5.0, MIN_UNANSWERED_SHARE, MAX_FAILED_SHARE),
-        _ => (5.0, MIN_SHARE, MAX_FAILED_SHARE),
+    match rule {
+        AlertRule::Rejections => relative_limit(rule, usual),
+        _ => relative_limit(rule, usual).min(MAX_FAILED_SHARE),
+    }
+}
+
+/// The part of requests that is much more than usual.
+fn relative_limit(rule: AlertRule, usual: f64) -> f64 {
+    let (factor, min) = match rule {
+        AlertRule::Rejections => (2.0, MIN_SHARE),
+        AlertRule::Unanswered => (5.0, MIN_UNANSWERED_SHARE),
+        _ => (5.0, MIN_SHARE),
     };
     // at most halfway from the usual part to 100%, so that the limit can be exceeded
-    let limit = (usual * factor).min((1.0 + usual) / 2.0);
-    limit.clamp(min, max)
+    (usual * factor).min((1.0 + usual) / 2.0).max(min)
 }
 
 /// The part of requests above which a known problem goes on.
@@ -639,6 +648,7 @@ mod tests {
             };
             assert_eq!(usual([0, 60, 100, 100, 0]), 0.0);
             assert_eq!(usual([8, 12, 100, 9, 11]), 0.1);
+            assert_eq!(usual([30, 30, 100, 30, 30]), 0.3);
         }
     }
 

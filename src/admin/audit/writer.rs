@@ -12,6 +12,7 @@ use super::{AuditMessage, LostEntries};
 use crate::catalog::audit::{AuditRecord, AuditStorage};
 use crate::catalog::history::{ChangeHistory, ChangedRow};
 use crate::catalog::{Schemas, row};
+use crate::clock;
 
 /// Maximum number of messages to process together.
 const BATCH_SIZE: usize = 256;
@@ -115,7 +116,7 @@ impl AuditWriter {
     }
 
     fn append(&self, records: &[AuditRecord]) {
-        let oldest = row::now().saturating_sub(self.options.ttl.as_millis() as u64);
+        let oldest = clock::expiry_cutoff(self.options.ttl.as_millis() as u64);
         if records.is_empty() {
             return;
         }

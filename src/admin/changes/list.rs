@@ -11,14 +11,16 @@ use super::{fold, groups, read, shown, summary, times};
 use crate::actors::authority::{ChangeSource, ChangeTool};
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::catalog::WriteError;
 use crate::catalog::history::{ChangedRow, HistoryFilter, HistoryPosition, NO_TOOL};
+use crate::catalog::{WriteError, row};
 use crate::entities::ENTITIES;
 
 /// How many rows of each change the list contains.
 const ROWS: usize = 5;
 /// Maximum size of all these rows, in bytes. Further changes are listed without them.
 const MAX_BYTES: usize = 16 << 20;
+/// How far a change can be ahead of this node's clock without being marked, in milliseconds.
+const MAX_SKEW: u64 = 10_000;
 
 pub async fn list(call: AdminRequest) -> AdminResult {
     let filter = filter(&call)?;
@@ -99,6 +101,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         item["first"] = first.collect();
         if let Some(count) = folded.get(&change.position) {
             item["folded"] = (*count).into();
+        }
+        if change.position.0 > row::now() + MAX_SKEW {
+            item["future"] = true.into();
         }
         if change.may_be_partial(since) {
             item["incomplete"] = super::one::PARTIAL.into();

@@ -35,6 +35,11 @@ impl ValueShape {
         Self::of_part(schema, schema)
     }
 
+    /// Whether a schema names the type `string`.
+    pub fn can_be_string(schema: &Value) -> bool {
+        has_type(&parts(schema, schema), "string")
+    }
+
     /// The shape of a schema inside `root`, which its references start from.
     fn of_part(schema: &Value, root: &Value) -> Self {
         let parts = parts(schema, root);

@@ -311,16 +311,18 @@ fn text_number(text: &str) -> Option<f64> {
 
 /// Whether only some languages read this as a number: `1_000`, `0x3e8`, digits of other scripts.
 fn is_unusual_number(text: &str) -> bool {
-    let digits = text.trim_start_matches(['+', '-']).to_ascii_lowercase();
+    let text = text
+        .trim_start_matches(['+', '-'])
+        .replace('_', "")
+        .to_ascii_lowercase();
     let has_radix = [("0x", 16), ("0o", 8), ("0b", 2)]
         .iter()
         .any(|(prefix, radix)| {
-            let rest = digits.strip_prefix(prefix);
-            rest.is_some_and(|rest| u32::from_str_radix(rest, *radix).is_ok())
+            let digits = text.strip_prefix(prefix);
+            digits.is_some_and(|digits| u64::from_str_radix(digits, *radix).is_ok())
         });
-    has_radix
-        || digits.starts_with(char::is_numeric)
-            && digits.chars().all(|c| c.is_numeric() || c == '_')
+    let is_decimal = || text.replace(char::is_numeric, "1").parse::<f64>().is_ok();
+    has_radix || is_decimal()
 }
 
 /// The numbers in an operation's variables: those that the client has sent, and default values.

@@ -156,7 +156,7 @@ fn the_same_query_has_the_same_cost_however_it_is_written() {
     }
     let unlimited = cost(&model, "{allPeople(first:-1){people{name}}}");
     assert_eq!(unlimited, Ok(super::cost::MAX_COST + 1.0));
-    for number in ["1_000", "١٠٠٠", "0x3E8"] {
+    for number in ["1_000", "1_0.0e2", "١٠٠٠", "0x3E8"] {
         let document = format!(r#"{{allPeople(first:"{number}"){{people{{name}}}}}}"#);
         assert_eq!(cost(&model, &document), unlimited, "{number}");
     }

@@ -64,9 +64,12 @@ impl BodyType {
             Some(_) => None,
         };
         let form_in_range = match (media.get("schema"), kind) {
-            // a string stands for a file of any type
-            (Some(schema), SchemaUse::Request) if is_range && schema["type"] != "string" => {
-                Some(form(schema, compiler)?)
+            (Some(schema), SchemaUse::Request) if is_range => {
+                // a string stands for a file of any type
+                match ValueShape::can_be_string(&compiler.json_schema(schema, kind)?) {
+                    true => None,
+                    false => Some(form(schema, compiler)?),
+                }
             }
             _ => None,
         };
@@ -100,7 +103,8 @@ fn is_form(name: &str) -> bool {
 /// Whether a service that ignores `Content-Type` may read a form as JSON, and find other fields.
 fn may_be_json(form: &str) -> bool {
     let text = form.trim_start_matches('\u{feff}').trim_start();
-    text.starts_with(['{', '['])
+    // in UTF-16 and UTF-32, JSON is full of zeros
+    text.starts_with(['{', '[']) || text.contains('\0')
 }
 
 impl FormSchema {

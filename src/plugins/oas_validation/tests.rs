@@ -317,9 +317,19 @@ fn bodies_that_are_declared_as_forms_must_be_valid_forms() {
             (post("role=user"), ""),
             (post("role=admin"), failed),
             (post(r#" {"role":"admin","a":"&role=user&"}"#), failed),
+            (post("\0{&role=user&\0}"), failed),
         ];
         check(&validator(&specification, json!({})), cases);
     }
+}
+
+#[test]
+fn a_file_of_any_type_can_be_declared_as_a_form() {
+    let body = json!({"content": {"*/*": {"schema": {"$ref": "#/components/schemas/File"}}}});
+    let specification = json!({"openapi": "3.0.0", "paths": {"/": {"post": {"requestBody": body}}},
+        "components": {"schemas": {"File": {"type": "string", "format": "binary"}}}});
+    let upload = exchange_with_body("POST", "/", &[FORM], "some text");
+    check(&validator(&specification, json!({})), vec![(upload, "")]);
 }
 
 #[test]

@@ -9,10 +9,9 @@ use schema::{Object, Value};
 use serde::{Deserialize, Serialize};
 
 use super::config::{AuthMethod, ParamType};
-use crate::clock::unix_now;
 use crate::kit::auth::key_set::SignedToken;
 use crate::kit::durations::seconds;
-use crate::plugin::Reply;
+use crate::plugin::{Reply, unix_now};
 
 /// A response of the token endpoint (RFC 6749, section 5.1).
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -96,6 +96,9 @@
 //! `authenticated_groups_claim`, the plugin [acl](acl.md) can use groups of the provider.
 //! Clients that are rejected get neither a session nor tokens.
 //!
+//! If a client has a consumer, `acl` ignores the provider's groups, also in `deny`, unless you set
+//! its option `always_use_authenticated_groups`.
+//!
 //! Claims are looked for in the introspection response, the access token, the ID token and the user
 //! info, in this order. The last source for `scope` is the response of the token endpoint.
 //!

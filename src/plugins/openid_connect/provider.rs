@@ -7,8 +7,9 @@
 //! The result is saved on disk, so that a node that starts while the provider is unavailable can
 //! still verify tokens.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -36,6 +37,8 @@ const MAX_DOCUMENT: usize = 512 * 1024;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum pause until something is known about the provider, as all requests fail until then.
 const MAX_FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// Minimum time between two log lines about a URL that keeps failing.
+const LOG_PAUSE: Duration = Duration::from_secs(60);
 /// Keys on disk that are older aren't used: the provider may have revoked them.
 const MAX_SAVED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 const WELL_KNOWN: &str = "/.well-known/";
@@ -151,6 +154,22 @@ pub struct Provider {
     /// Wakes the background task.
     wake: Arc<Notify>,
     disk: DiskCache,
+    failures: LoggedFailures,
+}
+
+/// When the failure of each URL was logged.
+#[derive(Default)]
+struct LoggedFailures(Mutex<HashMap<String, Instant>>);
+
+impl LoggedFailures {
+    /// True at most once per URL and [`LOG_PAUSE`].
+    fn may_log(&self, url: &str, now: Instant) -> bool {
+        let mut logged = self.0.lock();
+        logged.retain(|_, time| now.duration_since(*time) < LOG_PAUSE);
+        let is_new = !logged.contains_key(url);
+        logged.entry(url.to_owned()).or_insert(now);
+        is_new
+    }
 }
 
 /// The providers of this node's configurations.
@@ -174,6 +193,7 @@ impl Provider {
             status: watch::Sender::new(DiscoveryStatus::Fetching),
             wake: Arc::default(),
             disk: services.disk_cache.clone(),
+            failures: LoggedFailures::default(),
         });
         known.push(Arc::downgrade(&provider));
         drop(known);
@@ -264,7 +284,9 @@ impl Provider {
                 Ok(set) if new.keys.add(&set) => Some(set),
                 result => {
                     let error = result.err().unwrap_or_else(|| "not a key set".to_owned());
-                    tracing::warn!(url, error, "cannot fetch keys of identity provider");
+                    if self.failures.may_log(url, Instant::now()) {
+                        tracing::warn!(url, error, "cannot fetch keys of identity provider");
+                    }
                     new.is_complete = false;
                     let mut known = old.iter().flat_map(|old| &old.key_sets);
                     known.find(|(known, _)| known == url).map(|(_, set)| {
@@ -309,13 +331,15 @@ impl Provider {
         let data = match self.fetch_all(http, old.as_deref()).await {
             Ok(data) => Arc::new(data),
             Err(error) => {
-                let using_earlier_keys = old.is_some();
-                tracing::error!(
-                    issuer,
-                    error,
-                    using_earlier_keys,
-                    "cannot discover identity provider"
-                );
+                if self.failures.may_log(issuer, Instant::now()) {
+                    let using_earlier_keys = old.is_some();
+                    tracing::error!(
+                        issuer,
+                        error,
+                        using_earlier_keys,
+                        "cannot discover identity provider"
+                    );
+                }
                 self.data.store(old);
                 return false;
             }
@@ -441,6 +465,14 @@ mod tests {
             names.sort_unstable();
             assert_eq!(names, left, "{url}");
         }
+    }
+
+    #[test]
+    fn a_failing_url_is_logged_once_a_minute() {
+        let (failures, start) = (LoggedFailures::default(), Instant::now());
+        let logged = [("a", 0), ("a", 59), ("b", 59), ("a", 60)]
+            .map(|(url, seconds)| failures.may_log(url, start + Duration::from_secs(seconds)));
+        assert_eq!(logged, [true, false, true, true]);
     }
 
     fn source() -> ProviderSource {

@@ -257,7 +257,8 @@ fn reason(failure: &UpstreamError, timeouts: &Timeouts) -> String {
         UpstreamError::Timeout => ("no response", timeouts.read, "read_timeout"),
         _ => return failure.to_string(),
     };
-    format!("{what} within {} s ({setting})", limit.as_secs_f64())
+    let limit = crate::model::grouped(limit.as_millis());
+    format!("{what} within {limit} ms ({setting})")
 }
 
 /// `(response status, whether the upstream may have received the request)`

@@ -14,6 +14,7 @@ use super::position::SharedHistory;
 use super::{DatabaseFailure, METADATA, wrap};
 use crate::catalog::history::{AppliedChange, ChangedRow, HistoryPosition};
 use crate::catalog::{Row, row};
+use crate::clock;
 use crate::entities;
 use crate::store::{Encryption, HistoryLimits};
 
@@ -493,7 +494,7 @@ impl<'t> HistoryTables<'t> {
     /// Returns whether there were any.
     fn prune(&mut self, limits: &HistoryRetention, rows: u64) -> Result<bool, DatabaseFailure> {
         let HistoryLimits { age, bytes } = limits.get();
-        let start = row::now().saturating_sub(age);
+        let start = clock::expiry_cutoff(age);
         let mut deleted = 0;
         while deleted < rows {
             let Some((at, number, header)) = self.first()? else {

@@ -360,6 +360,7 @@ mod tests {
         let (_directory, store) = store();
         let now = row::now();
         let limit = |age, bytes| store.limit_history(HistoryLimits { age, bytes });
+        crate::clock::assume_steady();
         limit(60_000, 1 << 20);
         rename(&store, "admin_api", "old", now - 50_000);
         rename(&store, "admin_api", "new", now);

@@ -14,7 +14,7 @@ use super::rows::{self, STATEMENT_ROWS};
 use super::server::PostgresServer;
 use super::{PostgresError, lock, log};
 use crate::catalog::history::{AppliedChange, ChangedRow};
-use crate::catalog::{Edit, Row, StoredChange, row};
+use crate::catalog::{Edit, Row, StoredChange};
 use crate::store::embedded::position::SharedHistory;
 use crate::store::embedded::recorded_at;
 use crate::store::{Encryption, HistoryLimits};
@@ -114,6 +114,9 @@ async fn insert(
 }
 
 /// Deletes the changes that are older than `age` milliseconds, or don't fit into `bytes`.
+///
+/// A node's clock may be wrong. So this uses the database's, and a change only expires when all
+/// earlier ones have.
 pub async fn prune(
     server: &PostgresServer,
     connection: &mut PgConnection,
@@ -121,14 +124,16 @@ pub async fn prune(
 ) -> Result<(), PostgresError> {
     let query = sqlx::query(
         "WITH old AS (DELETE FROM troop_history WHERE version <= greatest( \
-         (SELECT version FROM troop_history WHERE at <= $1 ORDER BY at DESC LIMIT 1), \
+         coalesce((SELECT version - 1 FROM troop_history \
+         WHERE at > (extract(epoch FROM statement_timestamp()) * 1000)::bigint - $1 \
+         ORDER BY version LIMIT 1), (SELECT max(version) FROM troop_history)), \
          (SELECT version FROM troop_history WHERE start < \
          (SELECT start + size FROM troop_history ORDER BY start DESC LIMIT 1) - $2 \
          ORDER BY start DESC LIMIT 1)) RETURNING at) \
          UPDATE troop_state SET history_since = (SELECT max(at) + 1 FROM old) \
          WHERE history_since < (SELECT max(at) + 1 FROM old)",
     );
-    let query = query.bind(row::now().saturating_sub(age).cast_signed());
+    let query = query.bind(i64::try_from(age).unwrap_or(i64::MAX));
     let query = query.bind(i64::try_from(bytes).unwrap_or(i64::MAX));
     server.within(query.execute(connection)).await?;
     Ok(())
@@ -153,9 +158,11 @@ async fn delete_expired(
 ) -> Result<(), PostgresError> {
     // the session's connection may be in the middle of a change
     let mut connection = server.connect().await?;
-    let query =
-        sqlx::query_scalar::<_, bool>("SELECT EXISTS (SELECT 1 FROM troop_history WHERE at <= $1)");
-    let query = query.bind(row::now().saturating_sub(limits.age).cast_signed());
+    let query = sqlx::query_scalar::<_, bool>(
+        "SELECT coalesce((SELECT at <= (extract(epoch FROM now()) * 1000)::bigint - $1 \
+         FROM troop_history ORDER BY start LIMIT 1), false)",
+    );
+    let query = query.bind(i64::try_from(limits.age).unwrap_or(i64::MAX));
     let has_expired = server.within(query.fetch_one(&mut connection)).await?;
     if has_expired {
         lock(server, &mut connection).await?;

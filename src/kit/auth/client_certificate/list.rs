@@ -16,7 +16,7 @@ use x509_parser::time::ASN1Time;
 use super::der::{DerReader, SEQUENCE};
 use super::signed::SignedData;
 use super::trust::PathCertificate;
-use crate::clock::unix_now;
+use crate::plugin::unix_now;
 
 const MALFORMED: &str = "the list is malformed";
 const UNSUPPORTED: &str = "the list is partial, indirect, or has an unknown critical extension";

@@ -28,13 +28,12 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use x509_parser::parse_x509_certificate;
 
-use crate::clock::unix_now;
 use crate::http::syntax::same_variable;
 use crate::kit::auth::{self, AuthFailure, AuthenticatedClient};
 use crate::kit::shared_results::ResultKey;
 use crate::model::{CaCertificate, Consumer};
 use crate::plugin::exchange::{Credential, CredentialLocation};
-use crate::plugin::{Exchange, PhaseResult, Reply, Services};
+use crate::plugin::{Exchange, PhaseResult, Reply, Services, unix_now};
 use names::CertificateNames;
 use revocation::{RevocationChecker, RevocationOptions, RevocationSources};
 use trust::TrustStore;

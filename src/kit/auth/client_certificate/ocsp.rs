@@ -14,7 +14,7 @@ use super::der::{
     OCTET_STRING, SEQUENCE, element,
 };
 use super::signed::SignedData;
-use crate::clock::unix_now;
+use crate::plugin::unix_now;
 
 /// SHA-1, as AlgorithmIdentifier. All servers support it. It only identifies the certificate.
 const SHA1: &[u8] = &[

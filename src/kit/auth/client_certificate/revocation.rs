@@ -16,8 +16,8 @@ use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtensio
 use super::list::{ListSubject, RevocationList};
 use super::ocsp::{CertificateStatus, OcspSubject};
 use super::trust::PathCertificate;
-use crate::clock::unix_now;
 use crate::kit::shared_results::{ResultKey, SharedResults, result_key};
+use crate::plugin::unix_now;
 use crate::services::Services;
 use crate::services::http::{HttpClient, HttpRequest};
 use crate::services::tunnel::HttpProxy;

@@ -10,9 +10,9 @@ use x509_parser::parse_x509_certificate;
 use super::constraints;
 use super::der::{SEQUENCE, element};
 use super::names::CertificateNames;
-use crate::clock::unix_now;
 use crate::model::anchors::{TrustAnchors, ValidityPeriod};
 use crate::model::{CaCertificate, pem};
+use crate::plugin::unix_now;
 
 /// The trusted authorities.
 pub struct TrustStore {

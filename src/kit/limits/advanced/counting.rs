@@ -14,7 +14,7 @@ use crate::plugin::{Env, Services};
 use crate::services::counters::{CounterKey, Moment, Period};
 use crate::services::quota::{LimitWindow, Quota, QuotaAction, QuotaOutcome};
 use crate::services::redis::{RedisClient, RedisError};
-use crate::services::redis_counters::{RedisCounter, SyncedCounters, count_and_read};
+use crate::services::redis_counters::{FirstRequest, RedisCounter, SyncedCounters, count_and_read};
 
 /// Counts requests in the windows of all limits. A request can count as several.
 pub struct LimitCounters {
@@ -297,10 +297,11 @@ impl LimitCounters {
             };
             limits[at] = Some(self.room(*limit, counts, now));
         }
-        let taken = synced.spend(&windows, &limits, cost).await;
+        let mode = FirstRequest::Included;
+        let taken = synced.spend(&windows, &limits, cost, mode).await;
         if !taken.counted && has_penalty {
             let unlimited = limits.map(|limit| limit.map(|_| f64::INFINITY));
-            synced.spend(&windows, &unlimited, cost).await;
+            synced.spend(&windows, &unlimited, cost, mode).await;
         }
         let current = &taken.before[..windows.len()];
         (together(current, &previous), taken.counted)
