@@ -10,7 +10,9 @@ export function yaml(value: unknown): string {
 
 /** Throws an error with a message for people. */
 export function parse(text: string, format: "yaml" | "json"): Row {
-  const value = !text.trim() ? {} : format === "json" ? JSON.parse(text) : load(text);
+  const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : load(text);
+  // an entry that was copied from a file
+  const value = Array.isArray(read) && read.length === 1 ? read[0] : read;
   if (typeof value !== "object" || Array.isArray(value) || value === null) {
     throw new Error("Expected fields, such as name: value");
   }

@@ -74,6 +74,9 @@ export async function saySaved(what: string, id: string, response?: Response): P
 
 /** Once its message has gone, the change is named in a question first. */
 export async function undoLast(): Promise<void> {
+  if (!connection.includesAllRows) {
+    return say({ text: "Your role can't undo changes, as it doesn't include the history" });
+  }
   const { change, user } = last;
   if (!change || user !== connection.user) return say({ text: "Nothing to undo" });
   const named = messages.list.at(-1)?.undo ? [] : [`This reverts: ${summary(change)}`];

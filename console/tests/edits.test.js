@@ -347,7 +347,9 @@ test("a service takes a URL, pasted as its host or as `url` in YAML", async () =
   await host.waitFor();
   await page.getByRole("button", { name: "YAML" }).click();
   const text = page.getByRole("textbox", { name: "The service as YAML" });
-  await text.fill("name: moved\nurl: https://b.test");
+  await text.fill("- name: moved\n  routes: []\n  plugins: []");
+  await page.getByText("Create routes, plugins separately").waitFor();
+  await text.fill("- name: moved\n  url: https://b.test");
   await save(page);
   assert.deepEqual(await address(), ["https", "b.test", 443, null]);
   await close(page);

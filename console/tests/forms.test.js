@@ -83,6 +83,7 @@ test("the errors of a new service appear at their fields, in plain words", async
     ["Service URL", "ftp://fresh.test", "must start with http://"],
     ["Service URL", "http://", "needs a valid host"],
     ["Service URL", "http://fresh.test:99999", "The port must be"],
+    ["Service URL", "http://fresh.test/v1?x=1", "can't have a query"],
     ["Host", "a*b*", "The host must be a name"],
     ["Path", "/a//b", "can't contain //"],
     ["Path", "~/a(", "regular expression: missing closing parenthesis"],
@@ -352,7 +353,7 @@ test("a team sees what it may not set or read", async () => {
   const path = page.locator("[id='config.path']");
   await path.fill("/var/log/own.log");
   await page.getByRole("button", { name: "Save changes" }).click();
-  await page.locator(".err", { hasText: "ask an admin to set it" }).waitFor();
+  await page.locator(".err", { hasText: "only an admin can set it" }).waitFor();
   assert.equal(await path.getAttribute("aria-invalid"), "true");
   await page.getByText("To suggest this change").waitFor();
   await page.getByRole("button", { name: "YAML" }).click();

@@ -103,7 +103,16 @@ test("on call: the overview names the change that broke one of 500 routes, and r
     const revert = incident.getByRole("button", { name: "Revert change" });
     const { y, height } = await revert.boundingBox();
     assert.ok(y + height < 900 - 56, "the way back is visible without scrolling");
-    assert.deepEqual(await problems(page), []);
+    for (const colorScheme of ["light", "dark"]) {
+      await page.emulateMedia({ colorScheme });
+      // colors may still be changing
+      await page.evaluate(() => {
+        for (const each of document.getAnimations()) {
+          if (each instanceof CSSTransition) each.finish();
+        }
+      });
+      assert.deepEqual(await problems(page), [], colorScheme);
+    }
 
     await revert.click();
     await page.getByRole("button", { name: "Revert", exact: true }).click();

@@ -118,6 +118,20 @@ test("a team isn't told that there is nothing else", async () => {
   await close(page);
 });
 
+test("a team is asked for a plugin's scope, sees it, and is told that it can't undo", async () => {
+  const page = await openAs("bob", "/create/plugins/cors");
+  await page.getByText("Choose a route or service").first().waitFor();
+  assert.equal(await page.getByText("Global: all").count(), 0);
+  await page.goto(`${node.console}/routes/cart`);
+  await page.getByRole("link", { name: "Add plugin" }).click();
+  await page.getByRole("link", { name: /^cors/ }).click();
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByRole("row", { name: /cors.*This route/ }).waitFor();
+  await page.keyboard.press("z");
+  await page.getByText("Your role can't undo changes").waitFor();
+  await close(page);
+});
+
 test("a team's overview asks for neither history nor events, and has no empty column", async () => {
   const page = await open(browser, node, "/");
   const asked = [];

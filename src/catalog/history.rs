@@ -145,6 +145,10 @@ pub trait ChangeHistory: Send + Sync {
     /// Since when the history is complete, in milliseconds since the Unix epoch.
     fn since(&self) -> Result<u64, WriteError>;
 
+    /// The number of the change that was saved last, whatever its time. `None` if there is none,
+    /// and in a cluster, whose nodes save changes in different orders.
+    fn last_number(&self) -> Result<Option<u64>, WriteError>;
+
     /// At most `size` changes, starting before a position.
     fn page(
         &self,

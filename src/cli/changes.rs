@@ -56,6 +56,13 @@ impl ListedGroup {
         })
     }
 
+    /// Whether a wrong clock may have put this line above that of the last change.
+    fn may_be_misplaced(&self) -> bool {
+        // only nodes of a cluster send `future`, and only others send `last`
+        self.changes.iter().all(|change| change["last"] == false)
+            || self.changes.iter().any(|change| change["future"] == true)
+    }
+
     fn line(&self) -> Option<String> {
         let newest = self.changes.first()?;
         let what = match &self.changes[..] {
@@ -74,10 +81,11 @@ impl ListedGroup {
             false => "",
         };
         Some(format!(
-            "{}  {}  {:24}  {what}{note}",
+            "{}  {}  {:24}  {what}{}{note}",
             short(self.id()?),
             time(newest),
-            author(newest)
+            author(newest),
+            revert_note(newest)
         ))
     }
 }
@@ -144,7 +152,8 @@ fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
             let changes = change["changes"].as_array().into_iter().flatten();
             for change in changes {
                 let id = change["id"].as_str().unwrap_or_default();
-                print_line(&format!("{id}  {}  {}", time(change), author(change)));
+                let note = revert_note(change);
+                print_line(&format!("{id}  {}  {}{note}", time(change), author(change)));
             }
             if let Some(reason) = change["incomplete"].as_str() {
                 print_line(&format!("({reason})"));
@@ -167,7 +176,7 @@ pub fn revert(id: &str, options: &RevertOptions, name: Program) -> CommandResult
     )
 }
 
-/// Reverts the first line of the list.
+/// Reverts the first line of the list, unless another one may have the last change.
 pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
     let newest = newest(&node, "", 1)?;
@@ -176,11 +185,10 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let Some((id, line)) = id.zip(newest.and_then(ListedGroup::line)) else {
         return fail("there is no change to undo");
     };
-    let mut changes = newest.into_iter().flat_map(|group| &group.changes);
-    if changes.any(|change| change["future"] == true) {
+    if newest.is_some_and(ListedGroup::may_be_misplaced) {
         return fail(format!(
-            "cannot tell which change was the last, as this one is dated in the future:\n  \
-             {line}\na clock is or was wrong; find the change with '{0} changes', and run \
+            "this change is listed first, but may not be the last one:\n  {line}\n\
+             a clock may have been wrong; find the change with '{0} changes', and run \
              '{0} revert ID'",
             name.command
         ));
@@ -284,6 +292,14 @@ fn author(change: &Value) -> String {
         // only requests through the control socket have no client
         (None, None) if source == "admin_api" => "local command".to_owned(),
         (None, None) => source.replace('_', " "),
+    }
+}
+
+/// ` (revert of 10ea94b0)`, or nothing for other changes.
+fn revert_note(change: &Value) -> String {
+    match short(&change["reverts"]) {
+        "" => String::new(),
+        id => format!(" (revert of {id})"),
     }
 }
 
@@ -405,6 +421,17 @@ mod tests {
                 "    config.minute: 5 -> 9"
             ]
         );
+    }
+
+    #[test]
+    fn undo_needs_the_last_change_or_a_plausible_date() {
+        let is_refused = |changes: Vec<Value>| ListedGroup { changes }.may_be_misplaced();
+        let [earlier, last] = [false, true].map(|last| json!({"last": last}));
+        assert!(is_refused(vec![earlier.clone()]));
+        assert!(!is_refused(vec![earlier, last]));
+        // in a cluster
+        assert!(is_refused(vec![json!({"future": true}), json!({})]));
+        assert!(!is_refused(vec![json!({})]));
     }
 
     #[test]

@@ -28,6 +28,7 @@ use crate::declarative::present::{label, label_in_file};
 use crate::model::PluginRow;
 use crate::snapshot::effective::{ClientScope, EffectivePlugins};
 use crate::snapshot::{RouteEntry, Snapshot};
+pub use routes::tied_routes;
 
 /// How bad a mistake is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,6 +115,7 @@ pub fn lint(
     }
     linter.generated_secrets();
     linter.releases_without_start();
+    linter.releases_without_groups();
     linter.unnoticed_hangs();
     linter.vault_references();
     linter.weak_secrets();

@@ -11,7 +11,6 @@ use super::{FindingLevel, Linter};
 use crate::catalog::Catalog;
 use crate::catalog::vault::is_reference;
 use crate::entities;
-use crate::kit::auth::acl_group::AclGroup;
 use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins;
@@ -44,6 +43,30 @@ impl Linter<'_> {
                     ["has the default read_timeout of 60 seconds", reason, fix],
                 );
             }
+        }
+    }
+
+    /// Releases that select clients by their groups, but have none.
+    pub(super) fn releases_without_groups(&mut self) {
+        for (row, plugin) in self.enabled_plugins() {
+            let config = &plugin.config;
+            if plugin.name != "canary"
+                || config["groups"].get(0).is_some()
+                || config["canary_by_header_name"].is_string()
+            {
+                continue;
+            }
+            let reason = match config["hash"].as_str() {
+                Some("allow") => "with hash: allow, no client gets the new version",
+                Some("deny") => "with hash: deny, all clients get the new version",
+                _ => continue,
+            };
+            let fix = "set config.groups, or choose another hash";
+            self.add(
+                (FindingLevel::Warning, "canary-groups"),
+                row,
+                ["has no groups", reason, fix],
+            );
         }
     }
 
@@ -125,7 +148,7 @@ impl Linter<'_> {
     pub(super) fn ignored_groups(&mut self) {
         let rows = self.snapshot.catalog.rows("acls");
         let known: HashSet<String> = rows
-            .filter_map(|row| Some(row.typed::<AclGroup>()?.group.clone()))
+            .filter_map(|row| Some(row.object().get("group")?.as_str()?.to_owned()))
             .collect();
         let never_matches = |acl: &PluginRow| {
             let config = &acl.config;
@@ -151,7 +174,8 @@ impl Linter<'_> {
                 [
                     "has acl with groups that no consumer has",
                     "for consumers, acl ignores the groups of the authentication plugin",
-                    "set config.always_use_authenticated_groups in acl",
+                    "if these are its groups, set config.always_use_authenticated_groups in acl, \
+                        which then ignores those of consumers",
                 ],
             );
         }

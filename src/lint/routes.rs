@@ -15,6 +15,8 @@ use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
 use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
 use crate::plugins::shared_route;
 use crate::services::config_view::EmptyConfig;
+use crate::snapshot::Snapshot;
+use crate::snapshot::shared_route::has_same_conditions;
 
 /// Stands for any text that no other route names.
 const ANY: &str = "lint-q7x";
@@ -31,17 +33,24 @@ struct SampleRequest {
 impl Linter<'_> {
     pub(super) fn unreachable_routes(&mut self) {
         let snapshot = self.snapshot;
+        // for each route, those that only come first because of their IDs
+        let mut by_chance = BTreeMap::<Uuid, BTreeSet<Uuid>>::new();
+        let is_undated = |route: &Route| {
+            let row = snapshot.catalog.get("routes", &route.id);
+            row.is_some_and(|row| row.is_automatic("created_at"))
+        };
+        for [first, second] in tied_routes(snapshot) {
+            if first.created_at == second.created_at || is_undated(first) && is_undated(second) {
+                by_chance.entry(second.id).or_default().insert(first.id);
+            }
+        }
         for entry in snapshot.served_routes() {
             if unmarked_pattern(&entry.route).is_some() {
                 // has a finding of its own
                 continue;
             }
             // a release that is aborted or hasn't started gets no requests on purpose
-            let shares = snapshot
-                .catalog
-                .children("plugins", "route", entry.route.id)
-                .filter_map(|row| row.typed::<PluginRow>())
-                .any(|row| shared_route(&row).is_some());
+            let shares = shares_requests(snapshot, &entry.route);
             let Some(probes) = probes(&entry.route).filter(|_| !shares) else {
                 continue;
             };
@@ -59,8 +68,14 @@ impl Linter<'_> {
                     by_condition.entry(condition).or_default().extend(found);
                 }
             }
+            let tied = by_chance.remove(&row.id).unwrap_or_default();
             if winners.contains(&row.id) {
-                self.shadowed_conditions(row, &by_condition);
+                self.shadowed_conditions(row, &by_condition, &tied);
+                continue;
+            }
+            let kind = (FindingLevel::Error, "unreachable-route");
+            if !tied.is_empty() {
+                self.arbitrary_order(kind, row, "its requests", &tied);
                 continue;
             }
             let reason = match winners.is_empty() {
@@ -68,30 +83,48 @@ impl Linter<'_> {
                 false => format!("its requests go to {}", self.route_labels(&winners)),
             };
             let fix = "delete it, or make its conditions more specific than those of the others";
-            self.add(
-                (FindingLevel::Error, "unreachable-route"),
-                row,
-                ["never gets a request", &reason, fix],
-            );
+            self.add(kind, row, ["never gets a request", &reason, fix]);
         }
     }
 
     /// Reports the paths, methods and hosts of a route whose requests all go to other routes.
-    fn shadowed_conditions(&mut self, row: &Row, by_condition: &BTreeMap<String, BTreeSet<Uuid>>) {
+    /// `tied` are the routes that only come first because of their IDs.
+    fn shadowed_conditions(
+        &mut self,
+        row: &Row,
+        by_condition: &BTreeMap<String, BTreeSet<Uuid>>,
+        tied: &BTreeSet<Uuid>,
+    ) {
+        let kind = (FindingLevel::Warning, "shadowed-route");
         for (condition, winners) in by_condition {
             if winners.is_empty() || winners.contains(&row.id) {
+                continue;
+            }
+            if winners.is_subset(tied) {
+                self.arbitrary_order(kind, row, &format!("requests with {condition}"), winners);
                 continue;
             }
             let problem = format!("never gets a request with {condition}");
             let others = self.route_labels(winners);
             let reason = format!("they go to {others}, so this route's plugins don't run for them");
             let fix = "narrow the other route, make this one more specific, or remove that value";
-            self.add(
-                (FindingLevel::Warning, "shadowed-route"),
-                row,
-                [&problem, &reason, fix],
-            );
+            self.add(kind, row, [&problem, &reason, fix]);
         }
+    }
+
+    /// Reports a route that loses requests to `others` only because of their IDs.
+    fn arbitrary_order(
+        &mut self,
+        kind: (FindingLevel, &'static str),
+        row: &Row,
+        requests: &str,
+        others: &BTreeSet<Uuid>,
+    ) {
+        let problem = format!("competes for {requests} with {}", self.route_labels(others));
+        let reason = "they have the same priority and none is older, so it is arbitrary which one \
+                      gets these requests and whose plugins run";
+        let fix = "decide which route should get them, and change or delete the other";
+        self.add(kind, row, [&problem, reason, fix]);
     }
 
     /// `route 'a' and route 'b'`
@@ -206,6 +239,63 @@ impl Linter<'_> {
     }
 }
 
+/// Pairs of routes that match a request with the same priority, so that their age or ID decides.
+/// The older one is first. Omits those between which a plugin chooses.
+pub fn tied_routes(snapshot: &Snapshot) -> Vec<[&Route; 2]> {
+    let mut routes: Vec<&Route> = snapshot
+        .served_routes()
+        .map(|entry| &*entry.route)
+        .collect();
+    routes.retain(|route| is_http(route) && !shares_requests(snapshot, route));
+    routes.sort_by_key(|route| (route.created_at, route.id));
+    let mut pairs = Vec::new();
+    let mut unprobed = BTreeMap::<_, Vec<&Route>>::new();
+    for route in routes {
+        let Some(probes) = probes(route) else {
+            // without sample requests, only equal conditions are found
+            let key = (route.paths.as_deref(), route.expression.as_deref());
+            let similar = unprobed.entry(key).or_default();
+            match similar
+                .iter()
+                .position(|older| has_same_conditions(older, route))
+            {
+                Some(older) => pairs.push([similar[older], route]),
+                None => similar.push(route),
+            }
+            continue;
+        };
+        let mut seen = BTreeSet::new();
+        for probe in probes {
+            let Some(found) = snapshot.find_route(&probe.exchange) else {
+                continue;
+            };
+            let winner: &Route = &found.entry.route;
+            if winner.id != route.id
+                && snapshot.is_tie(&probe.exchange, winner, route)
+                && seen.insert(winner.id)
+                && !shares_requests(snapshot, winner)
+            {
+                pairs.push([winner, route]);
+            }
+        }
+    }
+    pairs
+}
+
+/// Whether a plugin divides the requests between this route and one with the same conditions.
+fn shares_requests(snapshot: &Snapshot, route: &Route) -> bool {
+    snapshot
+        .catalog
+        .children("plugins", "route", route.id)
+        .filter_map(|row| row.typed::<PluginRow>())
+        .any(|row| shared_route(&row).is_some())
+}
+
+fn is_http(route: &Route) -> bool {
+    let mut protocols = route.protocols.iter();
+    protocols.any(|protocol| matches!(protocol.as_str(), "http" | "https" | "grpc" | "grpcs"))
+}
+
 /// False for plugins that only log, authenticate, restrict or limit, and have no endpoints.
 fn may_respond(plugin: &Descriptor) -> bool {
     plugin.serves_requests || plugin.purpose == Purpose::Other && plugin.phases != Phases::LOG
@@ -232,11 +322,7 @@ fn probes(route: &Route) -> Option<Vec<SampleRequest>> {
         || headers
             .iter()
             .any(|(_, values)| values.iter().any(|value| value.starts_with("~*")));
-    let is_http = route
-        .protocols
-        .iter()
-        .any(|protocol| matches!(protocol.as_str(), "http" | "https" | "grpc" | "grpcs"));
-    if has_patterns || !is_http {
+    if has_patterns || !is_http(route) {
         return None;
     }
     let mut targets = Vec::new();

@@ -60,6 +60,21 @@ fn routes_behind_others_are_found() {
 }
 
 #[test]
+fn the_order_of_equal_routes_of_the_same_age_is_arbitrary() {
+    for (dates, is_arbitrary) in [(None, true), (Some([1, 1]), true), (Some([1, 2]), false)] {
+        let mut routes = json!([{"name": "a", "paths": ["/a"]}, {"name": "b", "paths": ["/a"]}]);
+        for (index, date) in dates.into_iter().flatten().enumerate() {
+            routes[index]["created_at"] = json!(date);
+        }
+        let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
+        let found = linted(limited(document));
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!(found[0].reason.contains("arbitrary"), is_arbitrary);
+        assert_eq!(found[0].fix.starts_with("delete it"), !is_arbitrary);
+    }
+}
+
+#[test]
 fn a_disabled_canary_leaves_the_requests_to_the_stable_route() {
     let unreachable = vec!["unreachable-route route 'stable'"];
     for (config, expected) in [
@@ -74,6 +89,22 @@ fn a_disabled_canary_leaves_the_requests_to_the_stable_route() {
         ]);
         let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
         assert_eq!(findings(limited(document)), expected);
+    }
+}
+
+#[test]
+fn a_canary_that_selects_by_groups_needs_some() {
+    for (mut config, expected) in [
+        (json!({"hash": "allow"}), true),
+        (json!({"hash": "deny", "groups": []}), true),
+        (json!({"hash": "allow", "groups": ["a"]}), false),
+        (json!({"hash": "deny", "canary_by_header_name": "x"}), false),
+        (json!({"hash": "ip"}), false),
+    ] {
+        config["upstream_port"] = 81.into();
+        let found = linted(json!({"plugins": [{"name": "canary", "config": config}]}));
+        let warns = found.iter().any(|found| found.rule == "canary-groups");
+        assert_eq!(warns, expected, "{config}");
     }
 }
 

@@ -212,7 +212,30 @@ const MODEL_FEATURES: &[&str] = &[
     "model.options.gemini.endpoint_id", "model.options.service_tier_factor",
 ];
 
-const UNSUPPORTED_OPTION: &str = "not supported: only Kong Enterprise has this option; remove it";
+/// What to use instead of the options whose paths start like this.
+#[rustfmt::skip] // one a line
+const ALTERNATIVES: &[(&str, &str)] = &[
+    ("config.consumer_claims", "'consumer_claim', which is the path of one claim"),
+    ("config.counter_key", "'identifier: consumer', which counts by the consumer's ID"),
+    ("config.downstream_headers", "'downstream_headers_claims' and 'downstream_headers_names'"),
+    ("config.jwks_endpoint", "'extra_jwks_uris', which adds to the keys from discovery"),
+    ("config.session_memcache", "'session_storage: redis'"),
+    ("config.structured_errors", "'verbose_response', which describes the error as text"),
+    ("config.upstream_headers", "'upstream_headers_claims' and 'upstream_headers_names'"),
+];
+
+/// The error for a plugin's option that has no alternative.
+pub const UNSUPPORTED_OPTION: &str =
+    "not supported; without this option, the plugin doesn't do what the option asks for";
+
+/// The error for a plugin's option that only Kong Enterprise has.
+fn option_error(path: &str) -> String {
+    let mut alternatives = ALTERNATIVES.iter();
+    match alternatives.find(|(start, _)| path.starts_with(start)) {
+        Some((_, alternative)) => format!("not supported; use {alternative}"),
+        None => UNSUPPORTED_OPTION.to_owned(),
+    }
+}
 
 /// Removes the fields that an entity only has in Kong Enterprise. Returns the names of those whose
 /// value was ignored, and errors for values that would have an effect.
@@ -261,7 +284,7 @@ fn remove_options(plugin: &mut Object, ignored: &mut Vec<&'static str>, errors: 
             let default: Value = serde_json::from_str(option.default).unwrap_or_default();
             match is_default(&value, &default) {
                 true => ignored.push(option.path),
-                false => errors.set(option.path, UNSUPPORTED_OPTION.into()),
+                false => errors.set(option.path, option_error(option.path).into()),
             }
         }
     }
@@ -271,7 +294,7 @@ fn remove_options(plugin: &mut Object, ignored: &mut Vec<&'static str>, errors: 
         }
         for path in paths.iter().map(|path| format!("{record}.{path}")) {
             if take(plugin, &path).is_some() {
-                errors.set(&path, UNSUPPORTED_OPTION.into());
+                errors.set(&path, option_error(&path).into());
             }
         }
     }
@@ -434,6 +457,22 @@ mod tests {
                 {"auth_provider": "aws"}}}}),
         ] {
             assert_eq!(removed("plugins", plugin).1, ["config"]);
+        }
+    }
+
+    #[test]
+    fn errors_name_the_alternative_or_the_consequence() {
+        for (option, expected) in [
+            ("consumer_claims", "use 'consumer_claim'"),
+            ("session_memcache_host", "use 'session_storage: redis'"),
+            ("token_exchange", "do what the option asks for"),
+        ] {
+            let plugin = json!({"name": "openid-connect", "config": {option: "a"}});
+            let mut plugin = plugin.as_object().cloned().expect("an object");
+            let plugins = entity("plugins").expect("an entity");
+            let errors = Value::Object(remove_enterprise_fields(plugins, &mut plugin).1.0);
+            let error = errors["config"][option].as_str().expect("an error");
+            assert!(error.contains(expected), "{error}");
         }
     }
 

@@ -23,7 +23,7 @@ use schema::{EntitySchema, EntityType};
 
 pub use certificate::{CaCertificate, Certificate, Sni};
 pub use consumer::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
-pub use enterprise::remove_enterprise_fields;
+pub use enterprise::{UNSUPPORTED_OPTION, remove_enterprise_fields};
 pub use key::{Key, KeySet, PemPair, check_jwk_fields, check_pem_pair};
 pub use plugin::PluginRow;
 pub use rbac::{

@@ -56,12 +56,24 @@ fn shown(value: &Value) -> String {
             });
             items.collect::<Vec<_>>().join(" ")
         }
-        other => other.to_string(),
+        other => without_nulls(other).to_string(),
     };
     let text = text.replace(char::is_control, " ");
     match text.char_indices().nth(MAX_VALUE) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
+    }
+}
+
+fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let set = fields.iter().filter(|(_, inner)| !inner.is_null());
+            let set = set.map(|(name, inner)| (name.clone(), without_nulls(inner)));
+            Value::Object(set.collect())
+        }
+        Value::Array(list) => Value::Array(list.iter().map(without_nulls).collect()),
+        other => other.clone(),
     }
 }
 
@@ -104,6 +116,11 @@ mod tests {
                 "request-termination",
                 json!({"status_code": 404, "message": "gone"}),
                 "status_code: 404, message: gone",
+            ),
+            (
+                "response-ratelimiting",
+                json!({"limits": {"sms": {"minute": 20}}}),
+                r#"limits: {"sms":{"minute":20}}"#,
             ),
             ("correlation-id", json!({}), ""),
         ] {

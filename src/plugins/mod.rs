@@ -91,7 +91,9 @@ use uuid::Uuid;
 
 pub use crate::lua::changed_files as changed_lua_files;
 use crate::lua::custom_plugin;
-pub use crate::lua::custom_plugin::{described_schema, handler_warnings, unavailable_uses};
+pub use crate::lua::custom_plugin::{
+    described_schema, handler_warnings, tried_paths, unavailable_uses,
+};
 use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Plugin};
 

@@ -78,9 +78,15 @@ impl<'a> RouteComparison<'a> {
             Err(mismatches) => return mismatches,
         };
         vec![Mismatch::Precedence(match &self.selected {
-            Some(selected) => entry.priority.disadvantage(selected.priority),
+            Some(selected) => entry.disadvantage(selected),
             None => "routes with an expression come first",
         })]
+    }
+
+    /// Whether this route matches too, with the same priority as the selected one.
+    pub fn is_tied(&self, route: &Route) -> bool {
+        let pair = self.matching_entry(route).ok().zip(self.selected.as_ref());
+        pair.is_some_and(|(entry, selected)| entry.priority == selected.priority)
     }
 
     /// The part of a route that the request matches.
@@ -189,6 +195,8 @@ mod tests {
             json!({"paths": ["/v2/checkout"], "hosts": ["*.test"]}),
             json!({"paths": ["/v2"], "hosts": ["shop.test"]}),
             json!({"paths": ["/v2/checkout"], "hosts": ["shop.test"], "created_at": 9}),
+            json!({"paths": ["/v2/checkout"], "hosts": ["shop.test"],
+                "id": "ffffffff-ffff-ffff-ffff-ffffffffffff"}),
         ]);
         assert_eq!(
             found,
@@ -197,6 +205,7 @@ mod tests {
                 "matches too, but has no exact host",
                 "matches too, but has a shorter path",
                 "matches too, but was created later",
+                "matches too, but was created in the same second and has a higher ID",
             ]
         );
     }

@@ -99,14 +99,15 @@ const DISADVANTAGES: [(u32, &str); 7] = [
 ];
 
 impl RoutePriority {
-    /// Why a route with this priority comes after one with the priority `selected`.
-    pub fn disadvantage(self, selected: Self) -> &'static str {
+    /// Why a route with this priority comes after one with the priority `selected`, unless
+    /// both are equal.
+    fn disadvantage(self, selected: Self) -> Option<&'static str> {
         let [own, selected] =
             [self, selected].map(|Self([high, low])| u128::from(high) << 64 | u128::from(low));
         DISADVANTAGES
             .iter()
             .find(|(bit, _)| own >> bit != selected >> bit)
-            .map_or("was created later", |(_, why)| why)
+            .map(|(_, why)| *why)
     }
 }
 
@@ -283,6 +284,15 @@ impl IndexedRoute {
             .priority
             .cmp(&self.priority)
             .then_with(|| (self.created_at, self.id).cmp(&(other.created_at, other.id)))
+    }
+
+    /// Why this entry comes after `selected` in [`Self::order`].
+    pub fn disadvantage(&self, selected: &Self) -> &'static str {
+        match self.priority.disadvantage(selected.priority) {
+            Some(why) => why,
+            None if self.created_at > selected.created_at => "was created later",
+            None => "was created in the same second and has a higher ID",
+        }
     }
 
     /// Whether the entry matches a request whose path is known to match.

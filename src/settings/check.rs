@@ -210,9 +210,11 @@ fn plugins(settings: &Settings, errors: &mut Vec<String>) {
                 "plugins: there is no plugin '{name}'; did you mean '{known}'?"
             )),
             Some(UnavailablePlugin::Unknown) => {
+                let tried = plugins::tried_paths(name, &settings.lua_package_path);
+                let tried = tried.map_or_else(String::new, |paths| format!("; tried {paths}"));
                 errors.push(format!(
                     "plugins: there is no plugin '{name}', and no \
-                    kong/plugins/{name}/handler.lua in lua_package_path"
+                    kong/plugins/{name}/handler.lua in lua_package_path{tried}"
                 ));
             }
         }

@@ -167,13 +167,17 @@ fn plugins_that_are_not_there_are_errors() {
                 "plugins",
                 "bundled, ai-rag-injector,rate-limitng,my-plugin,off"
             ),
+            ("lua_package_path", "/some/dir;/lua/?.lua;;"),
             ("vaults", "bundled,conjur")
         ]),
         [
             "plugins: 'ai-rag-injector' is not part of this release; remove it",
             "plugins: there is no plugin 'rate-limitng'; did you mean 'rate-limiting'?",
             "plugins: there is no plugin 'my-plugin', and no kong/plugins/my-plugin/handler.lua in \
-                lua_package_path",
+                lua_package_path; tried /some/dir, /lua/kong/plugins/my-plugin/handler.lua, \
+                /usr/local/share/lua/5.1/kong/plugins/my-plugin/handler.lua, \
+                /usr/local/share/lua/5.1/kong/plugins/my-plugin/handler/init.lua; \
+                '/some/dir' has no '?': did you mean '/some/dir/?.lua'?",
             "vaults: 'conjur' is not part of this release; available: env, hcv, aws, gcp, azure",
         ]
     );

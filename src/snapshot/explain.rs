@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 
 use crate::http::Headers;
-use crate::model::PluginRow;
+use crate::model::{PluginRow, Route};
 use crate::plugin::{
     AccessPreview, Descriptor, Exchange, Instance, Phases, Purpose, Reply, unusable,
 };
@@ -58,6 +58,12 @@ pub struct PluginReply {
 }
 
 impl Snapshot {
+    /// Whether both routes match a request with the same priority.
+    pub fn is_tie(&self, x: &Exchange, selected: &Route, other: &Route) -> bool {
+        let query = RouterInput::of(x);
+        RouteComparison::new(&self.router, &query, Some(selected)).is_tied(other)
+    }
+
     /// Runs the access phase of a route's plugins that have no side effects, if `may_run` is true
     /// for them. A client that already has a credential isn't authenticated again.
     pub fn try_plugins(

@@ -113,7 +113,7 @@ impl SharedRoutes {
 }
 
 /// Whether two routes match the same requests with the same priority.
-fn has_same_conditions(a: &Route, b: &Route) -> bool {
+pub fn has_same_conditions(a: &Route, b: &Route) -> bool {
     a.paths == b.paths
         && a.hosts == b.hosts
         && a.methods == b.methods

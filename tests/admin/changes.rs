@@ -262,6 +262,11 @@ fn commands_list_show_and_revert_changes() {
     let undone = run(&node, &["changes", "-n", "1"]).stdout;
     let revert = undone.split(' ').next().expect("an ID");
     run(&node, &["revert", revert]);
+    let listed = run(&node, &["changes", "-n", "1"]).stdout;
+    assert!(
+        listed.contains(&format!("(revert of {revert})")),
+        "{listed}"
+    );
     node.admin.get("/consumers/anna").expect(200);
     let unknown = node.run(&["revert", "00000000"]);
     assert!(

@@ -126,23 +126,59 @@ fn the_history_expires_without_further_changes() {
     });
 }
 
-#[test]
-fn undo_refuses_a_change_from_the_future() {
-    let server = PostgresServer::start();
+/// A new node, after anna was created with a clock that was wrong by this many days.
+fn node_after_wrong_clock(server: &PostgresServer, days: i64) -> Node {
     let first = server.node(&[]);
     first.admin.add("/consumers", json!({"username": "anna"}));
-    server.query(
-        "UPDATE troop_history SET at = at + 172800000, \
-         origin = jsonb_set(origin::jsonb, '{at}', to_jsonb(at + 172800000))::json",
-    );
-    let node = server.node(&[]);
-    node.admin.add("/consumers", json!({"username": "bob"}));
+    let error = days * 86_400_000;
+    server.query(&format!(
+        "UPDATE troop_history SET \
+         origin = jsonb_set(origin::jsonb, '{{at}}', to_jsonb(at + {error}))::json \
+         WHERE version = (SELECT max(version) FROM troop_history)"
+    ));
+    server.node(&[])
+}
+
+fn undo_is_refused(node: &Node) {
     let refused = node.run(&["undo"]);
     assert!(
         !refused.success && refused.stderr.contains("revert ID"),
         "{refused:?}"
     );
-    node.admin.get("/consumers/anna").expect(200);
+    assert_eq!(count(node), 2);
+}
+
+#[test]
+fn undo_refuses_a_change_from_the_future_unless_it_is_the_last() {
+    let server = PostgresServer::start();
+    let node = node_after_wrong_clock(&server, 2);
+    let tried = node.run(&["undo", "--dry-run"]);
+    assert!(tried.success, "{tried:?}");
+    node.admin.add("/consumers", json!({"username": "bob"}));
+    undo_is_refused(&node);
+}
+
+#[test]
+fn undo_refuses_if_the_last_change_is_from_the_past() {
+    let server = PostgresServer::start();
+    let first = server.node(&[]);
+    first.admin.add("/consumers", json!({"username": "bob"}));
+    undo_is_refused(&node_after_wrong_clock(&server, -2));
+}
+
+#[test]
+fn a_change_from_the_future_expires_by_the_clock_of_the_database() {
+    let server = PostgresServer::start();
+    // puts the node's clock years ahead of the database's
+    server.query(
+        "ALTER DATABASE kong SET search_path = public, pg_catalog; \
+         CREATE FUNCTION public.statement_timestamp() RETURNS timestamptz \
+         LANGUAGE sql AS 'SELECT to_timestamp(1600000000)'",
+    );
+    let node = server.node(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let at = server.query("SELECT at FROM troop_history");
+    assert_eq!(at, "1600000000000");
 }
 
 #[test]

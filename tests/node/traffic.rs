@@ -83,6 +83,30 @@ fn an_alert_names_the_route_that_fails_and_the_change_before() {
 }
 
 #[test]
+fn an_alert_blames_the_change_that_fits_the_reason() {
+    let upstream = slow_upstream();
+    let node = Node::start(&[]);
+    let service = json!({"name": "pay", "url": upstream.url(), "retries": 0});
+    node.admin.add("/services", service);
+    let route = json!({"name": "slow", "paths": ["/slow"], "strip_path": false});
+    node.admin.add("/services/pay/routes", route);
+    let timeout = json!({"read_timeout": 50});
+    node.admin.patch("/services/pay", timeout).expect(200);
+    let unrelated = json!({"name": "cors"});
+    node.admin.add("/routes/slow/plugins", unrelated);
+    let mut alert = Value::Null;
+    wait_for("the route is an alert", || {
+        assert_eq!(node.proxy.get("/slow").status, 504);
+        alert = node.admin.get("/alerts").expect(200)["data"][0].clone();
+        !alert.is_null()
+    });
+    let summary = &alert["change"]["summary"];
+    assert_eq!(summary, "pay read_timeout 60,000 → 50 ms", "{alert}");
+    let other = &alert["other_changes"][0];
+    assert_eq!(other["entity"]["kind"], "plugins", "{alert}");
+}
+
+#[test]
 fn an_alert_blames_neither_later_changes_nor_other_routes() {
     let upstream = slow_upstream();
     let node = Node::start(&[]);

@@ -237,6 +237,10 @@ impl ChangeHistory for NoHistory {
         Ok(0)
     }
 
+    fn last_number(&self) -> Result<Option<u64>, WriteError> {
+        Ok(None)
+    }
+
     fn page(
         &self,
         _: &HistoryFilter,

@@ -2,6 +2,7 @@
   import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
   import { capitalized, count, date, duration, expiry, nameOf } from "../format";
+  import { pathHint } from "../hints";
   import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../keys";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
@@ -102,6 +103,11 @@
     const text = changes.map(([verb, names]) => `${verb} ${names.join(", ")}`).join("; ");
     const isUnknown = found!.headers?.unknown.includes(name);
     return capitalized(text) || [summary, isUnknown && "not tried"].filter(Boolean).join(" · ");
+  }
+
+  /** The path that keeps a route from matching because it only looks like a pattern. */
+  function literalPath({ matches, reason }: Row): string | undefined {
+    return reason.includes("different path") ? matches.split(/,? /).find(pathHint) : undefined;
   }
 
   /** The number of the step that selects the route. */
@@ -246,6 +252,9 @@
               {/each}
             </tbody>
           </table>
+          {#each (found.other_routes as Row[]).slice(0, 5).map(literalPath) as path}
+            {#if path}<p class="hint wrapped"><code>{path}</code>: {pathHint(path)}</p>{/if}
+          {/each}
         </li>
         <li>
           {@render step(

@@ -15,6 +15,7 @@
   import { rejection } from "../bulk";
   import { curl, quoted, yaml } from "../document";
   import { capitalized, duration, grouped } from "../format";
+  import { HOST_ERROR, hostError, lacksTilde, pathHint } from "../hints";
   import { newSecret } from "../keys";
   import { pageOf } from "../kinds";
   import { ownName as nodeName } from "../live.svelte";
@@ -57,7 +58,6 @@
     acl: { config: "group" },
     "rate-limiting": { config: "limit" },
   };
-  const HOST_ERROR = "The host must be a name such as api.example.com or *.example.com";
   const URL_ERRORS: Record<string, string> = {
     protocol: "The URL must start with http:// or https://",
     host: "The URL needs a valid host, such as invoices.internal",
@@ -109,9 +109,7 @@
       .split(/\s*,\s*/)
       .filter(Boolean),
   );
-  const hostProblem = $derived(
-    host.includes("/") ? `${HOST_ERROR}. Leave out http:// and the path.` : "",
-  );
+  const hostProblem = $derived(hostError(host));
   const testHost = $derived(hostProblem ? "" : (hosts[0]?.replace("*", "example") ?? ""));
   const plugin = $derived(ACCESS[access]);
   const needsKey = $derived(access === "API key" || access === "Basic auth");
@@ -348,6 +346,10 @@
   /** What is wrong with an input, given the gateway's error for one of its fields. */
   function reason(input: Input, field: string, wrong: unknown): string {
     const text = messagesOf(wrong).join(". ");
+    if (field === "url" && text.startsWith("remove the query")) {
+      return `A service's URL can't have a query. ${capitalized(text)}`;
+    }
+    if (field === "url" && /^(remove|the port) /.test(text)) return capitalized(text);
     if (input === "url") return URL_ERRORS[field] ?? "Enter a URL such as http://invoices.internal";
     if (input === "name" && !name) return "Enter a name";
     if (input === "name" && text.includes("accepted ascii")) {
@@ -477,15 +479,17 @@
       </div>
       {@render errorsOf(["host", "path"])}
       <p class="hint">
-        {#if taken}
+        {#if pathHint(ownPath)}
+          <span class="warn"><Status is="warn" label="Note" /> {pathHint(ownPath)}</span> ·
+          {#if lacksTilde(ownPath)}
+            <button type="button" class="link" onclick={() => (path = `~${ownPath}`)}>Add ~</button>
+            ·
+          {/if}
+        {:else if taken}
           <span class="warn">
             <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}{isTwin(taken)
               ? ", which has the same path and may keep its requests"
               : ""}
-          </span> ·
-        {:else if !isPattern && /[*{},]/.test(path)}
-          <span class="warn">
-            <Status is="warn" label="Note" /> This is one literal prefix; patterns start with ~
           </span> ·
         {:else if isFree && !errors.host && !errors.path}
           <span class="ok"><Icon name="check" /> Available</span> ·

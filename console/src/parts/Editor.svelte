@@ -42,6 +42,7 @@
   import Fields from "./Fields.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import OtherScopes from "./OtherScopes.svelte";
+  import RouteHints from "./RouteHints.svelte";
   import { SCOPE } from "./scopes";
   import Status from "./Status.svelte";
   import Verbatim from "./Verbatim.svelte";
@@ -79,6 +80,8 @@
   }: Props = $props();
 
   const EDIT = "#edit=";
+  /** The entities that a file can have within another one. */
+  const NESTED = /^(routes|plugins|targets|acls|groups|keys|jwt_secrets|\w+_credentials)$/;
 
   let fields: Field[] = $state.raw([]);
   let before: Row = $state.raw({});
@@ -155,12 +158,20 @@
   const takesLinks = $derived(!isNew && !only && SHARED.includes(kind.path));
   const canShare = $derived(takesLinks && changed > 0 && !hasSecrets(fields, body));
 
-  /** Says so if a plugin has no scope. */
-  const everywhere = $derived(
-    plugin && isReady && !targets.length && !parent && !SCOPE.some((name) => doc[name])
-      ? `Global: all ${node.counts.routes > 1 ? count(node.counts.routes, "route") : "routes"}`
-      : "",
+  const choosesScope = $derived(!!plugin && isReady && !targets.length && !parent);
+  const isGlobal = $derived(choosesScope && !SCOPE.some((name) => doc[name]));
+  /** A role that only includes some entities can't apply a plugin to all services. */
+  const needsScope = $derived(
+    choosesScope &&
+      !connection.includesAllRows &&
+      !(doc.route || doc.service) &&
+      (isNew || before.route || before.service),
   );
+  const scopeWarning = $derived.by(() => {
+    if (needsScope) return "Choose a route or service: your role doesn't include all of them";
+    const total = connection.includesAllRows ? node.counts.routes : 0;
+    return isGlobal ? `Global: all ${total > 1 ? count(total, "route") : "routes"}` : "";
+  });
 
   /** What the form shows together. A plugin's own fields come first. */
   const sections = $derived.by(() => {
@@ -333,6 +344,10 @@
       expandOldNames(fields, value);
       expandReferences(value);
       const names = unknown(fields, value);
+      const nested = names.filter((name) => NESTED.test(name)).join(", ");
+      if (nested) {
+        throw new Error(`Create ${nested} separately, or load the file with troop config sync`);
+      }
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
       doc = complete(fields, unmasked(fields, value, before));
       textError = "";
@@ -372,7 +387,7 @@
 
   /** Plugins, routes and groups decide who has access. A new plugin can replace a stricter one. */
   async function isConfirmed(): Promise<boolean> {
-    const becomesGlobal = everywhere && (isNew || SCOPE.some((name) => before[name]));
+    const becomesGlobal = isGlobal && !needsScope && (isNew || SCOPE.some((name) => before[name]));
     const reach = becomesGlobal ? await reachOf({}) : "";
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
@@ -569,12 +584,26 @@
   {#if clashes.length && format === "form"}<Clashes {clashes} bind:doc />{/if}
 {/snippet}
 
+{#snippet hints()}
+  {#if kind.schema === "routes" && isReady && !textError}
+    <RouteHints
+      route={snapshot}
+      lacksService={!doc.service && fields.some(({ name }) => name === "service")}
+      setPaths={(paths) => {
+        doc.paths = paths;
+        show(format);
+      }}
+    />
+  {/if}
+{/snippet}
+
 {#if only}
   <!-- svelte-ignore a11y_no_static_element_interactions -->
   <div class="editor in-place stack" bind:this={root} onkeydown={smallKeys}>
     {@render notes()}
     {#if isReady}
       <Fields id="entity" {fields} bind:value={doc} errors={unsolved} saved={before} />
+      {@render hints()}
       {#if changed}<Diff before={former} after={edited} />{/if}
     {/if}
     <div class="row">
@@ -616,7 +645,7 @@
       {:else if format === "form"}
         {#each sections as { title, fields: own, isConfig }}
           {#if title}<h2 class="part">{title}</h2>{/if}
-          {#if everywhere && title === "Applies to"}<p class="note warn">{everywhere}</p>{/if}
+          {#if scopeWarning && title === "Applies to"}<p class="note warn">{scopeWarning}</p>{/if}
           {#if isConfig}
             {#key own}<Fields
                 id="config"
@@ -679,6 +708,7 @@
                 .join(", ")}{targets.length > 10 ? " and others" : ""}
             </p>
           {/if}
+          {@render hints()}
           {#if isNew ? current : changed}<Diff before={former} after={edited} />
           {:else}<p class="dim">
               {isNew ? "Only defaults so far" : "Nothing has changed yet"}
@@ -697,7 +727,7 @@
         <Status is="bad" label="Error" />{count(invalid, "invalid field")}
       </span>
     {/if}
-    <span class="grow cut warn">{invalid ? "" : everywhere}</span>
+    <span class="grow cut warn">{invalid ? "" : scopeWarning}</span>
     {#if canShare}<Copy label="Copy as link" text={link} />{/if}
     <button type="button" class="btn plain" onclick={discard}>
       {isEdited ? "Discard" : "Cancel"}

@@ -2,6 +2,7 @@
   import { tick } from "svelte";
   import type { Row } from "../api.svelte";
   import { count, date, expiry } from "../format";
+  import { NO_SERVICE } from "../hints";
   import { kindOf } from "../kinds";
   import { pending } from "../pending.svelte";
   import { needs } from "../roles";
@@ -43,8 +44,8 @@
           !(field.multiline && field.type === "string") &&
           row[field.name] !== undefined &&
           // an empty field differs from its default, if it has one
-          (field.name === edited || (row[field.name] ?? initial(field)) !== null) &&
-          (field.name === edited ||
+          (isKept(field) || (row[field.name] ?? initial(field)) !== null) &&
+          (isKept(field) ||
             !same(field, row[field.name], initial(field)) ||
             pending.affects(row.id, field.name) ||
             (isEditable && IMPORTANT.includes(field.name))),
@@ -54,6 +55,15 @@
 
   /** The name of the field that is being edited. */
   let edited = $state("");
+
+  function isRouteService(field: Field): boolean {
+    return schema === "routes" && field.name === "service";
+  }
+
+  /** Whether a field is listed even if it is empty. */
+  function isKept(field: Field): boolean {
+    return field.name === edited || isRouteService(field);
+  }
 
   async function close() {
     const button = `edit-${edited}`;
@@ -116,7 +126,8 @@
     {#if edited === field.name}{@render form(field.title)}{:else}
       <dt>{field.title}</dt>
       <dd>
-        {#if value === null}<span class="dim">None</span>
+        {#if value === null && isRouteService(field)}<span class="dim">None: {NO_SERVICE}</span>
+        {:else if value === null}<span class="dim">None</span>
         {:else if field.type === "foreign"}
           {const kind = $derived(kindOf(field.reference!))}
           <a class="m" href={to(kind?.path ?? field.reference!, value.id)}>

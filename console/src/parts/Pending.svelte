@@ -89,8 +89,8 @@
     <p class="grow">
       <b class="m">{count(pending.size, "change")} not applied yet.</b>
       <span class="mid">
-        This node is configured from a file. Download the updated file, or apply it until the next
-        restart.
+        This node is configured from a file. Apply the changes until the next restart, or download a
+        full export: it has IDs and hashed passwords, and none of your file's comments.
       </span>
     </p>
     <button type="button" class="btn" onclick={() => run(review)}>Review</button>
@@ -103,7 +103,8 @@
     <p class="grow">
       <b class="m">This node differs from its file.</b>
       <span class="mid">
-        Changes end at the next restart or reload, unless you update the file.
+        Changes end at the next restart or reload, unless you update the file. The download is a
+        full export, without your file's comments.
       </span>
     </p>
     {@render saveButton()}

@@ -1,13 +1,14 @@
 <script lang="ts">
   import { allowed, all, get, request, type Row } from "../api.svelte";
   import { confirmed, reachOf } from "../confirm.svelte";
+  import { kindOf } from "../kinds";
   import { pending } from "../pending.svelte";
   import { needs, none, seesPart } from "../roles";
   import { to } from "../router.svelte";
-  import { keepFresh, sayError, saySaved } from "../state.svelte";
+  import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
   import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
-  import { scopeOf } from "./scopes";
+  import { SCOPE, scopeOf } from "./scopes";
   import Waiting from "./Waiting.svelte";
 
   /** The plugins of an entity. For a route, those of all scopes, in the order in which they run. */
@@ -56,6 +57,16 @@
 
   function own({ details, ...plugin }: Row): Line {
     return { plugin: { ...plugin, problem: details?.problem }, note: details?.summary };
+  }
+
+  /** The route's own plugins only have the IDs of what they apply to. */
+  function scoped(plugin: Row): Row {
+    if (plugin.scope || !plugin.route) return plugin;
+    const scope = SCOPE.filter((field) => plugin[field]).map((field) => {
+      const [path, { id }] = [`${field}s`, plugin[field]];
+      return [field, { id, name: nameBy(path, id, kindOf(path)?.key) || undefined }];
+    });
+    return { scope: Object.fromEntries(scope) };
   }
 
   function effective(found: Row): Line[] {
@@ -127,7 +138,7 @@
             <td class={["flex", { bad: plugin.problem }]}>
               {plugin.problem || note}
             </td>
-            {#if scope === "route"}<td class="above-900 dim">{scopeOf(plugin, id)}</td>{/if}
+            {#if scope === "route"}<td class="above-900 dim">{scopeOf(scoped(plugin), id)}</td>{/if}
             <td>
               <input
                 type="checkbox"

@@ -59,9 +59,10 @@ impl AdminPermissions {
     ) -> Option<String> {
         let text = found.value.as_str().unwrap_or_default();
         let reason = match found.reach {
-            Some(Reach::Node) => {
-                Some("gives access to the node's files or credentials; ask an admin to set it")
-            }
+            Some(Reach::Node) => Some(
+                "gives access to the node's files or credentials; only an admin can set it, or \
+                 change an entity that has it",
+            ),
             _ if self.includes_all_rows() => None,
             Some(Reach::AllServices) => Some(
                 "has a value that reaches beyond the entities of your role; change it, or ask \

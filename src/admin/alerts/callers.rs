@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::cause::MAX_DISTANCE;
+use super::reasons;
 use super::report::WINDOW;
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::context::AdminContext;
@@ -20,6 +21,8 @@ use crate::services::traffic;
 const ONE_IN: usize = 10;
 /// Maximum number of accepted consumers per route and node: those with the most requests.
 const MAX_ACCEPTED: usize = 100;
+/// Maximum number of reasons per route and node: those of the last requests.
+const MAX_REASONS: usize = 9;
 
 /// Who has called a route recently.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,6 +31,9 @@ pub struct RouteCallers {
     affected: Vec<Option<Uuid>>,
     /// The consumers with requests that weren't rejected.
     accepted: Vec<Uuid>,
+    /// Why the last requests of the problem have failed.
+    #[serde(default)]
+    reasons: Vec<String>,
 }
 
 /// The consumers whose changes can have caused a problem.
@@ -37,6 +43,8 @@ pub struct ProblemCallers {
     pub affected: HashSet<Uuid>,
     /// The consumers that may have lost their credentials. Their requests no longer name them.
     pub unidentified: HashSet<Uuid>,
+    /// The fields of a service that the reasons of its requests point to.
+    pub suspect_fields: &'static [&'static str],
 }
 
 /// Asks nodes for the callers of routes whose requests have these outcomes.
@@ -55,9 +63,11 @@ impl NodeQuery for CallerQuery {
         for (route, outcome) in self.0 {
             let found = context.services.recent_requests.of_route(route, outcome);
             let recent = found.iter().filter(|request| request.at >= from);
+            let reasons = recent.clone().filter_map(|request| request.reason.clone());
             let mut callers = RouteCallers {
                 affected: recent.map(|request| request.consumer).collect(),
                 accepted: Vec::new(),
+                reasons: reasons.take(MAX_REASONS).collect(),
             };
             if is_rejection(outcome) {
                 let mut counts = accepted.remove(&route).unwrap_or_default();
@@ -117,6 +127,7 @@ impl ProblemCallers {
                 false => HashSet::new(),
             },
             affected: counts.into_keys().flatten().collect(),
+            suspect_fields: reasons::fields(&callers.reasons),
         }
     }
 }
@@ -133,6 +144,7 @@ pub async fn of_problems(
         for (sum, callers) in sums.iter_mut().zip(response) {
             sum.affected.extend(callers.affected);
             sum.accepted.extend(callers.accepted);
+            sum.reasons.extend(callers.reasons);
         }
     }
     let sums = sums.into_iter();
@@ -150,8 +162,11 @@ mod tests {
             let mut affected = vec![Some(busy); 20];
             affected.push(Some(quiet));
             affected.extend(vec![None; anonymous]);
-            let accepted = vec![former];
-            let callers = RouteCallers { affected, accepted };
+            let callers = RouteCallers {
+                affected,
+                accepted: vec![former],
+                reasons: Vec::new(),
+            };
             let found = ProblemCallers::of(callers, &Catalog::default());
             assert_eq!(found.affected, HashSet::from([busy]));
             assert_eq!(found.unidentified.contains(&former), has_lost_credentials);

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::callers::ProblemCallers;
 use super::dependents::DependentPlugins;
+use super::reasons;
 use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
@@ -212,6 +213,14 @@ impl EarlierChange {
     /// When it was made, in milliseconds since the Unix epoch.
     pub fn at(&self) -> u64 {
         self.change.position.0
+    }
+
+    /// Whether it has changed what the reasons of the failures in this scope point to.
+    pub fn fits_reasons(&self, scope: &RouteScope) -> bool {
+        let fields = scope.callers.suspect_fields;
+        self.effects.iter().any(|(at, effect)| {
+            scope.is_affected_by(effect) && reasons::is_changed(fields, &self.rows[*at])
+        })
     }
 
     /// The change as the Admin API shows it, if it affects requests in this scope.

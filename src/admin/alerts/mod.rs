@@ -28,6 +28,7 @@ mod lost;
 mod nodes;
 pub mod onset;
 pub mod pause;
+mod reasons;
 pub mod report;
 mod requests;
 mod routing;

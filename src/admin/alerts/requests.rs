@@ -32,7 +32,7 @@ const MIN_REJECTED: u64 = 50;
 const MAX_QUERIES: usize = 16;
 /// How many of the last changes that affect a route are considered.
 const MAX_CANDIDATES: usize = 100;
-/// How many changes an alert names besides the last one.
+/// How many changes an alert names besides the likeliest one.
 const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
@@ -308,10 +308,10 @@ async fn find_starts(
         }
         let affecting = changes.iter().filter_map(|change| {
             let shown = change.affecting(&scope, catalog, &context.schemas)?;
-            Some((change.at(), shown))
+            Some((change.at(), shown, change.fits_reasons(&scope)))
         });
         let affecting: Vec<_> = affecting.take(MAX_CANDIDATES).collect();
-        let changed: Vec<u64> = affecting.iter().map(|(at, _)| *at).collect();
+        let changed: Vec<u64> = affecting.iter().map(|(at, ..)| *at).collect();
         let onset = onset_after(route, &changed);
         pauses.extend(possible_pauses(route, &onset, &changed));
         onsets.push(onset);
@@ -335,22 +335,35 @@ async fn find_starts(
             None => (onset.period.end - step * 1000, onset.period.end),
         };
         let period = start.saturating_sub(cause::MAX_DISTANCE)..end;
-        let earlier = affecting.into_iter().filter(|(at, _)| period.contains(at));
-        let mut earlier = earlier.peekable();
+        let mut earlier = affecting;
+        earlier.retain(|(at, ..)| period.contains(at));
         // another problem: requests have succeeded in between, and there is another change
         let known = route.alert.since;
         let is_another =
-            onset.period.start > known && earlier.peek().is_some_and(|(at, _)| *at > known);
+            onset.period.start > known && earlier.first().is_some_and(|(at, ..)| *at > known);
         if !route.is_new && !is_another {
             continue;
         }
         route.alert.since = start;
-        if let Some((at, shown)) = earlier.next() {
+        // of the changes since requests last worked, one that fits the reason comes first
+        let found = series.get(&route.row.id.to_string());
+        let steps = found.into_iter().flat_map(|found| &found.steps);
+        let steps = steps.filter(|(_, counts)| counts.requests > counts.rejected);
+        let steps = steps.map(|(at, _)| u64::from(*at) * step * 1000);
+        let steps = steps.filter(|at| at + step * 1000 <= start);
+        let own = pauses.iter().filter(|pause| pause.route == onset.route);
+        let worked = steps.chain(own.map(|pause| pause.period.end)).max();
+        let is_suspect = |at: u64| at >= worked.unwrap_or(0);
+        if let Some(best) = (earlier.iter()).position(|(at, _, fits)| *fits && is_suspect(*at)) {
+            earlier[..=best].rotate_right(1);
+        }
+        let mut earlier = earlier.into_iter();
+        if let Some((at, shown, _)) = earlier.next() {
             // a problem doesn't begin before its cause
             route.alert.since = start.max(at);
             route.alert.change = Some(shown);
             let others = earlier.take(MAX_OTHER_CHANGES);
-            route.alert.other_changes = others.map(|(_, shown)| shown).collect();
+            route.alert.other_changes = others.map(|(_, shown, _)| shown).collect();
         }
     }
 }

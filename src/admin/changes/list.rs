@@ -1,5 +1,7 @@
 //! `GET /changes`: newest first, with filters.
 
+use std::collections::HashSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
@@ -11,7 +13,7 @@ use super::{fold, groups, read, shown, summary, times};
 use crate::actors::authority::{ChangeSource, ChangeTool};
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::catalog::history::{ChangedRow, HistoryFilter, HistoryPosition, NO_TOOL};
+use crate::catalog::history::{ChangedRow, HistoryFilter, HistoryPosition, NO_TOOL, PastChange};
 use crate::catalog::{WriteError, row};
 use crate::entities::ENTITIES;
 
@@ -19,7 +21,7 @@ use crate::entities::ENTITIES;
 const ROWS: usize = 5;
 /// Maximum size of all these rows, in bytes. Further changes are listed without them.
 const MAX_BYTES: usize = 16 << 20;
-/// How far a change can be ahead of this node's clock without being marked, in milliseconds.
+/// How far a change can be ahead of a cluster node's clock without being marked, in milliseconds.
 const MAX_SKEW: u64 = 10_000;
 
 pub async fn list(call: AdminRequest) -> AdminResult {
@@ -31,6 +33,8 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let search = ChangeSearch::of(&call, parent)?;
     let folds = call.query.is_on("fold");
     let found = read(&call, move |history| {
+        // before the page, which then has this change even if others are being saved
+        let last = history.last_number()?;
         let read_page = |before: Option<HistoryPosition>, size: usize| match &search {
             Some(search) => search.page(history, &filter, before, size),
             None => history.page(&filter, before, size),
@@ -74,9 +78,10 @@ pub async fn list(call: AdminRequest) -> AdminResult {
             bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
             changes.push((change, rows));
         }
-        Ok((changes, folded, page.next, history.since()?))
+        Ok((changes, folded, page.next, history.since()?, last))
     });
-    let (changes, folded, next, since) = found.await?;
+    let (changes, folded, next, since, last) = found.await?;
+    let last = last.map(|last| last_visible(&call, &changes, last));
     let mut data = Vec::with_capacity(changes.len());
     for (change, mut rows) in changes {
         rows.retain(|row| call.may_read(row.entity.name));
@@ -102,7 +107,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         if let Some(count) = folded.get(&change.position) {
             item["folded"] = (*count).into();
         }
-        if change.position.0 > row::now() + MAX_SKEW {
+        if let Some(last) = last {
+            item["last"] = (change.position.1 == last).into();
+        } else if change.position.0 > row::now() + MAX_SKEW {
             item["future"] = true.into();
         }
         if change.may_be_partial(since) {
@@ -119,6 +126,16 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         body["offset"] = offset.into();
     }
     Ok(AdminResponse::ok(&body))
+}
+
+/// The highest number up to `last` that is not that of a change which the client may not see.
+fn last_visible(call: &AdminRequest, changes: &[(PastChange, Vec<ChangedRow>)], last: u64) -> u64 {
+    let hidden: HashSet<u64> = (changes.iter())
+        .filter(|(change, _)| !change.rows.keys().any(|entity| call.may_read(entity)))
+        .map(|(change, _)| change.position.1)
+        .collect();
+    let visible = (0..=last).rev().find(|number| !hidden.contains(number));
+    visible.unwrap_or(last)
 }
 
 fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {

@@ -27,6 +27,7 @@ use crate::declarative::diff::{
 use crate::declarative::dump::{DumpOptions, dump};
 use crate::declarative::present::label;
 use crate::declarative::{self, yaml};
+use crate::lint::tied_routes;
 use crate::model::EXPRESSIONS;
 pub use files::StateDocument;
 use files::StateFile;
@@ -371,6 +372,7 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
             print_error(&format!("{} entities in {}", rows.len(), file.display()));
         }
     }
+    warn_of_lost_order(&state, owned, options.with_id);
     // Kong also responds with 403 if it has no license
     if state.has_batch && !state.forbidden.is_empty() {
         let forbidden = state.forbidden.join(", ");
@@ -386,6 +388,29 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the routes whose order depends on creation times or IDs that a dump leaves out.
+fn warn_of_lost_order(state: &ConfiguredNode, owned: Ownership<'_>, has_ids: bool) {
+    let catalog = &state.catalog;
+    let has_expressions = state.schemas.features.contains(&EXPRESSIONS);
+    let snapshot = super::lint::snapshot(catalog.clone(), has_expressions);
+    for pair in tied_routes(&snapshot) {
+        // only IDs decide between expressions
+        let is_kept = has_ids && pair[0].expression.is_some();
+        if let [Some(first), Some(second)] = pair.map(|route| catalog.get("routes", &route.id))
+            && !is_kept
+            && (owned.includes(first, catalog) || owned.includes(second, catalog))
+        {
+            print_error(&format!(
+                "not in the dump: the order of {} and {}, which match the same requests with the \
+                 same priority. On another gateway, either may get them, with its own plugins. \
+                 Change or delete one of them",
+                label(first, catalog),
+                label(second, catalog)
+            ));
+        }
+    }
 }
 
 fn has_users(connection: &NodeConnection) -> anyhow::Result<bool> {

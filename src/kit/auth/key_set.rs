@@ -92,14 +92,6 @@ fn is_jwt(kind: &str) -> bool {
     matches!(kind, "jwt" | "at+jwt")
 }
 
-/// Why a signature isn't accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SignatureError {
-    /// No key has the ID in the token. It may be a new one.
-    UnknownKey,
-    Invalid,
-}
-
 /// Public keys for signatures.
 #[derive(Clone, Debug, Default)]
 pub struct PublicKeySet(Vec<TokenKey>);
@@ -125,26 +117,14 @@ impl PublicKeySet {
         true
     }
 
-    pub fn verify(&self, token: &SignedToken) -> Result<(), SignatureError> {
-        let (mut tried, mut is_known) = (0, false);
-        for key in &self.0 {
-            if let (Some(id), Some(wanted)) = (&key.id, &token.key) {
-                if id != wanted {
-                    continue;
-                }
-                is_known = true;
-            }
-            if tried < MAX_TRIED && key.algorithms.contains(&token.algorithm) {
-                tried += 1;
-                if token.is_signed_by(&key.key) {
-                    return Ok(());
-                }
-            }
-        }
-        Err(match is_known {
-            true => SignatureError::Invalid,
-            false => SignatureError::UnknownKey,
-        })
+    /// Whether the token is signed with one of the keys.
+    pub fn verifies(&self, token: &SignedToken) -> bool {
+        let candidates = self.0.iter().filter(|key| {
+            let ids = key.id.as_ref().zip(token.key.as_ref());
+            ids.is_none_or(|(id, wanted)| id == wanted) && key.algorithms.contains(&token.algorithm)
+        });
+        let mut tried = candidates.take(MAX_TRIED);
+        tried.any(|key| token.is_signed_by(&key.key))
     }
 }
 
@@ -215,7 +195,7 @@ mod tests {
         let secret = BASE64_URL_SAFE_NO_PAD.decode(secret).expect("base64");
         let by_secret = DecodingKey::from_secret(&secret).is_ok_and(|key| token.is_signed_by(&key));
         let is_readable = BASE64_URL_SAFE_NO_PAD.decode(token.payload).is_ok();
-        is_readable && (keys.verify(&token).is_ok() || by_secret)
+        is_readable && (keys.verifies(&token) || by_secret)
     }
 
     #[test]
@@ -240,7 +220,7 @@ mod tests {
         keys.add(&json!({"keys": [{"kty": "oct", "k": secret, "alg": "HS256"}]}));
         let text = hs256("s", &json!({"alg": "HS256"}), &json!({}));
         let token = SignedToken::parse(&text).expect("a token");
-        assert_eq!(keys.verify(&token), Err(SignatureError::UnknownKey));
+        assert!(!keys.verifies(&token));
         assert!(token.is_signed_with("s") && !token.is_signed_with("t"));
     }
 

@@ -50,6 +50,20 @@ pub fn load(name: &str, paths: &str) -> Option<Result<Descriptor, String>> {
     }
 }
 
+/// The paths where the handler of a plugin wasn't found, and a hint if `paths` has a usual mistake.
+pub fn tried_paths(name: &str, paths: &str) -> Option<String> {
+    let paths = absolute(paths);
+    let tried = find_module(&format!("kong.plugins.{name}.handler"), &paths).err()?;
+    let mut entries = paths.split_terminator(';');
+    Some(match entries.find(|entry| !entry.contains('?')) {
+        Some(entry) => {
+            let folder = entry.trim_end_matches('/');
+            format!("{tried}; '{entry}' has no '?': did you mean '{folder}/?.lua'?")
+        }
+        None => tried,
+    })
+}
+
 /// What the loaded files of a plugin use although Troop doesn't have it, each with its file and
 /// line: `ngx.exec at /opt/kong/plugins/mine/handler.lua:3`.
 pub fn unavailable_uses(plugin: &str) -> Vec<String> {

@@ -258,17 +258,23 @@ impl OpenIdConnect {
         &self,
         x: &mut Exchange,
         sessions: &OidcSessions,
-        session: &OpenSession,
+        session: &mut OpenSession,
     ) -> Result<OidcIdentity, OidcFailure> {
         let timeout = self.config.provider.timeout();
         if let Some(identity) = sessions.refreshed_elsewhere(x, session, timeout).await {
             return Ok(identity);
         }
-        let refreshed = match self.refresh_session(x, &session.identity).await {
+        let sent = session.identity.tokens.refresh_token.clone();
+        let refreshed = match self.refresh_session(x, &mut session.identity).await {
             // another node may have been faster, if the lock has expired or Redis has failed
             Err(failure @ OidcFailure::Unauthorized(_)) => {
                 let other = sessions.refreshed_elsewhere(x, session, timeout);
                 other.await.ok_or(failure)
+            }
+            // the old refresh token may be used up, so the next attempt needs the new one
+            Err(failure) if session.identity.tokens.refresh_token != sent => {
+                let saved = self.extend_session(x, sessions, session, true).await;
+                saved.and(Err(failure))
             }
             refreshed => refreshed,
         };
@@ -292,7 +298,7 @@ impl OpenIdConnect {
         let is_refreshed = self.needs_refresh(x, &session.identity);
         let end = session.identity.tokens.expires_at;
         if is_refreshed {
-            session.identity = self.refresh_once(x, sessions, &session).await?;
+            session.identity = self.refresh_once(x, sessions, &mut session).await?;
         } else if end.is_some_and(|end| unix_time(x) >= end) {
             return Err(OidcFailure::unauthorized("the session has expired"));
         }
@@ -302,14 +308,27 @@ impl OpenIdConnect {
         }
         let mut disabled = self.config.session.disable_session.iter().flatten();
         if is_refreshed || !disabled.any(|method| *method == AuthMethod::Session) {
-            let cookies = sessions.extend(x, &session, is_refreshed).await?;
-            if !cookies.is_empty() {
-                let changes = self.change_response(x);
-                changes.cookies.extend(cookies);
-                changes.extended = Some(session.id.clone());
-            }
+            self.extend_session(x, sessions, &session, is_refreshed)
+                .await?;
         }
         Ok(session.identity)
+    }
+
+    /// Extends a session if necessary, or if its tokens have `changed`, and sets its cookies.
+    async fn extend_session(
+        &self,
+        x: &mut Exchange,
+        sessions: &OidcSessions,
+        session: &OpenSession,
+        changed: bool,
+    ) -> Result<(), OidcFailure> {
+        let cookies = sessions.extend(x, session, changed).await?;
+        if !cookies.is_empty() {
+            let changes = self.change_response(x);
+            changes.cookies.extend(cookies);
+            changes.extended = Some(session.id.clone());
+        }
+        Ok(())
     }
 
     /// Index of the registered client for a request.

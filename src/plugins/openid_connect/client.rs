@@ -317,7 +317,7 @@ mod tests {
             let token = SignedToken::parse(&assertion).expect("a token");
             let mut keys = PublicKeySet::default();
             keys.add(&json!({"keys": [jwk]}));
-            assert_eq!(keys.verify(&token), Ok(()), "{jwk}");
+            assert!(keys.verifies(&token), "{jwk}");
             let claims = token.claims().expect("claims");
             assert_eq!(claims["aud"], "https://id.test/token");
             assert_eq!(

@@ -4,7 +4,7 @@ use super::OpenIdConnect;
 use super::client::RegisteredClient;
 use super::config::{AuthMethod, ParamType};
 use super::identity::{OidcFailure, OidcIdentity};
-use super::messages::{PassedOn, TokenRequest, no_client};
+use super::messages::{PassedOn, ProviderError, TokenRequest, no_client};
 use crate::http::Method;
 use crate::http::query::{self, QueryValue};
 use crate::http::syntax::same_variable;
@@ -329,11 +329,12 @@ impl OpenIdConnect {
     }
 
     /// New tokens for a session whose access token has expired. Requests at the same time share
-    /// them, because providers accept a refresh token only once.
+    /// them, because providers accept a refresh token only once. If the new tokens can't be
+    /// verified now, `old` only gets their refresh token.
     pub(super) async fn refresh_session(
         &self,
         x: &mut Exchange,
-        old: &OidcIdentity,
+        old: &mut OidcIdentity,
     ) -> Result<OidcIdentity, OidcFailure> {
         auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         let token = old.tokens.refresh_token.as_deref();
@@ -347,7 +348,13 @@ impl OpenIdConnect {
             grant: &grant,
             passed_on: PassedOn::default(),
         };
-        let mut tokens = self.remembered_tokens(x, request, refresh).await?;
+        let tokens = self.remembered_tokens(x, request, refresh).await;
+        if let Err(ProviderError::Unverified { refresh_token, .. }) = &tokens
+            && refresh_token.is_some()
+        {
+            old.tokens.refresh_token.clone_from(refresh_token);
+        }
+        let mut tokens = tokens?;
         // what the provider leaves out stays valid (RFC 6749, section 6)
         tokens.id_token = tokens.id_token.or_else(|| old.tokens.id_token.clone());
         tokens.refresh_token = tokens

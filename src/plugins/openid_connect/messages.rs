@@ -26,13 +26,20 @@ pub enum ProviderError {
     Rejected(String),
     /// The provider doesn't respond, or rejects the plugin.
     Failed(String),
+    /// The provider has issued tokens, but the ID token can't be verified now.
+    Unverified {
+        reason: String,
+        refresh_token: Option<String>,
+    },
 }
 
 impl From<ProviderError> for OidcFailure {
     fn from(error: ProviderError) -> Self {
         match error {
             ProviderError::Rejected(reason) => Self::Unauthorized(reason),
-            ProviderError::Failed(reason) => Self::Unexpected(reason),
+            ProviderError::Failed(reason) | ProviderError::Unverified { reason, .. } => {
+                Self::Unexpected(reason)
+            }
         }
     }
 }
@@ -150,12 +157,14 @@ pub fn tokens(
     // other statuses, such as those of a rate limit or a proxy, say nothing about the credential
     if matches!(response.status, 400 | 401 | 403) {
         let code = error_code(response);
-        return Err(match code.as_str() {
-            "invalid_client" | "" if !is_guest => {
-                ProviderError::Failed(format!("status {} {code}", response.status))
-            }
-            _ => ProviderError::Rejected(code),
-        });
+        let is_rejected = match code.as_str() {
+            "temporarily_unavailable" | "server_error" => false,
+            "invalid_client" | "" => is_guest,
+            _ => true,
+        };
+        if is_rejected {
+            return Err(ProviderError::Rejected(code));
+        }
     }
     let members = object(response)?;
     let kind = members.get("token_type").and_then(Value::as_str);

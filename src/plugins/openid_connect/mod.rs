@@ -109,13 +109,16 @@
 //! introspection endpoint.
 //!
 //! # Keys
-//! Each node fetches the provider's discovery document and keys in the background. If a token is
-//! signed with an unknown key, it fetches them again, at most once per `rediscovery_lifetime`. If
-//! the provider doesn't respond, the last ones stay valid. They are also saved in the data
-//! directory, and a node that starts while the provider is down uses them if they are less than a
-//! day old. `GET /openid-connect/issuers` of the Admin API shows them, and `DELETE` fetches them
-//! again on all nodes. Supported algorithms are RS256, RS384, RS512, PS256, PS384, PS512, ES256,
-//! ES384 and EdDSA with Ed25519.
+//! Each node fetches the provider's discovery document and keys in the background. If no known key
+//! verifies a token, it fetches them again, at most once per `rediscovery_lifetime`. If only the
+//! document fails, the keys are fetched from their known URL. If the provider doesn't respond, the
+//! last ones stay valid. They are also saved in the data directory, and a node that starts while
+//! the provider is down uses them if they are less than a day old. `GET /openid-connect/issuers` of
+//! the Admin API shows them, and `DELETE` fetches them again on all nodes. Supported algorithms are
+//! RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA with Ed25519.
+//!
+//! If the provider issues an ID token with a key that the node can't fetch yet, the request fails
+//! with 500. A session stays valid, and keeps the new refresh token for the next request.
 //!
 //! # Scope
 //! Global, service or route.

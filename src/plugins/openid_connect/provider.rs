@@ -1,8 +1,8 @@
 //! What an identity provider publishes: its endpoints and keys.
 //!
 //! A background task fetches them for all configurations with the same [`ProviderSource`]: when the
-//! first one is created, then regularly, and when a token was signed with an unknown key. So there
-//! is never more than one request at a time, and requests with known keys never wait.
+//! first one is created, then regularly, and when no known key verifies a token. So there is
+//! never more than one request at a time, and tokens that a known key verifies never wait.
 //!
 //! The result is saved on disk, so that a node that starts while the provider is unavailable can
 //! still verify tokens.
@@ -102,7 +102,7 @@ pub struct ProviderData {
     pub verified: TokenCache<ProviderClaims>,
     /// Key sets as they were published, by URL.
     key_sets: Vec<(String, Value)>,
-    /// Whether all key sets could be fetched.
+    /// Whether the document and all key sets could be fetched.
     is_complete: bool,
     since: Option<SystemTime>,
 }
@@ -227,6 +227,12 @@ impl Provider {
         known
     }
 
+    /// Whether everything that is known was fetched at or after this time.
+    pub fn was_fetched_since(&self, time: SystemTime) -> bool {
+        self.known()
+            .is_some_and(|data| data.is_complete && data.since >= Some(time))
+    }
+
     /// Fetches everything again and waits for the result, unless that has just happened.
     pub async fn refresh(&self) {
         let mut status = self.status.subscribe();
@@ -255,12 +261,26 @@ impl Provider {
         (saved.since?.elapsed().ok()? < MAX_SAVED_AGE).then(|| Arc::new(saved))
     }
 
-    /// Key sets that can't be fetched are taken from `old`.
+    /// The discovery document, and the issuer in it.
+    async fn fetch_document(&self, http: &ProviderClient) -> Result<(Object, String), String> {
+        let url = self.source.document_url();
+        let Value::Object(document) = self.fetch(http, &url).await? else {
+            return Err("the discovery document is not an object".to_owned());
+        };
+        // Some providers have one document for many issuers, so the names can differ. The operator
+        // trusts the server with this URL.
+        let issuer = document.get("issuer").and_then(Value::as_str);
+        let issuer = issuer.ok_or("the document has no issuer")?.to_owned();
+        Ok((usable(document, &url), issuer))
+    }
+
+    /// Key sets that can't be fetched are taken from `old`. `None` if the document can't be fetched
+    /// and none is in use yet, so that a starting node uses its saved keys without further delay.
     async fn fetch_all(
         &self,
         http: &ProviderClient,
         old: Option<&ProviderData>,
-    ) -> Result<ProviderData, String> {
+    ) -> Option<ProviderData> {
         let mut new = ProviderData {
             issuer: self.source.issuer.clone(),
             is_complete: true,
@@ -268,15 +288,26 @@ impl Provider {
             ..ProviderData::default()
         };
         if self.source.has_document {
-            let url = self.source.document_url();
-            let Value::Object(document) = self.fetch(http, &url).await? else {
-                return Err("the discovery document is not an object".to_owned());
+            (new.document, new.issuer) = match self.fetch_document(http).await {
+                Ok(fetched) => fetched,
+                Err(error) => {
+                    let issuer = &self.source.issuer;
+                    if self.failures.may_log(issuer, Instant::now()) {
+                        let using_earlier_keys = old.is_some();
+                        tracing::error!(
+                            issuer,
+                            error,
+                            using_earlier_keys,
+                            "cannot discover identity provider"
+                        );
+                    }
+                    // the known `jwks_uri` may still work
+                    let known = self.known()?;
+                    new.is_complete = false;
+                    new.since = known.since;
+                    (known.document.clone(), known.issuer.clone())
+                }
             };
-            new.document = usable(document, &url);
-            // Some providers have one document for many issuers, so the names can differ. The
-            // operator trusts the server with this URL.
-            let issuer = new.text("issuer").ok_or("the document has no issuer")?;
-            new.issuer = issuer.to_owned();
         }
         let published = new.text("jwks_uri").map(str::to_owned);
         for url in published.iter().chain(&self.source.key_sets) {
@@ -297,7 +328,7 @@ impl Provider {
             };
             new.key_sets.extend(set.map(|set| (url.clone(), set)));
         }
-        Ok(new)
+        Some(new)
     }
 
     async fn fetch(&self, http: &ProviderClient, url: &str) -> Result<Value, String> {
@@ -328,21 +359,9 @@ impl Provider {
             None => self.saved().await,
         };
         let issuer = &self.source.issuer;
-        let data = match self.fetch_all(http, old.as_deref()).await {
-            Ok(data) => Arc::new(data),
-            Err(error) => {
-                if self.failures.may_log(issuer, Instant::now()) {
-                    let using_earlier_keys = old.is_some();
-                    tracing::error!(
-                        issuer,
-                        error,
-                        using_earlier_keys,
-                        "cannot discover identity provider"
-                    );
-                }
-                self.data.store(old);
-                return false;
-            }
+        let Some(data) = self.fetch_all(http, old.as_deref()).await.map(Arc::new) else {
+            self.data.store(old);
+            return false;
         };
         if data.is_complete
             && let Err(error) = self.disk.save(&self.source.cache_key(), &*data).await

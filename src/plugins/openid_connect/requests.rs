@@ -361,7 +361,10 @@ impl OpenIdConnect {
             let verified = self.verify_id_token(x, &client.id, &tokens, None).await;
             verified.map_err(|failure| match failure {
                 OidcFailure::Unauthorized(reason) => ProviderError::Rejected(reason),
-                failure => ProviderError::Failed(format!("{failure:?}")),
+                failure => ProviderError::Unverified {
+                    reason: format!("{failure:?}"),
+                    refresh_token: tokens.refresh_token.clone(),
+                },
             })?;
         }
         Ok(tokens)
@@ -517,7 +520,7 @@ impl OpenIdConnect {
                     options.valid_for(end.map(|end| end - unix_time(x)))
                 }
                 Err(ProviderError::Rejected(_)) => seconds(options.cache_ttl_neg.unwrap_or(0.0)),
-                Err(ProviderError::Failed(_)) => Duration::ZERO,
+                Err(_) => Duration::ZERO,
             };
             (claims.map(Arc::new), valid)
         });
@@ -538,7 +541,11 @@ impl OpenIdConnect {
         let error = match response.await {
             Ok(response) if response.status < 300 => return,
             Ok(response) => format!("status {}", response.status),
-            Err(ProviderError::Failed(error) | ProviderError::Rejected(error)) => error,
+            Err(
+                ProviderError::Failed(reason)
+                | ProviderError::Rejected(reason)
+                | ProviderError::Unverified { reason, .. },
+            ) => reason,
         };
         tracing::warn!(error, hint, "cannot revoke token");
     }

@@ -220,11 +220,11 @@ impl OidcSessions {
 
     /// The new tokens of a stored session, if another node has used its refresh token. Waits for
     /// them while that node does, at most for `timeout`. `None` if this node should refresh them;
-    /// other nodes then wait for it.
+    /// other nodes then wait for it. `old` gets the latest refresh token for that.
     pub async fn refreshed_elsewhere(
         &self,
         x: &Exchange,
-        old: &OpenSession,
+        old: &mut OpenSession,
         timeout: Duration,
     ) -> Option<OidcIdentity> {
         let started = Instant::now();
@@ -236,6 +236,7 @@ impl OidcSessions {
             {
                 return Some(stored);
             }
+            old.identity.tokens.refresh_token = stored.tokens.refresh_token;
             if has_lock || started.elapsed() >= timeout {
                 return None;
             }

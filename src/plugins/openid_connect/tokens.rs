@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use aws_lc_rs::digest;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -14,7 +15,7 @@ use super::provider::ProviderData;
 use super::{OpenIdConnect, unix_time};
 use crate::kit::auth;
 use crate::kit::auth::access_token::TokenTimes;
-use crate::kit::auth::key_set::{SignatureError, SignedToken};
+use crate::kit::auth::key_set::SignedToken;
 use crate::kit::auth::oauth2_token::OAuth2Token;
 use crate::plugin::Exchange;
 
@@ -224,27 +225,16 @@ impl OpenIdConnect {
                 false => Err(invalid_signature()),
             };
         }
-        match data.keys.verify(token) {
-            Ok(()) => Ok(data),
-            Err(SignatureError::Invalid) => Err(invalid_signature()),
-            Err(SignatureError::UnknownKey) => {
-                // a blocked client must not trigger another fetch of the keys
-                auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
-                Box::pin(self.verify_with_new_keys(token)).await
-            }
+        if data.keys.verifies(token) {
+            return Ok(data);
         }
-    }
-
-    async fn verify_with_new_keys(
-        &self,
-        token: &SignedToken<'_>,
-    ) -> Result<Arc<ProviderData>, OidcFailure> {
-        self.provider.refresh().await;
-        let data = self.provider_data().await?;
-        match data.keys.verify(token) {
-            Ok(()) => Ok(data),
-            Err(_) => Err(invalid_signature()),
-        }
+        // a blocked client must not trigger another fetch of the keys
+        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
+        // even if the key's ID is known: some providers give it to their next key
+        Box::pin(self.provider.refresh()).await;
+        let new = self.provider.known().filter(|new| !Arc::ptr_eq(new, &data));
+        new.filter(|new| new.keys.verifies(token))
+            .ok_or_else(invalid_signature)
     }
 
     fn check_times(&self, now: f64, times: TokenTimes) -> Result<(), OidcFailure> {
@@ -275,7 +265,17 @@ impl OpenIdConnect {
     ) -> Result<Object, OidcFailure> {
         let text = tokens.id_token.as_deref().unwrap_or_default();
         let token = SignedToken::parse(text).ok_or_else(invalid_token)?;
-        let data = self.verify_signature(x, &token).await?;
+        let received = SystemTime::now();
+        let data = match self.verify_signature(x, &token).await {
+            // the token is from the provider, so it probably has a new key
+            Err(OidcFailure::Unauthorized(_))
+                if !token.uses_secret() && !self.provider.was_fetched_since(received) =>
+            {
+                let reason = "cannot verify the ID token until the provider's keys are fetched";
+                return Err(OidcFailure::Unexpected(reason.to_owned()));
+            }
+            verified => verified?,
+        };
         let claims = ProviderClaims::new(token.claims().ok_or_else(invalid_token)?);
         self.check_signed(current_time(x), &data, &claims, TokenSource::Provider)?;
         let claims = Arc::unwrap_or_clone(claims.all);

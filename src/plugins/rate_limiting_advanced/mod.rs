@@ -89,6 +89,9 @@
 //! permission for `SENTINEL MASTER`. Without it, the node only switches when the old master is
 //! demoted, about 10 seconds later.
 //!
+//! While no Sentinel answers, the node keeps its connection to the master. If that is lost, it
+//! doesn't reconnect to the last known master, which may no longer be the current one.
+//!
 //! With Redis Cluster, `cluster_nodes` contains some of the nodes. They know the others. If a
 //! master is down, all requests that need a counter on it are affected. Each window has its own
 //! counter, and a sliding window also needs the previous one, so a request can depend on several

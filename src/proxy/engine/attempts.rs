@@ -257,8 +257,7 @@ fn reason(failure: &UpstreamError, timeouts: &Timeouts) -> String {
         UpstreamError::Timeout => ("no response", timeouts.read, "read_timeout"),
         _ => return failure.to_string(),
     };
-    let limit = crate::model::grouped(limit.as_millis());
-    format!("{what} within {limit} ms ({setting})")
+    format!("{what} within {} ms ({setting})", limit.as_millis())
 }
 
 /// `(response status, whether the upstream may have received the request)`

@@ -37,7 +37,7 @@ pub(super) const CHANGES_OF_ROWS: TableDefinition<(u128, u64, u64), ()> =
 /// Metadata: since when the history is complete, the number of the next change, and the size of all
 /// changed rows.
 pub(super) const SINCE: &str = "history_since";
-const NEXT: &str = "history_next";
+pub(super) const NEXT: &str = "history_next";
 const BYTES: &str = "history_bytes";
 /// Metadata: the same as [`SINCE`] if this node has missed changes before then.
 const GAP: &str = "history_gap";

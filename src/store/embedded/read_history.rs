@@ -7,8 +7,10 @@ use redb::{ReadTransaction, ReadableDatabase, ReadableTable};
 use uuid::Uuid;
 
 use super::history::{
-    CHANGE_IDS, CHANGED_ROWS, CHANGES, CHANGES_OF_ROWS, DecodedChange, SINCE, StoredHeader, decoded,
+    CHANGE_IDS, CHANGED_ROWS, CHANGES, CHANGES_OF_ROWS, DecodedChange, NEXT, SINCE, StoredHeader,
+    decoded,
 };
+use super::records::CLUSTERED;
 use super::{DatabaseFailure, Embedded, METADATA, guarded};
 use crate::catalog::history::{
     ChangeHistory, ChangedRow, FormerRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
@@ -89,6 +91,15 @@ impl ChangeHistory for Embedded {
             Ok(facts
                 .get(SINCE)?
                 .map_or_else(row::now, |since| since.value()))
+        })
+    }
+
+    fn last_number(&self) -> Result<Option<u64>, WriteError> {
+        self.read_history(|read| {
+            let facts = read.open_table(METADATA)?;
+            let is_clustered = facts.get(CLUSTERED)?.is_some_and(|fact| fact.value() == 1);
+            let next = facts.get(NEXT)?.map_or(0, |fact| fact.value());
+            Ok(next.checked_sub(1).filter(|_| !is_clustered))
         })
     }
 
@@ -353,6 +364,28 @@ mod tests {
         rename(&store, "admin_api", "d", now + 200_000_000);
         rename(&store, "admin_api", "e", now);
         assert_eq!(names(&store), ["d", "e", "c", "b", "a"]);
+    }
+
+    #[test]
+    fn the_last_change_is_known_whatever_the_clock_said() {
+        let (now, day) = (row::now(), 86_400_000);
+        // the times of two changes, and the place of the second one in the list
+        for (first, second, place) in [
+            (now, now - 2 * day, 1),
+            (now + 2 * day, now, 1),
+            (now + 600_000, now, 0),
+        ] {
+            let (_directory, store) = store();
+            rename(&store, "admin_api", "a", first);
+            rename(&store, "admin_api", "b", second);
+            rename(&store, "plugin", "c", now);
+            assert_eq!(names(&store)[place], "b");
+            let page = store.page(&HistoryFilter::default(), None, 2);
+            let number = page.expect("a page").changes[place].position.1;
+            assert_eq!(store.last_number().expect("a read"), Some(number));
+            store.become_clustered().expect("a commit");
+            assert_eq!(store.last_number().expect("a read"), None);
+        }
     }
 
     #[test]

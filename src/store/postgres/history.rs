@@ -91,6 +91,8 @@ fn texts(pairs: &[(Edit, &Edit)], keys: &Encryption) -> Vec<String> {
     texts
 }
 
+/// The database's clock limits `at`, as a change from the future would keep all later ones from
+/// expiring. Nodes list changes by the time in their origin.
 async fn insert(
     server: &PostgresServer,
     connection: &mut PgConnection,
@@ -104,7 +106,9 @@ async fn insert(
         "INSERT INTO troop_history (start, size, version, at, origin, edits) \
          SELECT coalesce((SELECT start + size FROM troop_history ORDER BY start DESC LIMIT 1), 0) \
          + sum(octet_length(edits)) OVER (ORDER BY number) - octet_length(edits), \
-         octet_length(edits), version, at, origin::json, edits::json \
+         octet_length(edits), version, \
+         least(at, (extract(epoch FROM statement_timestamp()) * 1000)::bigint), \
+         origin::json, edits::json \
          FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::text[]) WITH ORDINALITY \
          AS new (version, at, origin, edits, number)",
     );

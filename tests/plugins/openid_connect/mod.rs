@@ -110,6 +110,20 @@ fn tokens_are_accepted_after_the_provider_has_changed_its_key() {
 }
 
 #[test]
+fn a_new_key_is_fetched_if_it_has_the_old_id_or_the_document_fails() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let node = gateway(&provider, &upstream, json!({"auth_methods": ["bearer"]}));
+    assert_eq!(status(&node, &provider.token(json!({}))), 200);
+    let document = ("/.well-known/openid-configuration", "server_error");
+    for (id, failing) in [("k1", None), ("k2", Some(document))] {
+        provider.state().failing = failing;
+        provider.rotate_key(id);
+        let new = provider.token(json!({}));
+        wait_for("the new key is known", || status(&node, &new) == 200);
+    }
+}
+
+#[test]
 fn unknown_keys_do_not_cause_many_requests_to_the_provider() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let config = json!({"auth_methods": ["bearer"], "rediscovery_lifetime": 3600});
@@ -117,10 +131,13 @@ fn unknown_keys_do_not_cause_many_requests_to_the_provider() {
     let known = provider.token(json!({}));
     assert_eq!(status(&node, &known), 200);
     provider.rotate_key("k2");
+    let other_id = provider.token(json!({}));
+    provider.rotate_key("k1");
     let unknown = provider.token(json!({}));
     std::thread::scope(|scope| {
         for _ in 0..20 {
             scope.spawn(|| assert_eq!(status(&node, &unknown), 401));
+            scope.spawn(|| assert_eq!(status(&node, &other_id), 401));
         }
     });
     assert_eq!(status(&node, &known), 200);

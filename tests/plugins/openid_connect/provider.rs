@@ -29,6 +29,8 @@ pub struct ProviderState {
     key: SigningKey,
     /// Responds to all requests with an error.
     pub is_down: bool,
+    /// Responds to requests for this path with 400 and this error code.
+    pub failing: Option<(&'static str, &'static str)>,
     /// Lifetime of access tokens, in seconds.
     pub lifetime: u64,
     /// Codes, and the parameters with which they were requested.
@@ -67,6 +69,7 @@ impl IdentityProvider {
         let state = Arc::new(Mutex::new(ProviderState {
             key: SigningKey::new("k1"),
             is_down: false,
+            failing: None,
             lifetime: 60,
             codes: HashMap::new(),
             refresh_tokens: HashSet::new(),
@@ -123,6 +126,9 @@ impl ProviderState {
     fn respond(&mut self, request: &Request) -> Response {
         let issuer = format!("http://{}", request.header("Host").unwrap_or_default());
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
+        if let Some((_, code)) = self.failing.filter(|(failing, _)| *failing == path) {
+            return error(code);
+        }
         match path {
             "/.well-known/openid-configuration" => ok(json!({
                 "issuer": issuer,
@@ -200,9 +206,7 @@ impl ProviderState {
             _ => false,
         };
         if !granted {
-            let mut response = ok(json!({"error": "invalid_grant"}));
-            response.status = 400;
-            return response;
+            return error("invalid_grant");
         }
         self.issued += 1;
         let refresh_token = match self.keeps_refresh_tokens {
@@ -262,6 +266,13 @@ pub fn value(parameters: &str, name: &str) -> String {
 
 fn ok(body: Value) -> Response {
     Response::ok(body.to_string()).with("Content-Type", "application/json")
+}
+
+fn error(code: &str) -> Response {
+    Response {
+        status: 400,
+        ..ok(json!({"error": code}))
+    }
 }
 
 fn status(status: u16) -> Response {

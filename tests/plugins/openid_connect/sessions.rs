@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::provider::{ANNA, IdentityProvider, value};
-use super::{Browser, configure, expired_session, gateway, location};
+use super::{Browser, configure, expired_session, gateway, location, second_node};
 use crate::support::redis::RedisServer;
 use crate::support::{Node, Response, Upstream, wait_for};
 
@@ -421,6 +421,28 @@ fn a_rejected_refresh_is_not_repeated() {
         assert_eq!(response.status, 401);
     }
     assert_eq!(provider.requests("/token").len(), before + 1);
+}
+
+#[test]
+fn a_session_survives_temporary_errors_of_the_provider() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let server = RedisServer::start();
+    let (node, cookie) = expired_session(&provider, &upstream, Some(&server));
+    let headers = [("Cookie", &*cookie)];
+    provider.rotate_key("k2");
+    for failing in [
+        ("/token", "temporarily_unavailable"),
+        ("/token", "server_error"),
+        ("/keys", "server_error"),
+    ] {
+        provider.state().failing = Some(failing);
+        let response = node.proxy.send("GET", "/", &headers, "");
+        assert_eq!(response.status, 500, "{failing:?}");
+    }
+    provider.state().failing = None;
+    // the first refresh token is used up, and this node only knows what is stored
+    let other = second_node(&node, &upstream);
+    assert_eq!(other.proxy.send("GET", "/", &headers, "").status, 200);
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub struct ProviderOptions {
     #[field(comma_separated, sensitive)]
     pub discovery_headers_values: Option<Vec<String>>,
     /// Minimum time between two requests for the discovery document and keys, in seconds. They are
-    /// requested when a token is signed with an unknown key, and every `cache_ttl` seconds.
+    /// requested when no known key verifies a token, and every `cache_ttl` seconds.
     #[field(optional, default = 30)]
     pub rediscovery_lifetime: f64,
     /// URL of the login page. By default, all endpoints are those in the discovery document.
