@@ -25,15 +25,19 @@ before(async () => {
     ["/rbac/roles", { name: "team-a" }],
     ["/rbac/roles/team-a/endpoints", { endpoint: "*", actions: "*" }],
     ["/rbac/roles/team-a/entities", { entity_type: "tags", entity_id: "team-a", actions: "*" }],
+    ["/rbac/roles", { name: "any-entity" }],
+    ["/rbac/roles/any-entity/endpoints", { endpoint: "*", actions: "*" }],
+    ["/rbac/roles/any-entity/entities", { entity_id: "*", actions: "*" }],
     ...user("root", "super-admin"),
     ...user("olga", "operator"),
     ...user("rita", "read-only"),
     ...user("bob", "team-a"),
+    ...user("wanda", "any-entity"),
     ["/rbac/users", { name: "nora", user_token: "the-token-of-nora-for-tests" }],
   ];
   for (const [path, body] of requests) {
     const headers = { "Content-Type": "application/json" };
-    if (/olga|rita|bob|nora/.test(path + body.name)) {
+    if (/olga|rita|bob|wanda|nora/.test(path + body.name)) {
       headers["Kong-Admin-Token"] = "the-token-of-root-for-tests";
     }
     const options = { method: "POST", headers, body: JSON.stringify(body) };
@@ -120,7 +124,7 @@ test("a team isn't told that there is nothing else", async () => {
 
 test("a team is asked for a plugin's scope, sees it, and is told that it can't undo", async () => {
   const page = await openAs("bob", "/create/plugins/cors");
-  await page.getByText("Choose a route or service").first().waitFor();
+  await page.getByText("Choose a route or service, unless").first().waitFor();
   assert.equal(await page.getByText("Global: all").count(), 0);
   await page.goto(`${node.console}/routes/cart`);
   await page.getByRole("link", { name: "Add plugin" }).click();
@@ -129,6 +133,13 @@ test("a team is asked for a plugin's scope, sees it, and is told that it can't u
   await page.getByRole("row", { name: /cors.*This route/ }).waitFor();
   await page.keyboard.press("z");
   await page.getByText("Your role can't undo changes").waitFor();
+  await close(page);
+});
+
+test("a role with the entity * is asked before it adds a global plugin", async () => {
+  const page = await openAs("wanda", "/create/plugins/cors");
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByText("This plugin applies to all routes.").waitFor();
   await close(page);
 });
 

@@ -188,8 +188,8 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     if newest.is_some_and(ListedGroup::may_be_misplaced) {
         return fail(format!(
             "this change is listed first, but may not be the last one:\n  {line}\n\
-             a clock may have been wrong; find the change with '{0} changes', and run \
-             '{0} revert ID'",
+             a clock may have been wrong, or your role may not see a later change; find the \
+             change with '{0} changes', and run '{0} revert ID'",
             name.command
         ));
     }

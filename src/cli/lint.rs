@@ -13,16 +13,7 @@ use crate::lint::{FindingLevel, LintCoverage, lint};
 use crate::model::EXPRESSIONS;
 use crate::router::RouterFlavor;
 use crate::settings::value::UntrustedLua;
-use crate::snapshot::{Snapshot, offline};
-
-/// The snapshot of a node with or without the expressions router.
-pub fn snapshot(catalog: Catalog, has_expressions: bool) -> Snapshot {
-    let flavor = match has_expressions {
-        true => RouterFlavor::Expressions,
-        false => RouterFlavor::default(),
-    };
-    offline::snapshot(catalog, flavor)
-}
+use crate::snapshot::offline;
 
 pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     let mut lua_modules = None;
@@ -53,7 +44,11 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         };
         (Catalog::of(file.rows), schemas.features, coverage)
     };
-    let snapshot = snapshot(catalog, features.contains(&EXPRESSIONS));
+    let flavor = match features.contains(&EXPRESSIONS) {
+        true => RouterFlavor::Expressions,
+        false => RouterFlavor::default(),
+    };
+    let snapshot = offline::snapshot(catalog, flavor);
     let seconds = row::now() / 1000;
     let findings = lint(
         &snapshot,

@@ -1,13 +1,13 @@
 //! Routes that lose some or all requests, because others come first; routes that everybody can use
 //! without limits; upstreams without targets; services whose protocol is not supported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
-use crate::catalog::Row;
+use crate::catalog::{Catalog, Row};
 use crate::http::path::normalize;
 use crate::http::{Method, Request};
 use crate::model::{PluginRow, Route, Service};
@@ -15,8 +15,7 @@ use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
 use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
 use crate::plugins::shared_route;
 use crate::services::config_view::EmptyConfig;
-use crate::snapshot::Snapshot;
-use crate::snapshot::shared_route::has_same_conditions;
+use crate::snapshot::shared_route::CONDITIONS;
 
 /// Stands for any text that no other route names.
 const ANY: &str = "lint-q7x";
@@ -33,24 +32,19 @@ struct SampleRequest {
 impl Linter<'_> {
     pub(super) fn unreachable_routes(&mut self) {
         let snapshot = self.snapshot;
-        // for each route, those that only come first because of their IDs
-        let mut by_chance = BTreeMap::<Uuid, BTreeSet<Uuid>>::new();
         let is_undated = |route: &Route| {
             let row = snapshot.catalog.get("routes", &route.id);
             row.is_some_and(|row| row.is_automatic("created_at"))
         };
-        for [first, second] in tied_routes(snapshot) {
-            if first.created_at == second.created_at || is_undated(first) && is_undated(second) {
-                by_chance.entry(second.id).or_default().insert(first.id);
-            }
-        }
+        let is_same_age =
+            |a: &Route, b: &Route| a.created_at == b.created_at || is_undated(a) && is_undated(b);
         for entry in snapshot.served_routes() {
             if unmarked_pattern(&entry.route).is_some() {
                 // has a finding of its own
                 continue;
             }
             // a release that is aborted or hasn't started gets no requests on purpose
-            let shares = shares_requests(snapshot, &entry.route);
+            let shares = shares_requests(&snapshot.catalog, &entry.route);
             let Some(probes) = probes(&entry.route).filter(|_| !shares) else {
                 continue;
             };
@@ -60,15 +54,25 @@ impl Linter<'_> {
             // the routes that get the requests: all of them, and those of each condition
             let mut winners = BTreeSet::<Uuid>::new();
             let mut by_condition = BTreeMap::<String, BTreeSet<Uuid>>::new();
+            // those that only come first because of their IDs
+            let mut tied = BTreeSet::<Uuid>::new();
             for probe in probes {
                 let found = snapshot.find_route(&probe.exchange);
+                if let Some(winner) = found.as_ref().map(|found| &*found.entry.route)
+                    && winner.id != row.id
+                    && !tied.contains(&winner.id)
+                    && is_same_age(winner, &entry.route)
+                    && snapshot.is_tie(&probe.exchange, winner, &entry.route)
+                    && !shares_requests(&snapshot.catalog, winner)
+                {
+                    tied.insert(winner.id);
+                }
                 let found = found.map(|found| found.entry.route.id);
                 winners.extend(found);
                 for condition in probe.conditions {
                     by_condition.entry(condition).or_default().extend(found);
                 }
             }
-            let tied = by_chance.remove(&row.id).unwrap_or_default();
             if winners.contains(&row.id) {
                 self.shadowed_conditions(row, &by_condition, &tied);
                 continue;
@@ -239,53 +243,37 @@ impl Linter<'_> {
     }
 }
 
-/// Pairs of routes that match a request with the same priority, so that their age or ID decides.
-/// The older one is first. Omits those between which a plugin chooses.
-pub fn tied_routes(snapshot: &Snapshot) -> Vec<[&Route; 2]> {
-    let mut routes: Vec<&Route> = snapshot
-        .served_routes()
-        .map(|entry| &*entry.route)
+/// Pairs of routes with the same conditions, so that their age or ID decides. The older one is
+/// first. Omits those between which a plugin chooses, and those of disabled services.
+pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
+    let is_disabled = |route: &Route| {
+        let service = route.service.as_ref();
+        let row = service.and_then(|service| catalog.get("services", &service.id));
+        row.is_some_and(|row| row.object().get("enabled").is_some_and(|on| *on == false))
+    };
+    let mut routes: Vec<_> = catalog
+        .rows("routes")
+        .filter_map(|row| Some((row, row.typed::<Route>()?)))
+        .filter(|(_, route)| is_http(route) && !is_disabled(route))
+        .filter(|(_, route)| !shares_requests(catalog, route))
         .collect();
-    routes.retain(|route| is_http(route) && !shares_requests(snapshot, route));
-    routes.sort_by_key(|route| (route.created_at, route.id));
+    routes.sort_by_key(|(_, route)| (route.created_at, route.id));
+    let mut oldest = HashMap::new();
     let mut pairs = Vec::new();
-    let mut unprobed = BTreeMap::<_, Vec<&Route>>::new();
-    for route in routes {
-        let Some(probes) = probes(route) else {
-            // without sample requests, only equal conditions are found
-            let key = (route.paths.as_deref(), route.expression.as_deref());
-            let similar = unprobed.entry(key).or_default();
-            match similar
-                .iter()
-                .position(|older| has_same_conditions(older, route))
-            {
-                Some(older) => pairs.push([similar[older], route]),
-                None => similar.push(route),
-            }
-            continue;
-        };
-        let mut seen = BTreeSet::new();
-        for probe in probes {
-            let Some(found) = snapshot.find_route(&probe.exchange) else {
-                continue;
-            };
-            let winner: &Route = &found.entry.route;
-            if winner.id != route.id
-                && snapshot.is_tie(&probe.exchange, winner, route)
-                && seen.insert(winner.id)
-                && !shares_requests(snapshot, winner)
-            {
-                pairs.push([winner, route]);
-            }
+    for (row, route) in routes {
+        let body = row.object();
+        let key = CONDITIONS.map(|field| body.get(field).cloned().unwrap_or_default());
+        let first = oldest.entry(key).or_insert_with(|| Arc::clone(&route));
+        if first.id != route.id {
+            pairs.push([Arc::clone(first), route]);
         }
     }
     pairs
 }
 
 /// Whether a plugin divides the requests between this route and one with the same conditions.
-fn shares_requests(snapshot: &Snapshot, route: &Route) -> bool {
-    snapshot
-        .catalog
+fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
+    catalog
         .children("plugins", "route", route.id)
         .filter_map(|row| row.typed::<PluginRow>())
         .any(|row| shared_route(&row).is_some())

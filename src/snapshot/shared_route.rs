@@ -112,6 +112,19 @@ impl SharedRoutes {
     }
 }
 
+/// The fields that [`has_same_conditions`] compares.
+pub const CONDITIONS: [&str; 9] = [
+    "paths",
+    "hosts",
+    "methods",
+    "headers",
+    "snis",
+    "protocols",
+    "regex_priority",
+    "expression",
+    "priority",
+];
+
 /// Whether two routes match the same requests with the same priority.
 pub fn has_same_conditions(a: &Route, b: &Route) -> bool {
     a.paths == b.paths

@@ -555,7 +555,7 @@ fn lint_reports_mistakes_with_their_reasons() {
     let lint = troop(&["config", "lint", &file], &[]);
     assert!(!lint.success);
     for part in [
-        "never gets a request",
+        "competes for its requests",
         "is open to everybody",
         "  why: ",
         "  fix: ",

@@ -160,7 +160,7 @@
 
   const choosesScope = $derived(!!plugin && isReady && !targets.length && !parent);
   const isGlobal = $derived(choosesScope && !SCOPE.some((name) => doc[name]));
-  /** A role that only includes some entities can't apply a plugin to all services. */
+  /** A role that only includes some entities may be unable to apply a plugin to all routes. */
   const needsScope = $derived(
     choosesScope &&
       !connection.includesAllRows &&
@@ -168,7 +168,7 @@
       (isNew || before.route || before.service),
   );
   const scopeWarning = $derived.by(() => {
-    if (needsScope) return "Choose a route or service: your role doesn't include all of them";
+    if (needsScope) return "Choose a route or service, unless your role allows all routes";
     const total = connection.includesAllRows ? node.counts.routes : 0;
     return isGlobal ? `Global: all ${total > 1 ? count(total, "route") : "routes"}` : "";
   });
@@ -387,8 +387,12 @@
 
   /** Plugins, routes and groups decide who has access. A new plugin can replace a stricter one. */
   async function isConfirmed(): Promise<boolean> {
-    const becomesGlobal = isGlobal && !needsScope && (isNew || SCOPE.some((name) => before[name]));
-    const reach = becomesGlobal ? await reachOf({}) : "";
+    const becomesGlobal = isGlobal && (isNew || SCOPE.some((name) => before[name]));
+    let reach = "";
+    if (becomesGlobal) {
+      // a limited role can't count all routes
+      reach = connection.includesAllRows ? await reachOf({}) : "This plugin applies to all routes.";
+    }
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
       if (kind.path === "acls") return confirmed("Add to group", change);

@@ -16,6 +16,7 @@
 //! | [`pause`] | whether a problem had ended between two changes |
 //! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
+//! | [`reasons`] | the fields that the reason of a failure points to |
 //! | [`dependents`] | the plugins that need an entity |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |

@@ -1,6 +1,7 @@
 //! Which fields the reason of a failure points to.
 
 use schema::EntityType;
+use serde_json::Value;
 
 use crate::catalog::history::ChangedRow;
 use crate::model::{Service, Target};
@@ -38,7 +39,7 @@ pub fn fields(reasons: &[String]) -> &'static [&'static str] {
     found.map(|(_, fields)| fields).unwrap_or_default()
 }
 
-/// Whether one of these fields of a service has changed.
+/// Whether one of these fields of a service has changed. A timeout only counts if it was lowered.
 pub fn is_changed(fields: &[&str], row: &ChangedRow) -> bool {
     if row.entity.name == Target::entity().name {
         return fields.contains(&"host");
@@ -46,6 +47,30 @@ pub fn is_changed(fields: &[&str], row: &ChangedRow) -> bool {
     let (Some(before), Some(after)) = (&row.before, &row.after) else {
         return false;
     };
-    let differs = |field: &&str| before.object().get(*field) != after.object().get(*field);
+    let (before, after) = (before.object(), after.object());
+    let differs = |field: &&str| is_suspect(field, before.get(*field), after.get(*field));
     row.entity.name == Service::entity().name && fields.iter().any(differs)
+}
+
+fn is_suspect(field: &str, before: Option<&Value>, after: Option<&Value>) -> bool {
+    let numbers = [before, after].map(|value| value.and_then(Value::as_u64));
+    match numbers {
+        [Some(before), Some(after)] if field.ends_with("_timeout") => after < before,
+        _ => before != after,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::is_suspect;
+
+    #[test]
+    fn a_raised_timeout_is_not_blamed() {
+        let (low, high) = (json!(100), json!(200));
+        assert!(is_suspect("read_timeout", Some(&high), Some(&low)));
+        assert!(!is_suspect("read_timeout", Some(&low), Some(&high)));
+        assert!(is_suspect("port", Some(&low), Some(&high)));
+    }
 }

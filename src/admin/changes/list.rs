@@ -108,7 +108,8 @@ pub async fn list(call: AdminRequest) -> AdminResult {
             item["folded"] = (*count).into();
         }
         if let Some(last) = last {
-            item["last"] = (change.position.1 == last).into();
+            // a higher number was saved while the page was being read
+            item["last"] = (change.position.1 >= last).into();
         } else if change.position.0 > row::now() + MAX_SKEW {
             item["future"] = true.into();
         }
@@ -128,7 +129,7 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::ok(&body))
 }
 
-/// The highest number up to `last` that is not that of a change which the client may not see.
+/// The highest number up to `last` that is not that of a hidden change on this page.
 fn last_visible(call: &AdminRequest, changes: &[(PastChange, Vec<ChangedRow>)], last: u64) -> u64 {
     let hidden: HashSet<u64> = (changes.iter())
         .filter(|(change, _)| !change.rows.keys().any(|entity| call.may_read(entity)))

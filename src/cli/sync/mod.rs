@@ -393,9 +393,7 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
 /// Names the routes whose order depends on creation times or IDs that a dump leaves out.
 fn warn_of_lost_order(state: &ConfiguredNode, owned: Ownership<'_>, has_ids: bool) {
     let catalog = &state.catalog;
-    let has_expressions = state.schemas.features.contains(&EXPRESSIONS);
-    let snapshot = super::lint::snapshot(catalog.clone(), has_expressions);
-    for pair in tied_routes(&snapshot) {
+    for pair in tied_routes(catalog) {
         // only IDs decide between expressions
         let is_kept = has_ids && pair[0].expression.is_some();
         if let [Some(first), Some(second)] = pair.map(|route| catalog.get("routes", &route.id))

@@ -25,6 +25,9 @@ use crate::plugin::{Exchange, PhaseResult, Reply};
 /// Access tokens are refreshed this long before they expire, in seconds, so that the upstream can
 /// still use them.
 const REFRESH_EARLY: f64 = 5.0;
+/// How long the lock for a refresh lasts, in multiples of `timeout`: one for the tokens, two for
+/// the provider's keys, and one to store the result.
+const LOCK_TIMEOUTS: u32 = 4;
 
 /// Everywhere that `find_credential` looks, except in the body. Unverified credentials are removed
 /// from these locations.
@@ -260,7 +263,7 @@ impl OpenIdConnect {
         sessions: &OidcSessions,
         session: &mut OpenSession,
     ) -> Result<OidcIdentity, OidcFailure> {
-        let timeout = self.config.provider.timeout();
+        let timeout = self.config.provider.timeout().saturating_mul(LOCK_TIMEOUTS);
         if let Some(identity) = sessions.refreshed_elsewhere(x, session, timeout).await {
             return Ok(identity);
         }
@@ -268,8 +271,14 @@ impl OpenIdConnect {
         let refreshed = match self.refresh_session(x, &mut session.identity).await {
             // another node may have been faster, if the lock has expired or Redis has failed
             Err(failure @ OidcFailure::Unauthorized(_)) => {
-                let other = sessions.refreshed_elsewhere(x, session, timeout);
-                other.await.ok_or(failure)
+                match sessions.refreshed_elsewhere(x, session, timeout).await {
+                    Some(identity) => Ok(identity),
+                    None if session.identity.tokens.refresh_token == sent => Err(failure),
+                    None => {
+                        let reason = "another node has replaced the refresh token";
+                        Err(OidcFailure::Unexpected(reason.to_owned()))
+                    }
+                }
             }
             // the old refresh token may be used up, so the next attempt needs the new one
             Err(failure) if session.identity.tokens.refresh_token != sent => {
@@ -299,17 +308,18 @@ impl OpenIdConnect {
         let end = session.identity.tokens.expires_at;
         if is_refreshed {
             session.identity = self.refresh_once(x, sessions, &mut session).await?;
+            // before anything else can fail, as the old refresh token may be used up
+            self.extend_session(x, sessions, &session, true).await?;
         } else if end.is_some_and(|end| unix_time(x) >= end) {
             return Err(OidcFailure::unauthorized("the session has expired"));
         }
         if self.config.session.reverify {
-            self.signed_claims(x, &session.identity.tokens.access_token)
+            self.reverify(x, &session.identity.tokens.access_token)
                 .await?;
         }
         let mut disabled = self.config.session.disable_session.iter().flatten();
-        if is_refreshed || !disabled.any(|method| *method == AuthMethod::Session) {
-            self.extend_session(x, sessions, &session, is_refreshed)
-                .await?;
+        if !is_refreshed && !disabled.any(|method| *method == AuthMethod::Session) {
+            self.extend_session(x, sessions, &session, false).await?;
         }
         Ok(session.identity)
     }

@@ -52,13 +52,13 @@
 //! Many providers accept a refresh token only once. If requests with an expired access token reach
 //! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, only one
 //! node asks the provider. The others wait for its tokens, and ask themselves if it fails or takes
-//! longer than `timeout`. With cookies, the others are treated like requests without a session, and
-//! later ones work again. A node remembers for a minute that the provider has rejected the refresh
-//! token of a session.
+//! longer than four times `timeout`. With cookies, the others are treated like requests without a
+//! session, and later ones work again. A node remembers for a minute that the provider has rejected
+//! the refresh token of a session.
 //!
 //! If a client disconnects during a refresh, only that node has the new tokens, for up to a minute,
 //! even with Redis. If the next request reaches another node, that node sends the used refresh
-//! token, with Redis after waiting for up to `timeout`, and the user may have to log in again. Some
+//! token, with Redis after the same wait, and the user may have to log in again. Some
 //! providers end the session if a refresh token is used twice. Redis makes this rare, and sending
 //! each user to one node makes it rarer still.
 //!
@@ -118,7 +118,11 @@
 //! RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA with Ed25519.
 //!
 //! If the provider issues an ID token with a key that the node can't fetch yet, the request fails
-//! with 500. A session stays valid, and keeps the new refresh token for the next request.
+//! with 500. A session stays valid, and keeps the new refresh token for the next request. Until the
+//! key is there, each request of that session asks the provider for new tokens.
+//!
+//! With `reverify`, a session ends if no key verifies its access token. If the last attempt to
+//! fetch the keys has failed, the request fails with 500 instead, and the session stays valid.
 //!
 //! # Scope
 //! Global, service or route.

@@ -104,6 +104,9 @@ pub struct ProviderData {
     key_sets: Vec<(String, Value)>,
     /// Whether the document and all key sets could be fetched.
     is_complete: bool,
+    /// Whether all key sets are from the last attempt, and not from an earlier one or from disk.
+    #[serde(skip)]
+    has_current_keys: bool,
     since: Option<SystemTime>,
 }
 
@@ -233,6 +236,12 @@ impl Provider {
             .is_some_and(|data| data.is_complete && data.since >= Some(time))
     }
 
+    /// Whether the last attempt to fetch the keys has failed, or hasn't ended yet.
+    pub fn may_lack_keys(&self) -> bool {
+        let is_fetching = *self.status.borrow() == DiscoveryStatus::Fetching;
+        is_fetching || self.known().is_none_or(|data| !data.has_current_keys)
+    }
+
     /// Fetches everything again and waits for the result, unless that has just happened.
     pub async fn refresh(&self) {
         let mut status = self.status.subscribe();
@@ -284,6 +293,7 @@ impl Provider {
         let mut new = ProviderData {
             issuer: self.source.issuer.clone(),
             is_complete: true,
+            has_current_keys: true,
             since: Some(SystemTime::now()),
             ..ProviderData::default()
         };
@@ -319,6 +329,7 @@ impl Provider {
                         tracing::warn!(url, error, "cannot fetch keys of identity provider");
                     }
                     new.is_complete = false;
+                    new.has_current_keys = false;
                     let mut known = old.iter().flat_map(|old| &old.key_sets);
                     known.find(|(known, _)| known == url).map(|(_, set)| {
                         new.keys.add(set);

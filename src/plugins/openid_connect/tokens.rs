@@ -173,6 +173,21 @@ impl OpenIdConnect {
         Ok(Some((data, claims)))
     }
 
+    /// Verifies the signature of a session's access token. An unknown key only counts as revoked
+    /// if the provider's keys could be fetched.
+    pub(super) async fn reverify(&self, x: &Exchange, text: &str) -> Result<(), OidcFailure> {
+        match self.signed_claims(x, text).await {
+            Err(OidcFailure::Unauthorized(_))
+                if self.provider.may_lack_keys()
+                    && SignedToken::parse(text).is_some_and(|token| !token.uses_secret()) =>
+            {
+                let reason = "cannot verify the session until the provider's keys are fetched";
+                Err(OidcFailure::Unexpected(reason.to_owned()))
+            }
+            verified => verified.map(|_| ()),
+        }
+    }
+
     /// Checks that a token expires, is valid now, and is from the provider.
     fn check_signed(
         &self,

@@ -355,7 +355,9 @@ fn only_one_node_refreshes_a_stored_session() {
     ));
     // the other node has asked for the lock twice, so it is waiting
     let mut attempts = commands.filter(|command| command.contains("lua] \"SET\""));
-    assert!(attempts.nth(1).is_some());
+    let attempt = attempts.nth(1).expect("a second attempt");
+    // the lock outlasts the requests for tokens and keys, of 10 seconds each
+    assert!(attempt.ends_with("\"PX\" \"40000\""), "{attempt}");
     drop(paused);
     assert_eq!(first.response().status, 200);
     assert_eq!(second.response().status, 200);

@@ -446,6 +446,20 @@ fn a_session_survives_temporary_errors_of_the_provider() {
 }
 
 #[test]
+fn reverify_keeps_a_session_while_the_keys_cannot_be_fetched() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let cookie = log_in(&gateway(&provider, &upstream, config(json!({}))));
+    provider.state().failing = Some(("/keys", "server_error"));
+    let node = gateway(&provider, &upstream, config(json!({"reverify": true})));
+    let send = || node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+    let response = send();
+    assert_eq!(response.status, 500);
+    assert_eq!(response.header("Set-Cookie"), None);
+    provider.state().failing = None;
+    wait_for("the keys are fetched", || send().status == 200);
+}
+
+#[test]
 fn how_users_log_out() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let logout = config(
