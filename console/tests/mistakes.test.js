@@ -405,6 +405,17 @@ test("lists link to any name, count their views, and fold services", async () =>
 });
 
 // the last test, because the gateway needs a token afterwards
+test("the form of a route warns of a regular expression without ~", async () => {
+  await node.add("/routes", { name: "users", paths: ["/users/(\\d+)"] });
+  const page = await open(browser, node, "/routes/users/edit");
+  await page.getByText("This is one literal prefix").waitFor();
+  await page.getByText("Without a service, requests get 503").waitFor();
+  await page.getByRole("button", { name: "Add ~" }).click();
+  await page.getByText("This is one literal prefix").waitFor({ state: "detached" });
+  await page.locator(".diff", { hasText: "~/users/" }).waitFor();
+  await page.close();
+});
+
 test("readers see their role and who may change things, and signing out is final", async () => {
   await node.add("/rbac/users", { name: "rita", user_token: "the-token-of-rita-for-tests" });
   await node.add("/rbac/users/rita/roles", { roles: "read-only" });
@@ -430,15 +441,4 @@ test("readers see their role and who may change things, and signing out is final
   await node.restart();
   assert.equal(await status(), 401);
   await close(page);
-});
-
-test("the form of a route warns of a regular expression without ~", async () => {
-  await node.add("/routes", { name: "users", paths: ["/users/(\\d+)"] });
-  const page = await open(browser, node, "/routes/users/edit");
-  await page.getByText("This is one literal prefix").waitFor();
-  await page.getByText("Without a service, requests get 503").waitFor();
-  await page.getByRole("button", { name: "Add ~" }).click();
-  await page.getByText("This is one literal prefix").waitFor({ state: "detached" });
-  await page.locator(".diff", { hasText: "~/users/" }).waitFor();
-  await page.close();
 });
