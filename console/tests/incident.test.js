@@ -140,7 +140,7 @@ test("a failure stays first after a revert, with the changes before that one", a
     await node.add("/upstreams/pool/targets", { target: `127.0.0.1:${port}` });
   await node.send("PUT", "/upstreams/pool/targets/127.0.0.1:9/unhealthy");
   await node.send("PATCH", "/services/pay", { read_timeout: TIMEOUT });
-  await node.send("PATCH", "/routes/checkout", { preserve_host: true });
+  await node.send("PATCH", "/services/pay", { read_timeout: TIMEOUT / 2 });
   const traffic = load(node, ["/"]);
   t.after(traffic.stop);
 
