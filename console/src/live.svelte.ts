@@ -57,8 +57,11 @@ export const clock = $state({ now: Date.now() / 1000 });
 /** How far the browser's clock is behind, in seconds. */
 let offset = 0;
 
+/** Like `clock.now`, but doesn't make its caller run again every second. */
+export const gatewayTime = () => Date.now() / 1000 + offset;
+
 export function startClock(): () => void {
-  const timer = setInterval(() => (clock.now = Date.now() / 1000 + offset), 1_000);
+  const timer = setInterval(() => (clock.now = gatewayTime()), 1_000);
   return () => clearInterval(timer);
 }
 
@@ -104,7 +107,7 @@ export async function loadHealth(): Promise<void> {
   // a new list draws all charts again
   if (JSON.stringify(found) !== JSON.stringify(health.problems)) health.problems = found;
   // without the alerts, nobody knows that all is well
-  if (alerts.data) health.at = clock.now = Date.now() / 1000 + offset;
+  if (alerts.data) health.at = clock.now = gatewayTime();
 }
 
 function ofAlert(alert: Row): Problem {

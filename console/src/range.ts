@@ -1,5 +1,6 @@
 // The time range of charts and figures. It is in the address and stays the same on all pages.
 
+import { gatewayTime } from "./live.svelte";
 import { DEFAULT_RANGE, go, place, withQuery } from "./router.svelte";
 
 const WEEK = 604_800;
@@ -24,7 +25,7 @@ export interface TimeRange {
 }
 
 export function timeRange(): TimeRange {
-  const now = Date.now() / 1000;
+  const now = gatewayTime();
   const chosen = place.query.range ?? DEFAULT_RANGE;
   const [from, until] = chosen.match(/^\d+-\d+$/) ? chosen.split("-").map(Number) : [0, 0];
   if (from < until && until > now - WEEK) {

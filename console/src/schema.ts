@@ -161,6 +161,12 @@ export function optionsOf(field: Field): (string | number | boolean)[] | undefin
   return field.type === "boolean" && field.default === undefined ? [true, false] : field.one_of;
 }
 
+/** Whether a field is a list with a text field for each element. */
+export function isTextList({ name, type, elements }: Field): boolean {
+  const hasChoices = name === "methods" || !!elements?.one_of;
+  return ["array", "set"].includes(type) && elements?.type === "string" && !hasChoices;
+}
+
 /** Whether a field has several inputs, so that a label can't refer to one. */
 export function isGroup(field: Field): boolean {
   const options = optionsOf(field)?.length ?? Infinity;
@@ -237,6 +243,8 @@ export function changes(fields: Field[], before: Row, after: Row): Row {
   for (const field of fields) {
     const [old, own] = [before[field.name] ?? null, cleaned(after[field.name]) ?? null];
     if (same(field, cleaned(old), own)) continue;
+    // elements that are still empty don't start a list
+    if (old === null && after[field.name]?.length && same(field, own, [])) continue;
     if (field.type !== "record" || !old || !own) changed[field.name] = own;
     else if (field.fields) changed[field.name] = changes(field.fields, old, own as Row);
     else changed[field.name] = withRemoved(old, own);

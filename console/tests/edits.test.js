@@ -316,6 +316,19 @@ test("a field that was cleared can be edited again", async () => {
   await close(page);
 });
 
+test("an empty list that is edited in place has a text field with the focus", async () => {
+  await node.add("/services", { name: "untagged", host: "a.test" });
+  const page = await open(browser, node, "/services/untagged");
+  await page.getByRole("button", { name: "Edit Tags" }).click();
+  const form = page.locator(".in-place");
+  await form.locator("input:focus").waitFor();
+  await form.getByRole("button", { name: "Cancel" }).waitFor();
+  await page.keyboard.type("new");
+  await save(page);
+  assert.deepEqual((await node.get("/services/untagged")).tags, ["new"]);
+  await close(page);
+});
+
 test("an origin with a final slash gets a hint", async () => {
   const config = { origins: ["https://app.test/"] };
   const { id } = await node.add("/plugins", { name: "cors", config });

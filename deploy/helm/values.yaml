@@ -171,6 +171,8 @@ autoscaling:
   minReplicas: 2
   maxReplicas: 5
   behavior: {}
+  # Replaces the target for the CPU in `metrics`.
+  # targetCPUUtilizationPercentage: 80
   metrics:
     - type: Resource
       resource:

@@ -41,8 +41,11 @@ pub trait Authority: Send + Sync {
         concern: WriteConcern,
     ) -> Result<(Written, Option<WriteReceipt>), WriteError>;
 
-    /// Puts what other nodes have changed in a shared store into effect, if it is available.
-    async fn catch_up(&self) {}
+    /// Puts what other nodes have changed in a shared store into effect. Fails if the store can't
+    /// be used.
+    async fn catch_up(&self) -> Result<(), WriteError> {
+        Ok(())
+    }
 }
 
 /// Who made a change, through what, and when. The cluster stores it with each change, as JSON.

@@ -157,7 +157,7 @@ impl Authority for Configuration {
         Ok((written, None))
     }
 
-    async fn catch_up(&self) {
+    async fn catch_up(&self) -> Result<(), WriteError> {
         if self
             .writer
             .store
@@ -169,9 +169,10 @@ impl Authority for Configuration {
                 Change::All(Vec::new()),
                 ChangeOrigin::new(ChangeSource::AdminApi, None),
             );
-            // the request's own change gets the error
-            let _ = self.actor.address().send(change).await;
+            let sent = self.actor.address().send(change).await;
+            sent.map_err(|_| WriteError::database())??;
         }
+        Ok(())
     }
 }
 

@@ -415,7 +415,7 @@ impl Authority for SecretAuthority {
         self.authority.decide(change, origin, concern).await
     }
 
-    async fn catch_up(&self) {
-        self.authority.catch_up().await;
+    async fn catch_up(&self) -> Result<(), WriteError> {
+        self.authority.catch_up().await
     }
 }

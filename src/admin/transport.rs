@@ -254,8 +254,8 @@ async fn api_response(
     };
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     if !reads && endpoint.is_transactional {
-        // another node may have created what the path refers to
-        service.context.authority.catch_up().await;
+        // another node may have created what the path refers to; the change itself gets any error
+        let _ = service.context.authority.catch_up().await;
     }
     // the client decides how long its body takes, and the users may have changed since its headers
     let (user, before) = authenticate(request, service).await?;

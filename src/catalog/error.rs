@@ -315,7 +315,10 @@ impl WriteError {
             let hints: Vec<_> = self
                 .hints
                 .iter()
-                .map(|(field, hint)| format!("{field}: {hint}"))
+                .map(|(field, hint)| match field.as_str() {
+                    "" => hint.clone(),
+                    _ => format!("{field}: {hint}"),
+                })
                 .collect();
             body["hint"] = hints.join("; ").into();
         }

@@ -11,6 +11,7 @@ use super::{CommandResult, Program, fail, print_error, print_line, process, runn
 use crate::admin::access::endpoints::random_token;
 use crate::admin::entities::page::escape;
 use crate::catalog::row;
+use crate::services::printable::one_line;
 
 /// In seconds.
 const DAY: u64 = 86_400;
@@ -45,13 +46,13 @@ fn call(
     let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     match (response.status, body["message"].as_str()) {
         (404, _) => match body["hint"].as_str() {
-            Some(hint) if hint.contains("did you mean") => fail(hint),
+            Some(hint) if hint.contains("did you mean") => fail(one_line(hint)),
             _ => fail("there is no such user; 'troop admin list' shows all"),
         },
         (409, _) => fail("the user exists already; 'troop admin token' creates another token"),
         (_, Some(message)) => match body["hint"].as_str() {
-            Some(hint) => fail(format!("{message}; {hint}")),
-            None => fail(message),
+            Some(hint) => fail(one_line(&format!("{message}; {hint}"))),
+            None => fail(one_line(message)),
         },
         (status, None) => fail(format!("the node responded with {status}")),
     }

@@ -10,6 +10,7 @@ use super::connection::NodeConnection;
 use super::{CommandResult, Program, fail, print_error, print_line};
 use crate::admin::entities::page::escape;
 use crate::entities;
+use crate::services::printable::one_line;
 
 /// How many changes to request at once.
 const PAGE: usize = 200;
@@ -80,18 +81,19 @@ impl ListedGroup {
             true => " (may be incomplete on this node)",
             false => "",
         };
-        Some(format!(
+        Some(one_line(&format!(
             "{}  {}  {:24}  {what}{}{note}",
             short(self.id()?),
             time(newest),
             author(newest),
             revert_note(newest)
-        ))
+        )))
     }
 }
 
 fn list(options: &ChangesOptions, name: Program) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
+    node.warn_if_outdated();
     let mut filter = String::new();
     for (parameter, value) in [
         ("entity", &options.entity),
@@ -144,6 +146,7 @@ fn newest(node: &NodeConnection, filter: &str, limit: usize) -> anyhow::Result<V
 
 fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
     let node = NodeConnection::open(node, name)?;
+    node.warn_if_outdated();
     let mut path = Some(format!("/changes/{}?size={PAGE}", escape(id)));
     let mut is_first = true;
     while let Some(next) = path.take() {
@@ -160,6 +163,7 @@ fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
             }
         }
         for row in change["rows"].as_array().into_iter().flatten() {
+            print_line("");
             difference(row).iter().for_each(|line| print_line(line));
         }
         path = change["next"].as_str().map(str::to_owned);
@@ -179,7 +183,8 @@ pub fn revert(id: &str, options: &RevertOptions, name: Program) -> CommandResult
 /// Reverts the first line of the list, unless another one may have the last change.
 pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
-    let newest = newest(&node, "", 1)?;
+    // the node may not have the last change of a shared database yet
+    let newest = newest(&node, "&catch_up=1", 1)?;
     let newest = newest.first();
     let id = newest.and_then(ListedGroup::id).and_then(Value::as_str);
     let Some((id, line)) = id.zip(newest.and_then(ListedGroup::line)) else {
@@ -251,22 +256,22 @@ fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value
     if response.status == 404 {
         return fail("there is no change with this ID; 'troop changes' lists those that exist");
     }
-    let mut text = body["message"]
-        .as_str()
-        .unwrap_or(response.body.trim_end())
-        .to_owned();
+    let mut text = one_line(body["message"].as_str().unwrap_or(response.body.trim_end()));
     for change in body["changes"].as_array().into_iter().flatten() {
         text.push_str(&format!(
             "\n  {}  {}  {}",
             short(&change["id"]),
             time(change),
-            author(change)
+            one_line(&author(change))
         ));
     }
     match body["changes"].as_array().map(Vec::is_empty) {
         Some(false) => text.push_str("\nrevert these first, or overwrite them with --force"),
         Some(true) => text.push_str("; --force overwrites them"),
-        None => text.extend(body["hint"].as_str().map(|hint| format!("\n{hint}"))),
+        None => {
+            let hint = body["hint"].as_str().map(one_line);
+            text.extend(hint.map(|hint| format!("\n{hint}")));
+        }
     }
     fail(text)
 }
@@ -360,7 +365,7 @@ fn difference(row: &Value) -> Vec<String> {
         _ => '~',
     };
     let id = row["id"].as_str().unwrap_or_default();
-    let mut lines = vec![format!("\n{mark} {}  {id}", described(row))];
+    let mut lines = vec![format!("{mark} {}  {id}", described(row))];
     if let Some(reason) = row["incomplete"].as_str() {
         lines.push(format!("    ({reason})"));
     }
@@ -417,7 +422,7 @@ mod tests {
         assert_eq!(
             difference(&row),
             [
-                "\n~ plugin rate-limiting on route shop updated  1",
+                "~ plugin rate-limiting on route shop updated  1",
                 "    config.minute: 5 -> 9"
             ]
         );

@@ -273,7 +273,8 @@ fn print_rotate_hint(next: &str) {
 }
 
 fn print_settings(dir: &Path, seeds: &[String]) {
-    print_line("add these settings to the node:\n");
+    print_line("add these settings to the node:");
+    print_line("");
     print_line("cluster = on");
     for (setting, name) in [
         ("cluster_cert", CERT),

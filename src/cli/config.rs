@@ -13,6 +13,7 @@ use serde_json::json;
 use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
 use super::connection::NodeConnection;
 use super::missing_plugins::{LEAVE_OUT, print_kept};
+use super::output::label;
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, api, fail, lint, print_error, print_line, process,
@@ -23,12 +24,12 @@ use crate::actors::catalog::{change_stored, load};
 use crate::admin::running_node::Readiness;
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::missing_plugins::{self, accepting, is_missing};
-use crate::declarative::present::label;
 use crate::declarative::{self, Document};
 use crate::entities::ENTITIES;
 use crate::model::Service;
 use crate::node;
 use crate::plugins;
+use crate::services::printable::one_line;
 use crate::settings::Settings;
 use crate::settings::value::Database;
 use crate::store::{Embedded, Store};
@@ -188,7 +189,7 @@ fn import_to_node(
     process::texts(&done, "warnings")
         .filter(|warning| !printed.iter().any(|seen| seen.as_str() == *warning))
         .chain(process::texts(&done, "replaced"))
-        .for_each(print_error);
+        .for_each(|line| print_error(&one_line(line)));
     Ok(())
 }
 
@@ -216,7 +217,9 @@ fn import_to(
             ));
         }
     };
-    replaced.iter().for_each(|line| print_error(line));
+    for line in &replaced {
+        print_error(&one_line(line));
+    }
     let origin = ChangeOrigin::new(ChangeSource::Import, None);
     match change_stored(store, &present, schemas, change, &origin)? {
         Ok(_) => Ok(()),
@@ -236,7 +239,9 @@ fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult 
         process::must_respond(&running, name)?;
         // its configuration may be incomplete
         process::must_not_be(&running, &[Readiness::Joining, Readiness::Removed])?;
-        running_rows::all(&NodeConnection::Local(Box::new(running)))?
+        let connection = NodeConnection::Local(Box::new(running));
+        connection.warn_if_outdated();
+        running_rows::all(&connection)?
     } else {
         let stored = stored_rows(&with_store(location)?, name)?;
         stored.iter().map(Row::adjusted).collect()

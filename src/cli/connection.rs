@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::api::{self, ApiResponse};
 use super::args::{AdminTlsOptions, NodeAccess};
-use super::{Program, fail, process, running_settings};
+use super::{Program, fail, print_error, process, running_settings};
 use crate::model::pem;
 use crate::settings::Settings;
 use crate::snapshot::tls_failure::{self, TlsSettingNames};
@@ -129,6 +129,24 @@ impl NodeConnection {
                 };
                 anyhow!("{} doesn't respond: {error}{hint}", remote.url)
             }),
+        }
+    }
+
+    /// A message if the node knows that it may lack changes of other nodes. `None` also if the user
+    /// may not ask.
+    pub fn outdated(&self) -> Option<String> {
+        let response = self.call("GET", "/status", "").ok()?;
+        let status: Value = serde_json::from_str(&response.body).ok()?;
+        let (target, reason) = (self.target(), status["outdated"].as_str()?);
+        Some(format!(
+            "the configuration of {target} may be outdated: {reason}"
+        ))
+    }
+
+    /// For commands that only read. Call it first, as the node can catch up while they do.
+    pub fn warn_if_outdated(&self) {
+        if let Some(message) = self.outdated() {
+            print_error(&format!("warning: {message}"));
         }
     }
 

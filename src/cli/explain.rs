@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use serde_json::{Map, Value, json};
 
 use super::args::ExplainOptions;
-use super::{CommandResult, Program, fail, print_line};
+use super::{CommandResult, Program, fail, print_exact, print_lines};
 use crate::catalog::row;
 use crate::cli::connection::NodeConnection;
+use crate::services::printable::one_line;
 
 /// Request methods that can precede the URL.
 const METHODS: [&str; 9] = [
@@ -30,9 +31,9 @@ pub fn run(options: &ExplainOptions, name: Program) -> CommandResult {
     };
     let explanation = response.json("POST /explain")?;
     if options.json {
-        print_line(&format!("{explanation:#}"));
+        print_exact(&format!("{explanation:#}"));
     } else {
-        print_line(text(&explanation).trim_end());
+        print_lines(text(&explanation).trim_end());
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -112,7 +113,7 @@ fn quoted(word: &str) -> String {
 }
 
 fn text(explanation: &Value) -> String {
-    let mut out = format!("{}\n", text_of(&explanation["summary"]));
+    let mut out = format!("{}\n", one_line(text_of(&explanation["summary"])));
     section(&mut out, "TLS", handshake(&explanation["tls"]));
     let route = &explanation["route"];
     if !route.is_null() {
@@ -238,6 +239,10 @@ fn section(out: &mut String, title: &str, rows: Vec<Vec<String>>) {
 
 /// Lines with aligned columns.
 fn columns(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> = rows
+        .iter()
+        .map(|row| row.iter().map(|cell| one_line(cell)).collect())
+        .collect();
     let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len))
         .map(|column| {
             let cells = rows.iter().filter_map(|row| row.get(column));
@@ -299,6 +304,18 @@ mod tests {
     fn without_a_route_nothing_is_called_public() {
         let explanation = json!({"summary": "No route matches", "access": {"summary": "public"}});
         assert_eq!(text(&explanation), "No route matches\n");
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        let explanation = json!({
+            "summary": "a\nb",
+            "other_routes": [{"name": "y\r\x1b[2K", "matches": "/\n", "reason": "\x7f\u{9b}é"}],
+        });
+        assert_eq!(
+            text(&explanation),
+            "a\\nb\n\nOther routes\n  y\\r\\u{1b}[2K  /\\n  \\u{7f}\\u{9b}é\n"
+        );
     }
 
     #[test]

@@ -7,7 +7,9 @@ use serde_json::json;
 use super::args::{LintFailure, LintOptions};
 use super::config::all_schemas;
 use super::sync::{ConfiguredNode, StateDocument};
-use super::{CommandResult, Program, print_error, print_line, running_settings};
+use super::{
+    CommandResult, Program, print_error, print_exact, print_line, print_lines, running_settings,
+};
 use crate::catalog::{Catalog, row};
 use crate::lint::{FindingLevel, LintCoverage, lint};
 use crate::model::EXPRESSIONS;
@@ -70,10 +72,10 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
                 "fix": finding.fix,
             })
         });
-        print_line(&format!("{:#}", list.collect::<serde_json::Value>()));
+        print_exact(&format!("{:#}", list.collect::<serde_json::Value>()));
     } else {
         for finding in &findings {
-            print_line(&format!("{finding}\n"));
+            print_lines(&format!("{finding}\n"));
         }
         let errors = findings
             .iter()

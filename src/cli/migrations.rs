@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use super::args::{MigrationOptions, MigrationsCommand};
 use super::privileges::as_owner;
-use super::{CommandResult, Program, advice, fail, print_error, print_line, settings};
+use super::{CommandResult, Program, advice, fail, print_error, print_line, print_lines, settings};
 use crate::settings::Settings;
 use crate::settings::value::Database;
 use crate::store::{Embedded, Store};
@@ -33,7 +33,7 @@ impl MigrationOptions {
     /// Prints a line, unless `--quiet` is given.
     fn print(&self, text: &str) {
         if !self.quiet {
-            print_line(text);
+            print_lines(text);
         }
     }
 }
@@ -89,7 +89,7 @@ fn run_embedded(command: &MigrationsCommand, settings: &Settings, name: Program)
             return Ok(ExitCode::from(3));
         }
         MigrationsCommand::List(_) => options.print("Executed migrations:\ncore: embedded"),
-        MigrationsCommand::Status(_) => print_line(&status(exists)),
+        MigrationsCommand::Status(_) => print_lines(&status(exists)),
         MigrationsCommand::Reset(_) => {
             if !confirm(options.yes, &format!("the store in {prefix}"))? {
                 return Ok(ExitCode::SUCCESS);

@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use super::args::WithoutPlugins;
 use super::connection::NodeConnection;
+use super::output::label;
 use super::print_error;
 use crate::catalog::{Catalog, Schemas};
 use crate::declarative::Document;
 use crate::declarative::missing_plugins::{accepting, is_missing, plugin_name};
-use crate::declarative::present::label;
 use crate::plugins::described_schema;
 
 /// How commands leave out plugins. Their names follow.

@@ -18,6 +18,7 @@
 //! | [`hybrid`] | certificates for Kong's hybrid mode |
 //! | [`environment`] | lets a restart keep the environment of the running gateway |
 //! | [`reference`] | completion scripts for shells, and man pages |
+//! | [`output`] | prints text, with control characters escaped |
 //! | [`privileges`] | lets root create files for the owner of a directory |
 //! | [`running_rows`] | reads the configuration of a running node |
 //! | [`sync`] | compares the configuration of a node with files, and changes it |
@@ -41,6 +42,7 @@ mod lint;
 mod migrate_from_kong;
 mod migrations;
 mod missing_plugins;
+mod output;
 mod privileges;
 mod process;
 mod reference;
@@ -49,7 +51,6 @@ mod sync;
 mod vault;
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -59,6 +60,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use nix::sys::stat::{Mode, umask};
 
 use args::{Args, Command, NginxOptions, NodeLocation, Verbosity};
+use output::{print_error, print_exact, print_line, print_lines};
 
 use crate::node;
 use crate::settings::{Overrides, Settings, SettingsError, Sources};
@@ -157,7 +159,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
             ..NodeLocation::default()
         }),
         Command::Version { all, .. } => {
-            print_line(&version(all, name));
+            print_lines(&version(all, name));
             Ok(ExitCode::SUCCESS)
         }
         Command::Completion { shell } => reference::completion(shell, name),
@@ -343,7 +345,7 @@ fn listed(files: &[PathBuf]) -> String {
 fn usage_error(mut error: clap::Error, arguments: &[OsString], name: Program) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            print_line(error.to_string().trim_end());
+            print_lines(error.to_string().trim_end());
             ExitCode::SUCCESS
         }
         ErrorKind::InvalidSubcommand => {
@@ -385,16 +387,6 @@ fn usage_error(mut error: clap::Error, arguments: &[OsString], name: Program) ->
             ExitCode::FAILURE
         }
     }
-}
-
-/// Prints a line to standard output. Ignores closed pipes.
-fn print_line(text: &str) {
-    let _ = writeln!(std::io::stdout().lock(), "{text}");
-}
-
-/// Prints a line to standard error.
-fn print_error(text: &str) {
-    let _ = writeln!(std::io::stderr().lock(), "{text}");
 }
 
 /// Returns an error with this message.

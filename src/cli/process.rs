@@ -12,7 +12,7 @@ use super::args::{NodeLocation, StartOptions};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, api, background, environment, fail, migrations, print_error,
-    print_line, running_settings, settings, sources,
+    print_line, print_lines, running_settings, settings, sources,
 };
 use crate::admin::running_node::Readiness;
 use crate::node::{self, check, pid_file};
@@ -295,7 +295,7 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         ),
         None => format!("is healthy at {prefix}"),
     };
-    print_line(&format!(
+    print_lines(&format!(
         "{process}.......running\n\n{} {state}",
         name.title
     ));

@@ -7,13 +7,13 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use super::args::Args;
-use super::{CommandResult, Program, print_line};
+use super::{CommandResult, Program, print_exact};
 
 /// Prints the script that completes commands of this program.
 pub fn completion(shell: Shell, name: Program) -> CommandResult {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), name.command, &mut script);
-    print_line(String::from_utf8_lossy(&script).trim_end());
+    print_exact(String::from_utf8_lossy(&script).trim_end());
     Ok(ExitCode::SUCCESS)
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use super::args::{NodeLocation, VaultCommand};
-use super::{CommandResult, api, fail, print_line, running_settings, sources};
+use super::{CommandResult, api, fail, print_exact, running_settings, sources};
 use crate::catalog::vault::{
     VaultError, Vaults, hide_variables, process_variable, remote_kind, set_env_prefix,
 };
@@ -36,7 +36,7 @@ pub fn run(command: &VaultCommand) -> CommandResult {
         Err(VaultError::NoVault(name)) => ask_others(&reference, location, name)?,
         value => value?,
     };
-    print_line(&value);
+    print_exact(&value);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -27,3 +27,20 @@ pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     // clients can cause these with unusual requests
     Some(x.upstream.has_aborted || status >= 500 && !matches!(status, 501 | 505))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::has_upstream_failed;
+    use crate::plugin::now;
+    use crate::plugin::testing::exchange;
+
+    #[test]
+    fn statuses_that_clients_can_cause_are_no_failures() {
+        for (status, has_failed) in [(500, true), (501, false), (503, true), (505, false)] {
+            let mut x = exchange("GET", "/", &[]);
+            x.timing.upstream_started = Some(now());
+            x.response.status = status;
+            assert_eq!(has_upstream_failed(&x), Some(has_failed), "{status}");
+        }
+    }
+}

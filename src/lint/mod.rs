@@ -26,6 +26,7 @@ use std::sync::Arc;
 use crate::catalog::Row;
 use crate::declarative::present::{label, label_in_file};
 use crate::model::PluginRow;
+use crate::services::printable::one_line;
 use crate::snapshot::effective::{ClientScope, EffectivePlugins};
 use crate::snapshot::{RouteEntry, Snapshot};
 pub use routes::tied_routes;
@@ -60,10 +61,12 @@ impl fmt::Display for Finding {
             FindingLevel::Error => "error",
             FindingLevel::Warning => "warning",
         };
+        let [entity, problem, reason, fix] =
+            [&self.entity, &self.problem, &self.reason, &self.fix].map(|text| one_line(text));
         write!(
             f,
-            "{level}: {} {} [{}]\n  why: {}\n  fix: {}",
-            self.entity, self.problem, self.rule, self.reason, self.fix
+            "{level}: {entity} {problem} [{}]\n  why: {reason}\n  fix: {fix}",
+            self.rule
         )
     }
 }

@@ -233,7 +233,7 @@ pub fn lua(settings: &Settings) -> LuaPermissions {
     }
 }
 
-/// How much of the history to keep. The audit log reads the entities of new changes.
+/// How much of the history to keep. At least an hour with an audit log, which copies from it.
 pub fn history_limits(settings: &Settings) -> HistoryLimits {
     let needed = Duration::from_secs(if settings.audit_log { 3_600 } else { 0 });
     HistoryLimits {

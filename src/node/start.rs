@@ -547,9 +547,16 @@ pub fn enabled_plugins(settings: &Settings) -> Vec<&'static Descriptor> {
     PLUGINS.iter().filter(|p| names.contains(&p.name)).collect()
 }
 
-/// Explains why a plugin is not available. Returns `None` if it only needs to be enabled in
-/// `plugins`, or if its name is unknown, as Kong's own message applies then.
+/// Explains why a plugin or vault is not available. Returns `None` if a plugin only needs to be
+/// enabled in `plugins`, or if its name is unknown, as Kong's own message applies then.
 fn unknown(entity: &str, name: &str) -> Option<UnknownName> {
+    if entity == "vaults" {
+        let names = crate::model::VaultKind::ALL.map(|kind| kind.name());
+        return Some(UnknownName {
+            text: None,
+            hint: Some(format!("the vaults are {}", names.join(", "))),
+        });
+    }
     if entity != "plugins" {
         return None;
     }

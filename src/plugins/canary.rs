@@ -442,10 +442,13 @@ fn check_upstream(row: &Map<String, Value>) -> Result<(), Violations> {
     }
     if row.get("route").is_none_or(Value::is_null) {
         let fields = UPSTREAM.map(|field| format!("'config.{field}'"));
-        return Err(Violations::entity(format!(
+        let mut errors = Violations::entity(format!(
             "at least one of these fields must be non-empty: {}",
             fields.join(", ")
-        )));
+        ));
+        let hint = "to choose between two routes, add the plugin to the new route";
+        errors.1.push((String::new(), hint.to_owned()));
+        return Err(errors);
     }
     match hash_of_groups(config) {
         Some(hash) => Err(Violations::entity(format!(
@@ -464,7 +467,7 @@ mod tests {
 
     use super::*;
     use crate::plugin::testing::{
-        TestConfig, consumer, env, exchange, plugin, plugin_with, rejected_config, run,
+        TestConfig, consumer, env, exchange, plugin, plugin_with, rejected_config, run, validated,
     };
 
     /// Where a request is sent.
@@ -635,6 +638,12 @@ mod tests {
                 "{hash}"
             );
         }
+    }
+
+    #[test]
+    fn without_an_upstream_the_hint_names_the_new_route() {
+        let errors = validated::<Canary>(json!({})).expect_err("it is rejected");
+        assert!(errors.1.iter().any(|(_, hint)| hint.contains("new route")));
     }
 
     #[test]

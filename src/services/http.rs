@@ -74,11 +74,12 @@ pub enum HttpClientError {
     Timeout(Duration),
     #[error("{0}")]
     Failed(String),
-    #[error("cannot read the response: {0}")]
-    Body(String),
-    /// The response has this status, but a body that can't be read.
+    /// The body is too large or incomplete. The response has only its status and headers.
+    #[error("cannot read the response: {1}")]
+    Body(Box<HttpResponse>, String),
+    /// The same, for a body that ends with the connection.
     #[error("the response has neither a Content-Length nor chunked encoding")]
-    NoLength(u16),
+    NoLength(Box<HttpResponse>),
 }
 
 /// One thread's clients for a network and a proxy.
@@ -235,23 +236,23 @@ async fn exchange(client: Client, request: HttpRequest) -> Result<HttpResponse, 
         .send_body(request.body)
         .await
         .map_err(|error| HttpClientError::Failed(error.to_string()))?;
-    if !is_head && lacks_length(&response) {
-        return Err(HttpClientError::NoLength(response.status().as_u16()));
-    }
-    let body = response
-        .body()
-        .limit(request.max_response)
-        .await
-        .map_err(|error| HttpClientError::Body(error.to_string()))?;
     let mut headers = Headers::new();
     for (name, value) in response.headers() {
         headers.append(name.as_str(), value.as_bytes());
     }
-    Ok(HttpResponse {
+    let head = HttpResponse {
         status: response.status().as_u16(),
         headers,
-        body,
-    })
+        body: Bytes::new(),
+    };
+    if !is_head && lacks_length(&response) {
+        return Err(HttpClientError::NoLength(Box::new(head)));
+    }
+    let body = response.body().limit(request.max_response).await;
+    match body {
+        Ok(body) => Ok(HttpResponse { body, ..head }),
+        Err(error) => Err(HttpClientError::Body(Box::new(head), error.to_string())),
+    }
 }
 
 /// Whether the body ends with the connection. With HTTP/1.1, `awc` takes it for empty.

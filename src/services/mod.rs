@@ -12,6 +12,7 @@
 //! | [`http`] | HTTP client |
 //! | [`log_messages`] | recent messages of the node's log |
 //! | [`network`] | TCP and UDP connections |
+//! | [`printable`] | escapes control characters in text |
 //! | [`queue`] | queues of log records |
 //! | [`quota`] | limits shared by a cluster's nodes |
 //! | [`recent_requests`] | recent failed and rejected requests |
@@ -35,6 +36,7 @@ pub mod files;
 pub mod http;
 pub mod log_messages;
 pub mod network;
+pub mod printable;
 pub mod queue;
 pub mod quota;
 pub mod recent_requests;

@@ -290,6 +290,61 @@ fn lists_in_env_are_separated_by_commas() {
 }
 
 #[test]
+fn only_settings_turn_booleans_into_on_and_off() {
+    let values = r#"customEnv={"a":true,"b":false,"c":1000000,"d":"valueFrom"}"#;
+    let objects = render(&["--set-json", values, "--set", "env.a=true"]).expect("good values");
+    let container = container(find(&objects, "Deployment", "kong-kong"));
+    let found = ["A", "B", "C", "D", "KONG_A"].map(|name| variable(container, name));
+    assert_eq!(found, ["true", "false", "1000000", "valueFrom", "on"]);
+}
+
+#[test]
+fn a_reference_can_be_written_as_a_string() {
+    let object = json!({"valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}});
+    let text = json!("valueFrom:\n  secretKeyRef: {name: a, key: b}\n");
+    for (name, other) in [
+        ("env.pg_password", "env.pg_host=db.internal"),
+        ("env.pg_password", "postgresql.enabled=true"),
+        ("env.pg_user", "postgresql.enabled=true"),
+        ("env.password", "env.database=off"),
+        ("env.status_listen", "env.database=off"),
+        ("env.cluster_secret", "env.database=embedded"),
+        ("customEnv.token", "env.database=off"),
+    ] {
+        let [expected, found] = [&object, &text].map(|value| {
+            let value = format!("{name}={value}");
+            let other = format!("{other},postgresql.auth.password=fixed");
+            let mut objects = render(&["--set-json", &value, "--set", &other]).expect("valid");
+            // the checksums differ
+            for object in &mut objects {
+                if let Some(metadata) = object.pointer_mut("/spec/template/metadata") {
+                    *metadata = Value::Null;
+                }
+            }
+            objects
+        });
+        assert_eq!(found, expected, "{name}");
+    }
+    let error = with_values(&["env.password=valueFrom: ["]).expect_err("not YAML");
+    assert!(error.contains("valid YAML"), "{error}");
+}
+
+#[test]
+fn the_target_for_the_cpu_replaces_only_that_metric() {
+    let metric = |name: &str, percent: u32| {
+        let target = json!({"type": "Utilization", "averageUtilization": percent});
+        json!({"type": "Resource", "resource": {"name": name, "target": target}})
+    };
+    let metrics = json!([metric("cpu", 80), metric("memory", 70)]);
+    let metrics = format!("autoscaling.metrics={metrics}");
+    let values = "autoscaling.enabled=true,autoscaling.targetCPUUtilizationPercentage=50";
+    let objects = render(&["--set-json", &metrics, "--set", values]).expect("good values");
+    let autoscaler = &find(&objects, "HorizontalPodAutoscaler", "kong-kong")["spec"];
+    let expected = json!([metric("cpu", 50), metric("memory", 70)]);
+    assert_eq!(autoscaler["metrics"], expected);
+}
+
+#[test]
 fn pods_restart_only_if_a_given_secret_changes() {
     let pods = |value: &str| {
         let objects = with_values(&[value]).expect("good values");

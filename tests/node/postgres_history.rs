@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::cluster::changes::undo_reverts_changes_on_all;
-use crate::support::{Node, PostgresServer, wait_for};
+use crate::support::{Folder, Node, PostgresServer, wait_for};
 
 fn history(node: &Node) -> Value {
     node.admin.get("/changes").expect(200)
@@ -190,4 +190,38 @@ fn a_change_from_the_past_does_not_make_earlier_ones_expire() {
     server.query("UPDATE troop_history SET at = 1 WHERE start > 0");
     node.admin.add("/consumers", json!({"username": "carl"}));
     assert_eq!(server.query("SELECT count(*) FROM troop_history"), "3");
+}
+
+#[test]
+fn commands_do_not_trust_an_outdated_copy() {
+    let (mut server, folder) = (PostgresServer::start(), Folder::create());
+    let (mut node, other) = (server.node(&[]), server.node(&[]));
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let (old, export) = (folder.path("old.yml"), folder.path("export.yml"));
+    assert!(node.run(&["config", "dump", "-o", &old]).success);
+    node.kill();
+    let new = "{_format_version: '3.0', consumers: [{username: anna}, {username: ben}]}";
+    let synced = other.run(&["config", "sync", &folder.write("new.yml", new)]);
+    assert!(synced.success, "{synced:?}");
+    server.kill();
+    let node = node.restart();
+    for (command, succeeds) in [
+        (&["config", "sync", old.as_str()][..], false),
+        (&["config", "diff", old.as_str()][..], true),
+        (&["config", "dump"][..], true),
+        (&["config", "db_export", export.as_str()][..], true),
+        (&["changes"][..], true),
+    ] {
+        let output = node.run(command);
+        assert_eq!(output.success, succeeds, "{output:?}");
+        assert!(output.stderr.contains("may be outdated"), "{output:?}");
+    }
+    let unchecked = other.run(&["config", "sync", &folder.path("new.yml")]);
+    assert!(!unchecked.success, "{unchecked:?}");
+    let tried = node.run(&["undo", "--dry-run"]);
+    assert!(!tried.success, "{tried:?}");
+    server.restart();
+    wait_for("undo succeeds", || node.run(&["undo"]).success);
+    node.admin.get("/consumers/anna").expect(200);
+    node.admin.get("/consumers/ben").expect(404);
 }

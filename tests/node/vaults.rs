@@ -380,3 +380,11 @@ fn the_env_vault_has_the_configured_prefix() {
     assert_eq!(node.proxy.get("/").status, 200);
     assert_eq!(last(&upstream).as_deref(), Some("one"));
 }
+
+#[test]
+fn the_hint_for_an_unknown_vault_lists_the_names() {
+    let node = Node::start(&[]);
+    let vault = json!({"name": "hashicorp", "prefix": "my-vault"});
+    let text = node.admin.post("/vaults", vault).text();
+    assert!(text.contains("the vaults are env, hcv"), "{text}");
+}

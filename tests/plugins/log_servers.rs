@@ -82,6 +82,23 @@ fn records_are_delivered_before_the_node_stops() {
 }
 
 #[test]
+fn the_status_of_a_large_response_decides_whether_to_retry() {
+    for status in [200, 400] {
+        let upstream = Upstream::start("ok");
+        let logs = Upstream::respond(move |_| Response {
+            status,
+            ..Response::ok("x".repeat(70_000))
+        });
+        let mut node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin("http-log", json!({"http_endpoint": logs.url()}));
+        assert_eq!(node.proxy.get("/").status, 200);
+        node.signal(Signal::SIGTERM);
+        assert_eq!(node.exit_code(), Some(0));
+        assert_eq!(logs.count(), 1, "{status}");
+    }
+}
+
+#[test]
 fn a_node_that_stops_retries_and_waits_for_a_slow_server() {
     const RECORDS: usize = 7;
     let upstream = Upstream::start("ok");

@@ -19,6 +19,7 @@
     complete,
     errorOfField,
     hasSecrets,
+    isTextList,
     located,
     masked,
     messagesOf,
@@ -213,6 +214,8 @@
     );
     before = complete(fields, row);
     doc = complete(fields, { ...row, ...(isNew && ownFields()), ...preset });
+    // an empty list gets a text field for the focus, or typing would trigger shortcuts
+    if (only && fields.some(isTextList) && !doc[only]?.length) doc[only] = [""];
     opened = yaml(compact(fields, $state.snapshot(doc)));
     id = row.id;
     if (takesLinks && location.hash.startsWith(EDIT)) readLink();
@@ -589,6 +592,11 @@
 {/snippet}
 
 {#snippet hints()}
+  {#if kind.schema === "targets" && String(doc.target).includes("://")}
+    <p class="note warn" role="status">
+      A target is a host and a port, such as 10.0.0.1:8080. Leave out http:// and the path.
+    </p>
+  {/if}
   {#if kind.schema === "routes" && isReady && !textError}
     <RouteHints
       route={snapshot}

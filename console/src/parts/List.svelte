@@ -27,6 +27,7 @@
   import { untrack } from "svelte";
   import { all, get, oneAtATime } from "../api.svelte";
   import { count } from "../format";
+  import { mayFindKeys } from "../roles";
   import { withQuery } from "../router.svelte";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh } from "../state.svelte";
@@ -154,6 +155,9 @@
     {#if q}
       <h2>No {many} match “{q}”</h2>
       <Similar {path} />
+      {#if collection === "consumers" && mayFindKeys()}
+        <p class="mid">To find the owner of an API key, paste the key.</p>
+      {/if}
       <p><a class="btn" href={withQuery({ q: "" })}>Clear search</a></p>
     {:else}{@render empty()}{/if}
   </div>

@@ -7,7 +7,7 @@ use crate::closest::closest;
 use crate::complete::EffectiveSchema;
 use crate::field::{Field, FieldKind, Rule};
 
-/// The dotted path of a field, and a suggestion.
+/// The dotted path of a field, and a suggestion. The path is empty for the whole entity.
 pub type Hint = (String, String);
 
 /// Maximum number of fields to list in a suggestion.

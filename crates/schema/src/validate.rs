@@ -145,7 +145,7 @@ fn finish(
     complete::fill(shape, &mut row, write);
     let mut errors = check_record(shape, &row);
     if !errors.is_empty() {
-        errors.1 = hints::of(shape, &errors.0, &row);
+        errors.1.extend(hints::of(shape, &errors.0, &row));
         return Err(errors);
     }
     for (field, _) in schema.record.foreign_keys() {

@@ -27,7 +27,7 @@
 {{- $_ := set $env "KONG_CLUSTER_EPHEMERAL" (ternary "off" "on" (last .)) -}}
 {{- /* Pods without a volume wait for one that has the configuration. */}}
 {{- $_ := set $env "KONG_CLUSTER_SEEDS" (ternary (printf "%s-nodes:8005" $fullname) (include "kong.seeds" $) (last .)) -}}
-{{- if not (kindIs "map" $values.env.cluster_secret) -}}
+{{- if not (include "kong.reference" $values.env.cluster_secret) -}}
 {{- $_ := set $env "KONG_CLUSTER_SECRET" (include "kong.secret" (list $fullname "cluster_secret") | fromYaml) -}}
 {{- end -}}
 {{- else if eq $database "postgres" -}}
@@ -61,8 +61,8 @@
 {{- /* The values of `env` have precedence. */}}
 {{- range $name, $value := $values.env -}}
 {{- $variable := printf "KONG_%s" (upper $name) -}}
-{{- if kindIs "map" $value -}}
-{{- $_ := set $env $variable $value -}}
+{{- if include "kong.reference" $value -}}
+{{- $_ := set $env $variable (include "kong.reference" $value | fromYaml) -}}
 {{- else if hasKey (include "kong.secrets" $ | fromYaml) $name -}}
 {{- $_ := set $env $variable (include "kong.secret" (list $fullname $name) | fromYaml) -}}
 {{- else if not (or (kindIs "invalid" $value) (has $name (list "cluster_secret" "pg_password"))) -}}
@@ -70,7 +70,7 @@
 {{- end -}}
 {{- end -}}
 {{- range $name, $value := $values.customEnv -}}
-{{- $_ := set $env (upper $name) (ternary $value (include "kong.setting" $value) (kindIs "map" $value)) -}}
+{{- $_ := set $env (upper $name) (include "kong.reference" $value | fromYaml | default (include "kong.text" $value)) -}}
 {{- end -}}
 {{- /* The console contains the Admin API, so it is off if that is off or always requires a client certificate. */}}
 {{- if not (or $values.manager.enabled (hasKey $env "KONG_ADMIN_GUI_LISTEN")) -}}
@@ -88,12 +88,26 @@
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
 {{- range $name, $value := $env }}
 - name: {{ $name }}
-  {{- if kindIs "map" $value }}
-  {{- toYaml $value | nindent 2 }}
-  {{- else }}
-  value: {{ $value | quote }}
-  {{- end }}
+  {{- include "kong.variable" $value | nindent 2 }}
 {{- end }}
+{{- end -}}
+
+{{/* The `value` or `valueFrom` of a variable. */}}
+{{- define "kong.variable" -}}
+{{- include "kong.reference" . | default (printf "value: %s" (include "kong.text" . | quote)) -}}
+{{- end -}}
+
+{{/* A `valueFrom` object as YAML, also if it is written as a string. Empty for other values. */}}
+{{- define "kong.reference" -}}
+{{- if kindIs "map" . -}}
+{{- toYaml . -}}
+{{- else if kindIs "string" . -}}
+{{- if hasKey (fromYaml .) "valueFrom" -}}
+{{- fromYaml . | toYaml -}}
+{{- else if regexMatch "^\\s*valueFrom:" . -}}
+{{- fail "a value in env or customEnv starts with valueFrom, but isn't a valid YAML object" -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The value of a variable that is in a Secret: a list of its name and the key. */}}
@@ -117,7 +131,7 @@ valueFrom:
 {{- end -}}
 {{- range $name := $names -}}
 {{- $value := index $.Values.env $name -}}
-{{- if not (or (empty $value) (kindIs "map" $value)) -}}
+{{- if not (or (empty $value) (include "kong.reference" $value)) -}}
 {{- $_ := set $secrets $name (include "kong.setting" $value) -}}
 {{- end -}}
 {{- end -}}

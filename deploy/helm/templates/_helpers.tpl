@@ -24,7 +24,7 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- range $name, $value := .Values.extraLabels }}
-{{ $name }}: {{ tpl (toString $value) $ | quote }}
+{{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
 {{- end }}
 {{- end -}}
 
@@ -42,7 +42,7 @@ labels:
 
 {{- define "kong.image" -}}
 {{- with .Values.image -}}
-{{- .unifiedRepoTag | default (printf "%s:%s" .repository (.tag | default $.Chart.AppVersion | toString)) -}}
+{{- .unifiedRepoTag | default (printf "%s:%s" .repository (.tag | default $.Chart.AppVersion | include "kong.text")) -}}
 {{- end -}}
 {{- end -}}
 
@@ -51,18 +51,25 @@ labels:
 {{- $account.name | default (ternary (include "kong.fullname" .) "default" $account.create) -}}
 {{- end -}}
 
-{{/* A setting as text. YAML reads `off` as false, and large numbers as floating point. */}}
+{{/* A value as text. `toString` would write large numbers with an exponent. */}}
+{{- define "kong.text" -}}
+{{- if kindIs "string" . -}}
+{{- . -}}
+{{- else if not (kindIs "invalid" .) -}}
+{{- toJson . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A setting as text. YAML reads `off` as false. */}}
 {{- define "kong.setting" -}}
 {{- if kindIs "bool" . -}}
 {{- ternary "on" "off" . -}}
-{{- else if kindIs "string" . -}}
-{{- . -}}
 {{- else if kindIs "slice" . -}}
 {{- range $index, $item := . -}}
 {{- if $index }},{{ end }}{{ include "kong.setting" $item -}}
 {{- end -}}
 {{- else -}}
-{{- toJson . -}}
+{{- include "kong.text" . -}}
 {{- end -}}
 {{- end -}}
 
@@ -154,7 +161,7 @@ labels:
 {{- $problems = append $problems "autoscaling.enabled and deployment.daemonset exclude each other" -}}
 {{- end -}}
 {{- $status := toString $values.status.http.containerPort -}}
-{{- if and (kindIs "string" $values.env.status_listen) $values.status.http.enabled (not (regexMatch (printf ":%s\\b" $status) $values.env.status_listen)) -}}
+{{- if and (kindIs "string" $values.env.status_listen) (not (include "kong.reference" $values.env.status_listen)) $values.status.http.enabled (not (regexMatch (printf ":%s\\b" $status) $values.env.status_listen)) -}}
 {{- $problems = append $problems (printf "env.status_listen must include port %s, which the probes use; or set status.http.containerPort" $status) -}}
 {{- end -}}
 {{- $missing := dict

@@ -12,7 +12,7 @@ metadata:
     app.kubernetes.io/component: {{ ternary "store" "app" $keeps }}
     app: {{ $.Release.Name }}
     {{- range $name, $value := merge (dict) $values.podLabels $values.extraLabels }}
-    {{ $name }}: {{ tpl (toString $value) $ | quote }}
+    {{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
     {{- end }}
   annotations:
     kubectl.kubernetes.io/default-container: proxy
@@ -25,7 +25,7 @@ metadata:
     checksum/secrets: {{ toJson . | sha256sum | trunc 5 | quote }}
     {{- end }}
     {{- range $name, $value := $values.podAnnotations }}
-    {{ $name }}: {{ tpl (toString $value) $ | quote }}
+    {{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
     {{- end }}
 spec:
   serviceAccountName: {{ include "kong.serviceAccount" $ }}

@@ -3,7 +3,7 @@
 {{- $present := lookup "v1" "Secret" (include "kong.namespace" .) $fullname }}
 {{- $secrets := include "kong.secrets" . | fromYaml }}
 {{- $given := .Values.env.cluster_secret }}
-{{- if and (eq (include "kong.database" .) "embedded") (not (kindIs "map" $given)) }}
+{{- if and (eq (include "kong.database" .) "embedded") (not (include "kong.reference" $given)) }}
 {{- $generated := dig "data" "cluster_secret" "" $present | b64dec | default (randAlphaNum 64) }}
 {{- $_ := set $secrets "cluster_secret" (include "kong.setting" ($given | default $generated)) }}
 {{- end }}

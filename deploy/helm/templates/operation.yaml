@@ -19,8 +19,18 @@ spec:
   behavior:
     {{- toYaml . | nindent 4 }}
   {{- end }}
+  {{- $metrics := .Values.autoscaling.metrics }}
+  {{- with .Values.autoscaling.targetCPUUtilizationPercentage }}
+  {{- $target := dict "type" "Utilization" "averageUtilization" (int .) }}
+  {{- $metrics = list (dict "type" "Resource" "resource" (dict "name" "cpu" "target" $target)) }}
+  {{- range $.Values.autoscaling.metrics }}
+  {{- if ne (dig "resource" "name" "" .) "cpu" }}
+  {{- $metrics = append $metrics . }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
   metrics:
-    {{- toYaml .Values.autoscaling.metrics | nindent 4 }}
+    {{- toYaml $metrics | nindent 4 }}
 {{- end }}
 {{- with .Values.podDisruptionBudget }}
 {{- if .enabled }}

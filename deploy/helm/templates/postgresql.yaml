@@ -4,8 +4,8 @@
 
 {{/* Where the password of the database is. */}}
 {{- define "kong.postgresql.password" -}}
-{{- if kindIs "map" .Values.env.pg_password -}}
-{{- toYaml .Values.env.pg_password -}}
+{{- with include "kong.reference" .Values.env.pg_password -}}
+{{- . -}}
 {{- else -}}
 {{- $secret := .Values.postgresql.auth.existingSecret | default (include "kong.postgresql.name" .) -}}
 {{- include "kong.secret" (list $secret "password") -}}
@@ -17,7 +17,7 @@
 {{- $namespace := include "kong.namespace" . }}
 {{- $labels := printf "app.kubernetes.io/name: postgresql\napp.kubernetes.io/instance: %s" (quote .Release.Name) }}
 {{- with .Values.postgresql }}
-{{- if not (or .auth.existingSecret (kindIs "map" $.Values.env.pg_password)) }}
+{{- if not (or .auth.existingSecret (include "kong.reference" $.Values.env.pg_password)) }}
 {{- $present := dig "data" "password" "" (lookup "v1" "Secret" $namespace $name) | b64dec }}
 {{- $password := .auth.password | default $.Values.env.pg_password | default $present | default (randAlphaNum 32) }}
 apiVersion: v1
@@ -28,7 +28,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 data:
-  password: {{ include "kong.setting" $password | b64enc }}
+  password: {{ include "kong.text" $password | b64enc }}
 ---
 {{- end }}
 apiVersion: v1
@@ -73,12 +73,12 @@ spec:
           type: RuntimeDefault
       containers:
         - name: postgresql
-          image: {{ list .image.registry (printf "%s:%s" .image.repository (toString .image.tag)) | compact | join "/" }}
+          image: {{ list .image.registry (printf "%s:%s" .image.repository (include "kong.text" .image.tag)) | compact | join "/" }}
           env:
             - name: POSTGRES_USER
-              value: {{ $.Values.env.pg_user | default .auth.username | quote }}
+              {{- include "kong.variable" ($.Values.env.pg_user | default .auth.username) | nindent 14 }}
             - name: POSTGRES_DB
-              value: {{ $.Values.env.pg_database | default .auth.database | quote }}
+              {{- include "kong.variable" ($.Values.env.pg_database | default .auth.database) | nindent 14 }}
             - name: POSTGRES_PASSWORD
               {{- include "kong.postgresql.password" $ | nindent 14 }}
             # PostgreSQL creates this directory for itself alone.

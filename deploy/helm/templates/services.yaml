@@ -14,12 +14,12 @@ metadata:
   labels:
     {{- include "kong.labels" $ | nindent 4 }}
     {{- range $label, $value := $service.labels }}
-    {{ $label }}: {{ $value | quote }}
+    {{ $label }}: {{ include "kong.text" $value | quote }}
     {{- end }}
   {{- with $service.annotations }}
   annotations:
     {{- range $annotation, $value := . }}
-    {{ $annotation }}: {{ $value | quote }}
+    {{ $annotation }}: {{ include "kong.text" $value | quote }}
     {{- end }}
   {{- end }}
 spec:

@@ -8,7 +8,7 @@ metadata:
   {{- with .Values.deploymentAnnotations }}
   annotations:
     {{- range $name, $value := . }}
-    {{ $name }}: {{ tpl (toString $value) $ | quote }}
+    {{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
     {{- end }}
   {{- end }}
 spec:

@@ -19,11 +19,11 @@ use crate::catalog::{Catalog, Row, row};
 use crate::model::{CaCertificate, Certificate, Consumer, PluginRow, Service, pem};
 use crate::services::usage::{UsageLog, UsageReport, hour};
 
-/// How long before the end an alert begins, in milliseconds.
+/// How long before the end an alert begins, in milliseconds. Lint and the console warn earlier.
 const WARN_BEFORE: u64 = 7 * DAY;
 const DAY: u64 = 24 * 3_600 * 1_000;
 /// Credentials with shorter lives are replaced regularly.
-const MIN_LIFE: u64 = 14 * DAY;
+const MIN_LIFE: u64 = 2 * WARN_BEFORE;
 /// How often to look for credentials.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of credentials to report: the used ones that expire first.

@@ -32,6 +32,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let is_about_one = filter.row.is_some() || parent.is_some();
     let search = ChangeSearch::of(&call, parent)?;
     let folds = call.query.is_on("fold");
+    if call.query.is_on("catch_up") {
+        call.context.authority.catch_up().await?;
+    }
     let found = read(&call, move |history| {
         // before the page, which then has this change even if others are being saved
         let last = history.last_number()?;

@@ -268,6 +268,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "1: size counts groups, and only their newest changes are listed",
     ),
     (
+        "/changes",
+        "catch_up",
+        "string",
+        "1: first reads the latest changes from PostgreSQL",
+    ),
+    (
         "/search",
         "q",
         "string",

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::args::{MigrationOptions, MigrationsCommand, StartOptions};
 use crate::cli::privileges::as_owner;
-use crate::cli::{CommandResult, Program, fail, print_error, print_line};
+use crate::cli::{CommandResult, Program, fail, print_error, print_lines};
 use crate::node;
 use crate::settings::Settings;
 use crate::settings::value::Database;
@@ -66,7 +66,7 @@ pub fn run(
         }
         MigrationsCommand::List(_) => Ok(migrator.list(&state)),
         MigrationsCommand::Status(_) => {
-            print_line(&status(&state));
+            print_lines(&status(&state));
             Ok(ExitCode::SUCCESS)
         }
         MigrationsCommand::Reset(_) => {
@@ -189,7 +189,7 @@ impl Migrator {
 
     fn print(&self, text: impl AsRef<str>) {
         if !self.quiet {
-            print_line(text.as_ref());
+            print_lines(text.as_ref());
         }
     }
 
@@ -218,6 +218,12 @@ impl Migrator {
         let done = match self.store.migrate(self.lock_timeout) {
             Err(PostgresError::Locked) => {
                 return fail("aborted: another node is performing database changes");
+            }
+            Err(error) if error.to_string().contains("permission denied for schema") => {
+                return fail(format!(
+                    "{error}; make pg_user the owner of the database, or run \
+                        GRANT CREATE ON SCHEMA <schema> TO <user> as its owner"
+                ));
             }
             migrated => migrated?,
         };

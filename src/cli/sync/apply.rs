@@ -16,6 +16,7 @@ use crate::cli::{fail, print_error};
 use crate::declarative;
 use crate::declarative::diff::{Ownership, RowDifference};
 use crate::entities::ENTITIES;
+use crate::services::printable::one_line;
 
 /// Maximum number of requests in a batch if the changes are made in parts.
 const PART: usize = 1_000;
@@ -112,8 +113,8 @@ fn send(batch: &[ApplyRequest], state: &ConfiguredNode) -> Result<(), ApplyError
     Err(match rejected {
         Some(request) => {
             let result = &body["results"][0]["body"];
-            let reason = result["message"].as_str().unwrap_or_default();
-            let hint = result["hint"].as_str();
+            let reason = one_line(result["message"].as_str().unwrap_or_default());
+            let hint = result["hint"].as_str().map(one_line);
             let hint = hint.map_or_else(String::new, |hint| format!("; {hint}"));
             ApplyError::Rejected(format!(
                 "{} {}: {reason}{hint}",

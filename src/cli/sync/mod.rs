@@ -16,8 +16,10 @@ use super::args::{DumpCommand, NodeAccess, SyncOptions};
 use super::config::all_schemas;
 use super::connection::NodeConnection;
 use super::missing_plugins::{accepting_kept, add_from_node, lacking_files};
+use super::output::label;
 use super::{
-    CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
+    CommandResult, Program, fail, print_error, print_exact, print_line, running_rows,
+    running_settings,
 };
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::diff::{
@@ -25,7 +27,6 @@ use crate::declarative::diff::{
     taken_over,
 };
 use crate::declarative::dump::{DumpOptions, dump};
-use crate::declarative::present::label;
 use crate::declarative::{self, yaml};
 use crate::lint::tied_routes;
 use crate::model::EXPRESSIONS;
@@ -91,6 +92,17 @@ impl ConfiguredNode {
         let only_on_node = add_from_node(&mut schemas, &connection, &root)?;
         let dbless = configuration["database"] == "off";
         let is_troop = root["troop_version"].is_string();
+        if is_troop && !will_change {
+            connection.warn_if_outdated();
+        } else if is_troop && let Some(message) = connection.outdated() {
+            return fail(format!("{message}; sync again later, or use another node"));
+        } else if is_troop && configuration["database"] == "postgres" {
+            // a plan for a copy that lags would miss differences
+            let response = connection.call("GET", "/changes?size=1&catch_up=1", "")?;
+            if response.status >= 500 {
+                response.json("catching up with the database")?;
+            }
+        }
         let mut tag = match will_change && dbless && is_troop {
             true => apply::configuration_tag(&connection)?,
             false => None,
@@ -360,7 +372,7 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
         false => yaml(&document),
     };
     match &options.output {
-        None => print_line(text.trim_end()),
+        None => print_exact(text.trim_end()),
         Some(file) => {
             if file.exists() && !options.force {
                 return fail(format!(

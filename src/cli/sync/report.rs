@@ -7,9 +7,10 @@ use std::sync::Arc;
 use schema::{Object, Value, validate};
 
 use crate::catalog::{Catalog, Edit, Row, Schemas};
-use crate::cli::print_line;
+use crate::cli::{print_exact, print_line};
 use crate::declarative::diff::RowDifference;
 use crate::declarative::present::label;
+use crate::services::printable::one_line;
 use crate::services::secret_fields;
 
 /// Maximum length of a value, in characters.
@@ -32,10 +33,10 @@ pub fn print(found: &[RowDifference], catalog: &Catalog, schemas: &Schemas) {
         *counts.entry(title).or_insert(0) += 1;
         let name = label(difference.row(), &names);
         for line in std::iter::once(format!("{} {name}", mark(title))).chain(lines) {
-            print_line(&match is_colored {
-                true => format!("{color}{line}\x1b[0m"),
-                false => line,
-            });
+            match is_colored {
+                true => print_exact(&format!("{color}{}\x1b[0m", one_line(&line))),
+                false => print_line(&line),
+            }
         }
     }
     let counts: Vec<String> = counts

@@ -48,12 +48,13 @@ pub async fn deliver(
     http: &HttpClient,
     request: HttpRequest,
 ) -> Result<SentBatch, DeliveryFailure> {
-    match http.send(request).await {
-        Ok(response) => outcome(response.status, response.headers.get_str("retry-after")),
+    let response = match http.send(request).await {
+        Ok(response) => response,
         // the body doesn't matter
-        Err(HttpClientError::NoLength(status)) => outcome(status, None),
-        Err(error) => Err(error.to_string().into()),
-    }
+        Err(HttpClientError::NoLength(head) | HttpClientError::Body(head, _)) => *head,
+        Err(error) => return Err(error.to_string().into()),
+    };
+    outcome(response.status, response.headers.get_str("retry-after"))
 }
 
 fn outcome(status: u16, retry_after: Option<&str>) -> Result<SentBatch, DeliveryFailure> {

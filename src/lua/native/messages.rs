@@ -21,6 +21,7 @@ use crate::plugin::exchange::{RequestId, ResponseSource, UpstreamOptions};
 use crate::plugin::reply::ReplyBody;
 use crate::plugin::{Exchange, Reply};
 use crate::services::http::HttpRequest;
+use crate::services::printable::one_line;
 
 /// Kong keeps bodies up to this size in memory, where `max_allowed_file_size` doesn't apply.
 const SMALL_BODY: usize = 8 << 10;
@@ -453,28 +454,4 @@ fn log(_: &Lua, (level, text): (u8, LuaString)) -> mlua::Result<()> {
         _ => tracing::debug!(plugin, request_id, "{text}"),
     }
     Ok(())
-}
-
-/// Escapes control characters: a text that contains data from a client must not add lines to the
-/// log.
-fn one_line(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            line.extend(c.escape_default());
-        } else {
-            line.push(c);
-        }
-    }
-    line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::one_line;
-
-    #[test]
-    fn log_messages_have_one_line() {
-        assert_eq!(one_line("a\r\nERROR b é"), "a\\r\\nERROR b é");
-    }
 }

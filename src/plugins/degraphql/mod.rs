@@ -125,6 +125,8 @@ impl Plugin for Degraphql {
         x.request.method = Method::Post;
         x.request.headers.set("Content-Type", "application/json");
         x.request.headers.remove("content-encoding");
+        // over a WebSocket, clients could send their own queries
+        x.request.headers.remove("upgrade");
         form::replace(x, request.to_string().into());
         // without the client's query string: some servers prefer a query that is in it
         x.upstream.target = format!("{base}{}", self.path).into();

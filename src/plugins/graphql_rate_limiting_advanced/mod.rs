@@ -70,6 +70,7 @@
 //! work: Troop remembers recent documents by their hash, and asks clients for those that it doesn't
 //! know.
 //!
+//! The query and its variables must all be in the URL, or all in the body.
 //! Requests whose cost is unknown are rejected: WebSockets, file uploads, and documents that are
 //! stored on the server. Use a route without this plugin for them. Requests without a query, for
 //! example for a web page at the same path, cost 1.

@@ -17,7 +17,7 @@ const STORED: [&str; 5] = ["id", "documentId", "docId", "doc_id", "queryId"];
 /// Maximum number of operations in a batch.
 const MAX_BATCH: usize = 100;
 
-const IN_BOTH: &str = "GraphQL query is in both the URL and the body";
+const IN_BOTH: &str = "GraphQL fields are in both the URL and the body";
 const AMBIGUOUS: &str = "GraphQL request is ambiguous";
 const MALFORMED: &str = "Request doesn't contain a valid GraphQL query";
 
@@ -40,16 +40,11 @@ pub async fn read(
     }
     let in_url = url_fields(x.query())?;
     let (mut requests, is_batch) = body(x).await?;
-    match &mut requests[..] {
+    // some servers merge the fields of both places, and others ignore one of them
+    match &requests[..] {
         _ if in_url.is_empty() => {}
         [] => requests.push(in_url),
-        [fields] if !is_batch => {
-            for (name, value) in in_url {
-                if fields.insert(name, value).is_some() {
-                    return Err(wrong(IN_BOTH));
-                }
-            }
-        }
+        [fields] if repeats_name(&in_url, fields) => {}
         _ => return Err(wrong(IN_BOTH)),
     }
     let count = requests.len();
@@ -61,6 +56,12 @@ pub async fn read(
         return Err(unknown_document(count, is_batch));
     }
     Ok(operations)
+}
+
+/// Whether the URL only has the body's `operationName`, which some clients add for access logs.
+fn repeats_name(in_url: &Map<String, Value>, in_body: &Map<String, Value>) -> bool {
+    let mut fields = in_url.iter();
+    fields.all(|(name, value)| name == "operationName" && in_body.get(name) == Some(value))
 }
 
 fn wrong(message: &str) -> Reply {

@@ -333,7 +333,12 @@ fn queries_are_found_in_urls_and_bodies() {
         ("/", &[JSON], r#"{"id":null,"query":"{a}"}"#, &["{a}"]),
         ("/", &[graphql], "{a}", &["{a}"]),
         ("/?query=%7Ba%7D&x=1", &[], "", &["{a}"]),
-        ("/?variables={}", &[JSON], r#"{"query":"{a}"}"#, &["{a}"]),
+        (
+            "/?operationName=A",
+            &[JSON],
+            r#"{"query":"query A{a}","operationName":"A"}"#,
+            &["query A{a}"],
+        ),
         ("/?page=2", &[], "", &[]),
     ] {
         assert_eq!(
@@ -354,6 +359,9 @@ fn requests_that_servers_may_read_differently_are_rejected() {
     for (target, headers, body, status) in [
         ("/?query={b}", &[JSON][..], query, 400),
         ("/?query={b}", &[JSON], r#"[{"query":"{a}"}]"#, 400),
+        ("/?variables={}", &[JSON], query, 400),
+        ("/?operationName=A", &[JSON], query, 400),
+        ("/?query={a}", &[JSON], r#"{"variables":{}}"#, 400),
         ("/?query={a}&query={b}", &[], "", 400),
         ("/?Query={b}", &[], "", 400),
         ("/?[query]={b}", &[], "", 400),

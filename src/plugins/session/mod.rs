@@ -47,7 +47,8 @@
 //! until it expires, and a request that another node is still handling can set it again. With
 //! `storage = kong`, sessions are stored with the configuration, so that copies become invalid,
 //! too. Other nodes accept such a session, and its logout, once they have received it, usually
-//! within 100 ms. Nodes with `database = off` only support `cookie`.
+//! within 100 ms. Sessions are saved in the background, so a crash can lose those that have just
+//! begun. Nodes with `database = off` only support `cookie`.
 //!
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
 //! within a day if that is unlimited. After that, it still works, but gets no cookie.
