@@ -175,6 +175,9 @@ export async function request(
   return diverted ?? send(method, path, body, headers);
 }
 
+/** When the request for each response was sent. */
+export const sentAt = new WeakMap<Response, number>();
+
 /** Like `request`, but never diverted. */
 export async function send(
   method: string,
@@ -187,7 +190,9 @@ export async function send(
     options.headers = { ...options.headers, "Content-Type": "application/json" };
     options.body = JSON.stringify(body);
   }
+  const now = Date.now();
   const answer = await exchange(urlOf(path), options);
+  sentAt.set(answer[1], now);
   if (!onlyReads(method, path)) connection.changes++;
   return answer;
 }

@@ -3,7 +3,7 @@
 import { all, allowed, apiPath, connection, get, request, type Row } from "./api.svelte";
 import { count, nameOf, number, rate } from "./format";
 import { noun } from "./kinds";
-import { loadTraffic, RECENT } from "./traffic";
+import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT } from "./traffic";
 
 interface Question {
   /** `Disable key-auth`, which is also the name of the button. */
@@ -248,7 +248,19 @@ async function lockedOut(rows: Row[]): Promise<string> {
   return loses ? "This changes your own roles or their permissions. You may be locked out." : "";
 }
 
-/** Says which upstreams lose their last target that can get requests. */
+/** Whether each of these targets has failed at least half of its latest requests. */
+async function areFailing(upstream: string, targets: Row[]): Promise<boolean> {
+  // the question is a help: without the numbers, the change must still be possible
+  const periods = await Promise.all(
+    [CURRENT, RECENT].map((range) => loadTargets(upstream, range).catch(() => ({ data: [] }))),
+  );
+  return targets.every((target) => {
+    const load = periods.map(({ data }) => loadOf(target, data)).find(({ requests }) => requests);
+    return load && 2 * load.failed >= load.requests;
+  });
+}
+
+/** Says which upstreams lose their last target that can get requests, or that answers them. */
 async function drained(rows: Row[]): Promise<string[]> {
   const targets = rows.filter(({ entity }) => entity === "targets");
   const upstreams = Map.groupBy(targets, ({ before, after }) => (after ?? before).upstream.id);
@@ -261,8 +273,13 @@ async function drained(rows: Row[]): Promise<string[]> {
       ({ weight, nodes }: Row) =>
         weight && nodes.some(({ state }: Row) => !["UNHEALTHY", "DNS_ERROR"].includes(state)),
     );
-    const isLast = usable.length && usable.every(({ id }) => own.some((row) => row.id === id));
-    if (!upstream || !isLast) return "";
+    const left = usable.filter(({ id }) => !own.some((row) => row.id === id));
+    if (!upstream || left.length === usable.length) return "";
+    if (left.length) {
+      if (!(await areFailing(id, left))) return "";
+      const names = listed(left.map(({ target }) => target));
+      return `This leaves ${upstream.name} only with targets that have been failing: ${names}`;
+    }
     const services: Row[] = await allowed(all("/services"), []);
     const users = services.filter(({ host }) => host === upstream.name).map(nameOf);
     const whose = users.length ? `${count(users.length, "service")} (${listed(users)})` : "it";
@@ -310,10 +327,43 @@ export async function effectsOfRevert(tried: Row): Promise<string[]> {
   ].filter(Boolean);
 }
 
+/** What a confirmation says instead of acting, if its preview was out of date. */
+export const CHANGED = "This has changed since you opened it. Check it and confirm again.";
+
+/** The fields that change by themselves. */
+const TIMES = ["created_at", "updated_at", "ttl", "ttl_ends"];
+
+/** A text for comparing previews, without the order of their items, times and request rates. */
+export function gistOf(effects: string[], items: unknown[] = []): string {
+  const texts = [
+    ...effects.map((effect) => effect.replace(/\([^()]*\/s in the last [^()]*\)/, "")),
+    ...items.map((item) =>
+      JSON.stringify(item, (field, value) => (TIMES.includes(field) ? undefined : value)),
+    ),
+  ];
+  return texts.sort().join("\n");
+}
+
 /** Asks if there are effects. */
 export async function accepted(action: string, effects: string[]): Promise<boolean> {
   if (!effects.length) return true;
   return new Promise((answer) => (asked.question = { action, effects, answer }));
+}
+
+/** The same, but asks again if the effects have changed while the question was open. */
+export async function stillAccepted(
+  action: string,
+  preview: () => Promise<string[]>,
+): Promise<boolean> {
+  let effects = await preview();
+  let notes: string[] = [];
+  while (effects.length) {
+    if (!(await accepted(action, [...notes, ...effects]))) return false;
+    const seen = gistOf(effects);
+    [effects, notes] = [await preview(), [CHANGED]];
+    if (gistOf(effects) === seen) break;
+  }
+  return true;
 }
 
 /** Says how many routes a plugin applies to. Empty unless there are several. */
@@ -332,8 +382,10 @@ export async function confirmed(
   [method, path, body]: [string, string, Row?],
   effect = "",
 ): Promise<boolean> {
-  const [tried] = await request(method, `${path}?dry_run=1`, body);
-  return accepted(action, [effect, ...(await effectsOf(tried))].filter(Boolean));
+  return stillAccepted(action, async () => {
+    const [tried] = await request(method, `${path}?dry_run=1`, body);
+    return [effect, ...(await effectsOf(tried))].filter(Boolean);
+  });
 }
 
 /** Adds a consumer to a group or removes it. For an anonymous consumer, this can open routes. */

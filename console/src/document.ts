@@ -8,11 +8,14 @@ export function yaml(value: unknown): string {
   return isEmpty ? "" : dump(value, { noRefs: true, lineWidth: -1 });
 }
 
-/** Throws an error with a message for people. */
-export function parse(text: string, format: "yaml" | "json"): Row {
+/** Throws an error with a message for people. A list called `kind` may be around the entity. */
+export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
   const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : load(text);
   // an entry that was copied from a file
-  const value = Array.isArray(read) && read.length === 1 ? read[0] : read;
+  const isWrapped = Array.isArray(read?.[kind]) && Object.keys(read).length === 1;
+  const entries = isWrapped ? read[kind] : read;
+  if (isWrapped && entries.length > 1) throw new Error(`Enter only one of the ${kind} at a time`);
+  const value = Array.isArray(entries) && entries.length === 1 ? entries[0] : entries;
   if (typeof value !== "object" || Array.isArray(value) || value === null) {
     throw new Error("Expected fields, such as name: value");
   }

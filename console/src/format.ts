@@ -29,6 +29,14 @@ export function count(value: number, one: string, many = `${one}s`): string {
   return `${number(value)} ${value === 1 ? one : many}`;
 }
 
+/** `1 of 2 targets healthy`, from an upstream's details. Only checks tell what is healthy. */
+export function targetHealth({ targets, available_targets: available, checks }: Row): string {
+  if (!targets) return "No active targets";
+  const all = count(targets, "target");
+  if (checks) return `${available} of ${all} healthy`;
+  return available < targets ? `${available} of ${all} in use, not checked` : `${all}, not checked`;
+}
+
 /** `a, b and c` */
 export function joined(texts: string[]): string {
   return new Intl.ListFormat("en-GB").format(texts);

@@ -1,9 +1,9 @@
 // What several pages need: the node, counts for the navigation, messages.
 
 import { onDestroy } from "svelte";
-import { allowed, apiPath, connection, get, ofAllRows, post, writes } from "./api.svelte";
+import { allowed, apiPath, connection, get, ofAllRows, post, sentAt, writes } from "./api.svelte";
 import type { ApiError, Row } from "./api.svelte";
-import { accepted, effectsOfRevert } from "./confirm.svelte";
+import { effectsOfRevert, stillAccepted } from "./confirm.svelte";
 import { nameOf } from "./format";
 import { summary } from "./parts/changes";
 
@@ -61,14 +61,25 @@ export function sayError(error: unknown): void {
 /** The last change that was saved in this tab, and by whom. */
 let last: { change?: Row; user?: string | null } = {};
 
-/** `Saved on 3 of 3 nodes` in a cluster, and a button that reverts the last change of the row. */
+/** The change of a row that a request has made. None if it can't be told from another tab's. */
+async function ownChange(id: string, response?: Response): Promise<Row | undefined> {
+  const user = connection.user ? apiPath`&user=${connection.user}` : "";
+  const path = `/changes?size=2&source=console&id=${id}${user}`;
+  const [newest, previous] = (await ofAllRows(() => get(path), { data: [] })).data;
+  const sent = response && sentAt.get(response);
+  if (!sent || !previous || previous.id === last.change?.id) return newest;
+  // both may have been made since the request; durations don't need the clocks to agree
+  const isAmbiguous = Date.parse(newest.at) - Date.parse(previous.at) <= Date.now() - sent;
+  return isAmbiguous ? undefined : newest;
+}
+
+/** `Saved on 3 of 3 nodes` in a cluster, and a button that reverts the change. */
 export async function saySaved(what: string, id: string, response?: Response): Promise<void> {
   if (writes.divert) return say({ text: `${what}, but not applied yet` });
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
-  const changes = await ofAllRows(() => get(`/changes?size=1&id=${id}`), { data: [] });
-  last = { change: changes.data[0], user: connection.user };
+  last = { change: await ownChange(id, response), user: connection.user };
   say({ text, undo: !!last.change });
 }
 
@@ -83,8 +94,11 @@ export async function undoLast(): Promise<void> {
   messages.list = [];
   try {
     const path = `/changes/${change.id}/revert`;
-    const effects = await effectsOfRevert(await post(`${path}?dry_run=1`, {}));
-    if (!(await accepted("Undo the change", [...named, ...effects]))) return;
+    const preview = async () => [
+      ...named,
+      ...(await effectsOfRevert(await post(`${path}?dry_run=1`, {}))),
+    ];
+    if (!(await stillAccepted("Undo the change", preview))) return;
     await post(path, {});
     last = {};
     say({ text: "Reverted" });

@@ -135,6 +135,32 @@ export function isWholeList({ data, missing }: Traffic): boolean {
 /** The last minutes, in which intervals are short. */
 export const RECENT: TimeRange = { id: "5m", from: 0, until: 0, isLive: true };
 
+/** Short, so that people see when a drained target gets no more requests. */
+export const CURRENT: TimeRange = { ...RECENT, id: "15s" };
+
+/** The requests to each address of an upstream. */
+export function loadTargets(upstream: string, range: TimeRange): Promise<Traffic> {
+  return loadTraffic("target", { upstream, size: "1000" }, range);
+}
+
+/** The IP addresses and ports of a target, on all nodes. */
+export function addressesOf({ target, nodes }: Row): string[] {
+  const found = nodes.flatMap((each: Row) => each.addresses ?? []) as Row[];
+  const addresses = found.map(({ ip, port }) => `${ip.includes(":") ? `[${ip}]` : ip}:${port}`);
+  return [...new Set([target, ...addresses])].filter((each) => /^(\[.*\]|[\d.]+):\d+$/.test(each));
+}
+
+/** The requests to all addresses of a target. */
+export function loadOf(target: Row, loads: Series[]): { requests: number; failed: number } {
+  const addresses = addressesOf(target);
+  const load = { requests: 0, failed: 0 };
+  for (const { total } of loads.filter(({ id }) => addresses.includes(id))) {
+    load.requests += total.requests;
+    load.failed += total.failed;
+  }
+  return load;
+}
+
 /** The current requests per second of each node. */
 export async function loadByNode(): Promise<Record<string, number | null>> {
   const traffic = await loadTraffic("node", { measure: "requests" }, RECENT);

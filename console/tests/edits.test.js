@@ -217,7 +217,7 @@ test("a CSV file has all columns, and a selection is exported as it is now", asy
   await page.getByRole("checkbox", { name: "Select listed" }).check();
   assert.match(
     await downloaded(page, "Export CSV"),
-    /^Upstream,Targets,Nodes,Algorithm,Tags,ID\r\nlisted,1 of 1 healthy,.+: 0 unhealthy,round-robin,/,
+    /^Upstream,Targets,Nodes,Algorithm,Tags,ID\r\nlisted,"1 target, not checked",.+: 0 unhealthy,round-robin,/,
   );
   await node.send("PATCH", "/upstreams/listed", { slots: 50 });
   assert.match(await downloaded(page, "Export YAML"), /slots: 50/);

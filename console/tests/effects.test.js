@@ -75,6 +75,61 @@ test("a revert says what it deletes, makes public and overwrites", async (t) => 
   await close(page);
 });
 
+const CHANGED = "This has changed since you opened it";
+
+test("a revert doesn't overwrite a change that it hasn't shown", async (t) => {
+  const node = await gateway(t);
+  await node.send("PATCH", "/services/pay", { read_timeout: 20 });
+  const { id } = await lastChange(node);
+  await node.send("PATCH", "/services/pay", { retries: 1 });
+  const page = await open(browser, node, `/changes/${id}`);
+  const dialog = page.getByRole("dialog");
+  const confirm = dialog.getByRole("button", { name: "Revert anyway" });
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await confirm.waitFor();
+  await node.send("PATCH", "/services/pay", { host: "new.test" });
+  await confirm.click();
+  await dialog.getByText(CHANGED).waitFor();
+  assert.equal((await node.get("/services/pay")).host, "new.test");
+  await confirm.click();
+  await page.getByText("Reverted", { exact: true }).waitFor();
+  assert.equal((await node.get("/services/pay")).host, "pool");
+  await close(page);
+});
+
+test("a deletion asks again if it now makes a route public", async (t) => {
+  const node = await gateway(t);
+  const key = await node.add("/routes/checkout/plugins", { name: "key-auth" });
+  const basic = await node.add("/routes/checkout/plugins", { name: "basic-auth" });
+  const page = await open(browser, node, `/plugins/${key.id}`);
+  const dialog = page.getByRole("dialog");
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await dialog.getByText("Nothing else is deleted").waitFor();
+  await node.send("DELETE", `/plugins/${basic.id}`);
+  await dialog.getByRole("button", { name: "Delete plugin" }).click();
+  await dialog.getByText(CHANGED).waitFor();
+  await dialog.getByText("This makes 1 route public: checkout").waitFor();
+  await node.get(`/plugins/${key.id}`);
+  await close(page);
+});
+
+test("deleting a service spares a route that has moved meanwhile", async (t) => {
+  const node = await gateway(t);
+  const other = await node.add("/services", { name: "other", host: "pool" });
+  const page = await open(browser, node, "/services/pay");
+  const dialog = page.getByRole("dialog");
+  await page.getByText("Edit", { exact: true }).first().click();
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await dialog.getByText("This also deletes 1 route").waitFor();
+  await node.send("PATCH", "/routes/checkout", { service: { id: other.id } });
+  await dialog.getByRole("button", { name: "Delete 2 entities" }).click();
+  await dialog.getByText(CHANGED).waitFor();
+  await dialog.getByRole("button", { name: "Delete service" }).click();
+  await page.getByText("Deleted service pay").waitFor();
+  await node.get("/routes/checkout");
+  await close(page);
+});
+
 test("group memberships only make a route public after a question", async (t) => {
   const node = await gateway(t);
   await node.add("/consumers", { username: "guest" });
@@ -152,6 +207,23 @@ test("the last healthy target and a busy service only stop after a question", as
   assert.equal((await fetch(`${node.proxy}/checkout`)).status, 200);
   await dialog.getByRole("button", { name: "Disable pay" }).click();
   await page.getByRole("button", { name: "Enable" }).waitFor();
+  await close(page);
+});
+
+test("a drain asks if only failing targets would be left", async (t) => {
+  const node = await gateway(t);
+  await node.add("/upstreams/pool/targets", { target: "127.0.0.1:9" });
+  await node.send("PATCH", "/services/pay", { retries: 0 });
+  const hasFailed = ({ id, total }) => id === "127.0.0.1:9" && total.failed;
+  const { id } = await node.get("/upstreams/pool");
+  while (!(await node.get(`/series?of=target&upstream=${id}`)).data.some(hasFailed)) {
+    await (await fetch(`${node.proxy}/checkout`)).arrayBuffer();
+  }
+  const page = await open(browser, node, "/upstreams/pool");
+  await page.getByRole("row", { name: address }).getByRole("button", { name: "Drain" }).click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByText("only with targets that have been failing: 127.0.0.1:9").waitFor();
+  await dialog.getByRole("button", { name: "Cancel" }).click();
   await close(page);
 });
 

@@ -173,6 +173,8 @@ test("a form follows the changes of others, and a route lists those of its plugi
   assert.equal(await minute.inputValue(), "5");
   await node.send("DELETE", `/plugins/${id}`);
   await page.getByText("This plugin was deleted.").waitFor();
+  await page.getByRole("button", { name: /^Save/ }).click();
+  await page.getByText("this plugin was deleted meanwhile").waitFor();
   await close(page);
 
   const route = await open(browser, node, "/routes/hooks/changes");
@@ -381,6 +383,26 @@ test("a page follows its entity when it is renamed, and says when it is deleted"
   await node.send("DELETE", "/services/old");
   await page.getByRole("heading", { name: "Not found" }).waitFor();
   assert.equal(await page.getByText("Live").count(), 0);
+  await close(page);
+});
+
+test("Undo reverts the own change, not one that somebody has made right after it", async () => {
+  await node.add("/services", { name: "shared", url: "http://old.test" });
+  const page = await open(browser, node, "/services/shared");
+  await page.route(/\/api\/changes\?size=[12]&/, async (route) => {
+    await node.send("PATCH", "/services/shared", { host: "new.test" });
+    await route.continue();
+  });
+  await page.getByRole("button", { name: "Edit Retries" }).click();
+  await page.locator("input:focus").fill("2");
+  await page.keyboard.press("Enter");
+  await page.getByRole("button", { name: "Undo" }).waitFor();
+  const { data } = await node.get("/changes?size=1&source=console");
+  const reverting = page.waitForRequest(/\/revert/);
+  await page.getByRole("button", { name: "Undo" }).click();
+  assert.ok((await reverting).url().includes(`/changes/${data[0].id}/`));
+  assert.equal((await node.get("/services/shared")).host, "new.test");
+  await page.unrouteAll({ behavior: "wait" });
   await close(page);
 });
 

@@ -133,7 +133,7 @@ test("a developer gets from N to a working request in a few steps, by keyboard",
   await url.fill(`http://127.0.0.1:${service.address().port}`);
   await page.getByRole("textbox", { name: "Path" }).fill("/invoices");
   await page.getByText("Available").waitFor();
-  await page.getByRole("spinbutton", { name: "Requests" }).fill("100");
+  await page.getByRole("textbox", { name: "Requests" }).fill("100");
   await page.keyboard.press("Control+Enter");
   await page.getByText("invoices is ready").waitFor();
   const command = await page.locator("pre.diff").innerText();

@@ -137,10 +137,22 @@ impl NodeConnection {
     pub fn outdated(&self) -> Option<String> {
         let response = self.call("GET", "/status", "").ok()?;
         let status: Value = serde_json::from_str(&response.body).ok()?;
-        let (target, reason) = (self.target(), status["outdated"].as_str()?);
-        Some(format!(
-            "the configuration of {target} may be outdated: {reason}"
-        ))
+        Some(self.may_be_outdated(status["outdated"].as_str()?))
+    }
+
+    /// Makes the node apply what others have saved in PostgreSQL. Returns a message if it can't.
+    pub fn catch_up(&self) -> Option<String> {
+        let response = self.call("GET", "/changes?size=1&catch_up=1", "").ok()?;
+        let body: Value = serde_json::from_str(&response.body).ok()?;
+        let reason = body["message"]
+            .as_str()
+            .filter(|_| response.status >= 500)?;
+        Some(self.may_be_outdated(reason))
+    }
+
+    fn may_be_outdated(&self, reason: &str) -> String {
+        let target = self.target();
+        format!("the configuration of {target} may be outdated: {reason}")
     }
 
     /// For commands that only read. Call it first, as the node can catch up while they do.

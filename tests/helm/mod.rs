@@ -291,11 +291,14 @@ fn lists_in_env_are_separated_by_commas() {
 
 #[test]
 fn only_settings_turn_booleans_into_on_and_off() {
-    let values = r#"customEnv={"a":true,"b":false,"c":1000000,"d":"valueFrom"}"#;
+    let values = r#"customEnv={"a":true,"b":false,"c":1000000,"d":"valueFrom","e":["x","y"]}"#;
     let objects = render(&["--set-json", values, "--set", "env.a=true"]).expect("good values");
     let container = container(find(&objects, "Deployment", "kong-kong"));
-    let found = ["A", "B", "C", "D", "KONG_A"].map(|name| variable(container, name));
-    assert_eq!(found, ["true", "false", "1000000", "valueFrom", "on"]);
+    let found = ["A", "B", "C", "D", "E", "KONG_A"].map(|name| variable(container, name));
+    assert_eq!(
+        found,
+        ["true", "false", "1000000", "valueFrom", "x,y", "on"]
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@
     percent,
     rate,
     SOON,
+    targetHealth,
     utc,
     utcHour,
   } from "../format";
@@ -184,7 +185,7 @@
   }
 
   function healthOf({ details }: Row): string {
-    if (!details?.targets) return "No active targets";
+    if (!details?.targets || !details.checks) return targetHealth(details ?? {});
     return `${details.available_targets} of ${details.targets} healthy`;
   }
 

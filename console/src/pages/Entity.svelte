@@ -1,7 +1,7 @@
 <script lang="ts">
   import { apiPath, get, request, type ApiError, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
-  import { nameOf, timeOfDay } from "../format";
+  import { nameOf, targetHealth, timeOfDay } from "../format";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { isFailing, problemOf } from "../live.svelte";
   import Access from "../parts/Access.svelte";
@@ -142,9 +142,7 @@
         <a class="chip bad" href={to()}>Failing since {timeOfDay(problem.since)}</a>
       {/if}
       {#if row.details?.targets && row.details.available_targets < row.details.targets}
-        <span class="chip warn">
-          {row.details.available_targets} of {row.details.targets} targets healthy
-        </span>
+        <span class="chip warn">{targetHealth(row.details)}</span>
       {/if}
     </div>
     <div class="row">

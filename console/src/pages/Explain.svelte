@@ -312,7 +312,7 @@
                 → <a class="m" href={pageOf("upstreams", service.upstream)}>
                   {nameOf(service.upstream)}
                 </a>,
-                {service.upstream.available} of {service.upstream.total} targets healthy
+                {service.upstream.available} of {service.upstream.total} targets in use
               {/if}
               {#if service.problem}<span class="bad">{service.problem}</span>
               {:else}· next address <code>{service.addresses[0]}</code>{/if}

@@ -72,7 +72,7 @@
   let keepsPath = $state(false);
   let access = $state("API key");
   let group = $state("");
-  let limit: number | null = $state(null);
+  let limitText = $state("");
   let period = $state("minute");
   let ownClient = $state("");
   /** The route that gets the requests now; `isFree` if the gateway says that there is none. */
@@ -108,6 +108,10 @@
       .trim()
       .split(/\s*,\s*/)
       .filter(Boolean),
+  );
+  const limit = $derived(/^\s*\d+\s*$/.test(limitText) ? Number(limitText) : 0);
+  const limitProblem = $derived(
+    limitText.trim() && !limit ? "The limit must be a whole number above 0, such as 10000" : "",
   );
   const hostProblem = $derived(hostError(host));
   const testHost = $derived(hostProblem ? "" : (hosts[0]?.replace("*", "example") ?? ""));
@@ -298,6 +302,7 @@
   async function create(event: Event) {
     event.preventDefault();
     if (isSaving || created) return;
+    if (limitProblem) return form.querySelector<HTMLElement>("[aria-label=Requests]")?.focus();
     [isSaving, problem] = [true, null];
     try {
       await findConsumer();
@@ -372,6 +377,7 @@
     ...failure?.errors,
     ...(urlProblem && { url: urlProblem }),
     ...(hostProblem && { host: hostProblem }),
+    ...(limitProblem && { limit: limitProblem }),
   });
 
   /** Marks an input as invalid and links it to its error. */
@@ -479,7 +485,12 @@
       </div>
       {@render errorsOf(["host", "path"])}
       <p class="hint">
-        {#if pathHint(ownPath)}
+        {#if !isPattern && /,\s*\//.test(path)}
+          <span class="warn">
+            <Status is="warn" label="Note" /> This is one path, with a comma in it. Add further paths
+            to the route afterwards
+          </span> ·
+        {:else if pathHint(ownPath)}
           <span class="warn"><Status is="warn" label="Note" /> {pathHint(ownPath)}</span> ·
           {#if lacksTilde(ownPath)}
             <button type="button" class="link" onclick={() => (path = `~${ownPath}`)}>Add ~</button>
@@ -562,12 +573,11 @@
       <div class="row">
         <input
           class="input tiny"
-          type="number"
-          min="1"
+          inputmode="numeric"
           aria-label="Requests"
           placeholder="None"
           {...validity("limit")}
-          bind:value={limit}
+          bind:value={limitText}
         />
         <span class="mid">requests per</span>
         <select class="input tiny" aria-label="Period" bind:value={period}>

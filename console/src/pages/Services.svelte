@@ -13,6 +13,7 @@
     number,
     percent,
     rate,
+    targetHealth,
     utc,
     utcHour,
   } from "../format";
@@ -441,13 +442,9 @@
                   </span>
                   {#if health && health.available_targets < health.targets}
                     <Status is="warn" label="warning" />
-                    <span class="small warn wide">
-                      {health.available_targets} of {health.targets} targets healthy
-                    </span>
+                    <span class="small warn wide">{targetHealth(health)}</span>
                   {:else if health}
-                    <span class="small dim wide">
-                      {health.available_targets} of {health.targets} targets healthy
-                    </span>
+                    <span class="small dim wide">{targetHealth(health)}</span>
                   {/if}
                 {:else}<span class="b">Without a service</span>{/if}
                 <span class="dim small end wide">{count(size ?? 0, "route")}</span>

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { request, type Row } from "../api.svelte";
   import { deleted, refreshed, rejection, retagged, switched, type BatchedRequest } from "../bulk";
-  import { effectsOf } from "../confirm.svelte";
+  import { CHANGED, effectsOf, gistOf } from "../confirm.svelte";
   import { plain } from "../document";
   import { capitalized, count, nameOf } from "../format";
   import { needs } from "../roles";
@@ -35,6 +35,7 @@
   let effects: string[] = $state.raw([]);
   let problem: { message: string; hint?: string } | null = $state.raw(null);
   let isReady = $state(false);
+  let hasChanged = $state(false);
   /** The selected rows as they were when they were last read. */
   let current: Promise<Selected[]> = Promise.resolve([]);
   let turn = 0;
@@ -89,22 +90,27 @@
       : switched(rows, action === "enable");
   }
 
-  async function preview() {
+  /** Returns whether the open dialog now shows its result. */
+  async function preview(): Promise<boolean> {
     const own = ++turn;
-    [problem, isReady] = [null, false];
+    [problem, isReady, hasChanged] = [null, false, false];
     try {
       const found = await planned();
       const tried = found.length
         ? (await request("POST", "/batch?dry_run=1", { requests: found, results: false }))[0]
         : { rows: [], total: 0 };
       const texts = await effectsOf(tried);
-      if (own !== turn) return;
+      if (own !== turn) return false;
       [requests, affected, total, isReady] = [found, tried.rows, tried.total, true];
       effects = texts;
+      return !!dialog?.open;
     } catch (failure) {
       if (own === turn) showProblem(failure);
+      return false;
     }
   }
+
+  const gist = () => gistOf(effects, [total, ...requests, ...affected.map(({ id }) => id)]);
 
   function showProblem(failure: unknown) {
     const { message, body } = rejection(failure);
@@ -122,11 +128,17 @@
     if (!isReady || !total) return;
     isReady = false;
     try {
+      if (action !== "delete") current = refreshed(selected);
       if (isTagging) {
         // a request replaces all tags, also those that others have changed since the preview
-        current = refreshed(selected);
         requests = await planned();
-        if (!requests.length) return await preview();
+        if (!requests.length) return void (await preview());
+      } else {
+        const seen = gist();
+        if (!(await preview())) return;
+        hasChanged = gist() !== seen;
+        if (hasChanged) return;
+        isReady = false;
       }
       const [, response] = await request("POST", "/batch", { requests, results: false });
       const done = `${VERBS[action][1]} ${text}`;
@@ -201,6 +213,7 @@
 <dialog class="bulk" bind:this={dialog} aria-label="{verb} {text}">
   <form class="stack" onsubmit={run}>
     <h2>{verb} {text}{action === "delete" ? "?" : ""}</h2>
+    {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
     {#if isTagging}
       <div class="row wrap">
         <!-- svelte-ignore a11y_autofocus -->

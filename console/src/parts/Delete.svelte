@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, allowed, request, writes, type Row } from "../api.svelte";
-  import { effectsOf, reachOf } from "../confirm.svelte";
+  import { CHANGED, effectsOf, gistOf, reachOf } from "../confirm.svelte";
   import { count, joined, nameOf } from "../format";
   import { noun } from "../kinds";
   import { mayRevert, needs, seesPart } from "../roles";
@@ -27,6 +27,8 @@
   let effects: string[] = $state.raw([]);
   let error = $state("");
   let isReady = $state(false);
+  let hasChanged = $state(false);
+  let turn = 0;
 
   const others = $derived.by(() => {
     if (total > affected.length) return [count(total - 1, "other entity", "other entities")];
@@ -37,27 +39,42 @@
     return [...counts].map(([entity, number]) => count(number, noun(entity)));
   });
 
-  async function open() {
-    [affected, total, effects, error, isReady] = [[], 0, [], "", false];
+  function open() {
+    [affected, total, effects] = [[], 0, []];
     dialog.showModal();
+    void preview();
+  }
+
+  /** Returns whether the open dialog now shows its result. */
+  async function preview(): Promise<boolean> {
+    const own = ++turn;
+    [error, isReady, hasChanged] = ["", false, false];
     try {
       // routes aren't deleted together with their service
       const routes = path.startsWith("/services/") ? await allowed(all(`${path}/routes`), []) : [];
-      requests = [...routes.map((route) => `/routes/${route.id}`), path].map((each) => ({
+      const found = [...routes.map((route) => `/routes/${route.id}`), path].map((each) => ({
         method: "DELETE",
         path: each,
       }));
-      const [tried] = await request("POST", "/batch?dry_run=1", { requests });
-      [affected, total] = [tried.rows, tried.total];
+      const [tried] = await request("POST", "/batch?dry_run=1", { requests: found });
       const reach = one === "plugin" ? await reachOf(row) : "";
-      effects = [reach, ...(await effectsOf(tried))].filter(Boolean);
-      isReady = true;
+      const texts = [reach, ...(await effectsOf(tried))].filter(Boolean);
+      if (own !== turn) return false;
+      [requests, affected, total, effects, isReady] = [found, tried.rows, tried.total, texts, true];
+      return !!dialog?.open;
     } catch (failure) {
-      error = (failure as Error).message;
+      if (own === turn) error = (failure as Error).message;
+      return false;
     }
   }
 
+  const gist = () => gistOf(effects, [total, ...requests, ...affected.map(({ id }) => id)]);
+
   async function run() {
+    const seen = gist();
+    if (!(await preview())) return;
+    hasChanged = gist() !== seen;
+    if (hasChanged) return;
     isReady = false;
     try {
       const [, response] = await request("POST", "/batch", { requests });
@@ -81,6 +98,7 @@
 </button>
 <dialog bind:this={dialog} aria-label="Delete {one}">
   <h2>Delete {one} {nameOf(row)}?</h2>
+  {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
   {#if error}<p class="note bad" role="alert">{error}</p>
   {:else if others.length}<p class="mid">This also deletes {joined(others)}.</p>
   {:else if isReady}

@@ -339,7 +339,7 @@
 
   function readText() {
     try {
-      const value = parse(text, format === "json" ? "json" : "yaml");
+      const value = parse(text, format === "json" ? "json" : "yaml", kind.schema);
       // as in the entries of a file
       if (fixedName && value.name === fixedName) delete value.name;
       void adaptToVault(value.name ?? null);
@@ -479,6 +479,10 @@
   }
 
   async function explain(error: ApiError) {
+    if (!isNew && error.status === 404) {
+      const message = `Your edits weren't saved, as this ${kind.one} was deleted meanwhile.`;
+      error = new ApiError(404, { message });
+    }
     const isForbidden = error.status === 403 && canShare;
     const suggestion = "To suggest this change, copy it as a link for somebody who may make it.";
     const hint = error.body?.hint ?? (isForbidden ? suggestion : undefined);

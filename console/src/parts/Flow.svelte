@@ -1,6 +1,6 @@
 <script lang="ts">
   import { allowed, apiPath, get, type Row } from "../api.svelte";
-  import { count, number, percent, rate } from "../format";
+  import { count, number, percent, rate, targetHealth } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
   import { average, type Traffic } from "../traffic";
@@ -108,7 +108,6 @@
     const room = MAX_PLUGINS - known.filter((step) => step.losses.length).length;
     let others_shown = 0;
     const shown = known.filter((step) => step.losses.length || others_shown++ < room);
-    const { targets, available_targets: healthy } = upstream?.details ?? {};
     const successful = total.requests - total.client_errors - total.failed;
     return [
       {
@@ -124,7 +123,7 @@
         ? [
             {
               name: service.host,
-              text: upstream ? `${healthy} of ${targets} targets healthy` : `Port ${service.port}`,
+              text: upstream ? targetHealth(upstream.details ?? {}) : `Port ${service.port}`,
               address: upstream ? to("upstreams", service.host) : undefined,
               losses: lossesAt(null),
             },

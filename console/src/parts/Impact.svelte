@@ -2,7 +2,7 @@
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { DAY, capitalized, elapsed, number, seconds } from "../format";
-  import { causedBy, isFailing } from "../live.svelte";
+  import { causedBy, gatewayTime, isFailing } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
   import { ends, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
@@ -86,7 +86,7 @@
   keepFresh(async () => {
     const [of, id] = subject;
     const time = at;
-    const now = Date.now() / 1000;
+    const now = gatewayTime();
     // older requests are only known by the hour
     const around = now - time < HOUR ? HOUR / 4 : now - time < DAY ? 1.5 * HOUR : DAY / 2;
     if (now - time > WEEK - around) {

@@ -2,7 +2,7 @@
   import { allowed, get, ofAllRows, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, seconds, timeOfDay, utc } from "../format";
-  import { clock, type Problem } from "../live.svelte";
+  import { clock, gatewayTime, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
@@ -63,7 +63,7 @@
   const charting = keepFresh(async () => {
     const [wanted, { since, entity }] = [measure?.name, problem];
     if (!wanted) return;
-    const range = { id: "", from: since - LEAD, until: Date.now() / 1000 + 1, isLive: false };
+    const range = { id: "", from: since - LEAD, until: gatewayTime() + 1, isLive: false };
     const traffic = await loadSeries("route", { id: entity, measure: wanted }, range);
     const points = rates(traffic, traffic.data[0]?.points[wanted]);
     const times = ends(traffic, points.length);

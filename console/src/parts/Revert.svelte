@@ -1,7 +1,7 @@
 <script lang="ts">
   import { tick } from "svelte";
   import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
-  import { effectsOfRevert } from "../confirm.svelte";
+  import { CHANGED, effectsOfRevert, gistOf } from "../confirm.svelte";
   import { capitalized, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { nameOfChanged, readableVersion } from "../references";
@@ -40,6 +40,8 @@
   let later: Row[] | null = $state.raw(null);
   let problem: { message: string; hint?: string } | null = $state(null);
   let isReady = $state(false);
+  let hasChanged = $state(false);
+  let turn = 0;
 
   function isConflict(failure: unknown): boolean {
     const { status, body } = failure as ApiError;
@@ -61,33 +63,49 @@
     return changes.map((change: Row) => known.find(({ id }) => id === change.id) ?? change);
   }
 
-  async function preview() {
+  /** Returns whether the open dialog now shows its result. */
+  async function preview(): Promise<boolean> {
+    const own = ++turn;
     // a second click on the same place can't confirm what nobody has seen
-    [restored, total, effects, later, problem, isReady] = [[], 0, [], null, null, false];
+    [problem, isReady, hasChanged] = [null, false, false];
     try {
+      let newer: Row[] | null = null;
       const tried = await post(`${path}?dry_run=1`, {}).catch(async (failure: ApiError) => {
         if (!isConflict(failure)) throw failure;
-        later = await described(failure.body);
+        newer = await described(failure.body);
         return post(`${path}?dry_run=1&force=1`, {});
       });
-      effects = await effectsOfRevert(tried);
-      [restored, total, isReady] = [tried.rows, tried.total, true];
+      const texts = await effectsOfRevert(tried);
+      if (own !== turn) return false;
+      [restored, total, effects, later, isReady] = [tried.rows, tried.total, texts, newer, true];
+      return !!dialog?.open;
     } catch (failure) {
-      explain(failure);
+      if (own === turn) explain(failure);
+      return false;
     }
-    await tick();
-    (isReady && !isRisky ? confirm : cancel)?.focus();
   }
+
+  async function focus() {
+    await tick();
+    (isReady && !isRisky && !hasChanged ? confirm : cancel)?.focus();
+  }
+
+  const gist = () => gistOf(effects, [total, ...restored, ...(later ?? []).map(({ id }) => id)]);
 
   const isRisky = $derived(effects.length > 0 || !!later);
 
   function open() {
     path = `/changes/${id}/revert`;
+    [restored, total, effects, later] = [[], 0, [], null];
     dialog.showModal();
-    void preview();
+    void preview().then(focus);
   }
 
-  async function revert() {
+  async function revert(): Promise<void> {
+    const seen = gist();
+    if (!(await preview())) return focus();
+    hasChanged = gist() !== seen;
+    if (hasChanged) return focus();
     isReady = false;
     try {
       const [made, response] = await request("POST", path + (later ? "?force=1" : ""), {});
@@ -95,7 +113,10 @@
       done?.(made.id);
       await saySaved("Reverted", made.rows[0]?.id ?? "", response);
     } catch (failure) {
-      if (isConflict(failure)) return preview();
+      if (isConflict(failure)) {
+        hasChanged = await preview();
+        return focus();
+      }
       explain(failure);
       isReady = true;
     }
@@ -113,6 +134,7 @@
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
   <h2 class="big">Revert this change?</h2>
+  {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
   {#if !isReady && !problem}
     <p class="mid" role="status">{total ? "Reverting…" : "Checking what this changes…"}</p>
   {/if}

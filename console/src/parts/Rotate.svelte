@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, request, writes, type ApiError, type Row } from "../api.svelte";
+  import { all, get, request, writes, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { elapsed } from "../format";
   import { newSecret } from "../keys";
@@ -29,9 +29,11 @@
   let isAdded = $state(false);
   let isBusy = $state(false);
   let error = $state("");
+  /** Whether an attempt got no response, so that the key may exist already. */
+  let isUnconfirmed = false;
 
   function open() {
-    [key, isAdded, error] = [newSecret(), false, ""];
+    [key, isAdded, isUnconfirmed, error] = [newSecret(), false, false, ""];
     dialog.showModal();
   }
 
@@ -41,6 +43,10 @@
     if (isBusy) return;
     isBusy = true;
     try {
+      if (isUnconfirmed && (await all(path)).some((each) => each.key === key)) {
+        isAdded = true;
+        return await saySaved("Rotated the key", row.id);
+      }
       // a key that expires earlier isn't extended, however long the page has been open
       const remaining = Math.min(ttl, (await get(`${path}/${row.id}`)).ttl ?? Infinity);
       const requests = [
@@ -51,7 +57,9 @@
       isAdded = true;
       await saySaved("Rotated the key", row.id, response);
     } catch (failure) {
-      error = rejection(failure as ApiError).message;
+      const { message, status } = rejection(failure as ApiError);
+      isUnconfirmed ||= status === 0;
+      error = status === 0 ? `The new key may not have been saved: ${message}` : message;
     } finally {
       isBusy = false;
     }

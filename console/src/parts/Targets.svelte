@@ -1,6 +1,6 @@
 <script lang="ts">
   import { get, ofAllRows, request, writes, type Row } from "../api.svelte";
-  import { accepted, confirmed, effectsOf } from "../confirm.svelte";
+  import { confirmed, effectsOf, stillAccepted } from "../confirm.svelte";
   import { capitalized, duration, elapsed, percent, rate } from "../format";
   import { keyOf } from "../kinds";
   import { clock } from "../live.svelte";
@@ -8,7 +8,7 @@
   import { needs } from "../roles";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
-  import { loadTraffic, RECENT, type Series } from "../traffic";
+  import { addressesOf, CURRENT, loadOf, loadTargets, type Series } from "../traffic";
   import Delete from "./Delete.svelte";
   import Empty from "./Empty.svelte";
   import HealthEvents from "./HealthEvents.svelte";
@@ -27,9 +27,7 @@
     DNS_ERROR: ["bad", "Name can't be resolved"],
     HEALTHCHECKS_OFF: ["off", "Not checked"],
   };
-  /** Short, so that people see when a drained target gets no more requests. */
-  const CURRENT = { ...RECENT, id: "15s" };
-  let loads: Map<string, Series> = $state.raw(new Map());
+  let loads: Series[] = $state.raw([]);
   let passed = $state(1);
   let targets: Row[] = $state.raw([]);
   let hasChecks = $state(false);
@@ -50,8 +48,8 @@
     [hasChecks, missing] = [health.checks, health.missing_nodes];
   }, 5);
   keepFresh(async () => {
-    const traffic = await loadTraffic("target", { upstream: upstream.id, size: "1000" }, CURRENT);
-    loads = new Map(traffic.data.map((series) => [series.id, series]));
+    const traffic = await loadTargets(upstream.id, CURRENT);
+    loads = traffic.data;
     passed = Math.max(1, traffic.until - Math.max(traffic.from, traffic.recordedSince));
   }, 5);
 
@@ -66,25 +64,6 @@
   /** Unhealthy targets get no requests. */
   function weightOf(target: Row): number {
     return stateOf(target)[0] === "bad" ? 0 : target.weight;
-  }
-
-  /** The IP addresses and ports of a target, on all nodes. */
-  function addressesOf({ target, nodes }: Row): string[] {
-    const found = nodes.flatMap((each: Row) => each.addresses ?? []) as Row[];
-    const addresses = found.map(({ ip, port }) => `${ip.includes(":") ? `[${ip}]` : ip}:${port}`);
-    return [...new Set([target, ...addresses])].filter((each) =>
-      /^(\[.*\]|[\d.]+):\d+$/.test(each),
-    );
-  }
-
-  /** The requests to all addresses of a target. */
-  function loadOf(target: Row): { requests: number; failed: number } {
-    const load = { requests: 0, failed: 0 };
-    for (const address of addressesOf(target)) {
-      load.requests += loads.get(address)?.total.requests ?? 0;
-      load.failed += loads.get(address)?.total.failed ?? 0;
-    }
-    return load;
   }
 
   /** `Connection failed · 2 s ago`, `200 · 3 ms · 2 s ago`. Problems come first. */
@@ -135,7 +114,7 @@
       if (action === "/unhealthy") {
         // for requests, this is the same as deleting it
         const row = { entity: "targets", id: target.id, before: { upstream } };
-        if (!(await accepted("Mark unhealthy", await effectsOf({ rows: [row] })))) return;
+        if (!(await stillAccepted("Mark unhealthy", () => effectsOf({ rows: [row] })))) return;
       }
       const [, response] = await request(method, address, body);
       if (body) await saySaved(`Saved ${target.target}`, target.id, response);
@@ -183,7 +162,7 @@
       <tbody>
         {#each targets as target (target.id)}
           {const [state, label] = $derived(stateOf(target))}
-          {const load = $derived(loadOf(target))}
+          {const load = $derived(loadOf(target, loads))}
           <tr>
             <td>
               <button

@@ -70,7 +70,8 @@
 {{- end -}}
 {{- end -}}
 {{- range $name, $value := $values.customEnv -}}
-{{- $_ := set $env (upper $name) (include "kong.reference" $value | fromYaml | default (include "kong.text" $value)) -}}
+{{- $text := include (kindIs "slice" $value | ternary "kong.setting" "kong.text") $value -}}
+{{- $_ := set $env (upper $name) (include "kong.reference" $value | fromYaml | default $text) -}}
 {{- end -}}
 {{- /* The console contains the Admin API, so it is off if that is off or always requires a client certificate. */}}
 {{- if not (or $values.manager.enabled (hasKey $env "KONG_ADMIN_GUI_LISTEN")) -}}

@@ -92,16 +92,16 @@ impl ConfiguredNode {
         let only_on_node = add_from_node(&mut schemas, &connection, &root)?;
         let dbless = configuration["database"] == "off";
         let is_troop = root["troop_version"].is_string();
-        if is_troop && !will_change {
-            connection.warn_if_outdated();
-        } else if is_troop && let Some(message) = connection.outdated() {
-            return fail(format!("{message}; sync again later, or use another node"));
-        } else if is_troop && configuration["database"] == "postgres" {
-            // a plan for a copy that lags would miss differences
-            let response = connection.call("GET", "/changes?size=1&catch_up=1", "")?;
-            if response.status >= 500 {
-                response.json("catching up with the database")?;
+        let mut outdated = is_troop.then(|| connection.outdated()).flatten();
+        if is_troop && configuration["database"] == "postgres" {
+            outdated = outdated.or_else(|| connection.catch_up());
+        }
+        match outdated {
+            Some(message) if will_change => {
+                return fail(format!("{message}; sync again later, or use another node"));
             }
+            Some(message) => print_error(&format!("warning: {message}")),
+            None => {}
         }
         let mut tag = match will_change && dbless && is_troop {
             true => apply::configuration_tag(&connection)?,
