@@ -103,7 +103,11 @@
 
   async function revert(): Promise<void> {
     const seen = gist();
-    if (!(await preview())) return focus();
+    if (!(await preview())) {
+      // after an error, the next click checks again
+      if (problem) isReady = true;
+      return focus();
+    }
     hasChanged = gist() !== seen;
     if (hasChanged) return focus();
     isReady = false;
