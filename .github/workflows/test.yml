@@ -19,6 +19,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: azure/setup-helm@v4
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
       - run: rustup component add clippy rustfmt
       - run: ./test
 

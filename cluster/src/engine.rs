@@ -27,6 +27,7 @@ use rand::rngs::SmallRng;
 pub use peers::CLOCK_STABLE_AFTER_ALONE;
 pub use record_status::RecordStatus;
 pub use types::*;
+pub use writes::MAX_DRAFTS;
 
 use crate::clock::{Clock, ClockMonitor};
 use crate::effective::UniqueValue;

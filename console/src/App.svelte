@@ -262,6 +262,10 @@
           {const other = $derived(otherConsole())}
           {#if other}<a class="btn" href={other.address}>Switch to {other.name}</a>{/if}
         </p>
+      {:else if health.cutOffFrom}
+        <p class="note warn lost">
+          This node can't reach {health.cutOffFrom}. Changes made there may be missing here.
+        </p>
       {/if}
       <Pending />
       {#key page}

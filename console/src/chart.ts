@@ -53,6 +53,15 @@ function interval(max: number, parts: number): number {
   return power * ROUND.find((digit) => digit * power >= least * 0.999)!;
 }
 
+/** The indexes of values without neighbors, which no line or area shows. */
+function isolated(values: Line["values"], isArea: boolean): number[] {
+  const has = (at: number) => typeof values[at] === "number";
+  // an empty area would look like a few failures
+  return [...values.keys()].filter(
+    (at) => (isArea ? values[at] : has(at)) && !has(at - 1) && !has(at + 1),
+  );
+}
+
 export class Chart {
   #plot: uPlot | null = null;
   #drawing: Drawing | null = null;
@@ -158,13 +167,19 @@ export class Chart {
       ],
       series: [
         {},
-        ...lines.map(({ color, fill, isSparse = false }) => ({
+        ...lines.map(({ color, fill, isSparse = false }, at) => ({
           stroke: () => this.#color(color),
           fill: fill ? () => this.#color(fill) : undefined,
           // areas without a line of their own disappear if there is nothing to show
           width: fill === color ? 0 : 1.25,
           spanGaps: isSparse,
-          points: { show: isSparse, size: 4, width: 0, fill: () => this.#color(color) },
+          points: {
+            show: isSparse,
+            filter: () => (isSparse ? null : isolated(this.#drawing!.lines[at].values, !!fill)),
+            size: 4,
+            width: 0,
+            fill: () => this.#color(color),
+          },
         })),
       ],
       hooks: {

@@ -92,61 +92,37 @@ async function unrestricted(rows: Row[]): Promise<string> {
   return `This can let in requests that are now rejected by ${listed(names)}.`;
 }
 
-/** Says which plugins lose their anonymous consumer. */
-async function withoutAnonymous(rows: Row[]): Promise<string> {
-  const gone = rows.filter(
-    ({ entity, before, after }) =>
-      entity === "consumers" && before && (!after || after.username !== before.username),
-  );
-  if (!gone.length) return "";
-  const keys = new Set(gone.flatMap(({ id, before, after }) => [after ? "" : id, before.username]));
-  const plugins: Row[] = await allowed(all("/plugins?where=config.anonymous!=null"), []);
-  const users = plugins.filter(
-    ({ id, enabled, config }) =>
-      enabled &&
-      config.anonymous &&
-      keys.has(config.anonymous) &&
-      !rows.some((row) => row.id === id),
-  );
-  if (!users.length) return "";
-  const whose = `${count(users.length, "plugin")} (${listed(users.map(nameOf))})`;
-  const result = "Requests without a valid credential will fail with 500.";
-  const verb = gone.some(({ after }) => after) ? "renames" : "deletes";
-  return `This ${verb} the anonymous consumer of ${whose}. ${result}`;
+/** Says which plugins refer to something that is deleted or renamed. */
+function brokenReferences({ broken_references: found = [] }: Row): string[] {
+  const kinds = Map.groupBy(found as Row[], ({ entity }) => noun(entity));
+  return [...kinds].map(([kind, own]) => {
+    const fields = listed(own.map(({ plugin, field }) => `${field} of ${plugin.name}`));
+    const names = listed(own.map(({ value }) => value));
+    return `Plugins still use the ${kind} ${names}: ${fields}. Requests that need it will fail.`;
+  });
 }
 
 /** A list in the Admin API, and whether one of its entities uses a name. */
 type Use = [path: string, uses: (row: Row, name: string) => boolean];
 
-function inPlugin(plugin: string, names: (config: Row) => unknown[]): Use {
-  return [
-    `/plugins?where=name=${plugin}`,
-    (row, name) => row.name === plugin && names(row.config).flat().includes(name),
-  ];
+function listsGroup({ name, config }: Row, group: string): boolean {
+  if (name !== "acl" || !config.include_consumer_groups) return false;
+  return [config.allow, config.deny].flat().includes(group);
 }
 
-/** The references by name that the Admin API doesn't enforce. */
+/** The uses of names that aren't in `broken_references` of a dry run. */
 const NAME_USES: { entity: string; field: string; result: string; uses: Use[] }[] = [
   {
     entity: "upstreams",
     field: "name",
     result: "Their requests will fail with 503, unless DNS knows the name.",
-    uses: [
-      ["/services", ({ host }, name) => host === name],
-      inPlugin("canary", (config) => [config.upstream_host]),
-      inPlugin("route-by-header", ({ rules }) => rules?.map((to: Row) => to.upstream_name) ?? []),
-    ],
+    uses: [["/services", ({ host }, name) => host === name]],
   },
   {
     entity: "consumer_groups",
     field: "name",
     result: "Their rules for this group will no longer apply.",
-    uses: [
-      inPlugin("acl", (config) =>
-        config.include_consumer_groups ? [config.allow, config.deny] : [],
-      ),
-      inPlugin("rate-limiting-advanced", (config) => [config.consumer_groups]),
-    ],
+    uses: [["/plugins?where=name=acl", listsGroup]],
   },
   {
     entity: "vaults",
@@ -156,12 +132,6 @@ const NAME_USES: { entity: string; field: string; result: string; uses: Use[] }[
       path,
       (row, prefix) => JSON.stringify(row).includes(`{vault://${prefix}/`),
     ]),
-  },
-  {
-    entity: "key_sets",
-    field: "name",
-    result: "They will no longer find their key.",
-    uses: [inPlugin("acme", (config) => [config.account_key?.key_set])],
   },
 ];
 
@@ -297,7 +267,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
     unrestricted(rows),
     stopped(rows),
     drained(rows),
-    withoutAnonymous(rows),
+    brokenReferences(tried),
     dangling(rows),
     unbalanced(rows),
     uncertified(rows),

@@ -44,6 +44,8 @@ class Health {
   isLocal = $state(false);
   /** Whether `POST /config` has replaced the configuration from the node's file. */
   differsFromFile = $state(false);
+  /** What this node can't reach, if it may lack the changes of other nodes for that reason. */
+  cutOffFrom = $state("");
   /** When this was so, in seconds since the Unix epoch. */
   at = $state(0);
 }
@@ -89,6 +91,8 @@ export async function loadHealth(): Promise<void> {
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
   node.lost = lost.map((member) => member.name ?? member.id);
+  const lacksDatabase = health.isLocal && status.database?.reachable === false;
+  health.cutOffFrom = lacksDatabase ? "PostgreSQL" : node.lost.join(", ");
   // the alert for a lost node begins and ends later than the cluster knows it
   const others = ((alerts.data ?? []) as Row[]).filter(({ rule, entity, extent }) => {
     const member = rule === "lag" && nodes.find(({ id }) => id === entity.id);

@@ -1,8 +1,8 @@
 // Requests over time, and the changes that were made meanwhile.
 
-import { get, ofAllRows, type Row } from "./api.svelte";
+import { get, type Row } from "./api.svelte";
 import { seconds } from "./format";
-import { author, summary } from "./parts/changes";
+import { author, loadChanges, summary } from "./parts/changes";
 import { timeRange, type TimeRange } from "./range";
 import { to } from "./router.svelte";
 
@@ -183,16 +183,12 @@ export interface Mark {
 
 const MAX_MARKS = 50;
 
-/** The changes in the time range: all, or those of some entities. */
-export async function loadMarks(entities: string[] = []): Promise<Mark[]> {
+/** The changes in the time range: all, or those of an entity. */
+export async function loadMarks(row?: Row): Promise<Mark[]> {
   const { from, until, isLive } = timeRange();
-  const times = `size=${MAX_MARKS}&after=${Math.floor(from)}${isLive ? "" : `&before=${Math.ceil(until)}`}`;
-  const filters = entities.length ? entities.map((id) => `&id=${id}`) : [""];
-  const pages = await Promise.all(
-    filters.map((filter) => ofAllRows(() => get(`/changes?${times}${filter}`), { data: [] })),
-  );
+  const times = `&after=${Math.floor(from)}${isLive ? "" : `&before=${Math.ceil(until)}`}`;
   const marks = new Map<string, Mark>();
-  for (const change of pages.flatMap((page) => page.data as Row[])) {
+  for (const change of (await loadChanges(MAX_MARKS, row, times)) ?? []) {
     // a sync is one mark
     const id = change.group ?? change.id;
     const known = marks.get(id);

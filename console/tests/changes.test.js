@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { close, downloaded, launch, open, settle, start } from "./support.js";
+import { setTimeout as pause } from "node:timers/promises";
+import { close, downloaded, launch, open, settle, start, upstream } from "./support.js";
 
 let browser;
 before(async () => (browser = await launch()));
@@ -57,6 +58,60 @@ test("a problem's change is named with its references, and its group counts once
   await page.getByRole("link", { name: /Before a current problem\s1$/ }).click();
   await settle(page);
   assert.equal(await page.locator(".master [data-row]").count(), 1);
+  await close(page);
+});
+
+test("the pages of entities with few requests", async (t) => {
+  const [node, service] = [await gateway(t), await upstream()];
+  t.after(() => service.close());
+  await node.add("/upstreams", { name: "shop" });
+  await node.add("/services", { name: "shop", host: "shop" });
+  await node.add("/services/shop/routes", { name: "shop", paths: ["/"] });
+  await node.add("/consumers", { username: "shop" });
+  await node.add("/upstreams/shop/targets", { target: `127.0.0.1:${service.address().port}` });
+  await node.add("/consumers/shop/key-auth", { key: "k" });
+  const { id } = await node.add("/services/shop/plugins", { name: "key-auth" });
+  for (const query of ["?apikey=k", ""]) await fetch(node.proxy + query);
+  while ((await node.get("/series?of=route")).data[0]?.total.requests !== 2) await pause(100);
+  const page = await open(browser, node, "/routes/shop/changes");
+
+  await t.test("count the changes that they list", async () => {
+    await settle(page);
+    assert.equal(await page.locator("main .line").count(), 3);
+    await page.getByRole("link", { name: "Changes 3", exact: true }).waitFor();
+  });
+  await t.test("mark the changes of what belongs to them", async () => {
+    // close marks are merged, so the creation of the entities is left out
+    await page.route(/changes.*after=.*&id=/, (route) => route.fulfill({ json: { data: [] } }));
+    for (const kind of ["routes", "upstreams", "consumers", "services"]) {
+      await page.goto(`${node.console}/${kind}/shop`);
+      await page.locator(".mark").first().waitFor();
+    }
+  });
+  await t.test("link to the plugin that rejects requests", async () => {
+    await page.goto(`${node.console}/services/shop`);
+    const link = page.locator(".flow").getByRole("link", { name: "key-auth" });
+    assert.equal(await link.getAttribute("href"), `/plugins/${id}`);
+  });
+  await t.test("draw a single latency", async () => {
+    await page.waitForFunction(() => {
+      const canvas = document.querySelector("[aria-label^=Latency] canvas");
+      // without the axes, and the grid, which is lighter
+      const area = canvas?.getContext("2d").getImageData(0, 0, canvas.width - 52, 130);
+      return area?.data.some((red, at, all) => at % 4 === 0 && red < 200 && all[at + 3] > 200);
+    });
+  });
+  await t.test("draw a sparkline of a single value", async () => {
+    await page.route("**/api/series?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      for (const each of json.data) each.points = { requests: [2], failed: [0] };
+      await route.fulfill({ json: { ...json, recorded_since: json.from } });
+    });
+    await page.goto(`${node.console}/services`);
+    const line = page.locator(".spark path[d^=M]").first();
+    assert.ok(await line.evaluate((path) => path.getTotalLength()));
+  });
+  await page.unrouteAll({ behavior: "wait" });
   await close(page);
 });
 

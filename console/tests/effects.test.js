@@ -389,7 +389,7 @@ test("disabling a restriction asks first, and so does deleting an anonymous cons
 
   await page.goto(`${node.console}/consumers/${guest.id}`);
   await page.getByRole("button", { name: "Delete", exact: true }).click();
-  await page.getByText("This deletes the anonymous consumer of 1 plugin (basic-auth).").waitFor();
+  await page.getByText(/Plugins still use the consumer .*anonymous of basic-auth/).waitFor();
   await close(page);
 });
 

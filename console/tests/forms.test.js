@@ -124,6 +124,14 @@ test("a new service can have an existing consumer, and hosts are split at commas
   await page.getByRole("link", { name: "Open route" }).waitFor();
   assert.match(await page.locator("pre.diff").innerText(), /-u '?regular-points:/);
 
+  await page.goto(`${node.console}/new`);
+  await input("Service URL").fill(`http://127.0.0.1:${service.address().port}`);
+  await input("Path").fill("/signed");
+  await page.getByRole("radio", { name: "JWT" }).check();
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText(/gets 401 without one.\s+Add a JWT credential/).waitFor();
+  await page.getByText("signed is created").waitFor();
+
   await page.goto(`${node.console}/services?q=loyalty`);
   await page.getByText("1 service, 1 route").waitFor();
 

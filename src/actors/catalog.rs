@@ -130,7 +130,7 @@ impl Authority for Configuration {
         &self,
         change: Change,
         origin: ChangeOrigin,
-        _: WriteConcern,
+        concern: WriteConcern,
     ) -> Result<(Written, Option<WriteReceipt>), WriteError> {
         // changes are made one after the other: the others should not wait for the validation of a
         // large one that is invalid
@@ -154,6 +154,9 @@ impl Authority for Configuration {
                 return Err(WriteError::database());
             }
         };
+        if let Some(store) = &self.writer.store {
+            store.wait_for_others(concern.timeout).await;
+        }
         Ok((written, None))
     }
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use percent_encoding::percent_decode_str;
+use schema::{EntitySchema, Field};
 
 use crate::admin::node::workspaces;
 use crate::admin::request;
 use crate::admin::table::{EndpointTable, PathParams};
+use crate::entities;
 use crate::services::files::{LogFile, nginx_time};
 
-/// Entities whose endpoint key is a secret.
-const SECRET_NAMES: &[&str] = &["keyauth_credentials", "oauth2_tokens", "sessions"];
-/// What the names of these entities and of the cache contain, however clients spell them.
+/// What the names of credentials and of the cache contain, however clients spell them.
 const SECRET_WORDS: [&str; 6] = [
     "keyauth",
     "apikey",
@@ -114,7 +114,15 @@ fn known_path(pattern: &str, params: &PathParams, path: &str) -> String {
 }
 
 fn is_secret((name, value): &(String, String)) -> bool {
-    SECRET_NAMES.contains(&name.as_str()) && request::uuid(value).is_none()
+    entities::entity(name).is_some_and(is_known_by_secret) && request::uuid(value).is_none()
+}
+
+/// Whether a secret identifies a row. Clients put it in paths, even where only IDs are accepted.
+fn is_known_by_secret(entity: &EntitySchema) -> bool {
+    let mut unique = entity.record.fields.iter().filter(|field| field.unique);
+    let is_secret = |field: &Field| field.encrypted || field.sensitive;
+    let is_key = |field: &Field| entity.endpoint_key.is_none_or(|key| key == field.name);
+    unique.any(|field| is_key(field) && is_secret(field))
 }
 
 #[cfg(test)]
@@ -168,5 +176,21 @@ mod tests {
             ),
             "/services/a%20b"
         );
+    }
+
+    #[test]
+    fn declarations_say_which_parameters_are_secret() {
+        let is_hidden = |entity: &str| is_secret(&(entity.to_owned(), "hunter2".to_owned()));
+        for entity in [
+            "keyauth_credentials",
+            "keyauth_enc_credentials",
+            "oauth2_tokens",
+            "sessions",
+        ] {
+            assert!(is_hidden(entity), "{entity}");
+        }
+        for entity in ["certificates", "basicauth_credentials", "rbac_users"] {
+            assert!(!is_hidden(entity), "{entity}");
+        }
     }
 }

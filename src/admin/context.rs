@@ -24,6 +24,7 @@ use crate::catalog::{Catalog, Change, Row, WriteError};
 pub use crate::catalog::Schemas;
 use crate::plugin::{Descriptor, Services};
 use crate::settings::Settings;
+use crate::settings::files::SettingCertificate;
 use crate::settings::value::Database;
 
 /// The compatible Kong version. Clients such as decK depend on it.
@@ -70,6 +71,8 @@ pub struct NodeIdentity {
     pub hostname: String,
     /// The current settings for `GET /`, without secrets.
     pub configuration: Arc<ArcSwap<Value>>,
+    /// As the node has loaded them. Their files may have changed since.
+    pub certificates: Arc<ArcSwap<Vec<SettingCertificate>>>,
 }
 
 impl NodeIdentity {
@@ -78,6 +81,7 @@ impl NodeIdentity {
             id,
             hostname: crate::services::hostname(),
             configuration: Arc::new(ArcSwap::from_pointee(configuration(settings))),
+            certificates: Arc::new(ArcSwap::from_pointee(settings.certificates())),
         }
     }
 

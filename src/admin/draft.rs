@@ -14,7 +14,9 @@ use uuid::Uuid;
 use crate::actors::authority::{
     Authority, ChangeOrigin, Dbless, WriteConcern, WriteReceipt, validate_limited,
 };
+use crate::actors::replication::Replication;
 use crate::admin::access::AdminUser;
+use crate::admin::access::reach::references;
 use crate::admin::batch;
 use crate::admin::changes::shown;
 use crate::admin::context::AdminContext;
@@ -137,10 +139,14 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     let (is_file, includes_users) = (call.context.options.dbless, call.client.is_none());
     let has_assumed = batch::assume(&mut call, handler).await?;
     let draft = DraftNode::editable(&call.context, &call.context.schemas);
+    let is_cluster = call.context.cluster.is_some();
     call.context = Arc::clone(&draft.context);
     let user = call.user.clone();
     let response = handler(call).await?;
     let mut rows = draft.changes();
+    if is_cluster {
+        Replication::check_size(rows.len())?;
+    }
     if let Some(user) = &user {
         let after = draft.context.catalog.load_full();
         let catalogs = [&draft.authority.before, &after];
@@ -165,6 +171,12 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     for (field, names) in [("made_public", opened), ("made_closed", closed)] {
         if !names.is_empty() {
             tried[field] = names.into();
+        }
+    }
+    if rows.iter().any(may_lose_name) {
+        let broken = broken_references(&draft, user.clone()).await?;
+        if !broken.is_empty() {
+            tried["broken_references"] = broken.into();
         }
     }
     if response.body.len() <= MAX_RESPONSE {
@@ -216,6 +228,37 @@ async fn opened_and_closed(
         })
     });
     names.await.map_err(|_| AdminResponse::unexpected())
+}
+
+/// Whether a row is deleted or renamed.
+fn may_lose_name(row: &ChangedRow) -> bool {
+    let mut before = row.before.iter();
+    before.any(|before| row.after.iter().all(|after| after.name() != before.name()))
+}
+
+/// The fields of enabled plugins that name an entity which the draft deletes or renames.
+async fn broken_references(
+    draft: &DraftNode,
+    user: Option<Arc<AdminUser>>,
+) -> Result<Vec<Value>, AdminResponse> {
+    let before = Arc::clone(&draft.authority.before);
+    let after = draft.context.catalog.load_full();
+    let found = actix_web::rt::task::spawn_blocking(move || {
+        let plugins = after.rows("plugins");
+        plugins
+            .flat_map(|plugin| references(plugin).map(move |reference| (plugin, reference)))
+            .filter(|(_, reference)| reference.exists_in(&before) && !reference.exists_in(&after))
+            .filter(|(plugin, _)| !plugin.is_disabled())
+            .filter(|(plugin, _)| user.iter().all(|user| user.may_read_row(plugin, &after)))
+            .take(MAX_SHOWN)
+            .map(|(plugin, reference)| {
+                let mut shown = json!(reference);
+                shown["plugin"] = json!({"id": plugin.id, "name": plugin.name()});
+                shown
+            })
+            .collect()
+    });
+    found.await.map_err(|_| AdminResponse::unexpected())
 }
 
 /// The JSON body of a response, as a part of another one.

@@ -123,6 +123,10 @@ async fn handle(
     };
     let took = log.start.elapsed().as_millis();
     let api_response = log.finish(&request, &service, api_response, user.as_deref());
+    if !request.method().is_safe() && api_response.status < 300 {
+        // a crash must not lose the entries of an acknowledged change
+        service.context.audit.flush().await;
+    }
     respond(
         &request,
         &service.context,

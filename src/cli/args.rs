@@ -473,8 +473,8 @@ pub enum ConfigCommand {
         /// Only show what would change.
         #[arg(long)]
         dry_run: bool,
-        /// Make several smaller changes if there are more than 1,000 differences. An error can
-        /// leave some of them in effect.
+        /// Make several smaller changes if one is too large for the node. An error can leave
+        /// some of them in effect.
         #[arg(long)]
         in_parts: bool,
         #[command(flatten)]

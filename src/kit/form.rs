@@ -5,8 +5,10 @@
 //! proxied, clients could bypass the plugin, for example by padding the body.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 
 use crate::http::buffers::Reservation;
 use crate::http::multipart::Multipart;
@@ -16,6 +18,7 @@ use crate::kit::json_fields::JsonFields;
 use crate::kit::json_tree::JsonTree;
 use crate::kit::media_type::{has_other_charset, is_json_type};
 use crate::plugin::{Exchange, Reply};
+use crate::services::tasks::run_limited;
 
 /// Maximum size of bodies whose fields are read.
 pub const MAX_BODY: usize = 1024 * 1024;
@@ -276,6 +279,12 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
     })
 }
 
+/// Limits the memory for parsed bodies. Several run on each core, so that a slow one doesn't delay
+/// the others.
+static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
+    Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))
+});
+
 /// Checks a body. One of more than `large` bytes is checked on another thread, so that it doesn't
 /// delay other requests. If the client disconnects while the check waits for a thread, it never
 /// starts.
@@ -287,11 +296,8 @@ pub async fn check_body<T: Send + 'static>(
     if body.len() <= large {
         return Ok(check(&body));
     }
-    // aborts its tasks when it is dropped
-    let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn_blocking(move || check(&body));
-    let checked = tasks.join_next().await.and_then(Result::ok);
-    checked.ok_or_else(|| Reply::status(500))
+    let checked = run_limited(&CHECKS, move || check(&body)).await;
+    checked.map_err(|_| Reply::status(500))
 }
 
 /// Whether the body has no `Content-Type`, or an empty one.

@@ -1,4 +1,4 @@
-//! Certificates that have expired or soon will.
+//! Certificates that aren't valid yet, have expired or soon will.
 
 use super::{FindingLevel, Linter};
 use crate::model::pem;
@@ -15,9 +15,19 @@ impl Linter<'_> {
             .flat_map(|e| catalog.rows(e))
         {
             // only nodes know what is in vaults
-            let Some(end) = pem::first_expiry(&row.object(), str::to_owned) else {
+            let Some(found) = pem::first_to_expire(&row.object(), str::to_owned) else {
                 continue;
             };
+            if found.not_before > now {
+                let reason = "clients and upstreams reject it until then";
+                let fix = "keep the previous one until it is";
+                self.add(
+                    (FindingLevel::Error, "early-certificate"),
+                    row,
+                    ["is not valid yet", reason, fix],
+                );
+            }
+            let end = found.not_after;
             let days = (end - now).div_euclid(DAY);
             let (level, problem) = match days {
                 ..0 => (FindingLevel::Error, "has expired".to_owned()),

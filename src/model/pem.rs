@@ -122,6 +122,7 @@ pub struct Leaf {
     pub algorithm: String,
     pub is_ca: bool,
     /// Seconds since the Unix epoch.
+    pub not_before: i64,
     pub not_after: i64,
 }
 
@@ -134,15 +135,10 @@ impl Leaf {
             public_key: certificate.public_key().raw.to_vec(),
             algorithm: certificate.public_key().algorithm.algorithm.to_id_string(),
             is_ca: certificate.is_ca(),
+            not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
         })
     }
-}
-
-/// When the first of an entity's certificates (`cert` and `cert_alt`) expires, in seconds since the
-/// Unix epoch. `value_of` resolves references to vaults.
-pub fn first_expiry(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<i64> {
-    Some(first_to_expire(entity, value_of)?.not_after)
 }
 
 /// A certificate chain and its key.
@@ -167,8 +163,8 @@ pub struct CertificateSummary {
     /// `RSA 2048`
     key: String,
     /// Seconds since the Unix epoch.
-    not_before: i64,
-    not_after: i64,
+    pub not_before: i64,
+    pub not_after: i64,
     /// Whether the issuer is the subject itself.
     self_signed: bool,
     /// Hexadecimal bytes, separated by colons.

@@ -110,6 +110,7 @@ impl Node {
             shown[name] = started[name].clone();
         }
         self.admin.node.configuration.store(Arc::new(shown));
+        self.record_certificates(&next, &waiting);
         let mut warnings = next.warnings();
         for path in crate::plugins::changed_lua_files() {
             tracing::warn!(path, "Lua file changed; restart the node to apply it");
@@ -130,6 +131,15 @@ impl Node {
             overridden,
             warnings,
         })
+    }
+
+    /// Tells alerts which certificates are in use. Settings that wait for a restart keep theirs.
+    fn record_certificates(&self, next: &Settings, waiting: &[&str]) {
+        let recorded = &self.admin.node.certificates;
+        let (mut old, mut new) = (Vec::clone(&recorded.load()), next.certificates());
+        old.retain(|certificate| waiting.contains(&&*certificate.setting));
+        new.retain(|certificate| !waiting.contains(&&*certificate.setting));
+        recorded.store(Arc::new([old, new].concat()));
     }
 
     /// Explains that an address is used by this node itself: by a listener that is being replaced,

@@ -19,7 +19,8 @@ use crate::services::tasks::Tasks;
 
 /// Minimum time between two log messages about an outbox.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// When the node stops, failed batches are retried for this long, with this pause.
+/// When the node stops, failed batches are retried with this pause, until the server has accepted
+/// nothing for this long.
 const LAST_RETRIES: Duration = Duration::from_secs(2);
 const LAST_PAUSE: Duration = Duration::from_millis(200);
 /// When the node stops, it waits this long for any server to accept a batch.
@@ -331,7 +332,7 @@ where
             let splits = match failure.retry {
                 _ if records == 1 => false,
                 BatchRetry::After(_) => false,
-                BatchRetry::Invalid if !self.has_accepted_lately() => {
+                BatchRetry::Invalid if !self.has_accepted_within(ACCEPTED_LATELY) => {
                     blind_splits += 1;
                     blind_splits <= MAX_BLIND_SPLITS
                 }
@@ -350,9 +351,9 @@ where
         self.queue.delivered();
     }
 
-    fn has_accepted_lately(&self) -> bool {
+    fn has_accepted_within(&self, time: Duration) -> bool {
         let accepted = *self.accepted.lock();
-        accepted.is_some_and(|at| at.elapsed() < ACCEPTED_LATELY)
+        accepted.is_some_and(|at| at.elapsed() < time)
     }
 
     /// Sends records until they are accepted or refused, or `max_retry_time` after `started`.
@@ -365,7 +366,8 @@ where
         let mut stopping = self.stopping.clone();
         loop {
             let stopped_at = *stopping.borrow_and_update();
-            let is_last = stopped_at.is_some_and(|at| at.elapsed() >= LAST_RETRIES);
+            let is_last = stopped_at.is_some_and(|at| at.elapsed() >= LAST_RETRIES)
+                && !self.has_accepted_within(LAST_RETRIES);
             let failure = match (self.send)(Arc::clone(records)).await {
                 Ok(sent) => return Ok(sent),
                 Err(failure) => failure,

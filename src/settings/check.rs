@@ -203,9 +203,15 @@ fn plugins(settings: &Settings, errors: &mut Vec<String>) {
                     "plugins: there is no plugin '{name}'; did you mean 'bundled', for all plugins?"
                 ));
             }
-            Some(UnavailablePlugin::NotInThisRelease) => errors.push(format!(
-                "plugins: '{name}' is not part of this release; remove it"
-            )),
+            Some(UnavailablePlugin::NotInThisRelease) => {
+                let fix = match plugins::similar(name) {
+                    Some(similar) => format!("remove it, and see if '{similar}' can replace it"),
+                    None => "remove it".to_owned(),
+                };
+                errors.push(format!(
+                    "plugins: '{name}' is not part of this release; {fix}"
+                ));
+            }
             Some(UnavailablePlugin::Misspelt(known)) => errors.push(format!(
                 "plugins: there is no plugin '{name}'; did you mean '{known}'?"
             )),

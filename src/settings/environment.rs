@@ -182,4 +182,15 @@ mod tests {
             "{error}"
         );
     }
+
+    #[test]
+    fn the_login_to_the_vault_of_a_secret_setting_is_secret() {
+        let sources = Sources {
+            environment: [("KONG_PASSWORD".into(), "{vault://aws/password}".into())].into(),
+            ..Sources::default()
+        };
+        let secret = sources.referenced_variables();
+        assert!(secret.contains("AWS_SECRET_ACCESS_KEY"));
+        assert!(!secret.contains("GCP_SERVICE_ACCOUNT"));
+    }
 }

@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::model::pem::Leaf;
@@ -125,6 +126,14 @@ fn secrets(setting: &str, entries: &[String]) -> Result<Vec<String>, String> {
     Ok(secrets)
 }
 
+/// When the certificate in a setting is valid, in seconds since the Unix epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SettingCertificate {
+    pub setting: String,
+    pub not_before: i64,
+    pub not_after: i64,
+}
+
 impl Settings {
     /// The TLS versions that clients can use.
     pub fn tls_versions(&self) -> TlsVersions {
@@ -140,8 +149,17 @@ impl Settings {
     }
 
     /// The settings with a certificate that has expired, and the day on which it did.
-    pub fn expired_certificates(&self) -> Vec<(&'static str, String)> {
+    pub fn expired_certificates(&self) -> Vec<(String, String)> {
         let now = time::OffsetDateTime::now_utc();
+        let expired = self.certificates().into_iter().filter_map(|found| {
+            let end = time::OffsetDateTime::from_unix_timestamp(found.not_after).ok()?;
+            (end < now).then(|| (found.setting, end.date().to_string()))
+        });
+        expired.collect()
+    }
+
+    /// Reads the certificates of all settings.
+    pub fn certificates(&self) -> Vec<SettingCertificate> {
         let settings = [
             ("ssl_cert", &self.ssl_cert[..]),
             ("admin_ssl_cert", &self.admin_ssl_cert[..]),
@@ -150,20 +168,19 @@ impl Settings {
             ("client_ssl_cert", self.client_ssl_cert.as_slice()),
             ("cluster_cert", self.cluster_cert.as_slice()),
         ];
-        let mut expired = Vec::new();
+        let mut found = Vec::new();
         for (name, entries) in settings {
             // unreadable certificates are errors, which are reported elsewhere
             let leaves = entries
                 .iter()
                 .filter_map(|entry| Leaf::of(&pem(entry).ok()?).ok());
-            for leaf in leaves {
-                match time::OffsetDateTime::from_unix_timestamp(leaf.not_after) {
-                    Ok(end) if end < now => expired.push((name, end.date().to_string())),
-                    _ => {}
-                }
-            }
+            found.extend(leaves.map(|leaf| SettingCertificate {
+                setting: name.to_owned(),
+                not_before: leaf.not_before,
+                not_after: leaf.not_after,
+            }));
         }
-        expired
+        found
     }
 
     /// The shared secrets of the cluster, the current one first. Errors don't contain them.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::catalog::vault::{Vaults, is_reference, remote_kind};
 use crate::settings::environment::{is_setting, secret_settings, setting_in_file};
-use crate::settings::vaults::{FetchSecrets, failure, references};
+use crate::settings::vaults::{FetchSecrets, failure, login_variables, references};
 use crate::settings::{IGNORED, SettingsError, TABLE, similar_setting};
 
 /// Settings by name, such as those given on the command line.
@@ -135,12 +135,15 @@ impl Sources {
         texts
     }
 
-    /// The environment variables that secret settings refer to.
+    /// The variables that secret settings refer to, or that give access to their vaults.
     pub(super) fn referenced_variables(&self) -> HashSet<String> {
         let found = RefCell::new(HashSet::new());
         let values = self.unresolved(&mut Vec::new()).values;
+        let azure = values.get("vault_azure_credentials_prefix");
         for text in secret_settings().filter_map(|name| values.get(name)) {
             for reference in references(text) {
+                let login = login_variables(&reference, azure.map_or("AZURE", String::as_str));
+                found.borrow_mut().extend(login);
                 // only the name matters
                 let _ = Vaults::with_env_prefix(&self.env_prefix(), &|variable| {
                     found.borrow_mut().insert(variable.to_owned());

@@ -57,6 +57,21 @@ pub(super) fn references(text: &str) -> Vec<String> {
     found
 }
 
+/// The variables whose secrets the node uses to log in to the vault of a reference.
+pub(super) fn login_variables(reference: &str, azure_prefix: &str) -> Vec<String> {
+    let names: &[&str] = match reference.split('/').nth(2) {
+        Some("aws") => &[
+            "AWS_SECRET_ACCESS_KEY",
+            "AWS_SESSION_TOKEN",
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+        ],
+        Some("gcp") => &["GCP_SERVICE_ACCOUNT"],
+        Some("azure") => &[&format!("{azure_prefix}_CLIENT_SECRET"), "IDENTITY_HEADER"],
+        _ => &[],
+    };
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
 /// The message for a reference in a setting that can't be resolved.
 pub(super) fn failure(name: &str, reference: &str, error: &VaultError) -> String {
     let advice = match (error, remote_kind(reference)) {

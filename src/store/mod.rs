@@ -16,6 +16,9 @@ pub mod postgres;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 
 use crate::catalog::{Row, StoredChange};
 
@@ -50,6 +53,11 @@ pub trait Store: Send + Sync + 'static {
     /// Whether several nodes use the store.
     fn is_shared(&self) -> bool {
         false
+    }
+
+    /// Waits until what this node has is in effect on the others that use the store.
+    fn wait_for_others(&self, _limit: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Called before changes are planned. A store that several nodes share is locked until

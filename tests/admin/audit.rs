@@ -188,3 +188,15 @@ fn the_entities_of_a_whole_configuration_are_logged() {
     let objects = entries(&node, "/audit/objects", 1);
     assert_eq!(objects[0]["dao_name"], "consumers");
 }
+
+#[test]
+fn the_entries_of_acknowledged_changes_survive_a_crash() {
+    let mut node = Node::start(&[("audit_log", "on")]);
+    for count in 1..=4 {
+        node.admin
+            .add("/consumers", json!({"username": format!("c{count}")}));
+        node.kill();
+        node = node.restart();
+        assert_eq!(entries(&node, "/audit/objects", 0).len(), count);
+    }
+}

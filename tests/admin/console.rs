@@ -306,3 +306,46 @@ fn lists_have_details() {
     assert_eq!(list["total"], 2);
     assert!(list["data"][0]["details"].is_object());
 }
+
+#[test]
+fn a_dry_run_lists_the_references_that_it_breaks() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/upstreams", json!({"name": "pool"}));
+    let name = "route-transformer-advanced";
+    let plugin = admin.add(
+        "/plugins",
+        json!({"name": name, "config": {"host": "pool"}}),
+    );
+    let renamed = admin.patch("/upstreams/pool?dry_run=1", json!({"name": "other"}));
+    let expected = json!([{"plugin": {"id": plugin["id"], "name": name}, "field": "config.host",
+        "entity": "upstreams", "value": "pool"}]);
+    assert_eq!(renamed.expect(200)["broken_references"], expected);
+
+    let guest = admin.add("/consumers", json!({"username": "guest"}));
+    admin.add(
+        "/plugins",
+        json!({"name": "key-auth", "config": {"anonymous": guest["id"]}}),
+    );
+    let renamed = admin.patch("/consumers/guest?dry_run=1", json!({"username": "visitor"}));
+    assert_eq!(renamed.expect(200)["broken_references"], Value::Null);
+    let deleted = admin.delete("/consumers/guest?dry_run=1").expect(200);
+    assert_eq!(deleted["broken_references"][0]["field"], "config.anonymous");
+}
+
+#[test]
+fn the_changes_of_a_service_can_include_the_plugins_of_its_routes() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    let service = admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+    admin.add("/routes/r/plugins", json!({"name": "cors"}));
+    let path = format!("/changes?parent={}", service["id"].as_str().expect("an ID"));
+    assert!(!admin.get(&path).text().contains("cors"));
+    assert!(
+        admin
+            .get(&format!("{path}&with_routes=1"))
+            .text()
+            .contains("cors")
+    );
+}

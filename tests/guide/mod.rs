@@ -50,7 +50,7 @@ fn the_cluster_commands_of_the_readme_work() {
         ip link set lo up
         TROOP='{}' '{}/config/cluster/start.sh' > log 2>&1 &
         until grep -q 'The cluster is ready' log; do kill -0 $!; sleep 0.1; done
-        ! curl -sS --fail localhost:8101/services 2> /dev/null
+        [ $(curl -sS -o /dev/null -w '%{{http_code}}' localhost:8101/services) = 401 ]
         curl() {{ command curl -sS --fail-with-body \"$@\"; }}
         {commands}",
         program(),

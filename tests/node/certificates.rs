@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-use crate::support::{Client, Node, Process, free_ports, output, shell, wait_for};
+use crate::support::{Client, Folder, Node, Process, free_ports, output, shell, wait_for};
 
 /// A private key with an X.509 version 1 certificate, the default of `openssl x509 -req` in OpenSSL
 /// 3.0.
@@ -363,4 +363,34 @@ fn unusable_certificates_are_rejected_by_the_admin_api() {
             json!({"cert": pair.text("cert.pem"), "key": pair.text(key)}),
         );
     }
+}
+
+#[test]
+fn an_invalid_certificate_in_the_settings_is_an_alert() {
+    let folder = Folder::create();
+    let valid_between = |from, until| {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut fields = rcgen::CertificateParams::default();
+        fields.not_before = rcgen::date_time_ymd(from, 1, 1);
+        fields.not_after = rcgen::date_time_ymd(until, 1, 1);
+        let certificate = fields.self_signed(&key).expect("a certificate");
+        [
+            folder.write("cert.pem", certificate.pem()),
+            folder.write("key.pem", key.serialize_pem()),
+        ]
+    };
+    let [certificate, key] = valid_between(2000, 2001);
+    let node = Node::start(&[("ssl_cert", &certificate), ("ssl_cert_key", &key)]);
+    let alerts = || node.admin.get("/alerts").expect(200).to_string();
+    // the node doesn't use the new file yet
+    valid_between(2200, 2201);
+    assert!(
+        alerts().contains("has expired") && alerts().contains("ssl_cert"),
+        "{}",
+        alerts()
+    );
+    node.reload();
+    wait_for("the new alert", || {
+        alerts().contains("is not valid until 2200")
+    });
 }

@@ -44,6 +44,31 @@ fn changes_reach_all_nodes_and_can_be_read_with_sql() {
 }
 
 #[test]
+fn a_change_is_in_effect_on_the_other_nodes_when_the_call_returns() {
+    let server = PostgresServer::start();
+    let (mut other, one) = (server.node(&[]), server.node(&[]));
+    let add = |name: &str| one.admin.add("/consumers", json!({"username": name}));
+    let notifying =
+        "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_notify($1, $2)'";
+    wait_for("the nodes know each other", || {
+        server.query(notifying) == "2"
+    });
+    for at in 0..30 {
+        add(&format!("a{at}"));
+        other.admin.get(&format!("/consumers/a{at}")).expect(200);
+    }
+    other.kill();
+    let started = Instant::now();
+    for at in 0..20 {
+        add(&format!("b{at}"));
+    }
+    assert!(
+        started.elapsed() < Duration::from_secs(10),
+        "each change has waited for the dead node"
+    );
+}
+
+#[test]
 fn nodes_share_rate_limits_and_count_for_themselves_without_the_database() {
     let mut server = PostgresServer::start();
     let upstream = Upstream::start("hello");

@@ -439,6 +439,41 @@ fn a_sync_that_is_too_large_changes_nothing_unless_it_may_be_made_in_parts() {
 }
 
 #[test]
+fn a_sync_in_parts_never_opens_a_route() {
+    let node = Node::start(&[("nginx_admin_client_max_body_size", "8k")]);
+    let (folder, address) = (Folder::create(), node.admin.to_string());
+    let services = |prefix: &str, plugins: &[&str]| -> Vec<_> {
+        let plugins = Vec::from_iter(plugins.iter().map(|name| json!({"name": name})));
+        let service = |at| {
+            json!({"name": format!("{prefix}{at}"), "url": "http://127.0.0.1:1",
+            "routes": [{"name": format!("r{at}"), "paths": [format!("/{at}")]}],
+            "plugins": plugins})
+        };
+        (0..40).map(service).collect()
+    };
+    for mut state in [
+        json!({"services": services("a", &["key-auth"])}),
+        json!({"services": services("b", &["key-auth"])}),
+        json!({"services": services("c", &[]), "plugins": [{"name": "key-auth"}]}),
+        json!({"services": services("d", &["key-auth"])}),
+        json!({}),
+    ] {
+        state["_format_version"] = "3.0".into();
+        let file = folder.write("state.json", state.to_string());
+        let arguments = ["config", "sync", &file, "--address", &address, "--in-parts"];
+        let (code, text) = std::thread::scope(|scope| {
+            let sync = scope.spawn(|| run(&arguments));
+            for at in (0..40).cycle().take_while(|_| !sync.is_finished()) {
+                let status = node.proxy.get(&format!("/{at}")).status;
+                assert!(matches!(status, 401 | 404), "{status}");
+            }
+            sync.join().expect("a result")
+        });
+        assert!(code == 0 && text.contains("several changes"), "{text}");
+    }
+}
+
+#[test]
 fn without_a_database_a_sync_replaces_the_configuration() {
     let folder = Folder::create();
     let declared = folder.write("kong.yml", "_format_version: '3.0'\n");
@@ -643,7 +678,7 @@ fn a_kong_gets_a_request_for_each_difference() {
         .collect();
     assert_eq!(
         paths,
-        ["/services", "/routes", "/consumers", "/basic-auths"]
+        ["/consumers", "/services", "/routes", "/basic-auths"]
     );
     let login: serde_json::Value =
         serde_json::from_str(&requests[requests.len() - 1].text()).expect("a credential");

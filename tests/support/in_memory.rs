@@ -155,6 +155,7 @@ pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<Adm
             id: Uuid::from_u128(1),
             hostname: "node.test".to_owned(),
             configuration: Arc::new(ArcSwap::from_pointee(json!({"pg_password": "******"}))),
+            certificates: Arc::default(),
         },
         options,
         plugins: PLUGINS.iter().collect(),

@@ -4,7 +4,7 @@
   import { csv, download } from "../document";
   import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
-  import { causedBy } from "../live.svelte";
+  import { causedBy, health } from "../live.svelte";
   import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
   import Diff from "../parts/Diff.svelte";
   import Empty from "../parts/Empty.svelte";
@@ -341,7 +341,7 @@
     <p class="bar dim small">
       {#if next}<button type="button" class="btn" onclick={more}>Earlier changes</button>
         {#if isPartial}Searched the latest {count(sizeOf(changes), "change")}{/if}
-      {:else if since}This node knows all changes since {utc(since)}{/if}
+      {:else if since && !health.cutOffFrom}This node knows all changes since {utc(since)}{/if}
     </p>
   </div>
   <div class="detail">

@@ -89,10 +89,6 @@
   ]);
 
   const hasTraffic = $derived(COUNTED.includes(kind.path) && !action && !pending.creates(row?.id));
-  /** A route is also affected by the changes of its service. */
-  const ids = $derived([row?.id, row?.service?.id].filter(Boolean));
-  /** The other routes of the service have nothing to do with a route. */
-  const owned = $derived(kind.path === "routes" ? "plugins" : undefined);
   const problem = $derived(row ? problemOf(row.id) : undefined);
 
   function saved(changed: Row, response: Response) {
@@ -196,7 +192,7 @@
   {:else if hasTabs && action === "plugins"}
     <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
   {:else if hasTabs && action === "consumers"}<Callers scope={SCOPES[kind.path]} id={row.id} />
-  {:else if hasTabs && action === "changes"}<History {ids} {owned} size={100} isAlone />
+  {:else if hasTabs && action === "changes"}<History {row} size={100} isAlone />
   {:else if hasTabs && action === "yaml"}
     {#await import("../forms") then { Declared }}<Declared path={kind.path} {row} />{/await}
   {:else}
@@ -218,7 +214,7 @@
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
         {/if}
         {#if hasTraffic}<Failures scope={SCOPES[kind.path]} id={row.id} />{/if}
-        <History {ids} {owned} />
+        <History {row} />
       </div>
       <section class="region">
         <div class="head"><h2>Configuration</h2></div>

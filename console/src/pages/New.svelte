@@ -123,6 +123,7 @@
       !restriction("create", "/consumers") &&
       !restriction("create", `/consumers/*/${plugin}`),
   );
+  const lacksCredential = $derived(!!plugin && !hasKey);
   const client = $derived(ownClient || (name ? `${name}-client` : ""));
   /** The consumer that has the name that was entered, with its ACL groups. */
   let known = $state.raw<{ username: string; groups: string[] } | null>(null);
@@ -619,15 +620,26 @@
     </div>
     <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
     <pre class="diff" tabindex="0" aria-label="Test request">{test}</pre>
+    {#if lacksCredential}
+      <p class="hint">
+        This page creates no credential, and the test request gets 401 without one.
+        {#if plugin === "jwt"}
+          Add a JWT credential to a <a class="link" href={to("consumers")}>consumer</a>. Then set
+          <code>$JWT</code> to a token signed with its secret, with its key as the
+          <code>iss</code> claim.
+        {:else}Put the credential of a consumer in the test request.{/if}
+        {#if groups.length}The consumer must be in the ACL group {groups.join(" or ")}.{/if}
+      </p>
+    {/if}
     {#if created}
       {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
-      {const isRefused = $derived(!!refusal && plugin !== "jwt" && needsKey === hasKey)}
+      {const isRefused = $derived(!!refusal && !lacksCredential)}
       {const isPending = $derived(pending.affects(created.id))}
-      {const works = $derived(reached?.reachable && !rival && !isRefused)}
+      {const works = $derived(reached?.reachable && !rival && !isRefused && !lacksCredential)}
       <div class={["note", obstruction || rival || isRefused ? "warn" : "ok"]} role="status">
         <p class="m">{name} is {isPending ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
-          {#if isPending}The test request works after you have applied the changes.
+          {#if isPending}Apply the changes before you send the test request.
           {:else if rival}
             <a class="link" href={pageOf("routes", rival)}>{rival.name ?? rival.id}</a>
             {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the path
@@ -636,11 +648,7 @@
             A global plugin rejects the test request: {refusal}. Open the route to see its plugins.
           {:else if obstruction}
             Requests fail until the service is reachable: {obstruction}
-          {:else if needsKey && !hasKey}
-            Put the credential of a consumer in the test request.
-          {:else if plugin === "jwt"}
-            Clients need a token. Add a jwt credential to their consumer, and sign tokens with it.
-          {:else}
+          {:else if !lacksCredential}
             {#if isPattern}Put a path that matches in the test request.
             {:else if reached && refusal === ""}The test request works now.
             {:else}Send the test request to see whether it works.{/if}

@@ -34,7 +34,7 @@
   }, 5);
   keepFresh(async () => {
     const id = row.service?.id;
-    marks = await loadMarks([row.id, ...(id ? [id] : [])]);
+    marks = await loadMarks(row);
     if (scope === "service") service = row;
     else if (id) service = await allowed(get(`/services/${id}`), null);
   }, 15);

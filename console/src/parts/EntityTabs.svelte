@@ -1,8 +1,9 @@
 <script lang="ts">
-  import { allowed, get, ofAllRows, type Row } from "../api.svelte";
+  import { allowed, get, type Row } from "../api.svelte";
   import { seesPart } from "../roles";
   import { place, to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import { loadChanges } from "./changes";
   import Tabs from "./Tabs.svelte";
 
   /** The parts of a route's or service's page. */
@@ -17,15 +18,12 @@
   }
 
   keepFresh(async () => {
-    const [plugins, ...pages] = await Promise.all([
+    const [plugins, changes] = await Promise.all([
       row.details?.plugins?.length ?? (seesPart() ? undefined : total("plugins")),
-      ...[row.id, row.service?.id]
-        .filter(Boolean)
-        .map((id) => ofAllRows(() => get(`/changes?size=${MAX_CHANGES}&id=${id}`), null)),
+      loadChanges(MAX_CHANGES + 1, row),
     ]);
-    const ids = pages.flatMap((page) => page?.data.map((change: Row) => change.id) ?? []);
     counts.plugins = plugins;
-    counts.changes = pages.every((page) => page && !page.next) ? new Set(ids).size : undefined;
+    counts.changes = changes && changes.length <= MAX_CHANGES ? changes.length : undefined;
   });
 
   const tabs = $derived(

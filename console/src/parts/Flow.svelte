@@ -37,12 +37,17 @@
 
   let plugins: Row[] = $state.raw([]);
   let sample: Row[] = $state.raw([]);
+  /** The ID of each plugin in the sample, by name. */
+  const ids: Record<string, string | undefined> = $state({});
   let upstream = $state.raw<Row | null>(null);
 
+  async function pluginsOf(route: string): Promise<Row[]> {
+    const found = await allowed(get(`/routes/${route}/effective`), { plugins: [] });
+    return found.plugins.filter((plugin: Row) => plugin.id);
+  }
+
   keepFresh(async () => {
-    if (scope !== "route") return;
-    const found = await allowed(get(`/routes/${row.id}/effective`), { plugins: [] });
-    plugins = found.plugins.filter((plugin: Row) => plugin.id);
+    if (scope === "route") plugins = await pluginsOf(row.id);
   }, 30);
   keepFresh(async () => {
     const address = `/requests?${scope}=${row.id}&size=200&outcome=`;
@@ -50,6 +55,11 @@
       ["rejected", "failed"].map((outcome) => allowed(get(address + outcome), { data: [] })),
     );
     sample = [...rejected.data, ...failed.data];
+    if (scope === "route") return;
+    // requests only name their plugin, so it is looked up on the route of the latest one
+    for (const [name, [{ route }]] of Map.groupBy(sample, ({ plugin }) => plugin)) {
+      if (name && route) ids[name] = (await pluginsOf(route.id)).find((p) => p.name === name)?.id;
+    }
   }, 10);
   keepFresh(async () => {
     const host = service?.host;
@@ -90,7 +100,7 @@
   }
 
   const steps: Step[] = $derived.by(() => {
-    const known = plugins.map((plugin) => ({
+    const known: Step[] = plugins.map((plugin) => ({
       name: plugin.name,
       text: plugin.latency === null ? (plugin.summary ?? "") : latency(plugin.latency),
       address: to("plugins", plugin.id),
@@ -99,7 +109,8 @@
     const others = new Set(sample.map((request) => request.plugin).filter(Boolean));
     for (const name of others) {
       if (!known.some((step) => step.name === name)) {
-        known.push({ name, text: "", address: to("plugins"), losses: lossesAt(name) });
+        const address = ids[name] && to("plugins", ids[name]);
+        known.push({ name, text: "", address, losses: lossesAt(name) });
       }
     }
     const priorities = node.info?.plugins.available_on_server ?? {};

@@ -154,6 +154,11 @@
           use.
         </p>
       {/if}
+      {#if next.not_before > Date.now() / 1000}
+        <p class="note warn">
+          <Status is="warn" label="Warning" /> Clients will reject it until {date(next.not_before)}.
+        </p>
+      {/if}
       {#if next.not_after <= (before.not_after ?? 0)}
         <p class="note warn">
           <Status is="warn" label="Warning" /> Doesn't expire later than the current one.

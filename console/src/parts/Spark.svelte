@@ -21,6 +21,8 @@
       const x = (at * WIDTH) / Math.max(1, points.length - 1);
       return `${x.toFixed(1)} ${(HEIGHT - (value * HEIGHT) / max).toFixed(1)}`;
     });
+    // a single value is a dot
+    if (places.length === 1) return `M${places[0]}h-1v1h1z`;
     return places.length ? `M${places.join("L")}` : "";
   });
 </script>

@@ -1,9 +1,11 @@
 <script lang="ts">
   import type { Line } from "../chart";
   import { keepFresh } from "../state.svelte";
-  import { ends, loadTraffic, rates, type Points, type Traffic } from "../traffic";
+  import { ends, loadMarks, loadTraffic, rates } from "../traffic";
+  import type { Mark, Points, Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Empty from "./Empty.svelte";
+  import Marks from "./Marks.svelte";
   import Stale from "./Stale.svelte";
 
   /** The requests to each address of an upstream, stacked. `unhealthy` are drawn in amber. */
@@ -29,6 +31,8 @@
       ["size", String(MAX_LINES)],
     ]);
   }, 10);
+  let marks: Mark[] = $state.raw([]);
+  keepFresh(async () => (marks = await loadMarks({ id: upstream })), 15);
 
   const lines: Line[] = $derived.by(() => {
     let sum: Points = [];
@@ -50,10 +54,13 @@
       <h2>Requests by target</h2>
       {#if lines.length === MAX_LINES}<span class="dim small">The {MAX_LINES} busiest</span>{/if}
     </div>
-    <Chart
-      label="Requests by target"
-      drawing={{ times, lines, unit: "/s", height: 150, parts: 3, hasTimes: true }}
-    />
+    <div class="marked">
+      <Chart
+        label="Requests by target"
+        drawing={{ times, lines, unit: "/s", height: 150, parts: 3, hasTimes: true }}
+      />
+      <Marks {marks} from={times[0]} until={times.at(-1)!} />
+    </div>
     <Stale {traffic} />
   </section>
 {:else}<Empty {loading} title="Requests" />{/if}

@@ -1,6 +1,6 @@
-// Changes in a few words.
+// Loads changes, and describes them in a few words.
 
-import type { Row } from "../api.svelte";
+import { get, ofAllRows, type Row } from "../api.svelte";
 import { count, grouped, nameOf, number } from "../format";
 import { noun } from "../kinds";
 import { nameOfChanged, withCertificates, withNames } from "../references";
@@ -13,6 +13,23 @@ interface Count {
   entity: string;
   action: string;
   size: number;
+}
+
+/**
+ * The latest changes, newest first, or `null` if the user may not see them. Those of an entity
+ * include what belongs to it, such as plugins, targets and credentials. A route also has those of
+ * its service and the service's plugins.
+ */
+export async function loadChanges(size: number, row?: Row, query = ""): Promise<Row[] | null> {
+  const filters = row ? [`&parent=${row.id}&with_routes=1`, `&id=${row.id}`] : [""];
+  const service = row?.service?.id;
+  // the last filter that finds a change provides its summary
+  if (service) filters.unshift(`&parent=${service}&entity=plugins`, `&id=${service}`);
+  const read = (filter: string) => get(`/changes?size=${size}${query}${filter}`);
+  const pages = await ofAllRows(() => Promise.all(filters.map(read)), null);
+  if (!pages) return null;
+  const found = new Map(pages.flatMap(({ data }) => data as Row[]).map((each) => [each.id, each]));
+  return [...found.values()].sort((a, b) => Date.parse(b.at) - Date.parse(a.at)).slice(0, size);
 }
 
 /** How many entities of each kind were created, updated and deleted, the most frequent first. */

@@ -40,10 +40,10 @@ kind: PodDisruptionBudget
 metadata:
   {{- include "kong.metadata" (list $ "" dict) | nindent 2 }}
 spec:
-  {{- if .minAvailable }}
+  {{- if or .minAvailable (eq (toString .minAvailable) "0") }}
   minAvailable: {{ .minAvailable }}
   {{- else }}
-  maxUnavailable: {{ .maxUnavailable | default 1 }}
+  maxUnavailable: {{ eq (toString .maxUnavailable) "0" | ternary 0 (.maxUnavailable | default 1) }}
   {{- end }}
   {{- with .unhealthyPodEvictionPolicy }}
   unhealthyPodEvictionPolicy: {{ . }}

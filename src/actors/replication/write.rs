@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cluster::engine::{Acks, Draft, Rejection};
+use cluster::engine::{Acks, Draft, MAX_DRAFTS, Rejection};
 use cluster::id::RecordKey;
 use cluster::record::RecordVersion;
 use cluster::{ClusterError, NodeStopped};
@@ -104,6 +104,17 @@ impl Authority for Replication {
 }
 
 impl Replication {
+    /// Rejects a change of more entities than can be replicated at once.
+    pub fn check_size(entities: usize) -> Result<(), WriteError> {
+        if entities <= MAX_DRAFTS {
+            return Ok(());
+        }
+        Err(WriteError::too_large(format!(
+            "too many entities in one change: {entities}, the maximum is {MAX_DRAFTS}; use `troop \
+             config sync --in-parts`. To revert, sync the file from GET /config?at=TIME"
+        )))
+    }
+
     /// Waits for changes that live nodes have and this node does not.
     async fn catch_up(&self) -> Result<(), WriteError> {
         let behind = self.handle.catch_up(CATCH_UP_TIMEOUT).await;
@@ -198,6 +209,7 @@ impl Replication {
             return Ok((plan.written(), None));
         }
         let mut drafts = self.drafts(&catalog, &plan).await?;
+        Self::check_size(drafts.len()).map_err(AttemptError::Rejected)?;
         for draft in &mut drafts {
             draft.is_default = origin.is_default;
             draft.claims_version =

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use schema::{Field, Reach, Value};
+use serde::Serialize;
 use uuid::Uuid;
 
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
@@ -88,11 +89,7 @@ impl AdminPermissions {
                     .then_some("is used by a plugin that your role doesn't include; choose another")
             }
             Some(Reach::Upstream) => {
-                let upstreams = catalog.rows("upstreams");
-                let mut named = upstreams.filter(|upstream| {
-                    let name = upstream.name();
-                    name.is_some_and(|name| name.eq_ignore_ascii_case(text))
-                });
+                let mut named = upstreams_named(text, catalog);
                 named
                     .any(|upstream| !self.covers(AdminAction::Read, upstream, catalog))
                     .then_some("names an upstream that your role doesn't include")
@@ -125,15 +122,49 @@ pub fn names_host(plugin: &Row, host: &str) -> bool {
 
 /// What a plugin's configuration names: the entity, and an ID or name that may not exist.
 pub fn named_entities(plugin: &Row) -> Vec<(&'static str, String)> {
-    let named = reaching_values(plugin).into_iter().filter_map(|found| {
+    references(plugin)
+        .map(|found| (found.entity, found.value))
+        .collect()
+}
+
+/// A field of a plugin that names another entity. Unlike a foreign key, it isn't enforced.
+#[derive(Serialize)]
+pub struct NameReference {
+    field: String,
+    entity: &'static str,
+    value: String,
+}
+
+impl NameReference {
+    pub fn exists_in(&self, catalog: &Catalog) -> bool {
+        named_rows(self.entity, &self.value, catalog)
+            .next()
+            .is_some()
+            || self.entity == "upstreams" && upstreams_named(&self.value, catalog).next().is_some()
+    }
+}
+
+pub fn references(plugin: &Row) -> impl Iterator<Item = NameReference> + use<> {
+    reaching_values(plugin).into_iter().filter_map(|found| {
         let entity = match found.reach? {
             Reach::Upstream => "upstreams",
             Reach::Entity(entity) => entity,
             _ => return None,
         };
-        Some((entity, found.value.as_str()?.to_owned()))
-    });
-    named.collect()
+        let value = found.value.as_str()?.to_owned();
+        Some(NameReference {
+            field: found.field,
+            entity,
+            value,
+        })
+    })
+}
+
+fn upstreams_named<'a>(host: &str, catalog: &'a Catalog) -> impl Iterator<Item = &'a Arc<Row>> {
+    catalog.rows("upstreams").filter(move |upstream| {
+        let name = upstream.name();
+        name.is_some_and(|name| name.eq_ignore_ascii_case(host))
+    })
 }
 
 fn named_rows<'a>(

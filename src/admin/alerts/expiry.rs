@@ -1,4 +1,4 @@
-//! Certificates and credentials that expire soon.
+//! Certificates and credentials that expire soon, or aren't valid yet.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use schema::EntityType;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::report::NodeReport;
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
-use crate::admin::all_nodes;
+use crate::admin::all_nodes::{self, NodeLabel};
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::admin::usage::{self, UsageQuery};
@@ -45,6 +46,24 @@ struct ExpiringRow {
     entity: AlertEntity,
     /// In milliseconds since the Unix epoch.
     expires: u64,
+    starts: u64,
+}
+
+impl ExpiringRow {
+    /// Takes seconds since the Unix epoch.
+    fn certificate(entity: AlertEntity, not_before: i64, not_after: i64) -> Self {
+        let [starts, expires] =
+            [not_before, not_after].map(|at| u64::try_from(at).unwrap_or(0) * 1_000);
+        Self {
+            entity,
+            expires,
+            starts,
+        }
+    }
+
+    fn needs_attention(&self, now: u64) -> bool {
+        self.starts > now || self.expires < now + WARN_BEFORE
+    }
 }
 
 impl ExpiryCache {
@@ -75,21 +94,50 @@ impl ExpiryCache {
         let certificates = certificates.map(|found| (AlertRule::Certificate, found));
         let credentials = self.credentials.iter();
         let all = certificates.chain(credentials.map(|found| (AlertRule::Credential, found)));
-        let soon = all.filter(|(_, found)| found.expires < now + WARN_BEFORE);
+        let soon = all.filter(|(_, found)| found.needs_attention(now));
         soon.map(|(rule, found)| alert(rule, found, now, known))
             .collect()
     }
 }
 
+/// The certificates in the settings of nodes, such as `ssl_cert`: the most urgent one of each node.
+pub fn of_settings(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+    let now = row::now();
+    let alerts = reports.iter().filter_map(|(node, report)| {
+        let all = report.own_certificates.iter().map(|own| {
+            let entity = AlertEntity::node(node);
+            (
+                &own.setting,
+                ExpiringRow::certificate(entity, own.not_before, own.not_after),
+            )
+        });
+        let (setting, found) = all
+            .filter(|(_, found)| found.needs_attention(now))
+            .min_by_key(|(_, found)| (found.starts <= now, found.expires))?;
+        let mut alert = alert(AlertRule::Certificate, &found, now, known);
+        alert.detail = Some(format!(
+            "replace the certificate in the setting {setting}, and reload the node"
+        ));
+        Some(alert)
+    });
+    alerts.collect()
+}
+
 fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> Alert {
     let mut alert = Alert::new(rule, found.entity.clone(), known);
-    alert.since = found.expires.saturating_sub(WARN_BEFORE);
     let is_authority = found.entity.kind == CaCertificate::entity().path();
     let what = match is_authority {
         true => "CA certificate",
         false => rule.as_str(),
     };
     let name = alert.entity.label();
+    if found.starts > now {
+        let start = times::format(found.starts);
+        alert.severity = AlertSeverity::Failing;
+        alert.message = format!("the {what} of {name} is not valid until {start}");
+        return alert;
+    }
+    alert.since = found.expires.saturating_sub(WARN_BEFORE);
     alert.message = match found.expires.checked_sub(now) {
         None => {
             alert.severity = AlertSeverity::Failing;
@@ -131,16 +179,17 @@ fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
     let authorities = catalog.rows(CaCertificate::entity().name);
     let authorities = authorities.map(|row| (row, authority_user(catalog, row.id)));
     for (row, user) in own.chain(authorities) {
-        let end = pem::first_expiry(&row.object(), |text| vaults.value_of(text));
-        let (Some(first), Some(end)) = (user, end) else {
+        let summary = pem::first_to_expire(&row.object(), |text| vaults.value_of(text));
+        let (Some(first), Some(summary)) = (user, summary) else {
             continue;
         };
         let mut entity = AlertEntity::of(row);
         entity.name = AlertEntity::of(first).name;
-        found.push(ExpiringRow {
+        found.push(ExpiringRow::certificate(
             entity,
-            expires: u64::try_from(end).unwrap_or(0) * 1_000,
-        });
+            summary.not_before,
+            summary.not_after,
+        ));
     }
     found
 }
@@ -174,7 +223,11 @@ fn credentials(catalog: &Catalog, now: u64) -> Vec<ExpiringRow> {
             id: id.to_string(),
             address: None,
         };
-        found.push(ExpiringRow { entity, expires });
+        found.push(ExpiringRow {
+            entity,
+            expires,
+            starts: 0,
+        });
     }
     found
 }
@@ -289,6 +342,7 @@ mod tests {
                 address: None,
             },
             expires: number,
+            starts: 0,
         });
         let usage = UsageLog::default();
         assert!(usage.report(id(last), hour(SystemTime::now())));

@@ -450,6 +450,7 @@ async fn evaluate(
     let mut expiring = memory.expiry.alerts(context, known).await;
     expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));
     alerts.extend(unusable.into_iter().chain(expiring));
+    alerts.extend(expiry::of_settings(&all.responses, known));
     sort(&mut alerts);
     alerts.truncate(MAX_ALERTS);
     let mut missing_nodes = all.missing;

@@ -19,6 +19,7 @@ use crate::model::{Service, Upstream};
 use crate::plugins::rolled_back_canaries;
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 use crate::services::traffic::{self, TrafficKey};
+use crate::settings::files::SettingCertificate;
 use crate::snapshot::certificates::CertificateProblem;
 
 /// How much recent traffic failures and rejections are judged by, in seconds.
@@ -62,6 +63,8 @@ pub struct NodeReport {
     pub failing_secrets: Vec<FailingSecret>,
     #[serde(default)]
     pub unusable_certificates: Vec<CertificateProblem>,
+    #[serde(default)]
+    pub own_certificates: Vec<SettingCertificate>,
 }
 
 /// The traffic of a route. The renamed fields keep the names that other nodes expect.
@@ -126,6 +129,7 @@ impl NodeQuery for ReportQuery {
             failing_redis: failing_redis(context),
             failing_secrets: FailingSecrets::of(&context.services).all(),
             unusable_certificates: context.running.certificate_problems(),
+            own_certificates: Vec::clone(&context.node.certificates.load()),
         }
     }
 }

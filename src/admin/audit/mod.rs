@@ -1,7 +1,7 @@
 //! The audit log: who has sent which requests to the Admin API, also those that read secrets, and
 //! the entities that they have changed. As in Kong Gateway Enterprise, it is off by default.
 //!
-//! Entries are saved in the background, so that requests don't wait for the disk. Each node has the
+//! Entries are saved in the background, and only changes wait for that. Each node has the
 //! requests that it has handled.
 //!
 //! | module | contents |
@@ -48,8 +48,8 @@ use writer::AuditWriter;
 
 /// Maximum number of entries that wait to be saved. Further ones are lost, which is logged.
 const MAX_WAITING: usize = 8_192;
-/// How long to wait until all entries are saved when the node stops.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait until all entries are saved.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of request bodies in the log, in bytes.
 const MAX_PAYLOAD: usize = 64 << 10;
 
@@ -207,8 +207,8 @@ impl AuditLog {
             let _ = log.waiting.send(AuditMessage::Flush(done)).await;
             let _ = saved.await;
         };
-        if timeout(CLOSE_TIMEOUT, flushed).await.is_err() {
-            tracing::error!("timed out saving the audit log; entries lost");
+        if timeout(FLUSH_TIMEOUT, flushed).await.is_err() {
+            tracing::error!("timed out saving the audit log; entries may be lost");
         }
     }
 }

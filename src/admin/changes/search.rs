@@ -2,6 +2,7 @@
 //! entities. Secrets aren't searched, so that they can't be guessed. `?parent=` finds them by what
 //! their entities belong to.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use uuid::Uuid;
@@ -26,7 +27,8 @@ const MAX_ROWS: usize = 1_000;
 pub struct ChangeSearch {
     /// In lower case.
     words: Vec<String>,
-    parent: Option<Uuid>,
+    /// The parent, and with `with_routes`, its routes.
+    parents: HashSet<Uuid>,
     user: Option<Arc<AdminUser>>,
     schemas: Schemas,
 }
@@ -40,9 +42,14 @@ impl ChangeSearch {
             let message = format!("q: expected at most {MAX_WORDS} words");
             return Err(AdminResponse::message(400, message));
         }
+        let mut parents = HashSet::from_iter(parent);
+        if let Some(service) = parent.filter(|_| call.query.is_on("with_routes")) {
+            let routes = call.catalog.children("routes", "service", service);
+            parents.extend(routes.map(|route| route.id));
+        }
         Ok((!words.is_empty() || parent.is_some()).then(|| Self {
             words,
-            parent,
+            parents,
             user: call.user.clone(),
             schemas: call.context.schemas.clone(),
         }))
@@ -68,7 +75,7 @@ impl ChangeSearch {
                 break;
             }
             last = Some(change.position);
-            let has_child = self.parent.is_none()
+            let has_child = self.parents.is_empty()
                 || self.child(history, filter, &change, &mut bytes)?.is_some();
             if has_child && self.has_words(history, &change, &mut bytes)? {
                 found.changes.push(change);
@@ -86,15 +93,18 @@ impl ChangeSearch {
         change: &PastChange,
         bytes: &mut usize,
     ) -> Result<Option<ChangedRow>, WriteError> {
-        let Some(parent) = self.parent else {
+        if self.parents.is_empty() {
             return Ok(None);
-        };
+        }
         let rows = history.rows(change, MAX_ROWS)?;
         *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
         Ok(rows.into_iter().find(|row| {
             filter.entity.is_none_or(|entity| entity == row.entity.name)
                 && self.may_read(row)
-                && row.versions().any(|version| version.belongs_to(parent))
+                && row
+                    .versions()
+                    .flat_map(|version| version.parents())
+                    .any(|(_, id)| self.parents.contains(&id))
         }))
     }
 

@@ -260,6 +260,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "string",
         "The ID of the entity that changed entities belong to",
     ),
+    (
+        "/changes",
+        "with_routes",
+        "string",
+        "1 to include what belongs to the routes of a parent service",
+    ),
     ("/changes", "tool", "string", "deck, troop or none"),
     (
         "/changes",

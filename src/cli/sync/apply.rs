@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::ConfiguredNode;
 use super::files::StateFile;
+use super::parts::SyncPosition;
 use super::progress::Progress;
 use super::requests::{ApplyRequest, requests};
 use crate::cli::api::ApiResponse;
@@ -18,8 +19,8 @@ use crate::declarative::diff::{Ownership, RowDifference};
 use crate::entities::ENTITIES;
 use crate::services::printable::one_line;
 
-/// Maximum number of requests in a batch if the changes are made in parts.
-const PART: usize = 1_000;
+/// Requests that make one change.
+type RequestBatch = [(SyncPosition, ApplyRequest)];
 
 /// Why changes weren't made.
 enum ApplyError {
@@ -39,25 +40,28 @@ pub fn differences(
     in_parts: bool,
 ) -> anyhow::Result<Option<String>> {
     let requests = requests(found, file, &state.catalog);
-    if !state.has_batch && requests.iter().any(|request| request.has_hash) {
+    if !state.has_batch && requests.iter().any(|(_, request)| request.has_hash) {
         return fail(
             "nothing was changed: the file has hashes of passwords, and Kong would take them for \
              passwords. Write the passwords themselves, and remove `_transform: false`",
         );
     }
     let progress = Progress::start("applying", Some(requests.len()));
-    let size = match (state.has_batch, in_parts) {
-        (false, _) => 1,
-        (true, true) => PART,
-        (true, false) => usize::MAX,
+    // the next one is at the end
+    let mut pending: Vec<&RequestBatch> = match state.has_batch {
+        true => vec![&requests],
+        false => requests.chunks(1).rev().collect(),
     };
-    if requests.len() > size {
-        print_error("this takes several changes, so an error can leave some of them in effect");
-    }
-    for (at, batch) in requests.chunks(size).enumerate() {
+    let (mut done, all) = (0, requests.len());
+    while let Some(batch) = pending.pop() {
         if let Err(error) = send(batch, state) {
+            if let ApplyError::TooLarge(_) = error
+                && let Some((first, second)) = split(batch).filter(|_| in_parts)
+            {
+                pending.extend([second, first]);
+                continue;
+            }
             progress.finish();
-            let (done, all) = (at * size, requests.len());
             return fail(match (error, done) {
                 (ApplyError::TooLarge(reason), _) if !in_parts => format!(
                     "nothing was changed: {reason}. --in-parts makes several smaller changes, but \
@@ -75,14 +79,27 @@ pub fn differences(
                 ),
             });
         }
-        progress.set(at * size + batch.len());
+        if done == 0 && !pending.is_empty() {
+            print_error("this takes several changes, so an error can leave some of them in effect");
+        }
+        done += batch.len();
+        progress.set(done);
     }
     progress.finish();
     Ok(None)
 }
 
-fn send(batch: &[ApplyRequest], state: &ConfiguredNode) -> Result<(), ApplyError> {
-    if let ([request], false) = (batch, state.has_batch) {
+/// Splits a batch where its requests have least in common, and near its middle.
+fn split(batch: &RequestBatch) -> Option<(&RequestBatch, &RequestBatch)> {
+    let borders = (1..batch.len()).filter_map(|at| {
+        let closeness = batch[at - 1].0.closeness(batch[at].0)?;
+        Some((closeness, at.abs_diff(batch.len() / 2), at))
+    });
+    borders.min().map(|(_, _, at)| batch.split_at(at))
+}
+
+fn send(batch: &RequestBatch, state: &ConfiguredNode) -> Result<(), ApplyError> {
+    if let ([(_, request)], false) = (batch, state.has_batch) {
         let text = match &request.body {
             Value::Null => String::new(),
             body => body.to_string(),
@@ -96,11 +113,11 @@ fn send(batch: &[ApplyRequest], state: &ConfiguredNode) -> Result<(), ApplyError
             .map(drop)
             .map_err(|error| ApplyError::Rejected(error.to_string()));
     }
-    let requests = batch.iter().map(
+    let requests = batch.iter().map(|(_, request)| request).map(
         |request| json!({"method": request.method, "path": request.path, "body": request.body}),
     );
     let mut body = json!({"requests": requests.collect::<Vec<_>>(), "results": false});
-    if batch.iter().any(|request| request.has_hash) {
+    if batch.iter().any(|(_, request)| request.has_hash) {
         body["transform"] = false.into();
     }
     let response = call(state, "POST", "/batch", &body.to_string())?;
@@ -111,7 +128,7 @@ fn send(batch: &[ApplyRequest], state: &ConfiguredNode) -> Result<(), ApplyError
     let rejected = body["rejected"].as_u64();
     let rejected = rejected.and_then(|at| batch.get(usize::try_from(at).ok()?));
     Err(match rejected {
-        Some(request) => {
+        Some((_, request)) => {
             let result = &body["results"][0]["body"];
             let reason = one_line(result["message"].as_str().unwrap_or_default());
             let hint = result["hint"].as_str().map(one_line);
@@ -126,6 +143,8 @@ fn send(batch: &[ApplyRequest], state: &ConfiguredNode) -> Result<(), ApplyError
             let reason = reason.unwrap_or(
                 "the node only accepts smaller requests (nginx_admin_client_max_body_size)",
             );
+            // without the advice for other commands
+            let reason = reason.split_once("; ").map_or(reason, |(reason, _)| reason);
             ApplyError::TooLarge(reason.to_owned())
         }
         None => ApplyError::Rejected(error.to_string()),

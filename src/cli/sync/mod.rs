@@ -2,6 +2,7 @@
 
 mod apply;
 mod files;
+mod parts;
 mod progress;
 mod report;
 mod requests;

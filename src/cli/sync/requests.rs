@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::body;
 use super::files::StateFile;
+use super::parts::{SyncPosition, ordered};
 use crate::catalog::{Catalog, Row, unique_values};
 use crate::declarative::diff::RowDifference;
 use crate::model::{ConsumerGroupConsumer, Target};
@@ -21,19 +22,24 @@ pub struct ApplyRequest {
     pub has_hash: bool,
 }
 
-/// The requests for these differences. A row that loses a unique value to another one is renamed or
-/// deleted first.
-pub fn requests(found: &[RowDifference], file: &StateFile, present: &Catalog) -> Vec<ApplyRequest> {
+/// The requests for these differences, each with the position of its difference. A row that loses a
+/// unique value to another one is renamed or deleted first.
+pub fn requests(
+    found: &[RowDifference],
+    file: &StateFile,
+    present: &Catalog,
+) -> Vec<(SyncPosition, ApplyRequest)> {
     // these rows still have their old values
     let mut pending: HashSet<_> = found.iter().map(|found| key(found.row())).collect();
     let (mut deleted, mut requests) = (HashSet::new(), Vec::new());
-    for difference in found {
+    for (position, difference) in ordered(found, present) {
+        let mut add = |request| requests.push((position, request));
         let row = difference.row();
         pending.remove(&key(row));
         let is_deleted = deleted.contains(&key(row));
         if matches!(difference, RowDifference::Deleted(_)) {
             if !is_deleted {
-                requests.push(ApplyRequest::delete(row));
+                add(ApplyRequest::delete(row));
             }
             continue;
         }
@@ -41,7 +47,7 @@ pub fn requests(found: &[RowDifference], file: &StateFile, present: &Catalog) ->
             if !pending.contains(&key(&holder)) {
                 continue;
             }
-            requests.push(match other_values(&holder, row) {
+            add(match other_values(&holder, row) {
                 Some(values) => ApplyRequest::new("PATCH", element(&holder), values.into()),
                 None => {
                     pending.remove(&key(&holder));
@@ -51,7 +57,7 @@ pub fn requests(found: &[RowDifference], file: &StateFile, present: &Catalog) ->
             });
         }
         let is_new = is_deleted || matches!(difference, RowDifference::Created(_));
-        requests.push(ApplyRequest::write(row, is_new, file));
+        add(ApplyRequest::write(row, is_new, file));
     }
     requests
 }
@@ -195,7 +201,7 @@ mod tests {
             warnings: Vec::new(),
         };
         let requests = requests(&found, &file, &catalog);
-        for request in &requests {
+        for (_, request) in &requests {
             let (_, path) = request.path.split_once('/').expect("a path");
             let (name, id) = path.split_once('/').unwrap_or((path, ""));
             let entity = entity(name).expect("an entity");
@@ -233,7 +239,7 @@ mod tests {
                     .all(|(name, value)| made.get(name) == Some(value))
             );
         }
-        requests.iter().map(|request| request.method).collect()
+        requests.iter().map(|(_, request)| request.method).collect()
     }
 
     #[test]

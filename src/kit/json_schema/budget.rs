@@ -1,4 +1,4 @@
-//! Limits the processor time for validating a request.
+//! Limits the processor time and the stack for validating a request.
 //!
 //! Clients choose the input, and the work can grow exponentially with it: through alternatives in
 //! recursive schemas, or patterns that backtrack. The validator can't be interrupted, but it calls
@@ -20,6 +20,8 @@ const PER_KIB: Duration = Duration::from_millis(1);
 const STEPS: usize = 512;
 /// Maximum number of steps for reading one value.
 const MAX_WEIGHT: usize = 32;
+/// Bytes of stack for a validation. Threads have at least 2 MiB.
+const MAX_STACK: usize = 512 * 1024;
 
 /// The processor time that is left for validating a request or response. Time during which the
 /// thread doesn't run isn't counted, so the result doesn't depend on the machine's load.
@@ -38,6 +40,8 @@ struct RunningValidation {
     /// Set at the first read of the clock, which small values never need.
     started: Cell<Option<Duration>>,
     steps: Cell<usize>,
+    /// The lowest address that the stack may grow to.
+    stack_end: Cell<usize>,
 }
 
 thread_local! {
@@ -46,6 +50,7 @@ thread_local! {
             limit: Cell::new(Duration::MAX),
             started: Cell::new(None),
             steps: Cell::new(0),
+stack_end: Cell::new(0),
         }
     };
 }
@@ -67,10 +72,14 @@ impl ValidationBudget {
             running.limit.set(self.0);
             running.started.set(None);
             running.steps.set(0);
+            running
+                .stack_end
+                .set(stack_address().saturating_sub(MAX_STACK));
         });
         let result = catch_unwind(AssertUnwindSafe(validate));
         let started = RUNNING.with(|running| {
             running.limit.set(Duration::MAX);
+            running.stack_end.set(0);
             running.started.get()
         });
         if let Some(started) = started {
@@ -86,6 +95,9 @@ impl ValidationBudget {
 /// Called before a value of this many bytes is read.
 pub(super) fn step(bytes: usize) {
     RUNNING.with(|running| {
+        if stack_address() < running.stack_end.get() {
+            stop();
+        }
         let steps = running.steps.get() + (1 + bytes / 4).min(MAX_WEIGHT);
         if steps < STEPS {
             running.steps.set(steps);
@@ -104,6 +116,11 @@ pub(super) fn step(bytes: usize) {
 /// Ends the validation. Unlike `panic!`, this isn't logged as an error of the gateway.
 pub(super) fn stop() -> ! {
     resume_unwind(Box::new(JsonSchemaError::TooComplex))
+}
+
+fn stack_address() -> usize {
+    let local = 0_u8;
+    (&raw const local).addr()
 }
 
 fn thread_time() -> Duration {

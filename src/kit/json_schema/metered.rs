@@ -1,9 +1,11 @@
 //! JSON values that call [`step`] whenever the validator reads them.
 
 use std::borrow::Cow;
+use std::hash::{Hash, Hasher};
 
+use ahash::AHashSet;
 use jsonschema::JsonType;
-use jsonschema::json::{Array, Json, Node, NodeIdentity, Object, SerdeJson, cmp, unique};
+use jsonschema::json::{Array, Json, Node, NodeIdentity, Object, SerdeJson, cmp};
 use serde_json::{Map, Number, Value, map};
 
 use super::budget::step;
@@ -133,7 +135,43 @@ impl<'a> Array<'a, MeteredJson> for &'a [Value] {
     }
 
     fn is_unique(&self) -> bool {
+        let mut seen = AHashSet::with_capacity(<[Value]>::len(self));
+        self.iter().all(|item| seen.insert(UniqueItem(item)))
+    }
+}
+
+/// An item of an array with `uniqueItems`. The validator's own hash ignores how arrays are nested,
+/// so clients could make all items collide.
+struct UniqueItem<'a>(&'a Value);
+
+impl PartialEq for UniqueItem<'_> {
+    fn eq(&self, other: &Self) -> bool {
         step(WHOLE);
-        unique::is_unique(self)
+        cmp::equal(self.0, other.0)
+    }
+}
+
+impl Eq for UniqueItem<'_> {}
+
+impl Hash for UniqueItem<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        step(self.0.as_str().map_or(0, str::len));
+        std::mem::discriminant(self.0).hash(state);
+        match self.0 {
+            // 1 equals 1.0, and adding zero turns -0.0 into 0.0
+            Value::Number(number) => number.as_f64().map(|n| (n + 0.0).to_bits()).hash(state),
+            Value::Array(items) => {
+                state.write_usize(items.len());
+                items.iter().for_each(|item| Self(item).hash(state));
+            }
+            // fields are sorted by name
+            Value::Object(fields) => {
+                state.write_usize(Map::len(fields));
+                for (name, field) in fields {
+                    (name, Self(field)).hash(state);
+                }
+            }
+            other => other.hash(state),
+        }
     }
 }

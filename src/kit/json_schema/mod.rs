@@ -2,9 +2,12 @@
 
 mod budget;
 mod metered;
+mod nesting;
 #[cfg(test)]
 mod official_tests;
 mod pattern;
+
+use std::thread;
 
 pub use budget::ValidationBudget;
 pub use jsonschema::Draft;
@@ -20,6 +23,13 @@ const MAX_NAME: usize = 1024;
 const MAX_STEPS: usize = 5000;
 /// Maximum size of a compiled pattern, in bytes.
 const MAX_PATTERN_SIZE: usize = 1024 * 1024;
+/// Maximum of [`nesting::max_levels`].
+const MAX_LEVELS: usize = 4_000;
+/// The same with `unevaluatedProperties` or `unevaluatedItems`, which need far more stack.
+const MAX_UNEVALUATED_LEVELS: usize = 400;
+/// Schemas with more levels are compiled on a thread with this many bytes of stack for each.
+const SHALLOW: usize = 16;
+const STACK_PER_LEVEL: usize = 128 * 1024;
 /// Maximum length of an error message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
@@ -69,6 +79,31 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
     if !schema.is_object() && (!schema.is_boolean() || draft == Draft::Draft4) {
         return Err("expected a JSON Schema, which is an object".to_owned());
     }
+    let levels = nesting::max_levels(schema);
+    if levels <= SHALLOW {
+        return build(draft, schema);
+    }
+    let max = match has_name(schema, |name| name.starts_with("unevaluated")) {
+        true => MAX_UNEVALUATED_LEVELS,
+        false => MAX_LEVELS,
+    };
+    if levels > max {
+        return Err(format!(
+            "the schema has too many references: they could nest {levels} levels deep, and the \
+             maximum is {max}"
+        ));
+    }
+    thread::scope(|scope| {
+        let compiler = thread::Builder::new().stack_size(levels * STACK_PER_LEVEL);
+        let compiler = compiler.spawn_scoped(scope, || build(draft, schema));
+        let compiler = compiler.map_err(|error| format!("cannot start a thread: {error}"))?;
+        compiler
+            .join()
+            .map_err(|_| "the schema cannot be compiled")?
+    })
+}
+
+fn build(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
     let mut renamed = schema.clone();
     pattern::rename(&mut renamed);
     let patterns = PatternOptions::fancy_regex()
@@ -187,5 +222,50 @@ mod tests {
             error.starts_with("/pin: ") && !error.contains("secret"),
             "{error}"
         );
+    }
+
+    /// Definitions that each refer to the next. The last one applies all of them to `a`.
+    fn chain(length: usize) -> Value {
+        let to = |at: usize| json!({"$ref": format!("#/$defs/{at}")});
+        let mut schema = to(0);
+        for at in 0..length {
+            schema["$defs"][at.to_string()] = json!({"allOf": [to(at + 1)]});
+        }
+        schema["$defs"][length.to_string()] = json!({"type": "object", "properties": {"a": to(0)}});
+        schema
+    }
+
+    #[test]
+    fn long_chains_of_references_do_not_overflow_the_stack() {
+        let deep = (0..120).fold(json!(1), |inner, _| json!({"a": inner}));
+        for (levels, keyword) in [
+            (MAX_UNEVALUATED_LEVELS, "unevaluatedProperties"),
+            (MAX_LEVELS, "uniqueItems"),
+        ] {
+            let [schema, longer] = [levels / 2 - 1, levels / 2].map(|length| {
+                let mut schema = chain(length);
+                schema[keyword] = false.into();
+                compile(Draft::Draft202012, &schema)
+            });
+            assert!(longer.is_err_and(|error| error.contains("too many references")));
+            let schema = schema.unwrap();
+            assert!(validate(&schema, &json!(1)).is_err());
+            assert_eq!(validate(&schema, &deep), Err(JsonSchemaError::TooComplex));
+        }
+    }
+
+    #[test]
+    fn items_that_only_differ_in_their_nesting_are_compared_in_time() {
+        let schema = compile(Draft::Draft4, &json!({"uniqueItems": true})).unwrap();
+        let bit = |is_set| if is_set { json!([[]]) } else { json!([]) };
+        let item = |n: u32| Value::from_iter((0..15).map(|at| bit(n >> at & 1 == 1)));
+        let mut items = Vec::from_iter((0..20_000).map(item));
+        let check = |items: &[Value]| {
+            let mut budget = ValidationBudget::default().with_body(4 << 20);
+            super::validate(&schema, &items.into(), &mut budget)
+        };
+        assert_eq!(check(&items), Ok(()));
+        items.extend([json!({"a": [0]}), json!({"a": [-0.0]})]);
+        assert!(matches!(check(&items), Err(JsonSchemaError::Invalid(_))));
     }
 }

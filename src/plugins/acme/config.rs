@@ -83,6 +83,7 @@ pub struct AccountKey {
     /// ID of the key.
     key_id: String,
     /// Name of the key set.
+    #[field(names_entity("key_sets"))]
     key_set: Option<String>,
 }
 

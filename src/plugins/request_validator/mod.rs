@@ -100,6 +100,10 @@
 //! with `request is too complex to validate`. So are those with a name of more than 1 KiB, if the
 //! schema has `patternProperties`.
 //!
+//! A schema can have 4,000 different references, or 400 if it has `unevaluatedProperties` or
+//! `unevaluatedItems`. A reference counts once more for each `allOf`, `anyOf` or similar keyword
+//! around it.
+//!
 //! # Scope
 //! Global, service, route or consumer.
 //!

@@ -42,7 +42,7 @@ const MAX_CREDENTIALS: NonZeroUsize = NonZeroUsize::new(100_000).expect("not zer
 pub struct StoredSession {
     #[field(auto)]
     pub id: Id,
-    #[field(unique)]
+    #[field(unique, sensitive)]
     pub session_id: String,
     /// Unix timestamp in seconds.
     pub expires: Option<i64>,

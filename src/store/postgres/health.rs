@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::PostgresError;
 use crate::store::embedded::position::Position;
@@ -12,7 +13,7 @@ use crate::store::embedded::position::Position;
 pub struct PostgresHealth {
     outage: Mutex<Option<Outage>>,
     /// The version that is in effect on this node.
-    position: Mutex<Option<Position>>,
+    position: watch::Sender<Option<Position>>,
     /// Whether a task notices when PostgreSQL is available again.
     is_watched: AtomicBool,
     has_caught_up: AtomicBool,
@@ -110,11 +111,15 @@ impl PostgresHealth {
 
     /// The version that is in effect on this node.
     pub(super) fn position(&self) -> Option<Position> {
-        *self.position.lock()
+        *self.position.borrow()
+    }
+
+    pub(super) fn positions(&self) -> watch::Receiver<Option<Position>> {
+        self.position.subscribe()
     }
 
     pub(super) fn set_position(&self, position: Option<Position>) {
-        *self.position.lock() = position;
+        self.position.send_replace(position);
     }
 
     /// Whether a version of the same database is later than the one in effect.

@@ -10,6 +10,7 @@
 //! | [`counters`] | rate limits that nodes share |
 //! | [`encrypt_again`] | encrypts the database with new keys |
 //! | [`error`] | errors, and what to do about them |
+//! | [`followers`] | which version the other nodes have |
 //! | [`health`] | whether PostgreSQL is available |
 //! | [`history`] | the history of changes, which is the same for all nodes |
 //! | [`kong`] | reads Kong's own tables |
@@ -23,6 +24,7 @@ mod copy;
 mod counters;
 mod encrypt_again;
 mod error;
+mod followers;
 mod health;
 mod history;
 mod kong;
@@ -35,12 +37,14 @@ mod watch;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sqlx::PgConnection;
 use tokio::runtime::{Builder, Runtime};
 use uuid::Uuid;
 
 use self::copy::LocalCopy;
+use self::followers::Followers;
 use self::server::PostgresServer;
 use super::embedded::position::Position;
 use super::{Embedded, HistoryLimits, Store, StoreError, StoredRows};
@@ -72,6 +76,7 @@ pub struct PostgresStore {
     replica: Option<PostgresServer>,
     session: Mutex<DatabaseSession>,
     health: Arc<PostgresHealth>,
+    followers: Arc<Followers>,
     /// `None` for commands, which only add to the history.
     history_limits: Option<HistoryLimits>,
 }
@@ -156,6 +161,7 @@ impl PostgresStore {
                 copy: copy.map(LocalCopy::new),
             }),
             health: Arc::default(),
+            followers: Arc::default(),
         })
     }
 
@@ -215,6 +221,7 @@ impl PostgresStore {
         let health = Arc::clone(&self.health);
         health.watch();
         if let Some(runtime) = &self.runtime {
+            runtime.spawn(Arc::clone(&self.followers).run(server.clone(), Arc::clone(&health)));
             runtime.spawn(watch::run(server, replica, health, report));
         }
     }
@@ -496,6 +503,11 @@ impl Store for PostgresStore {
 
     fn is_shared(&self) -> bool {
         true
+    }
+
+    fn wait_for_others(&self, limit: Duration) -> BoxFuture<'_, ()> {
+        let version = self.health.position().map_or(0, |own| own.version);
+        Box::pin(self.followers.wait_for(version, limit))
     }
 
     fn begin(&self) -> Result<Option<NewChanges>, StoreError> {

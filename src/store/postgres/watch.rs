@@ -13,7 +13,7 @@ use super::{PostgresError, PostgresHealth, log};
 /// How often to check the server if it sends no notifications.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause before connecting again.
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+pub const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Differences between clocks that don't matter, in milliseconds.
 const CLOCK_TOLERANCE: i64 = 100;
 
@@ -58,12 +58,11 @@ pub async fn run(
     }
 }
 
-/// Listens until the connection is lost.
-async fn listen(
+/// A new connection that receives the notifications of a channel.
+pub async fn subscribe(
     server: &PostgresServer,
-    health: &PostgresHealth,
-    report: &(impl Fn(DatabaseCheck) + Send + Sync),
-) -> Result<(), PostgresError> {
+    channel: &str,
+) -> Result<PgListener, PostgresError> {
     // the listener needs a pool
     let pool = PgPoolOptions::new()
         .max_connections(1)
@@ -76,7 +75,17 @@ async fn listen(
     let preparation = sqlx::raw_sql(AssertSqlSafe(server.preparation()));
     let connection = server.within(listener.acquire()).await?;
     server.within(preparation.execute(connection)).await?;
-    server.within(listener.listen(log::CHANNEL)).await?;
+    server.within(listener.listen(channel)).await?;
+    Ok(listener)
+}
+
+/// Listens until the connection is lost.
+async fn listen(
+    server: &PostgresServer,
+    health: &PostgresHealth,
+    report: &(impl Fn(DatabaseCheck) + Send + Sync),
+) -> Result<(), PostgresError> {
+    let mut listener = subscribe(server, log::CHANNEL).await?;
     loop {
         report(check(server, &mut listener, health).await?);
         match tokio::time::timeout(CHECK_INTERVAL, listener.try_recv()).await {

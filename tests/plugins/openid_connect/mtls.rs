@@ -58,12 +58,17 @@ fn token_endpoint(client: &rcgen::Certificate) -> SocketAddr {
 
 #[test]
 fn the_gateway_authenticates_with_its_certificate() {
+    authenticate_with("tls_client_auth");
+    authenticate_with("self_signed_tls_client_auth");
+}
+
+fn authenticate_with(method: &str) {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let names = vec!["gateway.test".to_owned()];
     let own = rcgen::generate_simple_self_signed(names).expect("a certificate");
     let endpoint = token_endpoint(&own.cert);
     let id = "7a0ed5f0-6b50-4c46-a1d5-0a4a3f2c1e11";
-    let config = json!({"auth_methods": ["password"], "client_auth": ["tls_client_auth"],
+    let config = json!({"auth_methods": ["password"], "client_auth": [method],
         "tls_client_auth_cert_id": id, "tls_client_auth_ssl_verify": false,
         "mtls_token_endpoint": format!("https://{endpoint}/token")});
     let node = gateway(&provider, &upstream, config);

@@ -1,0 +1,109 @@
+//! Nodes tell each other which version they have in effect. So a change can wait for the others,
+//! and a token that one node has issued works on the next.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use super::server::PostgresServer;
+use super::watch::{RECONNECT_DELAY, subscribe};
+use super::{PostgresError, PostgresHealth};
+
+const CHANNEL: &str = "troop_versions";
+/// Maximum number of nodes to wait for.
+const MAX_NODES: usize = 1_024;
+
+#[derive(Serialize, Deserialize)]
+struct VersionNotice {
+    /// All schemas share the channel.
+    database: Uuid,
+    node: Uuid,
+    version: i64,
+    /// Asks the others for their versions.
+    is_first: bool,
+}
+
+/// The versions of the other nodes.
+#[derive(Default)]
+pub struct Followers(watch::Sender<HashMap<Uuid, i64>>);
+
+impl Followers {
+    /// Waits until all have this version. Those that take too long are forgotten until their next
+    /// notice, so a node that has stopped only causes one delay.
+    pub async fn wait_for(&self, version: i64, limit: Duration) {
+        let mut versions = self.0.subscribe();
+        let all = versions.wait_for(|nodes| nodes.values().all(|own| *own >= version));
+        if tokio::time::timeout(limit, all).await.is_err() {
+            self.0
+                .send_modify(|nodes| nodes.retain(|_, own| *own >= version));
+        }
+    }
+
+    /// Exchanges versions until the node stops.
+    pub async fn run(self: Arc<Self>, server: PostgresServer, health: Arc<PostgresHealth>) {
+        let node = Uuid::new_v4();
+        loop {
+            // the other connections report outages
+            if let Err(error) = self.exchange(node, &server, &health).await {
+                tracing::debug!(%error, "cannot exchange versions with other nodes");
+            }
+            self.0.send_modify(HashMap::clear);
+            tokio::time::sleep(RECONNECT_DELAY).await;
+        }
+    }
+
+    async fn exchange(
+        &self,
+        node: Uuid,
+        server: &PostgresServer,
+        health: &PostgresHealth,
+    ) -> Result<(), PostgresError> {
+        let mut listener = subscribe(server, CHANNEL).await?;
+        let mut positions = health.positions();
+        let (mut is_first, mut is_due) = (true, true);
+        loop {
+            let own = health.position();
+            if let Some(own) = own.filter(|_| is_due) {
+                let notice = VersionNotice {
+                    database: own.database,
+                    node,
+                    version: own.version,
+                    is_first: std::mem::take(&mut is_first),
+                };
+                let query = sqlx::query("SELECT pg_notify($1, $2)").bind(CHANNEL);
+                let query = query.bind(json!(notice).to_string());
+                server.within(query.execute(&mut listener)).await?;
+            }
+            is_due = tokio::select! {
+                _ = positions.changed() => true,
+                received = listener.try_recv() => {
+                    let failure = |error| PostgresError::of(&server.name, &error);
+                    let Some(message) = received.map_err(failure)? else {
+                        return Ok(());
+                    };
+                    own.is_some_and(|own| self.record(message.payload(), own.database, node))
+                }
+            };
+        }
+    }
+
+    /// Returns whether the sender asks for this node's version.
+    fn record(&self, payload: &str, database: Uuid, own: Uuid) -> bool {
+        let notice = serde_json::from_str::<VersionNotice>(payload).ok();
+        let Some(notice) = notice.filter(|n| n.database == database && n.node != own) else {
+            return false;
+        };
+        self.0.send_modify(|nodes| {
+            if nodes.len() >= MAX_NODES {
+                nodes.clear();
+            }
+            nodes.insert(notice.node, notice.version);
+        });
+        notice.is_first
+    }
+}
