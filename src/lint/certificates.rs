@@ -15,10 +15,10 @@ impl Linter<'_> {
             .flat_map(|e| catalog.rows(e))
         {
             // only nodes know what is in vaults
-            let Some(found) = pem::first_to_expire(&row.object(), str::to_owned) else {
+            let Some((start, end)) = pem::validity(&row.object(), str::to_owned) else {
                 continue;
             };
-            if found.not_before > now {
+            if start > now {
                 let reason = "clients and upstreams reject it until then";
                 let fix = "keep the previous one until it is";
                 self.add(
@@ -27,7 +27,6 @@ impl Linter<'_> {
                     ["is not valid yet", reason, fix],
                 );
             }
-            let end = found.not_after;
             let days = (end - now).div_euclid(DAY);
             let (level, problem) = match days {
                 ..0 => (FindingLevel::Error, "has expired".to_owned()),

@@ -163,8 +163,8 @@ pub struct CertificateSummary {
     /// `RSA 2048`
     key: String,
     /// Seconds since the Unix epoch.
-    pub not_before: i64,
-    pub not_after: i64,
+    not_before: i64,
+    not_after: i64,
     /// Whether the issuer is the subject itself.
     self_signed: bool,
     /// Hexadecimal bytes, separated by colons.
@@ -179,11 +179,23 @@ pub fn first_to_expire(
     entity: &schema::Object,
     value_of: impl Fn(&str) -> String,
 ) -> Option<CertificateSummary> {
+    leaves(entity, value_of).min_by_key(|summary| summary.not_after)
+}
+
+/// From when until when both of an entity's certificates are valid.
+pub fn validity(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<(i64, i64)> {
+    let spans = leaves(entity, value_of).map(|leaf| (leaf.not_before, leaf.not_after));
+    spans.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1)))
+}
+
+fn leaves(
+    entity: &schema::Object,
+    value_of: impl Fn(&str) -> String,
+) -> impl Iterator<Item = CertificateSummary> {
     let texts = ["cert", "cert_alt"].map(|field| entity.get(field)?.as_str());
-    let summaries = texts
+    texts
         .into_iter()
-        .filter_map(|text| summary(&value_of(text?)));
-    summaries.min_by_key(|summary| summary.not_after)
+        .filter_map(move |text| summary(&value_of(text?)))
 }
 
 /// Describes the valid certificates in a PEM text, leaf first.

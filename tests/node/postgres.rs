@@ -48,8 +48,7 @@ fn a_change_is_in_effect_on_the_other_nodes_when_the_call_returns() {
     let server = PostgresServer::start();
     let (mut other, one) = (server.node(&[]), server.node(&[]));
     let add = |name: &str| one.admin.add("/consumers", json!({"username": name}));
-    let notifying =
-        "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_notify($1, $2)'";
+    let notifying = "SELECT count(*) FROM pg_stat_activity WHERE query ~ '^SELECT (1$|pg_notify)'";
     wait_for("the nodes know each other", || {
         server.query(notifying) == "2"
     });

@@ -179,17 +179,13 @@ fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
     let authorities = catalog.rows(CaCertificate::entity().name);
     let authorities = authorities.map(|row| (row, authority_user(catalog, row.id)));
     for (row, user) in own.chain(authorities) {
-        let summary = pem::first_to_expire(&row.object(), |text| vaults.value_of(text));
-        let (Some(first), Some(summary)) = (user, summary) else {
+        let validity = pem::validity(&row.object(), |text| vaults.value_of(text));
+        let (Some(first), Some((start, end))) = (user, validity) else {
             continue;
         };
         let mut entity = AlertEntity::of(row);
         entity.name = AlertEntity::of(first).name;
-        found.push(ExpiringRow::certificate(
-            entity,
-            summary.not_before,
-            summary.not_after,
-        ));
+        found.push(ExpiringRow::certificate(entity, start, end));
     }
     found
 }

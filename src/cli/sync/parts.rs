@@ -8,7 +8,10 @@ use uuid::Uuid;
 use crate::catalog::{Catalog, Row};
 use crate::declarative::diff::RowDifference;
 
-/// The steps of a sync, in their order. Each is one change if the node accepts that.
+/// The entities that put consumers into groups.
+const GROUPS: [&str; 2] = ["acls", "consumer_group_consumers"];
+
+/// The stages of a sync, in their order. Each is one change if the node accepts that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum SyncStage {
     /// What the rest refers to, such as upstreams, certificates and consumers.
@@ -29,7 +32,7 @@ pub struct SyncPosition {
     delay: i8,
     /// The index of the first difference of the same service or consumer.
     first: usize,
-    step: ServiceStep,
+    step: SyncStep,
 }
 
 impl SyncPosition {
@@ -39,13 +42,16 @@ impl SyncPosition {
     }
 }
 
-/// The order within a service that is too large for one change.
+/// The order within a service or consumer that is too large for one change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ServiceStep {
-    Add,
+enum SyncStep {
+    /// By the index of the difference.
+    Add(usize),
     /// A route and its plugins, by the index of their first difference.
     Route(usize),
-    Remove,
+    Remove(usize),
+    /// A consumer's new credentials come after the changes of its groups.
+    Credential(usize),
 }
 
 /// Sorts the differences by their positions.
@@ -77,9 +83,14 @@ pub fn ordered<'a>(
     for (at, difference) in found.iter().enumerate() {
         let (stage, (first, delay)) = (stage(difference), groups[&group(difference)]);
         let step = match route_of(difference.row()) {
-            Some(route) => ServiceStep::Route(*routes.entry(route).or_insert(at)),
-            None if stage == SyncStage::Routing && removes(difference) => ServiceStep::Remove,
-            None => ServiceStep::Add,
+            Some(route) => SyncStep::Route(*routes.entry(route).or_insert(at)),
+            None if removes(difference) => SyncStep::Remove(at),
+            None if stage == SyncStage::Credentials
+                && !GROUPS.contains(&difference.row().schema.name) =>
+            {
+                SyncStep::Credential(at)
+            }
+            None => SyncStep::Add(at),
         };
         ordered.push((
             SyncPosition {

@@ -7,8 +7,6 @@ mod nesting;
 mod official_tests;
 mod pattern;
 
-use std::thread;
-
 pub use budget::ValidationBudget;
 pub use jsonschema::Draft;
 use jsonschema::error::ValidationErrorKind;
@@ -27,9 +25,11 @@ const MAX_PATTERN_SIZE: usize = 1024 * 1024;
 const MAX_LEVELS: usize = 4_000;
 /// The same with `unevaluatedProperties` or `unevaluatedItems`, which need far more stack.
 const MAX_UNEVALUATED_LEVELS: usize = 400;
-/// Schemas with more levels are compiled on a thread with this many bytes of stack for each.
-const SHALLOW: usize = 16;
-const STACK_PER_LEVEL: usize = 128 * 1024;
+/// Bytes of stack for compiling a schema. Only what is used takes memory.
+const COMPILER_STACK: usize = 64 << 20;
+/// Bytes of stack for dropping a compiled schema, for each of its objects. Through references, all
+/// of them can be nested in each other.
+const STACK_PER_OBJECT: usize = 2 << 10;
 /// Maximum length of an error message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
@@ -51,8 +51,16 @@ pub fn draft(version: &str) -> Option<Draft> {
 /// A compiled JSON Schema.
 #[derive(Debug)]
 pub struct JsonSchema {
-    validator: Validator<MeteredJson>,
+    /// `None` while it is dropped.
+    validator: Option<Validator<MeteredJson>>,
+    drop_stack: usize,
     has_pattern_properties: bool,
+}
+
+impl Drop for JsonSchema {
+    fn drop(&mut self) {
+        stacker::maybe_grow(self.drop_stack, self.drop_stack, || self.validator = None);
+    }
 }
 
 /// Why a value is rejected.
@@ -80,9 +88,6 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
         return Err("expected a JSON Schema, which is an object".to_owned());
     }
     let levels = nesting::max_levels(schema);
-    if levels <= SHALLOW {
-        return build(draft, schema);
-    }
     let max = match has_name(schema, |name| name.starts_with("unevaluated")) {
         true => MAX_UNEVALUATED_LEVELS,
         false => MAX_LEVELS,
@@ -93,34 +98,29 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
              maximum is {max}"
         ));
     }
-    thread::scope(|scope| {
-        let compiler = thread::Builder::new().stack_size(levels * STACK_PER_LEVEL);
-        let compiler = compiler.spawn_scoped(scope, || build(draft, schema));
-        let compiler = compiler.map_err(|error| format!("cannot start a thread: {error}"))?;
-        compiler
-            .join()
-            .map_err(|_| "the schema cannot be compiled")?
+    let drop_stack = nesting::objects(schema) * STACK_PER_OBJECT;
+    let validator = stacker::grow(COMPILER_STACK + drop_stack, || build(draft, schema))?;
+    Ok(JsonSchema {
+        validator: Some(validator),
+        drop_stack,
+        has_pattern_properties: has_name(schema, |name| name == "patternProperties"),
     })
 }
 
-fn build(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
+fn build(draft: Draft, schema: &Value) -> Result<Validator<MeteredJson>, String> {
     let mut renamed = schema.clone();
     pattern::rename(&mut renamed);
     let patterns = PatternOptions::fancy_regex()
         .backtrack_limit(MAX_STEPS)
         .size_limit(MAX_PATTERN_SIZE);
-    let validator = jsonschema::options_for::<MeteredJson>()
+    jsonschema::options_for::<MeteredJson>()
         .with_draft(draft)
         .offline()
         .with_pattern_options(patterns)
         .with_keyword("pattern", pattern::compile)
         .with_keyword(pattern::ALIAS, pattern::compile)
         .build(&renamed)
-        .map_err(|error| shortened(located(&error, error.to_string())))?;
-    Ok(JsonSchema {
-        validator,
-        has_pattern_properties: has_name(schema, |name| name == "patternProperties"),
-    })
+        .map_err(|error| shortened(located(&error, error.to_string())))
 }
 
 /// Validates a value. All values of a request share one budget.
@@ -132,12 +132,13 @@ pub fn validate(
     if schema.has_pattern_properties && has_name(value, |name| name.len() > MAX_NAME) {
         return Err(JsonSchemaError::TooComplex);
     }
-    if budget.run(|| schema.validator.is_valid(value))? {
+    let validator = schema.validator.as_ref().expect("it isn't being dropped");
+    if budget.run(|| validator.is_valid(value))? {
         return Ok(());
     }
     // finding the reason collects the errors of all alternatives, which can take much memory
     budget.reduce_to_base();
-    let reason = match budget.run(|| schema.validator.validate(value)) {
+    let reason = match budget.run(|| validator.validate(value)) {
         Ok(Err(error)) => match error.kind() {
             ValidationErrorKind::BacktrackLimitExceeded { .. } => {
                 return Err(JsonSchemaError::TooComplex);
@@ -267,5 +268,20 @@ mod tests {
         assert_eq!(check(&items), Ok(()));
         items.extend([json!({"a": [0]}), json!({"a": [-0.0]})]);
         assert!(matches!(check(&items), Err(JsonSchemaError::Invalid(_))));
+    }
+
+    #[test]
+    fn references_in_deeply_nested_schemas_do_not_overflow_the_stack() {
+        let to = |at: usize| json!({"$ref": format!("#/definitions/{at}")});
+        // in reverse, each definition is compiled before the one that refers to it
+        for all in [vec![to(0)], (0..300).rev().map(to).collect()] {
+            let mut schema = json!({"allOf": all, "definitions": {"300": {"type": "null"}}});
+            for at in 0..300 {
+                let nest = |inner, _| Value::from_iter([("items", inner)]);
+                schema["definitions"][at.to_string()] = (0..110).fold(to(at + 1), nest);
+            }
+            let schema = compile(Draft::Draft4, &schema).unwrap();
+            assert_eq!(validate(&schema, &json!([])), Ok(()));
+        }
     }
 }

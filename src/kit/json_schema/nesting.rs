@@ -50,3 +50,12 @@ fn collect<'a>(
         );
     }
 }
+
+/// The number of objects at all levels.
+pub fn objects(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(objects).sum(),
+        Value::Object(fields) => 1 + fields.values().map(objects).sum::<usize>(),
+        _ => 0,
+    }
+}

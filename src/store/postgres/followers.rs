@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::server::PostgresServer;
-use super::watch::{RECONNECT_DELAY, subscribe};
+use super::watch::{CHECK_INTERVAL, RECONNECT_DELAY, subscribe};
 use super::{PostgresError, PostgresHealth};
 
 const CHANNEL: &str = "troop_versions";
@@ -81,6 +81,11 @@ impl Followers {
             }
             is_due = tokio::select! {
                 _ = positions.changed() => true,
+                // the network can drop an idle connection silently
+                () = tokio::time::sleep(CHECK_INTERVAL) => {
+                    server.within(sqlx::query("SELECT 1").execute(&mut listener)).await?;
+                    false
+                }
                 received = listener.try_recv() => {
                     let failure = |error| PostgresError::of(&server.name, &error);
                     let Some(message) = received.map_err(failure)? else {

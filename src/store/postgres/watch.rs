@@ -11,7 +11,7 @@ use super::server::PostgresServer;
 use super::{PostgresError, PostgresHealth, log};
 
 /// How often to check the server if it sends no notifications.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause before connecting again.
 pub const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Differences between clocks that don't matter, in milliseconds.
