@@ -118,7 +118,8 @@ function ofAlert(alert: Row): Problem {
   const { kind, id, name, address } = alert.entity;
   const isOfCluster = kind === "nodes" || alert.rule === "conflict";
   const page = isOfCluster ? undefined : kindOf(kind);
-  const section = isOfCluster ? "cluster" : (page?.section ?? "consumers");
+  const clusterSection = alert.rule === "certificate" ? "certificates" : "cluster";
+  const section = isOfCluster ? clusterSection : (page?.section ?? "consumers");
   const isDeleted = !!alert.extent?.deleted;
   return {
     id: alert.id,

@@ -113,6 +113,9 @@ pub fn on_argument(
         if unknown == "--format" && command == Some("config") {
             return Some("files are YAML, or JSON with --json".to_owned());
         }
+        if ["-s", "--state"].contains(&unknown) && command == Some("config") {
+            return Some(format!("name the files without {unknown}"));
+        }
         let setting = unknown.trim_start_matches('-').replace('-', "_");
         let known: Vec<&str> = TABLE.iter().map(|setting| setting.name).collect();
         let setting = match known.iter().copied().find(|known| *known == setting) {

@@ -33,6 +33,15 @@ pub struct FieldDifference {
 }
 
 impl RowDifference {
+    /// The row before and after the change, as far as it exists.
+    pub fn versions(&self) -> impl Iterator<Item = &Arc<Row>> + Clone {
+        let before = match self {
+            Self::Updated { before, .. } => Some(before),
+            Self::Created(_) | Self::Deleted(_) => None,
+        };
+        before.into_iter().chain([self.row()])
+    }
+
     /// The row after the change, or the deleted one.
     pub fn row(&self) -> &Arc<Row> {
         match self {

@@ -12,9 +12,11 @@ use crate::http::path::normalize;
 use crate::http::{Method, Request};
 use crate::model::{PluginRow, Route, Service};
 use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
+use crate::plugin::listing::Listing;
 use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
 use crate::plugins::shared_route;
 use crate::services::config_view::EmptyConfig;
+use crate::snapshot::RouteEntry;
 use crate::snapshot::shared_route::CONDITIONS;
 
 /// Stands for any text that no other route names.
@@ -75,6 +77,7 @@ impl Linter<'_> {
             }
             if winners.contains(&row.id) {
                 self.shadowed_conditions(row, &by_condition, &tied);
+                self.shadowed_methods(row, entry);
                 continue;
             }
             let kind = (FindingLevel::Error, "unreachable-route");
@@ -113,6 +116,46 @@ impl Linter<'_> {
             let reason = format!("they go to {others}, so this route's plugins don't run for them");
             let fix = "narrow the other route, make this one more specific, or remove that value";
             self.add(kind, row, [&problem, &reason, fix]);
+        }
+    }
+
+    /// Reports a route for all methods that loses some of them to a shorter path, as routes with
+    /// more conditions come first. With the same path or guards, this is probably intended.
+    fn shadowed_methods(&mut self, row: &Row, entry: &RouteEntry) {
+        let route = &entry.route;
+        if route.methods.as_ref().is_some_and(|own| !own.is_empty()) {
+            return;
+        }
+        let (mut methods, mut winners) = (BTreeSet::new(), BTreeSet::new());
+        for SampleRequest {
+            exchange: mut x, ..
+        } in probes(route).unwrap_or_default()
+        {
+            for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+                x.request.method = Method::parse(method);
+                if let Some(found) = self.snapshot.find_route(&x)
+                    && let winner = &found.entry.route
+                    && winner.methods.as_ref().is_some_and(|own| !own.is_empty())
+                    && prefix_length(winner, &x.path) < prefix_length(route, &x.path)
+                    && !guards(entry).is_subset(&guards(&found.entry))
+                {
+                    methods.insert(method);
+                    winners.insert(winner.id);
+                }
+            }
+        }
+        if !winners.is_empty() {
+            let problem = format!("loses its {} requests", Vec::from_iter(methods).join(", "));
+            let reason = format!(
+                "they go to {}, as a route with methods comes before one with a longer path",
+                self.route_labels(&winners)
+            );
+            let fix = "set methods in both routes, or in neither";
+            self.add(
+                (FindingLevel::Warning, "shadowed-route"),
+                row,
+                [&problem, &reason, fix],
+            );
         }
     }
 
@@ -284,9 +327,39 @@ fn is_http(route: &Route) -> bool {
     protocols.any(|protocol| matches!(protocol.as_str(), "http" | "https" | "grpc" | "grpcs"))
 }
 
-/// False for plugins that only log, authenticate, restrict or limit, and have no endpoints.
+/// The IDs of the plugins that authenticate or restrict the clients of a route.
+fn guards(entry: &RouteEntry) -> BTreeSet<Uuid> {
+    let instances = entry
+        .plan
+        .plugins
+        .iter()
+        .flat_map(|planned| planned.instances());
+    let guarding = instances.filter(|instance| {
+        matches!(
+            instance.descriptor.purpose,
+            Purpose::Authentication(_) | Purpose::Restriction
+        )
+    });
+    guarding.map(|instance| instance.id).collect()
+}
+
+/// How much of a request's path a route matches. A regular expression may match all of it.
+fn prefix_length(route: &Route, path: &str) -> Option<usize> {
+    let lengths = route
+        .paths
+        .iter()
+        .flatten()
+        .filter_map(|own| match own.starts_with('~') {
+            true => Some(path.len()),
+            false => path.starts_with(own).then_some(own.len()),
+        });
+    lengths.max()
+}
+
+/// What functions and custom plugins do is unknown.
 fn may_respond(plugin: &Descriptor) -> bool {
-    plugin.serves_requests || plugin.purpose == Purpose::Other && plugin.phases != Phases::LOG
+    let is_code = matches!(plugin.listing, Listing::Functions(_) | Listing::Other(_));
+    plugin.serves_requests || (is_code || plugin.is_custom()) && plugin.phases != Phases::LOG
 }
 
 /// A path of a route that looks like a regular expression, but doesn't start with `~`.

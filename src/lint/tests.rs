@@ -229,7 +229,7 @@ fn groups_that_acl_ignores_are_found() {
 #[test]
 fn routes_need_a_service_or_a_plugin_that_responds() {
     let routes = json!([
-        {"name": "key", "paths": ["/a"], "plugins": [{"name": "key-auth"}]},
+        {"name": "key", "paths": ["/a"], "plugins": [{"name": "key-auth"}, {"name": "cors"}]},
         {"name": "fixed", "paths": ["/b"], "plugins": [{"name": "request-termination"}]},
     ]);
     let found = findings(limited(json!({"routes": routes})));
@@ -363,4 +363,18 @@ fn expired_certificates_and_empty_upstreams_are_found() {
     assert_eq!(found.len(), 2, "{found:?}");
     assert_eq!(found[0], "no-targets upstream 'pool'");
     assert!(found[1].starts_with("expiring-certificate certificate "));
+}
+
+#[test]
+fn a_shorter_path_with_methods_shadows_a_route() {
+    let routes = json!([
+        {"name": "read", "paths": ["/"], "methods": ["GET"]},
+        {"name": "write", "paths": ["/"]},
+        {"name": "premium", "paths": ["/premium"], "plugins": [{"name": "jwt"}]},
+    ]);
+    let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
+    assert_eq!(
+        findings(limited(document)),
+        ["shadowed-route route 'premium'"]
+    );
 }

@@ -87,8 +87,8 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     const ADMISSION: Option<AdmissionCheck> = None;
     /// Whether the plugin can set the consumer, although it requires no credential.
     const MAY_IDENTIFY: bool = false;
-    /// Whether a plugin with a [`Plugin::PURPOSE`] also answers some requests itself, such as those
-    /// for tokens. Its route is then useful without a service.
+    /// Whether the plugin responds to requests itself, such as those for tokens. Its route is then
+    /// useful without a service.
     const SERVES_REQUESTS: bool = false;
     /// Whether [`Plugin::access`] only reads the request and the configuration, and changes nothing
     /// but the request: it counts nothing and contacts no server. It then also runs for requests

@@ -94,6 +94,7 @@ fn code(field: Field) -> Field {
 
 impl Plugin for ExitTransformer {
     const NAME: &'static str = "exit-transformer";
+    const SERVES_REQUESTS: bool = true;
     const LISTING: Listing = Listing::Transformation("Change error responses");
     const PRIORITY: i32 = 9999;
     const PHASES: Phases = Phases::HEADER_FILTER;

@@ -69,6 +69,7 @@ pub struct Config {
 
 impl Plugin for RequestTermination {
     const NAME: &'static str = "request-termination";
+    const SERVES_REQUESTS: bool = true;
     const LISTING: Listing = Listing::TrafficControl("Return a fixed response");
     const PRIORITY: i32 = 2;
     const PHASES: Phases = Phases::ACCESS;

@@ -122,7 +122,9 @@ impl Snapshot {
         let terminates = |anonymous: &str| self.plan_of(entry).terminates(anonymous, &self.catalog);
         let mut access = RouteAccess::of(plugins.descriptors(), terminates);
         let authenticates = plugins.authenticating().next().is_some();
-        if !access.is_public && authenticates && plugins.skips_preflight() {
+        let for_options = plugins.descriptors();
+        let for_options = for_options.filter(|(row, _)| row.config["run_on_preflight"] != false);
+        if !access.is_public && RouteAccess::of(for_options, terminates).is_public {
             access.summary.push_str(", except for OPTIONS");
         }
         let code: Vec<&str> = plugins.deciding_code().collect();
@@ -165,7 +167,8 @@ impl RouteAccess {
             match row.config.get("anonymous").and_then(Value::as_str) {
                 Some(anonymous) if !anonymous.is_empty() => {
                     optional.push(credential);
-                    rejects_others |= terminates(anonymous);
+                    // each plugin replaces the anonymous consumer of the one before
+                    rejects_others = terminates(anonymous);
                 }
                 _ => required.push(credential),
             }
@@ -251,7 +254,6 @@ impl EffectivePlugins {
             };
             match descriptor.listing {
                 Listing::Functions(_) => has_code("rewrite") || has_code("access"),
-                // only custom plugins have a version
                 _ => descriptor.is_custom() && descriptor.can_reject(),
             }
         });
@@ -263,12 +265,6 @@ impl EffectivePlugins {
         self.descriptors()
             .filter(|(_, descriptor)| matches!(descriptor.purpose, Purpose::Authentication(_)))
             .map(|(row, _)| row)
-    }
-
-    /// Whether no plugin authenticates `OPTIONS` requests.
-    fn skips_preflight(&self) -> bool {
-        self.authenticating()
-            .all(|row| row.config.get("run_on_preflight") == Some(&Value::Bool(false)))
     }
 
     fn summaries(&self, purpose: Purpose) -> impl Iterator<Item = String> {

@@ -110,7 +110,7 @@ pub enum StoreError {
     MissingKey { path: PathBuf, id: String },
     #[error(
         "{path} is damaged or not a store of troop ({reason}); restore it from a backup, or move \
-            it away to start with an empty configuration"
+            it away to start with an empty configuration, or with that of PostgreSQL or the cluster"
     )]
     Damaged { path: PathBuf, reason: String },
     #[error(

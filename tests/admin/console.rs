@@ -349,3 +349,36 @@ fn the_changes_of_a_service_can_include_the_plugins_of_its_routes() {
             .contains("cors")
     );
 }
+
+#[test]
+fn the_last_anonymous_consumer_decides_whether_a_route_is_public() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    for name in ["guest", "blocked"] {
+        admin.add("/consumers", json!({"username": name}));
+    }
+    admin.add(
+        "/consumers/blocked/plugins",
+        json!({"name": "request-termination"}),
+    );
+    let access = |name: &str, first: Value, last: &str| {
+        admin.add("/routes", json!({"name": name, "paths": ["/"]}));
+        let path = format!("/routes/{name}/plugins");
+        admin.add(&path, json!({"name": "key-auth", "config": first}));
+        admin.add(
+            &path,
+            json!({"name": "basic-auth", "config": {"anonymous": last}}),
+        );
+        details(admin, &format!("/routes/{name}?details=1"))["access"].clone()
+    };
+    assert_eq!(
+        access("a", json!({"anonymous": "blocked"}), "guest")["public"],
+        true
+    );
+    assert_eq!(
+        access("b", json!({"anonymous": "guest"}), "blocked")["public"],
+        false
+    );
+    let preflight = access("c", json!({"run_on_preflight": false}), "guest");
+    assert_eq!(preflight["summary"], "API key, except for OPTIONS");
+}

@@ -451,12 +451,27 @@ fn a_sync_in_parts_never_opens_a_route() {
         };
         (0..40).map(service).collect()
     };
-    for mut state in [
-        json!({"services": services("a", &["key-auth"])}),
-        json!({"services": services("b", &["key-auth"])}),
-        json!({"services": services("c", &[]), "plugins": [{"name": "key-auth"}]}),
-        json!({"services": services("d", &["key-auth"])}),
-        json!({}),
+    let renamed = |prefix: &str| {
+        let route = |at| {
+            json!({"name": format!("{prefix}{at}"), "paths": [format!("/{at}")],
+            "plugins": [{"name": "key-auth", "instance_name": format!("k{at}")}]})
+        };
+        let routes = Vec::from_iter((0..40).map(route));
+        json!({"services": [{"name": "one", "url": "http://127.0.0.1:1", "routes": routes}]})
+    };
+    let global = json!({"services": services("c", &[]), "plugins": [{"name": "key-auth"}]});
+    let relaxed = json!({"services": services("c", &["key-auth"]),
+        "consumers": [{"username": "guest"}],
+        "plugins": [{"name": "key-auth", "config": {"anonymous": "guest"}}]});
+    let (synced, refused) = ("is in sync", "can't be divided");
+    for (mut state, expected) in [
+        (json!({"services": services("a", &["key-auth"])}), synced),
+        (json!({"services": services("b", &["key-auth"])}), synced),
+        (renamed("x"), synced),
+        (renamed("y"), synced),
+        (json!({}), synced),
+        (global, synced),
+        (relaxed, refused),
     ] {
         state["_format_version"] = "3.0".into();
         let file = folder.write("state.json", state.to_string());
@@ -469,7 +484,9 @@ fn a_sync_in_parts_never_opens_a_route() {
             }
             sync.join().expect("a result")
         });
-        assert!(code == 0 && text.contains("several changes"), "{text}");
+        assert!(text.contains(expected), "{text}");
+        assert!(text.contains("several changes") || state["services"].is_null());
+        assert_eq!(code == 0, expected == synced);
     }
 }
 
@@ -678,7 +695,7 @@ fn a_kong_gets_a_request_for_each_difference() {
         .collect();
     assert_eq!(
         paths,
-        ["/consumers", "/services", "/routes", "/basic-auths"]
+        ["/services", "/routes", "/consumers", "/basic-auths"]
     );
     let login: serde_json::Value =
         serde_json::from_str(&requests[requests.len() - 1].text()).expect("a credential");

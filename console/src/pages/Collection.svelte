@@ -3,6 +3,7 @@
   import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
   import {
+    capitalized,
     count,
     date,
     DAY,
@@ -19,6 +20,7 @@
   } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
+  import { health as gateway } from "../live.svelte";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
   import { EXPORTED, exportSelected } from "../parts/export";
@@ -468,6 +470,11 @@
     <Icon name="plus" />New<span class="wide">{kind.one}</span>
   </a>
 </Top>
+{#each gateway.problems as { kind: of, rule, is, message, detail }}
+  {#if isCertificates && rule === "certificate" && of === "nodes"}
+    <p class="note lost {is}">{capitalized(message)}: {detail}.</p>
+  {/if}
+{/each}
 <Tabs
   label="Kinds"
   tabs={[

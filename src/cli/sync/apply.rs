@@ -39,7 +39,7 @@ pub fn differences(
     state: &ConfiguredNode,
     in_parts: bool,
 ) -> anyhow::Result<Option<String>> {
-    let requests = requests(found, file, &state.catalog);
+    let requests = requests(found, file, &state.catalog, in_parts);
     if !state.has_batch && requests.iter().any(|(_, request)| request.has_hash) {
         return fail(
             "nothing was changed: the file has hashes of passwords, and Kong would take them for \
@@ -67,6 +67,12 @@ pub fn differences(
                     "nothing was changed: {reason}. --in-parts makes several smaller changes, but \
                      an error can then leave some of them in effect"
                 ),
+                (ApplyError::TooLarge(reason), _) if batch.len() > 1 => format!(
+                    "{done} of {all} differences were applied. The next {} can't be divided \
+                     without risking open routes, but {reason}. Change what many routes share, \
+                     such as a global plugin or a service, in a sync of its own",
+                    batch.len()
+                ),
                 (ApplyError::Rejected(reason) | ApplyError::TooLarge(reason), 0) => {
                     return Ok(Some(reason));
                 }
@@ -89,13 +95,14 @@ pub fn differences(
     Ok(None)
 }
 
-/// Splits a batch where its requests have least in common, and near its middle.
+/// Splits a batch near its middle: between two stages if it has several, and never within a unit.
 fn split(batch: &RequestBatch) -> Option<(&RequestBatch, &RequestBatch)> {
-    let borders = (1..batch.len()).filter_map(|at| {
-        let closeness = batch[at - 1].0.closeness(batch[at].0)?;
-        Some((closeness, at.abs_diff(batch.len() / 2), at))
+    let borders = (1..batch.len()).filter(|&at| batch[at - 1].0 != batch[at].0);
+    let best = borders.min_by_key(|&at| {
+        let is_within_stage = batch[at - 1].0.stage == batch[at].0.stage;
+        (is_within_stage, at.abs_diff(batch.len() / 2))
     });
-    borders.min().map(|(_, _, at)| batch.split_at(at))
+    best.map(|at| batch.split_at(at))
 }
 
 fn send(batch: &RequestBatch, state: &ConfiguredNode) -> Result<(), ApplyError> {

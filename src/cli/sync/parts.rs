@@ -1,57 +1,52 @@
-//! Orders the differences of a sync that takes several changes, so that no route is in effect
-//! without its plugins, and no credential without its consumer's groups.
+//! Divides the differences of a sync into units that can be separate changes.
+//!
+//! Any mix of old and new plugins can open a route. So a unit has everything that decides who may
+//! call its routes, and a sync fails rather than dividing it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 
 use uuid::Uuid;
 
+use crate::admin::access::reach::named_entities;
 use crate::catalog::{Catalog, Row};
 use crate::declarative::diff::RowDifference;
+use crate::plugin::Purpose;
+use crate::plugins;
 
 /// The entities that put consumers into groups.
 const GROUPS: [&str; 2] = ["acls", "consumer_group_consumers"];
 
-/// The stages of a sync, in their order. Each is one change if the node accepts that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SyncStage {
-    /// What the rest refers to, such as upstreams, certificates and consumers.
+/// The stages of a sync, in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum SyncStage {
+    /// What the rest refers to, and what no request can use yet.
+    #[default]
     Prepare,
-    /// Services, routes and plugins.
+    /// Routes, and what applies to them.
     Routing,
-    /// What belongs to consumers.
-    Credentials,
-    /// The remaining deletions.
+    /// The credentials, groups and limits of consumers.
+    Consumers,
+    /// Deletes what no request can use any more.
     CleanUp,
 }
 
-/// When a difference is applied. Those with the same position are never separated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// When a difference is applied. Those with the same position are one unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncPosition {
-    stage: SyncStage,
-    /// Global plugins are added before the rest of their stage, and removed after it.
-    delay: i8,
-    /// The index of the first difference of the same service or consumer.
+    pub stage: SyncStage,
+    /// The index of the unit's first difference.
     first: usize,
-    step: SyncStep,
 }
 
-impl SyncPosition {
-    /// How much two positions have in common, if they can be separated.
-    pub fn closeness(self, other: Self) -> Option<(bool, bool)> {
-        (self != other).then_some((self.stage == other.stage, self.first == other.first))
-    }
-}
-
-/// The order within a service or consumer that is too large for one change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SyncStep {
-    /// By the index of the difference.
-    Add(usize),
-    /// A route and its plugins, by the index of their first difference.
-    Route(usize),
-    Remove(usize),
-    /// A consumer's new credentials come after the changes of its groups.
-    Credential(usize),
+/// What a row applies to.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum RowScope {
+    AllRoutes,
+    Service(Uuid),
+    Route(Uuid),
+    Consumer(Uuid),
+    /// Nothing but the row with this ID.
+    Own(Uuid),
 }
 
 /// Sorts the differences by their positions.
@@ -59,112 +54,173 @@ pub fn ordered<'a>(
     found: &'a [RowDifference],
     present: &Catalog,
 ) -> Vec<(SyncPosition, &'a RowDifference)> {
-    let mut related = RelatedRows::default();
-    for route in present.rows("routes") {
-        related.join_parents(route, &["services"]);
+    let sync = SyncSides::new(found, present);
+    let staged: Vec<_> = found.iter().map(|each| (sync.stage(each), each)).collect();
+    let in_use = staged
+        .iter()
+        .filter(|(stage, _)| matches!(stage, SyncStage::Routing | SyncStage::Consumers));
+    let versions = in_use.flat_map(|(_, each)| each.versions().map(|row| (row, each.row())));
+
+    let (mut units, mut changed) = (JoinedScopes::default(), HashSet::new());
+    for (version, row) in versions.clone() {
+        changed.insert(sync.scope(version));
+        units.join(sync.scope(version), sync.scope(row));
     }
-    for difference in found {
-        let owners: &[&str] = match stage(difference) {
-            SyncStage::Routing => &["services", "routes"],
-            SyncStage::Credentials => &["consumers"],
-            SyncStage::Prepare | SyncStage::CleanUp => continue,
+    // a row changes together with what it inherits
+    for row in present
+        .rows("routes")
+        .chain(versions.map(|(version, _)| version))
+    {
+        let inherited = match sync.scope(row) {
+            RowScope::Route(_) | RowScope::Service(_) => [
+                Some(RowScope::AllRoutes),
+                parent(row, "services").map(RowScope::Service),
+            ],
+            _ => [parent(row, "consumers").map(RowScope::Consumer), None],
         };
-        for row in versions(difference).into_iter().flatten() {
-            related.join_parents(row, owners);
+        for scope in inherited
+            .into_iter()
+            .flatten()
+            .filter(|scope| changed.contains(scope))
+        {
+            units.join(sync.scope(row), scope);
         }
     }
-    let group = |difference: &RowDifference| (stage(difference), related.root(difference.row().id));
-    let (mut groups, mut routes) = (BTreeMap::new(), HashMap::new());
-    for (at, difference) in found.iter().enumerate() {
-        let (_, of_group) = groups.entry(group(difference)).or_insert((at, 0));
-        *of_group = delay(difference).unwrap_or(*of_group);
-    }
-    let mut ordered = Vec::new();
-    for (at, difference) in found.iter().enumerate() {
-        let (stage, (first, delay)) = (stage(difference), groups[&group(difference)]);
-        let step = match route_of(difference.row()) {
-            Some(route) => SyncStep::Route(*routes.entry(route).or_insert(at)),
-            None if removes(difference) => SyncStep::Remove(at),
-            None if stage == SyncStage::Credentials
-                && !GROUPS.contains(&difference.row().schema.name) =>
-            {
-                SyncStep::Credential(at)
-            }
-            None => SyncStep::Add(at),
+
+    let (mut firsts, mut ordered) = (HashMap::new(), Vec::new());
+    for (at, (stage, difference)) in staged.into_iter().enumerate() {
+        let first = match stage {
+            SyncStage::Prepare | SyncStage::CleanUp => at,
+            _ => *firsts
+                .entry((stage, units.root(sync.scope(difference.row()))))
+                .or_insert(at),
         };
-        ordered.push((
-            SyncPosition {
-                stage,
-                delay,
-                first,
-                step,
-            },
-            difference,
-        ));
+        ordered.push((SyncPosition { stage, first }, difference));
     }
     ordered.sort_by_key(|(position, _)| *position);
     ordered
 }
 
-fn stage(difference: &RowDifference) -> SyncStage {
-    let entity = difference.row().schema;
-    let refers_to = |parent| entity.record.foreign_keys().any(|(_, to)| to == parent);
-    match (entity.name, difference) {
-        ("services" | "routes" | "plugins", _) => SyncStage::Routing,
-        _ if refers_to("consumers") => SyncStage::Credentials,
-        _ if refers_to("services") || refers_to("routes") => SyncStage::Routing,
-        (_, RowDifference::Deleted(_)) => SyncStage::CleanUp,
-        _ => SyncStage::Prepare,
-    }
+/// What exists before and after a sync.
+struct SyncSides {
+    /// The scopes that only exist afterwards, and those that only exist before.
+    created: HashSet<RowScope>,
+    deleted: HashSet<RowScope>,
+    /// Consumers that plugins use for requests without a credential.
+    anonymous: HashSet<Uuid>,
 }
 
-fn route_of(row: &Row) -> Option<Uuid> {
-    let mut all = row.parents().into_iter().chain([(row.schema.name, row.id)]);
-    all.find_map(|(entity, id)| (entity == "routes").then_some(id))
-}
-
-fn removes(difference: &RowDifference) -> bool {
-    let [_, after] = versions(difference);
-    after.is_none_or(|row| row.schema.name == "plugins" && row.is_disabled())
-}
-
-fn delay(difference: &RowDifference) -> Option<i8> {
-    let is_global =
-        |row: &Row| row.schema.name == "plugins" && row.parents().is_empty() && !row.is_disabled();
-    match versions(difference).map(|row| row.is_some_and(is_global)) {
-        [_, true] => Some(-1),
-        [true, false] => Some(1),
-        [false, false] => None,
-    }
-}
-
-/// The row before and after.
-fn versions(difference: &RowDifference) -> [Option<&Row>; 2] {
-    match difference {
-        RowDifference::Created(row) => [None, Some(row)],
-        RowDifference::Updated { before, after, .. } => [Some(before), Some(after)],
-        RowDifference::Deleted(row) => [Some(row), None],
-    }
-}
-
-/// Disjoint sets of rows. Each ID leads to another one of its set, up to the set's root.
-#[derive(Default)]
-struct RelatedRows(HashMap<Uuid, Uuid>);
-
-impl RelatedRows {
-    fn root(&self, mut id: Uuid) -> Uuid {
-        while let Some(next) = self.0.get(&id) {
-            id = *next;
-        }
-        id
-    }
-
-    fn join_parents(&mut self, row: &Row, entities: &[&str]) {
-        for (entity, parent) in row.parents() {
-            let (own, other) = (self.root(row.id), self.root(parent));
-            if own != other && entities.contains(&entity) {
-                self.0.insert(own, other);
+impl SyncSides {
+    fn new(found: &[RowDifference], present: &Catalog) -> Self {
+        let (mut created, mut deleted) = (HashSet::new(), HashSet::new());
+        let mut routes_after = present.len("routes");
+        for difference in found {
+            let (scopes, step) = match difference {
+                RowDifference::Created(_) => (&mut created, 1),
+                RowDifference::Deleted(_) => (&mut deleted, -1),
+                RowDifference::Updated { .. } => continue,
+            };
+            let row = difference.row();
+            match row.schema.name {
+                "services" => scopes.extend([RowScope::Service(row.id)]),
+                "consumers" => scopes.extend([RowScope::Consumer(row.id)]),
+                "routes" => routes_after = routes_after.saturating_add_signed(step),
+                _ => {}
             }
+        }
+        created.extend((present.len("routes") == 0).then_some(RowScope::AllRoutes));
+        deleted.extend((routes_after == 0).then_some(RowScope::AllRoutes));
+
+        let rows = |entity: &'static str| {
+            let changed = found.iter().map(RowDifference::row);
+            present
+                .rows(entity)
+                .chain(changed.filter(move |row| row.schema.name == entity))
+        };
+        let named: HashSet<_> = rows("plugins")
+            .flat_map(|row| named_entities(row))
+            .collect();
+        let anonymous = rows("consumers").filter(|row| {
+            let mut names = row.name().into_iter().chain([row.id.to_string()]);
+            names.any(|name| named.contains(&("consumers", name)))
+        });
+        Self {
+            created,
+            deleted,
+            anonymous: anonymous.map(|row| row.id).collect(),
+        }
+    }
+
+    fn scope(&self, row: &Row) -> RowScope {
+        match (row.schema.name, parent(row, "consumers")) {
+            ("routes", _) => RowScope::Route(row.id),
+            ("services", _) => RowScope::Service(row.id),
+            ("plugins", Some(consumer)) if !may_guard(row) => RowScope::Consumer(consumer),
+            (entity, Some(consumer)) if GROUPS.contains(&entity) => {
+                match self.anonymous.contains(&consumer) {
+                    true => RowScope::AllRoutes,
+                    false => RowScope::Consumer(consumer),
+                }
+            }
+            (entity, _) => match (parent(row, "routes"), parent(row, "services")) {
+                (Some(route), _) => RowScope::Route(route),
+                (None, Some(service)) => RowScope::Service(service),
+                _ if entity == "plugins" && may_guard(row) => RowScope::AllRoutes,
+                _ => RowScope::Own(row.id),
+            },
+        }
+    }
+
+    fn stage(&self, difference: &RowDifference) -> SyncStage {
+        let row = difference.row();
+        let consumer = parent(row, "consumers").map(RowScope::Consumer);
+        let is_unused = |absent: &HashSet<RowScope>| match self.scope(row) {
+            RowScope::Own(_) => consumer.is_none(),
+            RowScope::Route(_) | RowScope::Consumer(_) => false,
+            scope => absent.contains(&scope) || consumer.is_some_and(|own| absent.contains(&own)),
+        };
+        let affects_routes = difference
+            .versions()
+            .any(|row| !matches!(self.scope(row), RowScope::Own(_) | RowScope::Consumer(_)));
+        match difference {
+            RowDifference::Created(_) if is_unused(&self.created) => SyncStage::Prepare,
+            RowDifference::Deleted(_) if is_unused(&self.deleted) => SyncStage::CleanUp,
+            _ if affects_routes => SyncStage::Routing,
+            _ if consumer.is_some() => SyncStage::Consumers,
+            _ => SyncStage::Prepare,
+        }
+    }
+}
+
+fn parent(row: &Row, entity: &str) -> Option<Uuid> {
+    let mut parents = row.parents().into_iter();
+    parents.find_map(|(name, id)| (name == entity).then_some(id))
+}
+
+/// Whether a plugin may decide who has access.
+fn may_guard(row: &Row) -> bool {
+    let known = row.name().and_then(|name| plugins::plugin(&name));
+    known.is_none_or(|plugin| {
+        plugin.is_custom() || plugin.can_reject() && plugin.purpose != Purpose::RateLimit
+    })
+}
+
+/// Disjoint sets. Each scope leads to another one of its set, up to the set's root.
+#[derive(Default)]
+struct JoinedScopes(HashMap<RowScope, RowScope>);
+
+impl JoinedScopes {
+    fn root(&self, mut scope: RowScope) -> RowScope {
+        while let Some(next) = self.0.get(&scope) {
+            scope = *next;
+        }
+        scope
+    }
+
+    fn join(&mut self, one: RowScope, other: RowScope) {
+        let (one, other) = (self.root(one), self.root(other));
+        if one != other {
+            self.0.insert(one, other);
         }
     }
 }

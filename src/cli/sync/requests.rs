@@ -28,11 +28,16 @@ pub fn requests(
     found: &[RowDifference],
     file: &StateFile,
     present: &Catalog,
+    in_parts: bool,
 ) -> Vec<(SyncPosition, ApplyRequest)> {
     // these rows still have their old values
     let mut pending: HashSet<_> = found.iter().map(|found| key(found.row())).collect();
     let (mut deleted, mut requests) = (HashSet::new(), Vec::new());
-    for (position, difference) in ordered(found, present) {
+    let positioned = match in_parts {
+        true => ordered(found, present),
+        false => Vec::from_iter(found.iter().map(|each| (SyncPosition::default(), each))),
+    };
+    for (position, difference) in positioned {
         let mut add = |request| requests.push((position, request));
         let row = difference.row();
         pending.remove(&key(row));
@@ -200,7 +205,7 @@ mod tests {
             has_hashes: false,
             warnings: Vec::new(),
         };
-        let requests = requests(&found, &file, &catalog);
+        let requests = requests(&found, &file, &catalog, true);
         for (_, request) in &requests {
             let (_, path) = request.path.split_once('/').expect("a path");
             let (name, id) = path.split_once('/').unwrap_or((path, ""));

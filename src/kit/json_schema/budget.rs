@@ -40,8 +40,8 @@ struct RunningValidation {
     /// Set at the first read of the clock, which small values never need.
     started: Cell<Option<Duration>>,
     steps: Cell<usize>,
-    /// The lowest address that the stack may grow to.
-    stack_end: Cell<usize>,
+    /// How many bytes of the stack must stay free.
+    min_stack: Cell<usize>,
 }
 
 thread_local! {
@@ -50,7 +50,7 @@ thread_local! {
             limit: Cell::new(Duration::MAX),
             started: Cell::new(None),
             steps: Cell::new(0),
-stack_end: Cell::new(0),
+min_stack: Cell::new(0),
         }
     };
 }
@@ -73,13 +73,13 @@ impl ValidationBudget {
             running.started.set(None);
             running.steps.set(0);
             running
-                .stack_end
-                .set(stack_address().saturating_sub(MAX_STACK));
+                .min_stack
+                .set(free_stack().saturating_sub(MAX_STACK));
         });
         let result = catch_unwind(AssertUnwindSafe(validate));
         let started = RUNNING.with(|running| {
             running.limit.set(Duration::MAX);
-            running.stack_end.set(0);
+            running.min_stack.set(0);
             running.started.get()
         });
         if let Some(started) = started {
@@ -95,7 +95,7 @@ impl ValidationBudget {
 /// Called before a value of this many bytes is read.
 pub(super) fn step(bytes: usize) {
     RUNNING.with(|running| {
-        if stack_address() < running.stack_end.get() {
+        if free_stack() < running.min_stack.get() {
             stop();
         }
         let steps = running.steps.get() + (1 + bytes / 4).min(MAX_WEIGHT);
@@ -118,9 +118,8 @@ pub(super) fn stop() -> ! {
     resume_unwind(Box::new(JsonSchemaError::TooComplex))
 }
 
-fn stack_address() -> usize {
-    let local = 0_u8;
-    (&raw const local).addr()
+fn free_stack() -> usize {
+    stacker::remaining_stack().unwrap_or_default()
 }
 
 fn thread_time() -> Duration {

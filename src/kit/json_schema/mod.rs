@@ -19,6 +19,8 @@ use serde_json::Value;
 /// `patternProperties`. These patterns can't be stopped in the middle of a name.
 const MAX_NAME: usize = 1024;
 const MAX_STEPS: usize = 5000;
+/// Maximum length of a string with the format `regex`, in bytes.
+const MAX_REGEX: usize = 4096;
 /// Maximum size of a compiled pattern, in bytes.
 const MAX_PATTERN_SIZE: usize = 1024 * 1024;
 /// Maximum of [`nesting::max_levels`].
@@ -117,10 +119,16 @@ fn build(draft: Draft, schema: &Value) -> Result<Validator<MeteredJson>, String>
         .with_draft(draft)
         .offline()
         .with_pattern_options(patterns)
+        .with_format("regex", is_regex)
         .with_keyword("pattern", pattern::compile)
         .with_keyword(pattern::ALIAS, pattern::compile)
         .build(&renamed)
         .map_err(|error| shortened(located(&error, error.to_string())))
+}
+
+/// The format `regex`. This check can take quadratic time, and can't be stopped.
+fn is_regex(text: &str) -> bool {
+    text.len() <= MAX_REGEX && jsonschema_regex::is_valid_ecma_regex(text)
 }
 
 /// Validates a value. All values of a request share one budget.
@@ -283,5 +291,13 @@ mod tests {
             let schema = compile(Draft::Draft4, &schema).unwrap();
             assert_eq!(validate(&schema, &json!([])), Ok(()));
         }
+    }
+
+    #[test]
+    fn regular_expressions_of_clients_are_short() {
+        let schema = compile(Draft::Draft7, &json!({"format": "regex"})).unwrap();
+        assert_eq!(validate(&schema, &json!("a+")), Ok(()));
+        assert!(validate(&schema, &json!("(")).is_err());
+        assert!(validate(&schema, &json!("a".repeat(MAX_REGEX + 1))).is_err());
     }
 }

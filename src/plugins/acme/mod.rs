@@ -84,6 +84,7 @@ pub struct Acme {
 
 impl Plugin for Acme {
     const NAME: &'static str = "acme";
+    const SERVES_REQUESTS: bool = true;
     const LISTING: Listing = Listing::Certificates("Certificates from Let's Encrypt");
     const PRIORITY: i32 = 1705;
     const PHASES: Phases = Phases::CERTIFICATE.or(Phases::REWRITE);

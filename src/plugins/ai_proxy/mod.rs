@@ -183,6 +183,7 @@ pub struct Config {
 
 impl Plugin for AiProxy {
     const NAME: &'static str = "ai-proxy";
+    const SERVES_REQUESTS: bool = true;
     const LISTING: Listing = Listing::LanguageModels("One format for several providers");
     const PRIORITY: i32 = 770;
     const PHASES: Phases = Phases::ACCESS

@@ -60,7 +60,9 @@
 //! With `pass_all_downstream_headers`, Troop sends the client's headers too.
 //!
 //! If the service doesn't allow introspection, a decoration of `Person.friends` applies to the
-//! field `friends` of all types. So queries can cost more than they should, but not less.
+//! field `friends` of all types. So queries can cost more than they should. Default values are
+//! unknown too, so a field isn't multiplied if its argument is missing or `null`: make such
+//! arguments mandatory in the schema, or allow introspection for Troop.
 //!
 //! # Requests
 //! All operations of a batch count. A fragment counts wherever it is used. Fields with `@skip` and

@@ -146,6 +146,7 @@ fn check_delay(config: &Object) -> Result<(), Violations> {
 
 impl Plugin for Mocking {
     const NAME: &'static str = "mocking";
+    const SERVES_REQUESTS: bool = true;
     const LISTING: Listing = Listing::TrafficControl("Responses from an OpenAPI document");
     const PRIORITY: i32 = -1;
     const PHASES: Phases = Phases::ACCESS;

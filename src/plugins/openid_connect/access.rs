@@ -222,7 +222,10 @@ impl OpenIdConnect {
                 (identity, method)
             }
             None if self.has(AuthMethod::AuthorizationCode) => {
-                let reply = Box::pin(self.begin_login(x)).await?;
+                let reply = match Box::pin(self.is_logout(x)).await {
+                    true => Box::pin(self.log_out_at_provider(self.selected_client(x), None)).await,
+                    false => Box::pin(self.begin_login(x)).await?,
+                };
                 return Err(OidcFailure::Reply(reply));
             }
             None => return Err(OidcFailure::Missing),

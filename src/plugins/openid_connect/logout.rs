@@ -10,7 +10,7 @@ use crate::kit::form::FormBody;
 use crate::plugin::{Exchange, Reply};
 
 impl OpenIdConnect {
-    /// Whether a request of a user with a session ends it.
+    /// Whether the user wants to log out.
     pub(super) async fn is_logout(&self, x: &mut Exchange) -> bool {
         let options = &self.config.login;
         let method = x.request.method.as_str();
@@ -61,7 +61,14 @@ impl OpenIdConnect {
                 self.revoke(x, identity.client, token, "access_token").await;
             }
         }
-        let next = client::element(&self.config.clients.logout_redirect_uri, identity.client);
+        Ok(self
+            .log_out_at_provider(identity.client, tokens.id_token.as_deref())
+            .await)
+    }
+
+    /// Sends the user to the provider, whose session can outlast the gateway's.
+    pub(super) async fn log_out_at_provider(&self, client: usize, id_token: Option<&str>) -> Reply {
+        let next = client::element(&self.config.clients.logout_redirect_uri, client);
         let next = next.map(|uri| &**uri);
         // without the provider, the user is only logged out here
         let data = self.provider.data().await;
@@ -70,17 +77,17 @@ impl OpenIdConnect {
             .as_ref()
             .and_then(|data| data.text("end_session_endpoint"));
         let Some(endpoint) = configured.or(discovered) else {
-            return Ok(next.map_or_else(|| Reply::empty(200), redirect));
+            return next.map_or_else(|| Reply::empty(200), redirect);
         };
-        let client = self.clients.get(identity.client);
+        let client = self.clients.get(client);
         let mut arguments = NamedValues::new();
         for (name, value) in [
-            ("id_token_hint", tokens.id_token.as_deref()),
+            ("id_token_hint", id_token),
             ("client_id", client.map(|client| &*client.id)),
             ("post_logout_redirect_uri", next),
         ] {
             arguments.extend(value.map(|value| (name.to_owned(), value.to_owned())));
         }
-        Ok(redirect(&with_arguments(endpoint, &arguments)))
+        redirect(&with_arguments(endpoint, &arguments))
     }
 }

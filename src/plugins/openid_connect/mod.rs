@@ -43,7 +43,7 @@
 //!
 //! With this example, users log out with a `POST` or `DELETE` request to a path that ends in
 //! `/logout`, for example from a form. For links, add `logout_methods: [GET]`; other websites can
-//! then log users out, too.
+//! then log users out, too. Users whose session has expired are also sent to the provider's logout.
 //!
 //! When users log out, the cookie is deleted in their browser, but a copy of it stays valid until
 //! the session expires, and a request that another node is still handling can set it again. With

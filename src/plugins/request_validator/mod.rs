@@ -98,7 +98,7 @@
 //! KiB of its body. Ordinary requests need a small part of that. Patterns with look-around or
 //! backreferences, and alternatives in recursive schemas, can need more. Such requests are rejected
 //! with `request is too complex to validate`. So are those with a name of more than 1 KiB, if the
-//! schema has `patternProperties`.
+//! schema has `patternProperties`. A string with `format: regex` can have 4 KiB.
 //!
 //! A schema can have 4,000 different references, or 400 if it has `unevaluatedProperties` or
 //! `unevaluatedItems`. A reference counts once more for each `allOf`, `anyOf` or similar keyword

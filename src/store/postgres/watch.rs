@@ -103,9 +103,9 @@ async fn check(
     health: &PostgresHealth,
 ) -> Result<DatabaseCheck, PostgresError> {
     let connection = server.within(listener.acquire()).await?;
-    let asked = unix_millis();
+    let asked = machine_millis();
     let state = log::state(server, connection, false).await?;
-    let answered = unix_millis();
+    let answered = machine_millis();
     let has_changed = health.position() != Some(state.position);
     if !has_changed {
         health.caught_up();
@@ -123,7 +123,7 @@ async fn check(
 }
 
 /// This machine's clock.
-fn unix_millis() -> i64 {
+fn machine_millis() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |now| now.as_millis() as i64)
 }

@@ -428,6 +428,11 @@ fn a_logout_ends_the_session_everywhere() {
     let revoked = provider.requests("/revoke");
     let hints = revoked.iter().map(|form| value(form, "token_type_hint"));
     assert_eq!(hints.collect::<Vec<_>>(), ["refresh_token", "access_token"]);
+    let again = location(&browser.send(&node.proxy, "POST", "/logout"));
+    assert!(
+        again.starts_with(&format!("{}/logout?client_id=", provider.url())),
+        "{again}"
+    );
     for mut browser in [browser, stolen] {
         assert_eq!(browser.get(&node.proxy, "/").status, 302);
     }
