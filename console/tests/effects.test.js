@@ -138,7 +138,9 @@ test("group memberships only make a route public after a question", async (t) =>
   await node.add("/plugins", { name: "key-auth", config });
   const acl = await node.add("/plugins", { name: "acl", config: { deny: ["banned"] } });
   const { details } = await node.get("/routes/checkout?details=1");
-  assert.match(details.access.summary, /^API key, except for OPTIONS/);
+  // acl also rejects OPTIONS, as these requests have no consumer
+  assert.equal(details.access.summary, "API key; deny: banned");
+  assert.equal((await fetch(`${node.proxy}/checkout`, { method: "OPTIONS" })).status, 401);
   const page = await open(browser, node, "/consumers/guest");
   const warning = page.getByText("This makes 1 route public: checkout");
   await page.getByRole("button", { name: "Remove from banned" }).click();

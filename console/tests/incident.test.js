@@ -116,9 +116,9 @@ test("on call: the overview names the change that broke one of 500 routes, and r
 
     await revert.click();
     await page.getByRole("button", { name: "Revert", exact: true }).click();
-    await page.getByText("Reverted", { exact: true }).waitFor();
-    assert.equal((await node.get(`/services/${name}`)).read_timeout, 60_000);
+    // the problem of the round before is marked as reverted too
     await incident.getByText(/^Reverted .* ago$/).waitFor();
+    assert.equal((await node.get(`/services/${name}`)).read_timeout, 60_000);
     await traffic.stop();
     await close(page);
   }

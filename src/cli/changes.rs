@@ -1,5 +1,6 @@
 //! The history of changes: lists, shows and reverts them.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use schema::EntitySchema;
@@ -208,13 +209,23 @@ fn revert_in(
     options: &RevertOptions,
     name: Program,
 ) -> CommandResult {
-    let path = format!(
-        "/changes/{}/revert?force={}&dry_run={}",
-        escape(id),
-        options.force,
-        options.dry_run
-    );
-    let done = call(node, "POST", &path)?;
+    let path = format!("/changes/{}/revert?force={}", escape(id), options.force);
+    let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
+    if let Some(routes) = done["made_public"].as_array() {
+        let routes = Vec::from_iter(routes.iter().filter_map(Value::as_str)).join(", ");
+        print_error(&format!(
+            "warning: this makes these routes public: {routes}"
+        ));
+        if !options.dry_run && !options.force && std::io::stdin().is_terminal() {
+            print_error("Continue? [y/N] ");
+            if !super::is_confirmed()? {
+                return Ok(ExitCode::FAILURE);
+            }
+        }
+    }
+    if !options.dry_run {
+        done = call(node, "POST", &path)?;
+    }
     if done["rows"].as_array().is_none_or(Vec::is_empty) {
         print_line(
             "there is nothing to restore: these changes were already reverted or cancel each other \

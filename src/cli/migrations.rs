@@ -6,12 +6,12 @@
 
 pub mod postgres;
 
-use std::io::{BufRead, IsTerminal};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use super::args::{MigrationOptions, MigrationsCommand};
 use super::privileges::as_owner;
-use super::{CommandResult, Program, advice, fail, print_error, print_line, print_lines, settings};
+use super::{CommandResult, Program, advice, fail, print_error, print_lines, settings};
 use crate::settings::Settings;
 use crate::settings::value::Database;
 use crate::store::{Embedded, Store};
@@ -132,13 +132,7 @@ fn confirm(yes: bool, target: &str) -> anyhow::Result<bool> {
         "This deletes the whole configuration in {target}, and the users of the Admin API.\n\
          Are you sure? This operation is irreversible. [y/N] "
     ));
-    let mut response = String::new();
-    std::io::stdin().lock().read_line(&mut response)?;
-    let confirmed = matches!(response.trim(), "y" | "Y" | "yes");
-    if !confirmed {
-        print_line("cancelled");
-    }
-    Ok(confirmed)
+    super::is_confirmed()
 }
 
 fn reset(settings: &Settings, options: &MigrationOptions) -> anyhow::Result<()> {

@@ -389,6 +389,17 @@ fn usage_error(mut error: clap::Error, arguments: &[OsString], name: Program) ->
     }
 }
 
+/// Reads the answer to a question that ends with `[y/N]`.
+fn is_confirmed() -> anyhow::Result<bool> {
+    let mut response = String::new();
+    std::io::stdin().read_line(&mut response)?;
+    let confirmed = matches!(response.trim(), "y" | "Y" | "yes");
+    if !confirmed {
+        print_line("cancelled");
+    }
+    Ok(confirmed)
+}
+
 /// Returns an error with this message.
 fn fail<T>(text: impl std::fmt::Display) -> anyhow::Result<T> {
     Err(anyhow!("{text}"))

@@ -268,6 +268,7 @@ impl DeckDocument {
                 ("defaults", Value::Object(defaults)) => self.defaults.extend(defaults),
                 // references to entities outside of the file always work
                 ("default_lookup_tags" | "consumer_group_policy_overrides", _) => {}
+                ("select_tags", _) => return Err("_info.select_tags: expected a list".to_owned()),
                 (name, _) => {
                     let known = ["select_tags", "defaults", "default_lookup_tags"];
                     let meant = schema::closest(name, known).filter(|meant| *meant != name);

@@ -137,7 +137,7 @@ impl Linter<'_> {
                     && let winner = &found.entry.route
                     && winner.methods.as_ref().is_some_and(|own| !own.is_empty())
                     && prefix_length(winner, &x.path) < prefix_length(route, &x.path)
-                    && !guards(entry).is_subset(&guards(&found.entry))
+                    && !guards(entry).is_subset(&guards(found.entry))
                 {
                     methods.insert(method);
                     winners.insert(winner.id);
@@ -230,7 +230,12 @@ impl Linter<'_> {
             let planned = entry.plan.plugins.iter();
             let instances = planned.flat_map(|planned| planned.instances());
             let mut running = instances.chain(snapshot.rewriters());
+            // `cors` responds to these
+            let mut methods = entry.route.methods.iter();
+            let is_for_preflights =
+                methods.any(|own| own.iter().map(|name| &**name).eq(["OPTIONS"]));
             if entry.service.is_none()
+                && !is_for_preflights
                 && !running.any(|instance| may_respond(instance.descriptor))
                 && let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
             {

@@ -44,6 +44,8 @@ pub struct Descriptor {
     pub may_identify: bool,
     /// See [`Plugin::SERVES_REQUESTS`].
     pub serves_requests: bool,
+    /// See [`Plugin::REPLACES_UPSTREAM`].
+    pub replaces_upstream: bool,
     /// See [`Plugin::preview`].
     pub preview: fn(&Object, &mut Exchange) -> AccessPreview,
     pub changes_body: bool,
@@ -86,6 +88,7 @@ impl Descriptor {
             admission: P::ADMISSION,
             may_identify: P::MAY_IDENTIFY,
             serves_requests: P::SERVES_REQUESTS,
+            replaces_upstream: P::REPLACES_UPSTREAM,
             preview: P::preview,
             changes_body: P::CHANGES_BODY,
             shares_route: P::SHARES_ROUTE,

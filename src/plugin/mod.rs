@@ -89,7 +89,9 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     const MAY_IDENTIFY: bool = false;
     /// Whether the plugin responds to requests itself, such as those for tokens. Its route is then
     /// useful without a service.
-    const SERVES_REQUESTS: bool = false;
+    const SERVES_REQUESTS: bool = Self::REPLACES_UPSTREAM;
+    /// Whether [`Plugin::access`] always responds, so that later plugins can't reject a request.
+    const REPLACES_UPSTREAM: bool = false;
     /// Whether [`Plugin::access`] only reads the request and the configuration, and changes nothing
     /// but the request: it counts nothing and contacts no server. It then also runs for requests
     /// that are only explained.

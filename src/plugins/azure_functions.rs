@@ -113,6 +113,7 @@ impl Plugin for AzureFunctions {
     const NAME: &'static str = "azure-functions";
     const LISTING: Listing = Listing::Functions("Call Azure Functions");
     const PRIORITY: i32 = 749;
+    const REPLACES_UPSTREAM: bool = true;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {
         consumer_group: false,

@@ -55,7 +55,7 @@ pub struct Config {
 
 impl Plugin for Redirect {
     const NAME: &'static str = "redirect";
-    const SERVES_REQUESTS: bool = true;
+    const REPLACES_UPSTREAM: bool = true;
     const LISTING: Listing = Listing::TrafficControl("Redirect to another URL");
     const PRIORITY: i32 = 779;
     const PHASES: Phases = Phases::ACCESS;

@@ -5,8 +5,10 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use actix_http::error::ParseError;
 use actix_service::Service;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
+use awc::error::SendRequestError;
 use awc::http::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use awc::http::{Method, Uri, Version};
 use awc::{Client, ClientResponse, Connector};
@@ -74,6 +76,9 @@ pub enum HttpClientError {
     Timeout(Duration),
     #[error("{0}")]
     Failed(String),
+    /// The connection has ended before a response.
+    #[error("{0}")]
+    Closed(String),
     /// The body is too large or incomplete. The response has only its status and headers.
     #[error("cannot read the response: {1}")]
     Body(Box<HttpResponse>, String),
@@ -114,7 +119,15 @@ impl HttpClient {
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
         let timeout = request.timeout;
         let client = self.client(request.verify)?;
-        match tokio::time::timeout(timeout, exchange(client, request)).await {
+        let again = (request.method == "GET").then(|| request.clone());
+        let attempts = async {
+            match (exchange(&client, request).await, again) {
+                // the server may just have closed an idle connection
+                (Err(HttpClientError::Closed(_)), Some(again)) => exchange(&client, again).await,
+                (outcome, _) => outcome,
+            }
+        };
+        match tokio::time::timeout(timeout, attempts).await {
             Ok(response) => response,
             Err(_) => Err(HttpClientError::Timeout(timeout)),
         }
@@ -219,7 +232,7 @@ impl Service<ConnectInfo<Uri>> for TcpDialer {
     }
 }
 
-async fn exchange(client: Client, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
+async fn exchange(client: &Client, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
     let method = Method::from_bytes(request.method.as_bytes())
         .map_err(|error| HttpClientError::Failed(error.to_string()))?;
     let is_head = method == Method::HEAD;
@@ -235,7 +248,14 @@ async fn exchange(client: Client, request: HttpRequest) -> Result<HttpResponse, 
     let mut response = sending
         .send_body(request.body)
         .await
-        .map_err(|error| HttpClientError::Failed(error.to_string()))?;
+        .map_err(|error| match error {
+            SendRequestError::Connect(awc::error::ConnectError::Disconnected)
+            | SendRequestError::Send(_)
+            | SendRequestError::Response(ParseError::Io(_)) => {
+                HttpClientError::Closed(error.to_string())
+            }
+            _ => HttpClientError::Failed(error.to_string()),
+        })?;
     let mut headers = Headers::new();
     for (name, value) in response.headers() {
         headers.append(name.as_str(), value.as_bytes());

@@ -221,8 +221,12 @@ impl PluginPlan {
         let configuration: &dyn ConfigView = catalog;
         let groups = consumer.map(|id| configuration.groups_of(id));
         let groups = groups.unwrap_or_default();
-        let admissions = self.plugins.iter().filter_map(|planned| {
-            let instance = planned.pick(consumer, &groups)?;
+        let picked = self
+            .plugins
+            .iter()
+            .filter_map(|planned| planned.pick(consumer, &groups));
+        let running = picked.take_while(|instance| !instance.descriptor.replaces_upstream);
+        let admissions = running.filter_map(|instance| {
             let check = instance.descriptor.admission?;
             let row = configuration.get::<PluginRow>(instance.id)?;
             let admission = check(row.config.as_object()?, configuration, consumer);

@@ -379,6 +379,35 @@ fn the_last_anonymous_consumer_decides_whether_a_route_is_public() {
         access("b", json!({"anonymous": "guest"}), "blocked")["public"],
         false
     );
+    let function = json!({"function_name": "f", "aws_region": "eu-west-1"});
+    admin.add(
+        "/routes/b/plugins",
+        json!({"name": "aws-lambda", "config": function}),
+    );
+    // it responds before request-termination runs
+    assert_eq!(
+        details(admin, "/routes/b?details=1")["access"]["public"],
+        true
+    );
     let preflight = access("c", json!({"run_on_preflight": false}), "guest");
     assert_eq!(preflight["summary"], "API key, except for OPTIONS");
+}
+
+#[test]
+fn a_revert_names_the_routes_that_it_makes_public() {
+    let (node, _) = node(&[]);
+    node.admin
+        .add("/routes", json!({"name": "shop", "paths": ["/"]}));
+    let folder = crate::support::Folder::create();
+    let file = folder.write(
+        "key.yml",
+        "_format_version: '3.0'\nplugins: [{name: key-auth}]",
+    );
+    assert!(node.run(&["config", "db_import", &file]).success);
+    let done = node.run(&["undo"]);
+    assert!(
+        done.success && done.stderr.contains("routes public: shop"),
+        "{}",
+        done.stderr
+    );
 }

@@ -451,27 +451,20 @@ fn a_sync_in_parts_never_opens_a_route() {
         };
         (0..40).map(service).collect()
     };
-    let renamed = |prefix: &str| {
-        let route = |at| {
-            json!({"name": format!("{prefix}{at}"), "paths": [format!("/{at}")],
-            "plugins": [{"name": "key-auth", "instance_name": format!("k{at}")}]})
-        };
-        let routes = Vec::from_iter((0..40).map(route));
-        json!({"services": [{"name": "one", "url": "http://127.0.0.1:1", "routes": routes}]})
+    let consumer = |at| {
+        json!({"username": format!("c{at}"),
+        "plugins": [{"name": "request-termination", "route": "r0"}]})
     };
-    let global = json!({"services": services("c", &[]), "plugins": [{"name": "key-auth"}]});
-    let relaxed = json!({"services": services("c", &["key-auth"]),
-        "consumers": [{"username": "guest"}],
-        "plugins": [{"name": "key-auth", "config": {"anonymous": "guest"}}]});
+    let consumers = Vec::from_iter((0..40).map(consumer));
+    let guarded = services("a", &["key-auth"]);
     let (synced, refused) = ("is in sync", "can't be divided");
     for (mut state, expected) in [
-        (json!({"services": services("a", &["key-auth"])}), synced),
-        (json!({"services": services("b", &["key-auth"])}), synced),
-        (renamed("x"), synced),
-        (renamed("y"), synced),
-        (json!({}), synced),
-        (global, synced),
-        (relaxed, refused),
+        (json!({"services": guarded}), synced),
+        (json!({"services": guarded, "consumers": consumers}), synced),
+        (
+            json!({"services": services("b", &[]), "plugins": [{"name": "key-auth"}]}),
+            refused,
+        ),
     ] {
         state["_format_version"] = "3.0".into();
         let file = folder.write("state.json", state.to_string());
@@ -485,7 +478,7 @@ fn a_sync_in_parts_never_opens_a_route() {
             sync.join().expect("a result")
         });
         assert!(text.contains(expected), "{text}");
-        assert!(text.contains("several changes") || state["services"].is_null());
+        assert!(text.contains("several changes"), "{text}");
         assert_eq!(code == 0, expected == synced);
     }
 }

@@ -5,6 +5,7 @@
   import { outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
+  import NodeProblems from "../parts/NodeProblems.svelte";
   import Propagation from "../parts/Propagation.svelte";
   import Range from "../parts/Range.svelte";
   import RoundTrips from "../parts/RoundTrips.svelte";
@@ -150,6 +151,7 @@
 <Top title={isClustered ? "Cluster" : "Node"}>
   {#if isClustered}<Range />{/if}
 </Top>
+<NodeProblems rules={["redis", "logs"]} />
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 <div class="pad">
   <div class="row between">

@@ -3,7 +3,6 @@
   import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
   import {
-    capitalized,
     count,
     date,
     DAY,
@@ -20,11 +19,11 @@
   } from "../format";
   import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
-  import { health as gateway } from "../live.svelte";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
   import { EXPORTED, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
+  import NodeProblems from "../parts/NodeProblems.svelte";
   import Icon from "../parts/Icon.svelte";
   import Incomplete from "../parts/Incomplete.svelte";
   import List, { search, type Column } from "../parts/List.svelte";
@@ -470,11 +469,7 @@
     <Icon name="plus" />New<span class="wide">{kind.one}</span>
   </a>
 </Top>
-{#each gateway.problems as { kind: of, rule, is, message, detail }}
-  {#if isCertificates && rule === "certificate" && of === "nodes"}
-    <p class="note lost {is}">{capitalized(message)}: {detail}.</p>
-  {/if}
-{/each}
+{#if isCertificates}<NodeProblems rules={["certificate"]} />{/if}
 <Tabs
   label="Kinds"
   tabs={[

@@ -650,7 +650,7 @@
             Requests fail until the service is reachable: {obstruction}
           {:else if !lacksCredential}
             {#if isPattern}Put a path that matches in the test request.
-            {:else if reached && refusal === ""}The test request works now.
+            {:else if reached && refusal === ""}Its server accepts connections. Send the test request.
             {:else}Send the test request to see whether it works.{/if}
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}

@@ -312,7 +312,7 @@ impl LostLogs {
             let plugins = plugins.join(", ");
             alert.message = format!("{} has lost log records of {plugins}", node.name);
             let count: u64 = lost.values().sum();
-            alert.detail = Some(format!("{count} records; the log has the reason"));
+            alert.detail = Some(format!("{count} lost; the log has the reason"));
             alert.extent = json!({"lost": lost});
             alerts.push(alert);
         }

@@ -28,7 +28,7 @@ enum ApplyError {
     Rejected(String),
     /// The node can't make so many at once.
     TooLarge(String),
-    /// There was no response, so they may be in effect.
+    /// There was no response or a server error, so they may be in effect.
     Unknown(String),
 }
 
@@ -69,8 +69,8 @@ pub fn differences(
                 ),
                 (ApplyError::TooLarge(reason), _) if batch.len() > 1 => format!(
                     "{done} of {all} differences were applied. The next {} can't be divided \
-                     without risking open routes, but {reason}. Change what many routes share, \
-                     such as a global plugin or a service, in a sync of its own",
+                     without the risk of letting the wrong clients in, but {reason}. Change fewer \
+                     services, routes and plugins in each sync",
                     batch.len()
                 ),
                 (ApplyError::Rejected(reason) | ApplyError::TooLarge(reason), 0) => {
@@ -165,7 +165,14 @@ fn call(
     body: &str,
 ) -> Result<ApiResponse, ApplyError> {
     let response = state.connection.call(method, path, body);
-    response.map_err(|error| ApplyError::Unknown(error.to_string()))
+    let response = response.map_err(|error| ApplyError::Unknown(error.to_string()))?;
+    // for example from a load balancer, if the node has failed after the change
+    if response.status >= 500
+        && let Err(error) = response.json(&format!("{method} {path}"))
+    {
+        return Err(ApplyError::Unknown(error.to_string()));
+    }
+    Ok(response)
 }
 
 /// The `ETag` of the configuration of a node without a database, if it tells it.

@@ -6,7 +6,8 @@
 pub fn comparable(name: &str) -> String {
     // no directory has names with the characters that are an error
     let prepared = stringprep::x520prep(name, false).unwrap_or_else(|_| name.into());
-    let prepared = prepared.to_lowercase();
+    // OpenLDAP drops the dot that Unicode keeps in lower case
+    let prepared = prepared.replace('İ', "i").to_lowercase();
     prepared.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -26,6 +27,7 @@ mod tests {
             assert_eq!(comparable(name), "anna b", "{name}");
         }
         assert_eq!(comparable("JOSE\u{301}"), comparable("josé"));
+        assert_eq!(comparable("fİlip"), "filip");
         assert_ne!(comparable("jose"), comparable("josé"));
         assert_eq!(comparable("\u{fffd}A"), "\u{fffd}a");
     }

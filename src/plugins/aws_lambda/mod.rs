@@ -194,6 +194,7 @@ impl Plugin for AwsLambda {
     const NAME: &'static str = "aws-lambda";
     const LISTING: Listing = Listing::Functions("Call AWS Lambda");
     const PRIORITY: i32 = 750;
+    const REPLACES_UPSTREAM: bool = true;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes {
         consumer_group: false,

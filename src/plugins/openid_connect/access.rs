@@ -177,7 +177,11 @@ impl OpenIdConnect {
             let resumed = async {
                 let mut identity = self.resume(x, sessions, session).await?;
                 let (method, url) = (AuthMethod::Session, requested_url(x, true));
-                let login = LoginAttempt { method, url };
+                let login = LoginAttempt {
+                    method,
+                    url,
+                    is_rewritten: false,
+                };
                 let authorized = self.authorize(x, &mut identity, Some(&login)).await;
                 if matches!(authorized, Err(OidcFailure::Unauthorized(_)))
                     && !keeps_cookie
@@ -235,6 +239,7 @@ impl OpenIdConnect {
         let login = is_login.then(|| LoginAttempt {
             method,
             url: requested_url(x, self.config.login.preserve_query_args),
+            is_rewritten: false,
         });
         self.authorize(x, &mut identity, login.as_ref()).await?;
         Ok((identity, login))

@@ -65,6 +65,8 @@ pub struct LoginAttempt {
     pub method: AuthMethod,
     /// The path that the user has requested.
     pub url: String,
+    /// Whether the request has got another method or query than it was routed with.
+    pub is_rewritten: bool,
 }
 
 /// The parameters with which a user returns from the provider.
@@ -296,6 +298,17 @@ impl OpenIdConnect {
         if unix_time(x) - login.started > self.login_timeout().as_secs_f64() {
             return Err(OidcFailure::unauthorized("the login has taken too long"));
         }
+        if is_rewritten(x, login)
+            && !self.returns_with_session()
+            && !self.config.login.responds_to(AuthMethod::AuthorizationCode)
+        {
+            let expected = login.redirect_uri.parse::<http::Uri>();
+            if !expected.is_ok_and(|uri| uri.path() == x.request.raw_path()) {
+                return Err(OidcFailure::unauthorized(
+                    "the login has returned to another path",
+                ));
+            }
+        }
         let data = self.provider_data().await?;
         // a response of another provider (RFC 9207)
         let names_issuer = data
@@ -351,6 +364,16 @@ impl OpenIdConnect {
         Ok(OidcIdentity::new(method, login.client, tokens))
     }
 
+    /// Whether a browser that is redirected after its login sends a session cookie. Otherwise, it
+    /// would log in again and again.
+    fn returns_with_session(&self) -> bool {
+        let options = &self.config.session;
+        let mut disabled = options.disable_session.iter().flatten();
+        self.sessions.is_some()
+            && options.session_cookie_same_site != "Strict"
+            && !disabled.any(|method| *method == AuthMethod::AuthorizationCode)
+    }
+
     /// Starts a session, and responds if `login_action` says so.
     pub(super) async fn log_in(
         &self,
@@ -379,11 +402,17 @@ impl OpenIdConnect {
             identity.session = Some(id);
             self.change_response(x).cookies.extend(cookies);
         }
-        if !self.config.login.responds_to(method) {
+        // a stricter route may match now
+        let must_route_again = login.is_rewritten && self.returns_with_session();
+        let responds = self.config.login.responds_to(method);
+        if !responds && !must_route_again {
             return Ok(());
         }
         let url = format!("{}{}", origin(x), login.url);
-        let reply = self.login_reply(identity, &url, unix_time(x));
+        let reply = match responds {
+            true => self.login_reply(identity, &url, unix_time(x)),
+            false => redirect(&url),
+        };
         Err(OidcFailure::Reply(reply))
     }
 
@@ -455,9 +484,15 @@ impl OpenIdConnect {
     }
 }
 
+/// Whether [`restore_request`] changes the method or adds to the query.
+fn is_rewritten(x: &Exchange, login: &PendingLogin) -> bool {
+    x.request.method == Method::Post || login.url.contains('?')
+}
+
 /// Rewrites the login callback into the request that started the login.
 fn restore_request(x: &mut Exchange, login: &PendingLogin) -> LoginAttempt {
     x.shared::<BoundLogin>();
+    let is_rewritten = is_rewritten(x, login);
     let mut arguments: Vec<&str> = query::arguments(x.query())
         .filter(|argument| !RETURNED.contains(&&*argument.name))
         .map(|argument| argument.raw)
@@ -476,6 +511,7 @@ fn restore_request(x: &mut Exchange, login: &PendingLogin) -> LoginAttempt {
     LoginAttempt {
         method: AuthMethod::AuthorizationCode,
         url: login.url.clone(),
+        is_rewritten,
     }
 }
 

@@ -187,6 +187,33 @@ fn tokens_are_accepted_after_a_restart_while_the_provider_is_down() {
 }
 
 #[test]
+fn a_login_cannot_carry_its_query_to_another_path() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    for (methods, status) in [
+        (&["authorization_code", "session"][..], 302),
+        (&["authorization_code"], 401),
+    ] {
+        let config = json!({"auth_methods": methods, "preserve_query_args": true});
+        let (node, mut browser) = (gateway(&provider, &upstream, config), Browser::default());
+        let callback = browser.log_in(&node, "/page?all=1");
+        let moved = callback.replacen("/page", "/data", 1);
+        assert_eq!(browser.get(&node.proxy, &moved).status, status);
+        let next = if status == 302 {
+            "/page?all=1"
+        } else {
+            &callback
+        };
+        assert_eq!(browser.get(&node.proxy, next).text(), "ok");
+    }
+    assert!(
+        upstream
+            .requests()
+            .iter()
+            .all(|request| request.path.starts_with("/page"))
+    );
+}
+
+#[test]
 fn users_log_in_with_their_browser() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let config = json!({"auth_methods": ["authorization_code", "session"],

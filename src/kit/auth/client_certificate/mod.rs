@@ -163,8 +163,11 @@ impl TrustedCertificate {
         let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
         let end = Duration::from_secs(path.expires.as_secs());
         let rest = end.saturating_sub(unix_now());
+        let mut names = CertificateNames::of(&parsed);
+        // it can be the name of a group
+        names.common_name.take_if(|_| !path.allows_common_name);
         let certificate = Self {
-            names: CertificateNames::of(&parsed),
+            names,
             authorities: path.authorities,
             revocation,
             is_reported: AtomicBool::new(false),
@@ -353,7 +356,7 @@ impl CertificateAuth {
             return Ok(AuthenticatedClient {
                 consumer: None,
                 credential: Credential {
-                    id: certificate.names.subject.clone(),
+                    id: certificate.names.identity(),
                     consumer: None,
                 },
                 identifier: String::new(),
@@ -421,7 +424,7 @@ impl CertificateAuth {
         let headers = &mut x.request.headers;
         headers.append(SUBJECT_HEADER, &names.subject);
         if !names.alternative.is_empty() {
-            headers.append(ALTERNATIVE_NAMES_HEADER, names.alternative.join(","));
+            headers.append(ALTERNATIVE_NAMES_HEADER, names.alternative_list());
         }
         x.authenticated.external_groups = self.options.group.map(|group| match group {
             CertificateGroup::CommonName => names.common_name.iter().cloned().collect(),

@@ -55,6 +55,20 @@ impl CertificateNames {
         }
     }
 
+    /// Tells clients apart. Some, such as those of SPIFFE, have an empty subject or all the same.
+    pub fn identity(&self) -> String {
+        match self.common_name.is_some() || self.alternative.is_empty() {
+            true => self.subject.clone(),
+            false => self.alternative_list(),
+        }
+    }
+
+    /// The alternative names, separated by commas. A URI can contain some itself.
+    pub fn alternative_list(&self) -> String {
+        let names = self.alternative.iter().map(|name| name.replace(',', "%2C"));
+        Vec::from_iter(names).join(",")
+    }
+
     /// The names by which a consumer can be found: the common name counts only if there are no
     /// alternative names.
     pub fn of_consumer(&self) -> &[String] {

@@ -36,6 +36,8 @@ pub struct TrustedPath {
     pub certificates: Vec<PathCertificate>,
     /// When the first certificate expires, including the one at which the chain ends.
     pub expires: UnixTime,
+    /// Whether the common name is within the name constraints of all issuers.
+    pub allows_common_name: bool,
 }
 
 /// A certificate in a trusted path.
@@ -121,7 +123,7 @@ impl TrustStore {
         let (root_id, root) = &self.roots[anchor];
         authorities.push(*root_id);
         let issuers = path.intermediate_certificates().map(|issuer| issuer.der());
-        check_names(
+        let allows_common_name = check_names(
             &chain[0],
             issuers.chain([CertificateDer::from(root.as_ref())]),
         )?;
@@ -150,24 +152,28 @@ impl TrustStore {
             authorities,
             certificates,
             expires,
+            allows_common_name,
         })
     }
 }
 
 /// Checks the names by which a consumer can be found against the constraints of all issuers.
+/// Returns whether they also allow the common name.
 fn check_names<'a>(
     own: &[u8],
     issuers: impl Iterator<Item = CertificateDer<'a>>,
-) -> Result<(), webpki::Error> {
+) -> Result<bool, webpki::Error> {
     let (_, own) = parse_x509_certificate(own).map_err(|_| webpki::Error::BadDer)?;
     let names = CertificateNames::of(&own);
+    let mut allows_common_name = true;
     for issuer in issuers {
         let (_, issuer) = parse_x509_certificate(&issuer).map_err(|_| webpki::Error::BadDer)?;
         if !constraints::allow(&issuer, names.of_consumer()) {
             return Err(webpki::Error::NameConstraintViolation);
         }
+        allows_common_name &= constraints::allow(&issuer, names.common_name.as_slice());
     }
-    Ok(())
+    Ok(allows_common_name)
 }
 
 #[cfg(test)]
@@ -217,6 +223,7 @@ mod tests {
             ("otherteam.test", None, false),
             ("admin.team.test", None, false),
             ("anna", Some("pay.corp.test"), false),
+            ("pay.corp.test", Some("a.team.test"), true),
             ("anna", Some("spiffe://corp.test/pay"), true),
         ] {
             let mut fields = CertificateParams::default();
@@ -228,6 +235,9 @@ mod tests {
             let own = fields.signed_by(&KeyPair::generate().unwrap(), &authority);
             let verified = store.verify(&[own.unwrap().der().to_vec()]);
             assert_eq!(verified.is_ok(), is_trusted, "{common_name}: {verified:?}");
+            if let Ok(path) = verified {
+                assert_eq!(path.allows_common_name, common_name != "pay.corp.test");
+            }
         }
     }
 }
