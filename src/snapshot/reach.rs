@@ -1,5 +1,6 @@
 //! Which requests a plugin would run on if it was saved, and which routes a change opens or closes.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -101,7 +102,8 @@ pub fn opened_and_closed<'a>(before: &Catalog, after: &'a Catalog) -> [Vec<&'a A
 /// The plugins of a configuration that decide whether routes are public.
 struct AccessPlugins<'a> {
     catalog: &'a Catalog,
-    by_name: HashMap<&'static str, (&'static Descriptor, InstancesByScope)>,
+    /// In the order in which they run.
+    plugins: Vec<(&'static Descriptor, InstancesByScope)>,
     rows: HashMap<Uuid, (Arc<PluginRow>, &'static Descriptor)>,
 }
 
@@ -114,7 +116,9 @@ impl<'a> AccessPlugins<'a> {
                 continue;
             };
             let authenticates = matches!(descriptor.purpose, Purpose::Authentication(_));
-            let decides = descriptor.may_identify || descriptor.admission.is_some();
+            let decides = descriptor.may_identify
+                || descriptor.admission.is_some()
+                || descriptor.replaces_upstream;
             if row.enabled && (authenticates || decides) {
                 let (_, all) = by_name
                     .entry(descriptor.name)
@@ -123,16 +127,18 @@ impl<'a> AccessPlugins<'a> {
                 rows.insert(row.id, (row, descriptor));
             }
         }
+        let mut plugins = Vec::from_iter(by_name.into_values());
+        plugins.sort_by_key(|(plugin, _)| Reverse((plugin.priority, plugin.name)));
         Self {
             catalog,
-            by_name,
+            plugins,
             rows,
         }
     }
 
     fn access(&self, route: &Row) -> RouteAccess {
         let service = route.typed::<Route>().and_then(|route| route.service);
-        let plugins = self.by_name.values().map(|(plugin, all)| (*plugin, all));
+        let plugins = self.plugins.iter().map(|(plugin, all)| (*plugin, all));
         let plan = PluginPlan::new(plugins, Some(route.id), service.map(|key| key.id));
         let running = plan.plugins.iter().filter_map(|planned| {
             let (row, descriptor) = self.rows.get(&planned.pick(None, &[])?.id)?;

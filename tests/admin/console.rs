@@ -380,10 +380,10 @@ fn the_last_anonymous_consumer_decides_whether_a_route_is_public() {
         false
     );
     let function = json!({"function_name": "f", "aws_region": "eu-west-1"});
-    admin.add(
-        "/routes/b/plugins",
-        json!({"name": "aws-lambda", "config": function}),
-    );
+    let function = json!({"name": "aws-lambda", "config": function});
+    let tried = admin.post("/routes/b/plugins?dry_run=1", function.clone());
+    assert_eq!(tried.expect(200)["made_public"], json!(["b"]));
+    admin.add("/routes/b/plugins", function);
     // it responds before request-termination runs
     assert_eq!(
         details(admin, "/routes/b?details=1")["access"]["public"],

@@ -83,12 +83,14 @@ fn stage(difference: &RowDifference, present: &Catalog, anonymous: &HashSet<Uuid
     let row = difference.row();
     let entity = row.schema.name;
     let (route, service) = (owner(row, "routes"), owner(row, "services"));
+    let is_new = |entity, id: Option<Uuid>| id.is_some_and(|id| present.get(entity, &id).is_none());
     let affects_routes = match owner(row, "consumers").filter(|_| entity != "consumers") {
         Some(consumer) => {
             let moves = difference
                 .versions()
                 .any(|each| each.parents() != row.parents());
-            if !RULES.contains(&entity) || !moves && !anonymous.contains(&consumer) {
+            let has_new_place = moves || is_new("routes", route) || is_new("services", service);
+            if !RULES.contains(&entity) || !has_new_place && !anonymous.contains(&consumer) {
                 return SyncStage::Consumers;
             }
             true
@@ -100,9 +102,8 @@ fn stage(difference: &RowDifference, present: &Catalog, anonymous: &HashSet<Uuid
             is_renamed || entity == "plugins" || route.or(service).is_some()
         }
     };
-    let has_no_route_yet = route.is_none()
-        && (present.len("routes") == 0
-            || service.is_some_and(|id| present.get("services", &id).is_none()));
+    let has_no_route_yet =
+        route.is_none() && (present.len("routes") == 0 || is_new("services", service));
     match difference {
         RowDifference::Created(_) if has_no_route_yet => SyncStage::Prepare,
         _ if affects_routes => SyncStage::Routing,
@@ -133,4 +134,34 @@ fn anonymous_consumers(found: &[RowDifference], present: &Catalog) -> HashSet<Uu
 fn owner(row: &Row, entity: &str) -> Option<Uuid> {
     let mut all = row.parents().into_iter().chain([(row.schema.name, row.id)]);
     all.find_map(|(name, id)| (name == entity).then_some(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::entities::entity;
+
+    #[test]
+    fn a_new_route_comes_with_its_plugins_for_single_consumers() {
+        let created = |name, id, fields: Value| {
+            let (schema, fields) = (entity(name).unwrap(), fields.as_object().unwrap());
+            RowDifference::Created(Arc::new(Row::new(schema, Uuid::from_u128(id), fields)))
+        };
+        let to = |id| json!({"id": Uuid::from_u128(id)});
+        let ban = json!({"name": "request-termination", "route": to(1), "consumer": to(9)});
+        let found = [
+            created("routes", 1, json!({})),
+            created("routes", 2, json!({})),
+            created("plugins", 3, ban),
+        ];
+        let ordered = ordered(&found, &Catalog::default());
+        let units = ordered.chunk_by(|one, other| one.0 == other.0);
+        let ids =
+            units.map(|unit| Vec::from_iter(unit.iter().map(|(_, each)| each.row().id.as_u128())));
+        assert_eq!(Vec::from_iter(ids), [vec![1, 3], vec![2]]);
+    }
 }

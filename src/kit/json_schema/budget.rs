@@ -50,7 +50,7 @@ thread_local! {
             limit: Cell::new(Duration::MAX),
             started: Cell::new(None),
             steps: Cell::new(0),
-min_stack: Cell::new(0),
+            min_stack: Cell::new(0),
         }
     };
 }
