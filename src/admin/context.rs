@@ -71,7 +71,7 @@ pub struct NodeIdentity {
     pub hostname: String,
     /// The current settings for `GET /`, without secrets.
     pub configuration: Arc<ArcSwap<Value>>,
-    /// As the node has loaded them. Their files may have changed since.
+    /// The certificates in the settings, as last loaded. Their files may have changed since.
     pub certificates: Arc<ArcSwap<Vec<SettingCertificate>>>,
 }
 

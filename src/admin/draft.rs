@@ -232,8 +232,11 @@ async fn opened_and_closed(
 
 /// Whether a row is deleted or renamed.
 fn may_lose_name(row: &ChangedRow) -> bool {
-    let mut before = row.before.iter();
-    before.any(|before| row.after.iter().all(|after| after.name() != before.name()))
+    match (&row.before, &row.after) {
+        (Some(before), Some(after)) => before.name() != after.name(),
+        (Some(_), None) => true,
+        (None, _) => false,
+    }
 }
 
 /// The fields of enabled plugins that name an entity which the draft deletes or renames.

@@ -33,8 +33,8 @@ pub struct FieldDifference {
 }
 
 impl RowDifference {
-    /// The row before and after the change, as far as it exists.
-    pub fn versions(&self) -> impl Iterator<Item = &Arc<Row>> + Clone {
+    /// The row, preceded by its old version if it is updated.
+    pub fn versions(&self) -> impl Iterator<Item = &Arc<Row>> {
         let before = match self {
             Self::Updated { before, .. } => Some(before),
             Self::Created(_) | Self::Deleted(_) => None,

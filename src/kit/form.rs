@@ -279,8 +279,8 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
     })
 }
 
-/// Limits the memory for parsed bodies. Several run on each core, so that a slow one doesn't delay
-/// the others.
+/// Limits concurrent checks, and so their memory. Each core gets several, so that a slow check
+/// doesn't delay the others.
 static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))
 });

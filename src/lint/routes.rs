@@ -122,8 +122,8 @@ impl Linter<'_> {
     /// Reports a route for all methods that loses some of them to a shorter path, as routes with
     /// more conditions come first. With the same path or guards, this is probably intended.
     fn shadowed_methods(&mut self, row: &Row, entry: &RouteEntry) {
-        let route = &entry.route;
-        if route.methods.as_ref().is_some_and(|own| !own.is_empty()) {
+        let (route, own_guards) = (&entry.route, guards(entry));
+        if own_guards.is_empty() || route.methods.as_ref().is_some_and(|own| !own.is_empty()) {
             return;
         }
         let (mut methods, mut winners) = (BTreeSet::new(), BTreeSet::new());
@@ -137,7 +137,7 @@ impl Linter<'_> {
                     && let winner = &found.entry.route
                     && winner.methods.as_ref().is_some_and(|own| !own.is_empty())
                     && prefix_length(winner, &x.path) < prefix_length(route, &x.path)
-                    && !guards(entry).is_subset(&guards(found.entry))
+                    && !own_guards.is_subset(&guards(found.entry))
                 {
                     methods.insert(method);
                     winners.insert(winner.id);

@@ -182,7 +182,7 @@ pub fn first_to_expire(
     leaves(entity, value_of).min_by_key(|summary| summary.not_after)
 }
 
-/// From when until when both of an entity's certificates are valid.
+/// The period in which both `cert` and `cert_alt` are valid, in seconds since the Unix epoch.
 pub fn validity(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<(i64, i64)> {
     let spans = leaves(entity, value_of).map(|leaf| (leaf.not_before, leaf.not_after));
     spans.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1)))

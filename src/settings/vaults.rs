@@ -59,14 +59,14 @@ pub(super) fn references(text: &str) -> Vec<String> {
 
 /// The variables whose secrets the node uses to log in to the vault of a reference.
 pub(super) fn login_variables(reference: &str, azure_prefix: &str) -> Vec<String> {
-    let names: &[&str] = match reference.split('/').nth(2) {
-        Some("aws") => &[
+    let names: &[&str] = match remote_kind(reference) {
+        Some(VaultKind::Aws) => &[
             "AWS_SECRET_ACCESS_KEY",
             "AWS_SESSION_TOKEN",
             "AWS_CONTAINER_AUTHORIZATION_TOKEN",
         ],
-        Some("gcp") => &["GCP_SERVICE_ACCOUNT"],
-        Some("azure") => &[&format!("{azure_prefix}_CLIENT_SECRET"), "IDENTITY_HEADER"],
+        Some(VaultKind::Gcp) => &["GCP_SERVICE_ACCOUNT"],
+        Some(VaultKind::Azure) => &[&format!("{azure_prefix}_CLIENT_SECRET"), "IDENTITY_HEADER"],
         _ => &[],
     };
     names.iter().map(|name| (*name).to_owned()).collect()

@@ -28,7 +28,7 @@ enum ApplyError {
     Rejected(String),
     /// The node can't make so many at once.
     TooLarge(String),
-    /// There was no response or a server error, so they may be in effect.
+    /// The response was a server error or never came, so they may be in effect.
     Unknown(String),
 }
 
@@ -56,7 +56,7 @@ pub fn differences(
     while let Some(batch) = pending.pop() {
         if let Err(error) = send(batch, state) {
             if let ApplyError::TooLarge(_) = error
-                && let Some((first, second)) = split(batch).filter(|_| in_parts)
+                && let Some((first, second)) = split(batch)
             {
                 pending.extend([second, first]);
                 continue;

@@ -60,7 +60,7 @@ pub fn ordered<'a>(
         .iter()
         .map(RowDifference::row)
         .filter(|row| RULES.contains(&row.schema.name));
-    let with_other_rules: HashSet<_> = rules.filter_map(|row| owner(row, "consumers")).collect();
+    let with_changed_rules: HashSet<_> = rules.filter_map(|row| owner(row, "consumers")).collect();
 
     let (mut firsts, mut ordered) = (HashMap::new(), Vec::new());
     for (at, (stage, difference)) in staged.into_iter().enumerate() {
@@ -69,7 +69,7 @@ pub fn ordered<'a>(
             SyncStage::Routing if only_adds_routes => new_route(difference),
             SyncStage::Routing => Some(Uuid::nil()),
             SyncStage::Consumers => {
-                owner(difference.row(), "consumers").filter(|id| with_other_rules.contains(id))
+                owner(difference.row(), "consumers").filter(|id| with_changed_rules.contains(id))
             }
         };
         let first = unit.map_or(at, |id| *firsts.entry((stage, id)).or_insert(at));

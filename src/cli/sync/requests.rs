@@ -35,6 +35,7 @@ pub fn requests(
     let (mut deleted, mut requests) = (HashSet::new(), Vec::new());
     let positioned = match in_parts {
         true => ordered(found, present),
+        // a single unit, which is never split
         false => Vec::from_iter(found.iter().map(|each| (SyncPosition::default(), each))),
     };
     for (position, difference) in positioned {
@@ -194,6 +195,16 @@ mod tests {
     /// The methods of the requests that replace `present` by `desired`. They must work one after
     /// the other.
     fn methods(present: &[Arc<Row>], desired: &[Arc<Row>]) -> Vec<&'static str> {
+        let whole = methods_of_sync(present, desired, false);
+        assert_eq!(methods_of_sync(present, desired, true), whole);
+        whole
+    }
+
+    fn methods_of_sync(
+        present: &[Arc<Row>],
+        desired: &[Arc<Row>],
+        in_parts: bool,
+    ) -> Vec<&'static str> {
         let schemas = Schemas::bare();
         let mut catalog = Catalog::of(present.iter().cloned());
         let owned = Ownership { tags: &[] };
@@ -205,7 +216,7 @@ mod tests {
             has_hashes: false,
             warnings: Vec::new(),
         };
-        let requests = requests(&found, &file, &catalog, true);
+        let requests = requests(&found, &file, &catalog, in_parts);
         for (_, request) in &requests {
             let (_, path) = request.path.split_once('/').expect("a path");
             let (name, id) = path.split_once('/').unwrap_or((path, ""));

@@ -11,7 +11,7 @@ const IN_PLACE: [&str; 7] = ["allOf", "anyOf", "oneOf", "not", "if", "then", "el
 /// The same, with schemas by name.
 const IN_PLACE_BY_NAME: [&str; 2] = ["dependencies", "dependentSchemas"];
 
-/// The deepest level of each reference. It is relative to the nearest schema with an ID.
+/// The deepest level of each reference, by its base (the nearest schema with an ID) and target.
 type ReferenceLevels<'a> = HashMap<(*const Value, &'a str), usize>;
 
 /// An upper bound for the number of nested schemas that apply to one value. At worst, all different

@@ -65,7 +65,7 @@ pub struct LoginAttempt {
     pub method: AuthMethod,
     /// The path that the user has requested.
     pub url: String,
-    /// Whether the request has got another method or query than it was routed with.
+    /// Whether the method or query was changed after routing.
     pub is_rewritten: bool,
 }
 

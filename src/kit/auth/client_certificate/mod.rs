@@ -164,7 +164,7 @@ impl TrustedCertificate {
         let end = Duration::from_secs(path.expires.as_secs());
         let rest = end.saturating_sub(unix_now());
         let mut names = CertificateNames::of(&parsed);
-        // it can be the name of a group
+        // a name outside the constraints must not become an ACL group
         names.common_name.take_if(|_| !path.allows_common_name);
         let certificate = Self {
             names,

@@ -55,7 +55,7 @@ impl CertificateNames {
         }
     }
 
-    /// Tells clients apart. Some, such as those of SPIFFE, have an empty subject or all the same.
+    /// Identifies the client. Without a common name, as in SPIFFE, the subject may not be unique.
     pub fn identity(&self) -> String {
         match self.common_name.is_some() || self.alternative.is_empty() {
             true => self.subject.clone(),
@@ -63,7 +63,7 @@ impl CertificateNames {
         }
     }
 
-    /// The alternative names, separated by commas. A URI can contain some itself.
+    /// The alternative names, separated by commas. Commas within a name are escaped.
     pub fn alternative_list(&self) -> String {
         let names = self.alternative.iter().map(|name| name.replace(',', "%2C"));
         Vec::from_iter(names).join(",")
