@@ -28,6 +28,13 @@ function madePublic({ made_public: names = [] }: Row): string {
   return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
 }
 
+/** Says which protected routes lose requests to a public one. Empty if there are none. */
+function bypassed({ bypassed: pairs }: Row): string {
+  if (!pairs) return "";
+  const [from, to] = ["route", "through"].map((at) => listed(pairs.map((pair: Row) => pair[at])));
+  return `Requests of ${from} will reach its service without a credential, through ${to}.`;
+}
+
 /** Says on which routes `acl` rejects everybody after a dry run. Empty if there are none. */
 function madeClosed({ made_closed: names = [] }: Row): string {
   if (!names.length) return "";
@@ -66,28 +73,8 @@ async function stopped(rows: Row[]): Promise<string[]> {
   return Promise.all(texts);
 }
 
-/** Whether the plugin of a dry run gets another scope that isn't global. */
-function narrows({ before, after }: Row): boolean {
-  if (!before?.enabled || !after) return false;
-  return Object.keys(after).some(
-    (field) => after[field]?.id && after[field].id !== before[field]?.id,
-  );
-}
-
 /** Says which restrictions are deleted, disabled or narrowed while what they protect stays. */
-async function unrestricted(rows: Row[]): Promise<string> {
-  const ids = new Set(rows.filter(stops).map(({ id }) => id));
-  const lifted = rows
-    .filter(({ entity }) => entity === "plugins")
-    .filter((row) => stops(row) || narrows(row))
-    .filter(({ before }) => !Object.values<Row | null>(before).some((to) => ids.has(to?.id)))
-    .map(({ before }) => before.name);
-  const kinds = [...new Set(lifted)];
-  // a plugin that the node lacks has no schema, and can still be deleted
-  const schemas = await Promise.all(
-    kinds.map((name) => get(apiPath`/schemas/plugins/${name}?details=1`).catch(() => null)),
-  );
-  const names = kinds.filter((_, at) => schemas[at]?.restricts);
+function unrestricted({ lifted_restrictions: names = [] }: Row): string {
   if (!names.length) return "";
   return `This can let in requests that are now rejected by ${listed(names)}.`;
 }
@@ -189,6 +176,17 @@ async function unbalanced(rows: Row[]): Promise<string> {
   return `No upstream is called ${hosts}. Requests will go to this host, no longer to ${old}.`;
 }
 
+/** Says which services get a protocol that Troop doesn't speak. */
+function unsupported(rows: Row[]): string {
+  const protocols = rows
+    .filter(
+      ({ entity, before, after }) => entity === "services" && before?.protocol !== after?.protocol,
+    )
+    .flatMap(({ after }) => after?.protocol ?? [])
+    .filter((protocol) => !protocol.startsWith("http"));
+  return protocols.length ? `Troop only speaks HTTP to services, not ${listed(protocols)}.` : "";
+}
+
 /** Says which server names lose their certificate. */
 function uncertified(rows: Row[]): string {
   const names = lostNames(rows, "snis", "name");
@@ -262,21 +260,25 @@ async function drained(rows: Row[]): Promise<string[]> {
 /** What the change of a dry run means for requests. */
 export async function effectsOf(tried: Row): Promise<string[]> {
   const { rows, total } = tried;
+  const moved = new Set(tried.bypassed?.map(({ route }: Row) => route));
   const texts = await Promise.all([
     lockedOut(rows),
-    unrestricted(rows),
-    stopped(rows),
+    unrestricted(tried),
+    stopped(rows.filter((row: Row) => row.entity !== "routes" || !moved.has(row.name ?? row.id))),
     drained(rows),
     brokenReferences(tried),
     dangling(rows),
     unbalanced(rows),
+    unsupported(rows),
     uncertified(rows),
   ]);
   const isPartial = total > rows.length && rows.some(stops);
   const rest = isPartial
     ? `Only the first ${number(rows.length)} entities were checked for requests.`
     : "";
-  return [madePublic(tried), madeClosed(tried), ...texts.flat(), rest].filter(Boolean);
+  return [madePublic(tried), bypassed(tried), madeClosed(tried), ...texts.flat(), rest].filter(
+    Boolean,
+  );
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */

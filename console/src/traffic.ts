@@ -187,8 +187,9 @@ const MAX_MARKS = 50;
 export async function loadMarks(row?: Row): Promise<Mark[]> {
   const { from, until, isLive } = timeRange();
   const times = `&after=${Math.floor(from)}${isLive ? "" : `&before=${Math.ceil(until)}`}`;
+  const shared = row ? "&with_shared=1" : "";
   const marks = new Map<string, Mark>();
-  for (const change of (await loadChanges(MAX_MARKS, row, times)) ?? []) {
+  for (const change of (await loadChanges(MAX_MARKS, row, times + shared)) ?? []) {
     // a sync is one mark
     const id = change.group ?? change.id;
     const known = marks.get(id);

@@ -361,13 +361,17 @@ impl Replication {
         if gone.is_empty() {
             return;
         }
+        if let Err(error) = self.try_delete(gone).await {
+            tracing::warn!(%error, "cannot delete {what} yet; will retry");
+        }
+    }
+
+    async fn try_delete(&self, gone: Vec<Draft>) -> Result<(), ClusterError> {
         let origin = Some(ChangeOrigin::new(ChangeSource::Expiry, None).text());
         let deleted = self
             .handle
             .write_as(origin, gone, Acks::None, Duration::ZERO);
-        if let Err(error) = deleted.await {
-            tracing::warn!(%error, "cannot delete {what} yet; will retry");
-        }
+        deleted.await.map(drop)
     }
 
     /// The status of a record on this node; `None` if the cluster does not respond in time.

@@ -1,6 +1,7 @@
 //! Handles requests with a draft of the configuration, so that they change nothing: for
 //! `?dry_run=1` and as the first step of `/batch`.
 
+use std::collections::BTreeSet;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -25,8 +26,10 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::MethodHandler;
 use crate::catalog::history::{ChangedRow, same};
-use crate::catalog::{Catalog, Change, Schemas, WriteError, Written, is_access_control};
+use crate::catalog::{Catalog, Change, Row, Schemas, WriteError, Written, is_access_control};
 use crate::entities::ENTITIES;
+use crate::model::PluginRow;
+use crate::plugin::Purpose;
 use crate::snapshot::reach;
 
 /// Maximum number of rows in the response to a dry run.
@@ -145,7 +148,10 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     let response = handler(call).await?;
     let mut rows = draft.changes();
     if is_cluster {
-        Replication::check_size(rows.len())?;
+        let counted = rows
+            .iter()
+            .filter(|row| !row.entity.issued || row.after.is_some());
+        Replication::check_size(counted.count())?;
     }
     if let Some(user) = &user {
         let after = draft.context.catalog.load_full();
@@ -167,11 +173,14 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
-    let [opened, closed] = opened_and_closed(&draft, user.clone()).await?;
-    for (field, names) in [("made_public", opened), ("made_closed", closed)] {
+    for (field, names) in changed_access(&draft, user.clone()).await? {
         if !names.is_empty() {
             tried[field] = names.into();
         }
+    }
+    let lifted = lifted_restrictions(&rows);
+    if !lifted.is_empty() {
+        tried["lifted_restrictions"] = json!(lifted);
     }
     if rows.iter().any(may_lose_name) {
         let broken = broken_references(&draft, user.clone()).await?;
@@ -198,11 +207,11 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     Ok(AdminResponse::ok(&tried))
 }
 
-/// The names of the routes that a draft makes public, and of those that it closes to everybody.
-async fn opened_and_closed(
+/// The routes that a draft opens, closes or bypasses, as fields of the response.
+async fn changed_access(
     draft: &DraftNode,
     user: Option<Arc<AdminUser>>,
-) -> Result<[Vec<String>; 2], AdminResponse> {
+) -> Result<[(&'static str, Vec<Value>); 3], AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
     let deciding = [
@@ -217,17 +226,54 @@ async fn opened_and_closed(
         return Ok(Default::default());
     }
     let names = actix_web::rt::task::spawn_blocking(move || {
-        reach::opened_and_closed(&before, &after).map(|routes| {
-            let mut names: Vec<String> = routes
-                .into_iter()
-                .filter(|route| user.iter().all(|user| user.may_read_row(route, &after)))
-                .map(|route| route.name().unwrap_or_else(|| route.id.to_string()))
-                .collect();
-            names.sort();
-            names
-        })
+        let name = |route: &Arc<Row>, catalog: &Arc<Catalog>| {
+            let may_read = user.iter().all(|user| user.may_read_row(route, catalog));
+            may_read.then(|| route.name().unwrap_or_else(|| route.id.to_string()))
+        };
+        let [opened, closed] = reach::opened_and_closed(&before, &after).map(|routes| {
+            Vec::from_iter(
+                routes
+                    .into_iter()
+                    .filter_map(|route| name(route, &after).map(Value::from)),
+            )
+        });
+        let bypassed = reach::bypassed(&before, &after)
+            .into_iter()
+            .filter_map(|[route, other]| {
+                Some(json!({"route": name(route, &before)?, "through": name(other, &after)?}))
+            });
+        let mut fields = [
+            ("made_public", opened),
+            ("made_closed", closed),
+            ("bypassed", bypassed.collect()),
+        ];
+        for (_, list) in &mut fields {
+            list.sort_by_cached_key(Value::to_string);
+        }
+        fields
     });
     names.await.map_err(|_| AdminResponse::unexpected())
+}
+
+/// The names of restricting plugins that are deleted, disabled or moved while what they protect
+/// stays.
+fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
+    let is_gone = |row: &ChangedRow| row.after.as_ref().is_none_or(|after| after.is_disabled());
+    let gone: BTreeSet<_> = rows
+        .iter()
+        .filter(|row| is_gone(row))
+        .map(|row| row.id)
+        .collect();
+    let lifted = rows.iter().filter_map(|row| {
+        let before = row.before.as_ref().filter(|before| !before.is_disabled())?;
+        let kind = crate::plugins::plugin(&before.typed::<PluginRow>()?.name)?;
+        let scope = before.parents();
+        let mut new_scope = row.after.iter().flat_map(|after| after.parents());
+        let stops = is_gone(row) || new_scope.any(|parent| !scope.contains(&parent));
+        let is_needed = scope.iter().all(|(_, id)| !gone.contains(id));
+        (kind.purpose == Purpose::Restriction && stops && is_needed).then_some(kind.name)
+    });
+    lifted.collect()
 }
 
 /// Whether a row is deleted or renamed.

@@ -53,6 +53,9 @@ pub fn on_command(unknown: &str, parents: &[String], name: Program) -> String {
     if parents == ["changes"] && unknown.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
         return format!("did you mean '{within} show {unknown}'?");
     }
+    if !parents.is_empty() && program.find_subcommand(unknown).is_some() {
+        return format!("did you mean '{} {unknown}'?", name.command);
+    }
     match schema::closest(unknown, known.by_ref()) {
         Some(known) => format!("did you mean '{within} {known}'?"),
         None => format!("'{within} --help' lists the commands"),

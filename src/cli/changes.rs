@@ -211,11 +211,11 @@ fn revert_in(
 ) -> CommandResult {
     let path = format!("/changes/{}/revert?force={}", escape(id), options.force);
     let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
-    if let Some(routes) = done["made_public"].as_array() {
-        let routes = Vec::from_iter(routes.iter().filter_map(Value::as_str)).join(", ");
-        print_error(&format!(
-            "warning: this makes these routes public: {routes}"
-        ));
+    let warnings = opened_routes(&done);
+    if !warnings.is_empty() {
+        for warning in warnings {
+            print_error(&format!("warning: {warning}"));
+        }
         if !options.dry_run && !options.force && std::io::stdin().is_terminal() {
             print_error("Continue? [y/N] ");
             if !super::is_confirmed()? {
@@ -253,6 +253,31 @@ fn revert_in(
         ));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says which rejected requests would get through after a dry run.
+fn opened_routes(tried: &Value) -> Vec<String> {
+    let texts = [
+        ("made_public", "this makes these routes public"),
+        (
+            "lifted_restrictions",
+            "this can let in requests that these plugins reject",
+        ),
+    ];
+    let lists = texts.into_iter().filter_map(|(field, text)| {
+        let names = tried[field].as_array()?.iter().filter_map(Value::as_str);
+        Some(format!("{text}: {}", Vec::from_iter(names).join(", ")))
+    });
+    let bypassed = tried["bypassed"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|pair| {
+            let [route, other] =
+                ["route", "through"].map(|at| pair[at].as_str().unwrap_or_default());
+            format!("requests of the route {route} will go to {other}, which is public")
+        });
+    lists.chain(bypassed).collect()
 }
 
 fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value> {

@@ -136,6 +136,22 @@ impl FileTemplate {
     }
 }
 
+/// The name of the first variable in a parsed document.
+pub fn find_variable(value: &Value) -> Option<&str> {
+    match value {
+        Value::String(text) => text.split("${{").skip(1).find_map(|rest| {
+            let quoted = rest.trim_start().strip_prefix("env")?;
+            quoted
+                .split('"')
+                .nth(1)
+                .filter(|name| name.starts_with(PREFIX))
+        }),
+        Value::Array(items) => items.iter().find_map(find_variable),
+        Value::Object(fields) => fields.values().find_map(find_variable),
+        _ => None,
+    }
+}
+
 /// The scalars of a YAML text by the numbers of their variables. `None` if it isn't valid.
 fn scalars_by_variable(text: &str) -> Option<HashMap<usize, (String, ScalarStyle)>> {
     let mut scalars = HashMap::new();
@@ -652,5 +668,16 @@ mod tests {
             let found = result.expect_err("an error");
             assert!(found.contains(error), "{found}");
         }
+    }
+
+    #[test]
+    fn variables_are_never_loaded_as_text() {
+        let schemas = crate::catalog::Schemas::bare();
+        let parse = |name: &str| {
+            let text = format!("_format_version: '3.0'\nconsumers:\n- username: {name}");
+            crate::declarative::parse(&text, &schemas.context()).map_err(|error| error.listing())
+        };
+        assert!(parse(r#"${{ env "DECK_A" }}"#).is_err_and(|error| error.contains("DECK_A")));
+        assert!(parse(r#"anna # ${{ env "DECK_A" }}"#).is_ok());
     }
 }

@@ -87,6 +87,7 @@ pub fn load_sent(
     if let Some(what) = limits::exceeded(&document) {
         return Err(DeclarativeError::too_large(&what));
     }
+    reject_variables(&document)?;
     load(document, context)
 }
 
@@ -123,10 +124,22 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
     if let Some(what) = limits::exceeded(&value).filter(|_| sent) {
         return Err(DeclarativeError::too_large(&what));
     }
+    reject_variables(&value)?;
     let mut document = load(value, context)
         .map_err(|error| error.with_lines(&source_lines::SourceLine::of(text, json)))?;
     document.warnings.splice(0..0, warnings);
     Ok(document)
+}
+
+/// Otherwise, the text of a variable would become a key that all readers of the file know.
+fn reject_variables(document: &Value) -> Result<(), DeclarativeError> {
+    match deck::find_variable(document) {
+        None => Ok(()),
+        Some(name) => Err(DeclarativeError::unreadable(&format!(
+            "the variable {name} is only filled in by decK and 'troop config sync'; use one of \
+             them, or write the value itself"
+        ))),
+    }
 }
 
 /// The value of JSON or YAML text, with warnings for its author. Rejects a second YAML document.

@@ -119,6 +119,7 @@ pub fn lint(
     linter.generated_secrets();
     linter.releases_without_start();
     linter.releases_without_groups();
+    linter.releases_without_second_version();
     linter.unnoticed_hangs();
     linter.vault_references();
     linter.weak_secrets();

@@ -70,6 +70,24 @@ impl Linter<'_> {
         }
     }
 
+    /// Releases that have neither an upstream nor a second route to share requests with.
+    pub(super) fn releases_without_second_version(&mut self) {
+        for (row, plugin) in self.enabled_plugins() {
+            let shares = plugins::plugin(&plugin.name).and_then(|kind| kind.shares_route);
+            if shares.is_some_and(|shares| shares(&plugin.config))
+                && !self.snapshot.divides_requests(plugin.id)
+            {
+                let reason = "it has no upstream_host, and no other route has the same conditions";
+                let fix = "set config.upstream_host, or give the stable service an equal route";
+                self.add(
+                    (FindingLevel::Warning, "canary-alone"),
+                    row,
+                    ["has no effect", reason, fix],
+                );
+            }
+        }
+    }
+
     pub(super) fn unusable_plugins(&mut self) {
         for problem in self.snapshot.plugin_problems().values() {
             let row = self.snapshot.catalog.get("plugins", &problem.id);

@@ -8,28 +8,19 @@ use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
 use crate::catalog::{Catalog, Row};
-use crate::http::path::normalize;
-use crate::http::{Method, Request};
+use crate::http::Method;
 use crate::model::{PluginRow, Route, Service};
-use crate::plugin::exchange::{ClientInfo, ClientTls, RequestId};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
 use crate::plugins::shared_route;
-use crate::services::config_view::EmptyConfig;
-use crate::snapshot::RouteEntry;
+use crate::snapshot::probes::{COMMON_METHODS, SampleRequest, probes};
 use crate::snapshot::shared_route::CONDITIONS;
+use crate::snapshot::{RouteEntry, Snapshot};
 
-/// Stands for any text that no other route names.
-const ANY: &str = "lint-q7x";
-/// Maximum number of requests to try for each route. Routes that need more aren't checked.
-const MAX_PROBES: usize = 256;
+/// Maximum number of a service's hosts to try for each route.
+const MAX_HOSTS: usize = 32;
 
-/// A request that a route matches.
-struct SampleRequest {
-    exchange: Exchange,
-    /// Which of the route's paths, methods and hosts it uses: `the path '/a'`.
-    conditions: Vec<String>,
-}
+type HostsByService<'a> = HashMap<Uuid, BTreeSet<&'a str>>;
 
 impl Linter<'_> {
     pub(super) fn unreachable_routes(&mut self) {
@@ -38,6 +29,7 @@ impl Linter<'_> {
             let row = snapshot.catalog.get("routes", &route.id);
             row.is_some_and(|row| row.is_automatic("created_at"))
         };
+        let hosts = hosts_by_service(snapshot);
         let is_same_age =
             |a: &Route, b: &Route| a.created_at == b.created_at || is_undated(a) && is_undated(b);
         for entry in snapshot.served_routes() {
@@ -78,6 +70,7 @@ impl Linter<'_> {
             if winners.contains(&row.id) {
                 self.shadowed_conditions(row, &by_condition, &tied);
                 self.shadowed_methods(row, entry);
+                self.shadowed_hosts(row, entry, &hosts);
                 continue;
             }
             let kind = (FindingLevel::Error, "unreachable-route");
@@ -122,8 +115,8 @@ impl Linter<'_> {
     /// Reports a route for all methods that loses some of them to a shorter path, as routes with
     /// more conditions come first. With the same path or guards, this is probably intended.
     fn shadowed_methods(&mut self, row: &Row, entry: &RouteEntry) {
-        let (route, own_guards) = (&entry.route, guards(entry));
-        if own_guards.is_empty() || route.methods.as_ref().is_some_and(|own| !own.is_empty()) {
+        let route = &entry.route;
+        if guards(entry).is_empty() || route.methods.as_ref().is_some_and(|own| !own.is_empty()) {
             return;
         }
         let (mut methods, mut winners) = (BTreeSet::new(), BTreeSet::new());
@@ -131,13 +124,10 @@ impl Linter<'_> {
             exchange: mut x, ..
         } in probes(route).unwrap_or_default()
         {
-            for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            for method in COMMON_METHODS {
                 x.request.method = Method::parse(method);
-                if let Some(found) = self.snapshot.find_route(&x)
-                    && let winner = &found.entry.route
+                if let Some(winner) = bypass(self.snapshot, entry, &x)
                     && winner.methods.as_ref().is_some_and(|own| !own.is_empty())
-                    && prefix_length(winner, &x.path) < prefix_length(route, &x.path)
-                    && !own_guards.is_subset(&guards(found.entry))
                 {
                     methods.insert(method);
                     winners.insert(winner.id);
@@ -151,6 +141,43 @@ impl Linter<'_> {
                 self.route_labels(&winners)
             );
             let fix = "set methods in both routes, or in neither";
+            self.add(
+                (FindingLevel::Warning, "shadowed-route"),
+                row,
+                [&problem, &reason, fix],
+            );
+        }
+    }
+
+    /// The same for a route for all hosts, and the hosts of its service's other routes.
+    fn shadowed_hosts(&mut self, row: &Row, entry: &RouteEntry, hosts: &HostsByService<'_>) {
+        let route = &entry.route;
+        let Some(hosts) = route.service.and_then(|service| hosts.get(&service.id)) else {
+            return;
+        };
+        if guards(entry).is_empty() || route.hosts.iter().flatten().next().is_some() {
+            return;
+        }
+        let mut lost = BTreeMap::<String, BTreeSet<Uuid>>::new();
+        for mut probe in probes(route).unwrap_or_default() {
+            for host in hosts.iter().take(MAX_HOSTS) {
+                probe
+                    .exchange
+                    .request
+                    .headers
+                    .set("Host", host.replace('*', "any"));
+                if let Some(winner) = bypass(self.snapshot, entry, &probe.exchange) {
+                    lost.entry(format!("the host '{host}'"))
+                        .or_default()
+                        .insert(winner.id);
+                }
+            }
+        }
+        for (host, winners) in lost {
+            let problem = format!("loses requests with {host}");
+            let others = self.route_labels(&winners);
+            let reason = format!("they go to {others}, as a route with hosts comes first");
+            let fix = "set hosts in both routes, or in neither";
             self.add(
                 (FindingLevel::Warning, "shadowed-route"),
                 row,
@@ -209,7 +236,12 @@ impl Linter<'_> {
     pub(super) fn open_routes(&mut self) {
         let snapshot = self.snapshot;
         let open = self.routes_where(|entry, plugins| {
-            snapshot.access(Some(entry), plugins).is_public && plugins.rate_limit().is_none()
+            // `acl` stops clients without a consumer, but maybe not the anonymous one
+            let is_terminated = plugins.authenticating().next().is_none()
+                && entry.plan.stops(None, &snapshot.catalog);
+            snapshot.access(Some(entry), plugins).is_public
+                && plugins.rate_limit().is_none()
+                && !is_terminated
         });
         for row in open {
             self.add(
@@ -230,13 +262,14 @@ impl Linter<'_> {
             let planned = entry.plan.plugins.iter();
             let instances = planned.flat_map(|planned| planned.instances());
             let mut running = instances.chain(snapshot.rewriters());
-            // `cors` responds to these
             let mut methods = entry.route.methods.iter();
             let is_for_preflights =
                 methods.any(|own| own.iter().map(|name| &**name).eq(["OPTIONS"]));
             if entry.service.is_none()
-                && !is_for_preflights
-                && !running.any(|instance| may_respond(instance.descriptor))
+                && !running.any(|instance| {
+                    let plugin = instance.descriptor;
+                    may_respond(plugin) || is_for_preflights && plugin.name == "cors"
+                })
                 && let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
             {
                 self.add(
@@ -302,7 +335,7 @@ pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
     let mut routes: Vec<_> = catalog
         .rows("routes")
         .filter_map(|row| Some((row, row.typed::<Route>()?)))
-        .filter(|(_, route)| is_http(route) && !is_disabled(route))
+        .filter(|(_, route)| route.is_http() && !is_disabled(route))
         .filter(|(_, route)| !shares_requests(catalog, route))
         .collect();
     routes.sort_by_key(|(_, route)| (route.created_at, route.id));
@@ -327,12 +360,28 @@ fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
         .any(|row| shared_route(&row).is_some())
 }
 
-fn is_http(route: &Route) -> bool {
-    let mut protocols = route.protocols.iter();
-    protocols.any(|protocol| matches!(protocol.as_str(), "http" | "https" | "grpc" | "grpcs"))
+/// The IDs of the plugins that authenticate or restrict the clients of a route.
+fn hosts_by_service(snapshot: &Snapshot) -> HostsByService<'_> {
+    let mut hosts = HostsByService::new();
+    for entry in snapshot.served_routes() {
+        if let (Some(service), Some(own)) = (entry.route.service, &entry.route.hosts) {
+            hosts
+                .entry(service.id)
+                .or_default()
+                .extend(own.iter().map(|host| &**host));
+        }
+    }
+    hosts
 }
 
-/// The IDs of the plugins that authenticate or restrict the clients of a route.
+/// The route that gets a request instead of `entry`, if it has a shorter path and lacks a guard.
+fn bypass<'a>(snapshot: &'a Snapshot, entry: &RouteEntry, x: &Exchange) -> Option<&'a Route> {
+    let winner = snapshot.find_route(x)?.entry;
+    let is_shorter = prefix_length(&winner.route, &x.path) < prefix_length(&entry.route, &x.path);
+    (is_shorter && !guards(entry).is_subset(&guards(winner))).then_some(&winner.route)
+}
+
+/// The plugins of a route that keep clients out.
 fn guards(entry: &RouteEntry) -> BTreeSet<Uuid> {
     let instances = entry
         .plan
@@ -343,7 +392,7 @@ fn guards(entry: &RouteEntry) -> BTreeSet<Uuid> {
         matches!(
             instance.descriptor.purpose,
             Purpose::Authentication(_) | Purpose::Restriction
-        )
+        ) || instance.descriptor.admission.is_some()
     });
     guarding.map(|instance| instance.id).collect()
 }
@@ -374,102 +423,4 @@ fn unmarked_pattern(route: &Route) -> Option<&String> {
         !path.starts_with('~')
             && (path.ends_with('$') || signs.iter().any(|sign| path.contains(sign)))
     })
-}
-
-/// Requests that represent everything that a route matches. `None` if this isn't known, because it
-/// has regular expressions, an expression, or too many combinations.
-fn probes(route: &Route) -> Option<Vec<SampleRequest>> {
-    if route.expression.is_some() {
-        return None;
-    }
-    let paths = route.paths.as_deref().unwrap_or_default();
-    let headers: Vec<_> = route.headers.iter().flatten().collect();
-    let has_patterns = paths.iter().any(|path| path.starts_with('~'))
-        || headers
-            .iter()
-            .any(|(_, values)| values.iter().any(|value| value.starts_with("~*")));
-    if has_patterns || !is_http(route) {
-        return None;
-    }
-    let mut targets = Vec::new();
-    for path in paths {
-        let separator = if path.ends_with('/') { "" } else { "/" };
-        let below = format!("{path}{separator}{ANY}");
-        targets.extend([(path.clone(), Some(path)), (below, Some(path))]);
-    }
-    if targets.is_empty() {
-        targets.push((format!("/{ANY}"), None));
-    }
-    let mut hosts: Vec<_> = route.hosts.iter().flatten().map(Some).collect();
-    if hosts.is_empty() {
-        hosts.push(None);
-    }
-    let mut methods: Vec<Option<&str>> = route
-        .methods
-        .iter()
-        .flat_map(|m| m.iter())
-        .map(|m| Some(&**m))
-        .collect();
-    if methods.is_empty() {
-        methods.push(None);
-    }
-    let snis = route.snis.iter().flat_map(|names| names.iter());
-    let mut names: Vec<_> = snis.map(Some).collect();
-    if names.is_empty() {
-        names.push(None);
-    }
-    let choices = [targets.len(), hosts.len(), methods.len(), names.len()];
-    let choices = choices.into_iter();
-    let choices = choices.chain(headers.iter().map(|(_, values)| values.len().max(1)));
-    let combinations = choices.fold(1, usize::saturating_mul);
-    if combinations > MAX_PROBES {
-        return None;
-    }
-    let mut probes = Vec::new();
-    for mut combination in 0..combinations {
-        let method = *choose(&methods, &mut combination)?;
-        let (target, path) = choose(&targets, &mut combination)?.clone();
-        let host = *choose(&hosts, &mut combination)?;
-        let conditions = [
-            path.map(|path| format!("the path '{path}'")),
-            method.map(|method| format!("the method {method}")),
-            host.map(|host| format!("the host '{host}'")),
-        ];
-        let mut request = Request {
-            method: Method::parse(method.unwrap_or("LINT")),
-            target,
-            ..Request::default()
-        };
-        let host = host.map_or_else(|| format!("{ANY}.invalid"), |host| host.replace('*', ANY));
-        request.headers.append("Host", host);
-        for (name, values) in &headers {
-            let value = choose(values, &mut combination);
-            request
-                .headers
-                .append(name, value.map_or("", |value| value));
-        }
-        let mut client = ClientInfo::default();
-        if let Some(name) = choose(&names, &mut combination)? {
-            client.scheme = "https";
-            client.tls = Some(Arc::new(ClientTls {
-                sni: Some(name.replace('*', ANY)),
-                ..ClientTls::default()
-            }));
-        }
-        let id = RequestId([b'0'; 32]);
-        let mut x = Exchange::new(request, client, Arc::new(EmptyConfig), id);
-        x.path = normalize(x.request.raw_path()).into_owned();
-        probes.push(SampleRequest {
-            exchange: x,
-            conditions: conditions.into_iter().flatten().collect(),
-        });
-    }
-    Some(probes)
-}
-
-/// Takes the next choice from the number of a combination, like a digit.
-fn choose<'a, T>(options: &'a [T], combination: &mut usize) -> Option<&'a T> {
-    let chosen = options.get(combination.checked_rem(options.len())?);
-    *combination /= options.len();
-    chosen
 }

@@ -109,6 +109,19 @@ fn a_canary_that_selects_by_groups_needs_some() {
 }
 
 #[test]
+fn a_canary_without_an_upstream_needs_a_second_route() {
+    let canary = json!({"name": "canary", "config": {"percentage": 10}});
+    for (other, expected) in [("/a", false), ("/b", true)] {
+        let routes = json!([{"paths": ["/a"], "plugins": [canary]}, {"paths": [other]}]);
+        let found = linted(json!({"services": [{"host": "a.test", "routes": routes}]}));
+        assert_eq!(
+            found.iter().any(|found| found.rule == "canary-alone"),
+            expected
+        );
+    }
+}
+
+#[test]
 fn a_canary_with_an_upstream_does_not_hide_an_unreachable_route() {
     let canary = json!({"name": "canary", "config": {"percentage": 10, "upstream_port": 81}});
     let routes = json!([
@@ -234,6 +247,12 @@ fn routes_need_a_service_or_a_plugin_that_responds() {
     ]);
     let found = findings(limited(json!({"routes": routes})));
     assert_eq!(found, ["no-service route 'key'"]);
+    let routes = json!([
+        {"name": "bare", "paths": ["/a"], "methods": ["OPTIONS"]},
+        {"name": "cors", "paths": ["/b"], "methods": ["OPTIONS"], "plugins": [{"name": "cors"}]},
+    ]);
+    let found = findings(limited(json!({"routes": routes})));
+    assert_eq!(found, ["no-service route 'bare'"]);
 }
 
 #[test]
@@ -376,5 +395,19 @@ fn a_shorter_path_with_methods_shadows_a_route() {
     assert_eq!(
         findings(limited(document)),
         ["shadowed-route route 'premium'"]
+    );
+}
+
+#[test]
+fn a_shorter_path_with_hosts_shadows_a_route() {
+    let routes = json!([
+        {"name": "all", "paths": ["/"], "hosts": ["a.test"]},
+        {"name": "closed", "paths": ["/admin"], "plugins": [{"name": "request-termination"}]},
+    ]);
+    let mut found = findings(json!({"services": [{"host": "s.test", "routes": routes}]}));
+    found.sort();
+    assert_eq!(
+        found,
+        ["open-route route 'all'", "shadowed-route route 'closed'"]
     );
 }

@@ -71,7 +71,7 @@ impl Linter<'_> {
             ),
         };
         let problem = format!("refers to a vault in {path}, which doesn't support references");
-        let fix = "write the value itself; in a file, use ${{ env \"DECK_NAME\" }}";
+        let fix = "write the value itself; with config sync, use ${{ env \"DECK_NAME\" }}";
         self.add((level, "literal-reference"), row, [&problem, reason, fix]);
     }
 }

@@ -13,6 +13,7 @@ pub mod public_key;
 mod rbac;
 pub mod regex;
 mod route;
+mod router_input;
 mod service;
 mod tag;
 mod target;
@@ -32,6 +33,7 @@ pub use rbac::{
 };
 pub use regex::{pattern_error, patterns_error};
 pub use route::{AddressAndPort, EXPRESSIONS, Route, TRADITIONAL, route_host, route_path};
+pub use router_input::RouterInput;
 pub use service::Service;
 pub use tag::TaggedEntity;
 pub use target::Target;

@@ -118,6 +118,14 @@ pub struct Route {
     pub priority: u64,
 }
 
+impl Route {
+    /// Whether it is for HTTP or gRPC.
+    pub fn is_http(&self) -> bool {
+        let mut protocols = self.protocols.iter();
+        protocols.any(|protocol| matches!(protocol.as_str(), "http" | "https" | "grpc" | "grpcs"))
+    }
+}
+
 /// An address, a port or both, of one end of a connection.
 #[derive(Clone, Debug, Deserialize, PartialEq, schema::Record)]
 #[record(check(Check::at_least_one_of(&["ip", "port"])))]

@@ -149,12 +149,20 @@ impl RunningNode for LocalNode {
     }
 
     fn store_problem(&self) -> Option<String> {
-        match &self.postgres {
-            Some(postgres) => Some(postgres.outdated().or(postgres.problem())?.to_string()),
-            None if !self.store.file_exists() => Some(Readiness::NoStore.message().to_owned()),
-            None => (!self.store.is_writable())
-                .then(|| "the last write to the store failed; the log has the reason".to_owned()),
+        let postgres = self.postgres.as_ref();
+        if let Some(error) = postgres.and_then(|own| own.outdated().or(own.problem())) {
+            return Some(error.to_string());
         }
+        if postgres.is_none() && !self.store.file_exists() {
+            return Some(Readiness::NoStore.message().to_owned());
+        }
+        let store = if postgres.is_some() {
+            "its copy on disk"
+        } else {
+            "the store"
+        };
+        (!self.store.is_writable())
+            .then(|| format!("the last write to {store} failed; the log has the reason"))
     }
 
     fn unusable_rows(&self) -> Vec<String> {

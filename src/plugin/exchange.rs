@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use crate::http::{Body, Headers, LineText, Request, Response, percent};
-use crate::model::{Consumer, Route, Service};
+use crate::model::{Consumer, Route, RouterInput, Service};
 use crate::plugin::reply::ReplyBody;
 use crate::plugin::{ConfigView, Instance};
 use crate::services::tunnel::HttpProxy;
@@ -55,6 +55,22 @@ pub struct Exchange {
     /// phase, because they can depend on the consumer.
     pub plugins: SmallVec<[Instance; 4]>,
     plugin_state: SmallVec<[(StateKey, Box<dyn Any>); 2]>,
+}
+
+impl<'a> RouterInput<'a> {
+    pub fn of(x: &'a Exchange) -> Self {
+        Self {
+            method: x.request.method.as_str(),
+            path: &x.path,
+            query: x.request.query(),
+            headers: &x.request.headers,
+            scheme: x.client.scheme,
+            sni: x.client.tls.as_ref().and_then(|t| t.sni.as_deref()),
+            tls: x.client.tls.is_some(),
+            source: (x.client.ip, x.client.peer.port()).into(),
+            destination: (x.client.local, x.client.port),
+        }
+    }
 }
 
 /// The type of a value that plugins keep, and the ID of the plugin row unless it is shared.

@@ -57,7 +57,7 @@ pub use instance::{Descriptor, Instance};
 pub use reply::Reply;
 
 pub use crate::services::Services;
-pub use crate::services::config_view::{ConfigView, SecretError};
+pub use crate::services::config_view::{ConfigView, EmptyConfig, SecretError};
 
 /// `Ok` continues. `Err` sends this response; header filters, body filters and log still run.
 pub type PhaseResult = Result<(), Reply>;

@@ -21,8 +21,10 @@
 //! | Search engines | Googlebot, bingbot, Baiduspider, YandexBot, Applebot, DuckDuckBot |
 //! | Link previews and monitoring | facebookexternalhit, Twitterbot, LinkedInBot, Pingdom |
 //! | Crawlers | Scrapy, Nutch, Heritrix, `examplebot/1.0` |
-//! | HTTP libraries | okhttp, axios, Go-http-client, python-requests, Apache-HttpClient, Java |
+//! | HTTP libraries | okhttp, axios, Go-http-client, Python-urllib, Apache-HttpClient |
 //! | Cloud tools | aws-cli, aws-sdk-*, Boto3 |
+//!
+//! curl, Node.js, python-requests and httpx aren't blocked.
 //!
 //! Requests without `User-Agent` are allowed. If a pattern with look-around or backreferences takes
 //! more than 3,000 steps, a warning is logged. It then matches in `deny`, but not in `allow`.
@@ -69,14 +71,9 @@ const BOTS: &[&str] = &[
     r"[^Uu\W][Bb]ot[/ -]v?\d|[^Cc\W][Uu]bot[/ -]v?\d|\b[Bb]ot[/ -]v?\d",
     r"(?i:(?:ahrefs|semrush|mj12|dot|petal|seznam|exa|rogerbot|blex|mega?index)bot\b)",
     r"(?i:(?:serpstat|bytes|gpt|claude|cc|perplexity)bot\b)",
-    r"okhttp|Apache-HttpClient|Apache-HttpAsyncClient|Jakarta Commons-HttpClient",
-    r"http%20client|^Java/|JNLP|WinHTTP|TLSProber",
-    r"(?i:python-urllib|python-requests|python-httpx|aiohttp/|^python/)",
-    r"(?i:libwww-perl|lwp::|^ruby\b|faraday v|guzzlehttp|^php/)",
-    r"axios/|node-fetch|^node$|undici|got \(https|superagent",
-    r"Go-http-client|Go \d[\d.]* package http|reqwest/|^hyper/",
+    r"okhttp|Apache-HttpClient|Python-urllib|axios/|Go-http-client|reqwest/",
+    r"http%20client|JNLP|WinHTTP|TLSProber",
     r"(?i:aws-sdk-[\w+]+|aws-cli/|\bboto3?/|botocore/|aws-chalice|exec-env/aws)",
-    r"(?i:phantomjs|headlesschrome|slimerjs|puppeteer)",
 ];
 
 static KNOWN: LazyLock<RegexSet> = LazyLock::new(|| {
@@ -218,9 +215,7 @@ mod tests {
             "axios/0.21.1",
             "Go-http-client/1.1",
             "Python-urllib/3.8",
-            "python-requests/2.25",
             "Apache-HttpClient/4.5.13 (Java/11.0.8)",
-            "Java/1.8.0_151",
         ] {
             assert_eq!(status(json!({}), &[agent]), 403, "{agent}");
         }
@@ -231,6 +226,10 @@ mod tests {
         for agent in [
             "curl/8.5.0",
             "Wget/1.21",
+            "node",
+            "python-httpx/0.28",
+            "python-requests/2.25",
+            "Java/1.8.0_151",
             "HTTPie/3.2",
             "PostmanRuntime/7.29",
             "",

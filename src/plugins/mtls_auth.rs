@@ -53,6 +53,11 @@
 //! If a certificate is accepted although its status is unknown, the log has a warning, once per
 //! `cache_ttl`. Use `SKIP` if your authority publishes no status.
 //!
+//! # Name constraints
+//! If a CA is limited to certain domains, this also applies to a common name that looks like a host
+//! name and identifies the client: with `skip_consumer_lookup`, or without alternative names. Other
+//! such certificates get 401.
+//!
 //! # Scope
 //! Global, service or route.
 //!
@@ -256,6 +261,26 @@ mod tests {
 
     const MISSING: &str = "401 No required TLS certificate was sent";
     const FAILED: &str = "401 TLS certificate failed verification";
+
+    #[test]
+    fn a_constrained_authority_cannot_name_other_groups() {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.name_constraints = Some(rcgen::NameConstraints {
+            permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName("bob.test".to_owned())],
+            excluded_subtrees: Vec::new(),
+        });
+        let root = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        for (name, skips, expected) in [
+            ("pay.test", true, FAILED),
+            ("a.bob.test", true, ""),
+            ("pay.test", false, "bob"),
+        ] {
+            let plugin = mtls(json!({"skip_consumer_lookup": skips}));
+            let certificate = client(&root, name, &["bob.test"]);
+            assert_eq!(outcome(&plugin, trusting(&root), &[&certificate]), expected);
+        }
+    }
 
     #[test]
     fn consumers_are_found_by_the_names_in_trusted_certificates() {

@@ -19,7 +19,8 @@
 //! the response describes the request, the route and the service.
 //!
 //! The plugin runs after `aws-lambda`, `azure-functions` and `redirect`, so it can't stop their
-//! requests. Use `acl` to keep an anonymous consumer from them.
+//! requests. Use `acl` to keep an anonymous consumer from them. It also runs after the caches, so
+//! clients get cached responses until those expire.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -18,16 +18,14 @@ pub mod overlap;
 pub mod pattern;
 mod upstream_path;
 
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ahash::AHashMap;
 
-use crate::http::Headers;
 use crate::model::Route;
-use crate::plugin::Exchange;
 use crate::plugin::exchange::Captures;
 
+pub use crate::model::RouterInput;
 pub use upstream_path::{PathHandling, upstream_path};
 
 /// The syntax and precedence of routes (`router_flavor`).
@@ -49,42 +47,6 @@ impl std::str::FromStr for RouterFlavor {
             "expressions" => Ok(Self::Expressions),
             _ => Err(()),
         }
-    }
-}
-
-/// The parts of a request that routes depend on.
-pub struct RouterInput<'a> {
-    pub method: &'a str,
-    /// Normalized and decoded.
-    pub path: &'a str,
-    pub query: Option<&'a str>,
-    pub headers: &'a Headers,
-    pub scheme: &'a str,
-    /// Server name of the TLS handshake; `None` without TLS.
-    pub sni: Option<&'a str>,
-    pub tls: bool,
-    pub source: SocketAddr,
-    pub destination: (IpAddr, u16),
-}
-
-impl<'a> RouterInput<'a> {
-    pub fn of(x: &'a Exchange) -> Self {
-        Self {
-            method: x.request.method.as_str(),
-            path: &x.path,
-            query: x.request.query(),
-            headers: &x.request.headers,
-            scheme: x.client.scheme,
-            sni: x.client.tls.as_ref().and_then(|t| t.sni.as_deref()),
-            tls: x.client.tls.is_some(),
-            source: SocketAddr::new(x.client.ip, x.client.peer.port()),
-            destination: (x.client.local, x.client.port),
-        }
-    }
-
-    /// The Host header as sent, with its port.
-    pub fn host(&self) -> &'a str {
-        self.headers.get_str("host").unwrap_or_default()
     }
 }
 
@@ -136,14 +98,9 @@ impl RouterBuilder {
         self.removed
             .extend(self.entries.remove(&route_index).unwrap_or_default());
         self.expressions.remove(route_index);
-        let Some(route) = route else { return };
-        if !route
-            .protocols
-            .iter()
-            .any(|protocol| matches!(protocol.as_str(), "http" | "https" | "grpc" | "grpcs"))
-        {
+        let Some(route) = route.filter(|route| route.is_http()) else {
             return;
-        }
+        };
         match &route.expression {
             // in every flavor: without its expression, the route would match all requests
             Some(expression) => {

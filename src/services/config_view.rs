@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use crate::model::pem::PemCertificate;
-use crate::model::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
+use crate::model::{Consumer, ConsumerGroup, ConsumerGroupConsumer, RouterInput};
 
 /// The configuration at some point in time. It never changes: a request uses the same one until it
 /// ends. Implemented by the snapshot and the catalog.
@@ -62,6 +62,11 @@ pub trait ConfigView: Send + Sync {
 
     /// The last valid chain and key of a certificate, with references to vaults resolved.
     fn certificate(&self, _id: Uuid) -> Option<Arc<PemCertificate>> {
+        None
+    }
+
+    /// The number of the route that matches a request.
+    fn matching_route(&self, _request: &RouterInput<'_>) -> Option<usize> {
         None
     }
 

@@ -156,7 +156,7 @@ impl RouteAccess {
     ) -> Self {
         let (mut required, mut optional, mut rejects_others) = (Vec::new(), Vec::new(), false);
         let (mut needs_consumer, mut may_identify) = (false, false);
-        for (row, descriptor) in plugins {
+        for (row, descriptor) in plugins.take_while(|(_, plugin)| !plugin.replaces_upstream) {
             // `acl` restricts access by consumer
             needs_consumer |=
                 descriptor.purpose == Purpose::Restriction && descriptor.admission.is_some();
@@ -203,7 +203,12 @@ impl PluginPlan {
             // they fail with 500
             return true;
         };
-        let mut admissions = self.admissions(Some(consumer.id), catalog).into_iter();
+        self.stops(Some(consumer.id), catalog)
+    }
+
+    /// Whether plugins stop all requests of this consumer, or of clients without one.
+    pub fn stops(&self, consumer: Option<Uuid>, catalog: &Catalog) -> bool {
+        let mut admissions = self.admissions(consumer, catalog).into_iter();
         admissions.any(|(_, admission)| {
             matches!(
                 admission,
@@ -265,7 +270,7 @@ impl EffectivePlugins {
     }
 
     /// The authentication plugins that run.
-    fn authenticating(&self) -> impl Iterator<Item = &PluginRow> {
+    pub fn authenticating(&self) -> impl Iterator<Item = &PluginRow> {
         self.descriptors()
             .filter(|(_, descriptor)| matches!(descriptor.purpose, Purpose::Authentication(_)))
             .map(|(row, _)| row)

@@ -43,6 +43,8 @@ pub struct PluginTrial {
     pub unauthorized: Option<PluginReply>,
     /// The response with valid credentials. `None` if the request isn't rejected.
     pub reply: Option<PluginReply>,
+    /// A plugin that was not run, and that responds instead of the service.
+    pub responder: Option<&'static str>,
     /// Plugins that were not run, although they could respond or change the request.
     pub untried: Vec<&'static str>,
     /// Authentication plugins that got no valid credentials to check, so they set no headers.
@@ -109,6 +111,10 @@ impl Snapshot {
             };
             is_identified &= !authenticates || matches!(done, Some(Ok(())));
             match done {
+                None if plugin.replaces_upstream => {
+                    trial.responder = Some(plugin.name);
+                    break;
+                }
                 None => trial.untried.push(plugin.name),
                 Some(Ok(())) => trial.headers.push((plugin.name, x.request.headers.clone())),
                 Some(Err(reply)) => {
@@ -171,6 +177,11 @@ impl Snapshot {
     /// disabled.
     pub fn route(&self, id: uuid::Uuid) -> Option<&Arc<RouteEntry>> {
         self.served_routes().find(|entry| entry.route.id == id)
+    }
+
+    /// Whether the plugin with this ID divides requests between two routes.
+    pub fn divides_requests(&self, plugin: uuid::Uuid) -> bool {
+        self.shared_routes.has_plugin(plugin)
     }
 
     /// All routes that are served.

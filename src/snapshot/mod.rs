@@ -13,6 +13,7 @@
 //! | [`latencies`] | how long the plugins of a route take |
 //! | [`offline`] | snapshots without a node |
 //! | [`plan`] | which plugin configurations run on a request |
+//! | [`probes`] | sample requests for a route |
 //! | [`reach`] | which requests a plugin would run on, if it was saved |
 //! | [`service`] | services |
 //! | [`shared_route`] | routes that share their requests |
@@ -29,6 +30,7 @@ pub mod instance;
 pub mod latencies;
 pub mod offline;
 pub mod plan;
+pub mod probes;
 pub mod reach;
 pub mod service;
 pub mod shared_route;
@@ -274,6 +276,10 @@ impl ConfigView for Snapshot {
 
     fn certificate(&self, id: Uuid) -> Option<Arc<PemCertificate>> {
         self.certificates.pem(id).cloned()
+    }
+
+    fn matching_route(&self, request: &RouterInput<'_>) -> Option<usize> {
+        Some(self.router.find(request)?.route_index)
     }
 
     fn is_upstream_healthy(&self, name: &str) -> Option<bool> {

@@ -1,7 +1,8 @@
 //! Which requests a plugin would run on if it was saved, and which routes a change opens or closes.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use uuid::Uuid;
@@ -10,8 +11,10 @@ use crate::catalog::{Catalog, Row};
 use crate::model::{PluginRow, Route};
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins::plugin;
+use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
 use crate::snapshot::effective::RouteAccess;
 use crate::snapshot::plan::{InstancesByScope, ScopedInstance};
+use crate::snapshot::probes::{COMMON_METHODS, probes};
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
 
 /// The scope of a plugin: route, service, consumer and consumer group.
@@ -99,6 +102,97 @@ pub fn opened_and_closed<'a>(before: &Catalog, after: &'a Catalog) -> [Vec<&'a A
     [opened, closed]
 }
 
+/// Protected routes whose requests a change sends to a public route of the same service, each with
+/// that route.
+pub fn bypassed<'a>(before: &'a Catalog, after: &'a Catalog) -> Vec<[&'a Arc<Row>; 2]> {
+    if before.same_rows(after, "routes") {
+        return Vec::new();
+    }
+    let (old, new) = (AccessPlugins::of(before), AccessPlugins::of(after));
+    let changed = [(before, after), (after, before)]
+        .into_iter()
+        .flat_map(|(own, other)| {
+            let is_same = |row: &Arc<Row>| {
+                other
+                    .get("routes", &row.id)
+                    .is_some_and(|same| Arc::ptr_eq(row, same))
+            };
+            own.rows("routes").filter(move |row| !is_same(row))
+        });
+    let mut services: HashSet<Uuid> = changed.filter_map(|row| service_of(row)).collect();
+    services.retain(|id| {
+        after
+            .children("routes", "service", *id)
+            .any(|route| new.access(route).is_public)
+    });
+    let routers = LazyCell::new(|| [before, after].map(CatalogRouter::of));
+    let mut found = Vec::new();
+    for service in services {
+        let routes = before.children("routes", "service", service);
+        for route in routes.filter(|route| !old.access(route).is_public) {
+            let other = successors(route, &routers).into_iter().find(|other| {
+                other.id != route.id
+                    && service_of(other) == Some(service)
+                    && new.access(other).is_public
+            });
+            found.extend(other.map(|other| [route, other]));
+        }
+    }
+    found
+}
+
+/// The routes that get the requests of a route after a change.
+fn successors<'a>(route: &Row, [before, after]: &[CatalogRouter<'a>; 2]) -> Vec<&'a Arc<Row>> {
+    let mut found = Vec::new();
+    for probe in route
+        .typed()
+        .and_then(|route| probes(&route))
+        .unwrap_or_default()
+    {
+        let mut request = RouterInput::of(&probe.exchange);
+        for method in COMMON_METHODS {
+            request.method = method;
+            if before.find(&request).is_some_and(|own| own.id == route.id) {
+                found.extend(after.find(&request));
+            }
+        }
+    }
+    found
+}
+
+fn service_of(route: &Row) -> Option<Uuid> {
+    Some(route.typed::<Route>()?.service?.id)
+}
+
+/// Routes requests with a configuration that isn't in effect.
+struct CatalogRouter<'a> {
+    router: Router,
+    routes: Vec<&'a Arc<Row>>,
+}
+
+impl<'a> CatalogRouter<'a> {
+    fn of(catalog: &'a Catalog) -> Self {
+        let routes = Vec::from_iter(catalog.rows("routes").filter(|route| {
+            let service = service_of(route).and_then(|id| catalog.get("services", &id));
+            service.is_none_or(|service| !service.is_disabled())
+        }));
+        let mut builder = RouterBuilder::new(RouterFlavor::default());
+        for (index, route) in routes.iter().enumerate() {
+            builder.set(index, route.typed().as_deref());
+        }
+        Self {
+            router: builder.router(),
+            routes,
+        }
+    }
+
+    fn find(&self, request: &RouterInput<'_>) -> Option<&'a Arc<Row>> {
+        self.routes
+            .get(self.router.find(request)?.route_index)
+            .copied()
+    }
+}
+
 /// The plugins of a configuration that decide whether routes are public.
 struct AccessPlugins<'a> {
     catalog: &'a Catalog,
@@ -137,9 +231,8 @@ impl<'a> AccessPlugins<'a> {
     }
 
     fn access(&self, route: &Row) -> RouteAccess {
-        let service = route.typed::<Route>().and_then(|route| route.service);
         let plugins = self.plugins.iter().map(|(plugin, all)| (*plugin, all));
-        let plan = PluginPlan::new(plugins, Some(route.id), service.map(|key| key.id));
+        let plan = PluginPlan::new(plugins, Some(route.id), service_of(route));
         let running = plan.plugins.iter().filter_map(|planned| {
             let (row, descriptor) = self.rows.get(&planned.pick(None, &[])?.id)?;
             Some((&**row, *descriptor))

@@ -80,6 +80,10 @@ impl SharedRoutes {
         shared
     }
 
+    pub fn has_plugin(&self, id: Uuid) -> bool {
+        self.pairs.values().any(|shared| shared.plugin.id == id)
+    }
+
     /// The index of the route for a request, if the router has selected this one.
     pub fn select(&self, found: usize, x: &Exchange) -> usize {
         if self.pairs.is_empty() && self.replacements.is_empty() {

@@ -264,6 +264,42 @@ fn an_acl_without_authentication_closes_a_route() {
     assert_eq!(tried["made_public"], json!(["r"]));
 }
 
+#[test]
+fn a_dry_run_says_if_a_public_route_takes_over_from_a_protected_one() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    for (name, path) in [
+        ("shop", "/shop"),
+        ("staff", "/shop/staff"),
+        ("apart", "/apart"),
+    ] {
+        admin.add("/services/s/routes", json!({"name": name, "paths": [path]}));
+    }
+    for name in ["staff", "apart"] {
+        admin.add(
+            &format!("/routes/{name}/plugins"),
+            json!({"name": "key-auth"}),
+        );
+    }
+    for tried in [
+        admin.delete("/routes/staff?dry_run=1"),
+        admin.patch("/routes/staff?dry_run=1", json!({"methods": ["GET"]})),
+        admin.patch("/routes/shop?dry_run=1", json!({"methods": ["GET"]})),
+    ] {
+        assert_eq!(
+            tried.expect(200)["bypassed"],
+            json!([{"route": "staff", "through": "shop"}])
+        );
+    }
+    for tried in [
+        admin.delete("/routes/apart?dry_run=1"),
+        admin.patch("/routes/staff?dry_run=1", json!({"tags": ["a"]})),
+    ] {
+        assert_eq!(tried.expect(200)["bypassed"], Value::Null);
+    }
+}
+
 fn details(admin: &Client, path: &str) -> Value {
     admin.get(path).expect(200)["details"].clone()
 }
@@ -348,6 +384,28 @@ fn the_changes_of_a_service_can_include_the_plugins_of_its_routes() {
             .text()
             .contains("cors")
     );
+}
+
+#[test]
+fn changes_of_global_plugins_and_targets_can_count_for_a_route() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "own"}));
+    let route = admin.add("/services/s/routes", json!({"paths": ["/"]}));
+    for name in ["own", "other"] {
+        admin.add("/upstreams", json!({"name": name}));
+        let target = json!({"target": format!("{name}.test:80")});
+        admin.add(&format!("/upstreams/{name}/targets"), target);
+    }
+    admin.add("/plugins", json!({"name": "cors"}));
+    let path = format!("/changes?parent={}", route["id"].as_str().expect("an ID"));
+    for (query, expected) in [("", [false; 3]), ("&with_shared=1", [true, true, false])] {
+        let text = admin.get(&format!("{path}{query}")).text();
+        assert_eq!(
+            ["cors", "own.test", "other.test"].map(|name| text.contains(name)),
+            expected
+        );
+    }
 }
 
 #[test]

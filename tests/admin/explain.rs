@@ -48,6 +48,21 @@ fn lua_code_may_decide_about_access() {
 }
 
 #[test]
+fn a_function_responds_instead_of_the_service() {
+    let node = Node::with_route_to(&Upstream::start("ok"), &[]);
+    let function = json!({"function_name": "f", "aws_region": "eu-west-1"});
+    node.add_plugin("aws-lambda", function);
+    node.add_plugin("request-termination", json!({}));
+    let request = json!({"url": "http://localhost/"});
+    let explained = node.admin.post("/explain", request).expect(200);
+    let summary = explained["summary"].as_str().unwrap();
+    assert!(
+        summary.ends_with("The plugin aws-lambda responds itself."),
+        "{summary}"
+    );
+}
+
+#[test]
 fn plugins_get_what_curl_would_send() {
     let node = shop("http://127.0.0.1:9");
     node.add_plugin("key-auth", json!({"key_in_body": true}));

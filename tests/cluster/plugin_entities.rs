@@ -46,6 +46,43 @@ fn tokens_are_valid_on_all_nodes_and_codes_only_once() {
 }
 
 #[test]
+fn a_client_can_be_deleted_however_many_tokens_it_has() {
+    let (upstream, cluster) = (Upstream::start("ok"), Cluster::start(2));
+    let (nodes, admin) = (&cluster.nodes, &cluster.nodes[0].admin);
+    let service = admin.add("/services", json!({"name": "s", "url": upstream.url()}));
+    admin.add("/services/s/routes", json!({"paths": ["/"]}));
+    add_oauth2(&nodes[0]);
+    let client = admin.get("/oauth2/app").expect(200);
+    for part in 0..10 {
+        let requests = (0..1_001).map(|at| {
+            let body = json!({"access_token": format!("{part}-{at}"), "expires_in": 0,
+                "credential": {"id": client["id"]}, "service": {"id": service["id"]}});
+            json!({"method": "POST", "path": "/oauth2_tokens", "body": body})
+        });
+        let batch = json!({"requests": Vec::from_iter(requests), "results": false});
+        admin.post("/batch", batch).expect(200);
+    }
+    let token = json!({"access_token": "9-0"});
+    wait_for("the token is valid", || {
+        status(&nodes[1].proxy, &token) == 200
+    });
+    admin.delete("/oauth2/app?dry_run=1").expect(200);
+    admin.delete("/oauth2/app").expect(204);
+    for node in nodes {
+        wait_for("the token is revoked", || {
+            status(&node.proxy, &token) == 401
+        });
+        wait_for("no token is left", || {
+            node.admin.get("/cluster/conflicts").expect(200)["data"] == json!([])
+        });
+    }
+    let change = &admin.get("/changes?entity=oauth2_credentials").expect(200)["data"][0];
+    let revert = format!("/changes/{}/revert", change["id"].as_str().expect("an ID"));
+    assert!(admin.post(&revert, json!({})).status < 300);
+    admin.get("/oauth2/app").expect(200);
+}
+
+#[test]
 fn a_session_that_two_nodes_renew_is_no_conflict() {
     let upstream = Upstream::start("ok");
     let cluster = Cluster::start(2);

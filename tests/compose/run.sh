@@ -50,6 +50,16 @@ request "$(compose port kong 8000)/demo" | grep '"reachable":true' > /dev/null |
 request --insecure "https://$(compose port kong 8443)/demo" > /dev/null
 down
 
+echo "a read-only container, as in Kong's docker-kong"
+echo '{_format_version: "3.0", services: [{url: "http://localhost:8100/status", routes: [{paths: [/demo]}]}]}' > "$work/kong.yaml"
+echo unused > "$work/password"
+chmod 755 "$work"
+export IMAGE=$name
+options=(--progress quiet --project-name "$name-read-only" --project-directory "$work" --file tests/compose/read-only.yml)
+compose up --detach --wait --wait-timeout 120
+request "$(compose port kong 8000)/demo" > /dev/null
+down
+
 echo "docker-compose.cluster.yml"
 cat > "$work/ports.yml" <<END
 services:
@@ -82,3 +92,11 @@ after=$(compose ps --quiet troop)
 [ "$(sort -u "$work/statuses")" = 200 ] || fail "requests failed: $(sort "$work/statuses" | uniq -c)"
 [ "$(request "$admin/cluster/status" | grep -o '"alive":[a-z]*' | xargs)" = "alive:true alive:true alive:true" ] || fail "the cluster doesn't have three nodes"
 echo "$(wc -l < "$work/statuses") requests, none failed"
+
+echo "five nodes"
+compose up --detach --wait --wait-timeout 120 --scale troop=5 --no-recreate troop
+nodes=$(compose ps --quiet troop)
+[ "$(wc -l <<< "$nodes")" = 5 ] || fail "there aren't five nodes"
+for node in $nodes; do
+    docker exec "$node" curl --silent --fail --haproxy-protocol 127.0.0.1:8000/demo > /dev/null || fail "$node doesn't serve the route"
+done

@@ -115,8 +115,10 @@
   const running: Row[] = $derived(found?.plugins.filter((plugin: Row) => plugin.id) ?? []);
   /** The plugin that responds instead of the service. */
   const responder = $derived(found?.response?.plugin);
+  /** The status of a function isn't known. */
+  const status = $derived(found?.response?.status);
   const fails = $derived(
-    !!found && (!!found.response || !!found.service?.problem || running.some((p) => p.problem)),
+    !!found && (!!status || !!found.service?.problem || running.some((p) => p.problem)),
   );
 </script>
 
@@ -282,10 +284,13 @@
                     <td><a class="m" href={to("plugins", plugin.id)}>{plugin.name}</a></td>
                     <td class="above-900 dim">{scopeOf(plugin, found.route?.id)}</td>
                     <td
-                      class={["flex wrapped", { bad: plugin.problem || plugin.name === responder }]}
+                      class={[
+                        "flex wrapped",
+                        { bad: plugin.problem || (status && plugin.name === responder) },
+                      ]}
                     >
                       {#if !plugin.problem && plugin.name === responder}
-                        <b>{found.response.status}</b> {found.response.reason ?? ""}
+                        <b>{status ?? "Responds"}</b> {found.response.reason ?? ""}
                       {:else}{plugin.problem ?? effect(plugin)}{/if}
                     </td>
                   </tr>
@@ -301,8 +306,9 @@
             found.service && found.response ? "Not reached" : "",
             !!found.service?.problem || (!!found.response && !responder),
           )}
-          {#if found.response && !(responder && found.service)}
-            <p class="mid"><b class="bad">{found.response.status}</b> {found.response.reason}</p>
+          {#if status && !(responder && found.service)}
+            <p class="mid"><b class="bad">{status}</b> {found.response.reason}</p>
+          {:else if !found.service}<p class="mid">From {responder}</p>
           {/if}
           {#if found.service}
             {const service = $derived(found.service)}

@@ -31,6 +31,12 @@
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
 
+  /** Whether more than 1% of the latest requests have failed, though too few for an alert. */
+  const hasFailures = $derived.by(() => {
+    const { requests = [], failed = [] } = traffic?.data[0]?.points ?? {};
+    return [-1, -2].some((at) => 100 * (failed.at(at) ?? 0) > (requests.at(at) ?? 0));
+  });
+
   /** `1 route failing, 3 warnings` */
   const answer = $derived.by(() => {
     if (connection.lostAt) return `${ownName()} ${outage()}`;
@@ -48,7 +54,7 @@
     if (warnings) parts.push(count(warnings, "warning"));
     const ended = health.problems.length - open.length;
     if (ended) parts.push(`${count(ended, "problem")} ended`);
-    return parts.join(", ") || "All healthy";
+    return parts.join(", ") || (hasFailures ? "No alerts" : "All healthy");
   });
 </script>
 

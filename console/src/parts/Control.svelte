@@ -45,7 +45,7 @@
   const isOptional = $derived(!field.required && (field.default ?? null) === null);
   /** The check boxes of a set. In arrays, order and repeats can matter, except for methods. */
   const listed = $derived(
-    field.name === "methods" && field.elements
+    /^(auth_|login_|logout_)?methods$/.test(field.name) && field.elements
       ? (field.elements.one_of ?? [...new Set([...METHODS, ...(value ?? [])])])
       : field.type === "set" && field.elements?.one_of,
   );

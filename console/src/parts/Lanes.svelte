@@ -37,12 +37,17 @@
     health.problems.length ? withCause(marks, health.problems[0].change) : { marks },
   );
 
-  /** The share of the requests, of the newest interval or of a past time. */
-  function share(points: Points, measure: string): string {
-    const { total } = all;
-    return range.isLive
-      ? percent(latest(points) ?? 0, latest(requests) ?? 0)
-      : percent(total[measure], total.requests);
+  /** The share of the requests: of a past time, or since the newest interval with a rate. */
+  function share(measure: string): string {
+    const first = Math.max(
+      0,
+      requests.findLastIndex((value) => value !== null),
+    );
+    const count = (name: string): number =>
+      range.isLive
+        ? (all.points[name] ?? []).slice(first).reduce((sum: number, each) => sum + (each ?? 0), 0)
+        : all.total[name];
+    return percent(count(measure), count("requests"));
   }
 
   function latency(measure: string): string {
@@ -72,10 +77,10 @@
         drawing: drawing([area("Requests", requests)], "/s"),
       },
       {
-        value: share(failed, "failed"),
+        value: share("failed"),
         unit: "%",
         text: `Failed · ${percent(all.total.failed, all.total.requests)}% ${named}`,
-        isBad: failing.length > 0 && share(failed, "failed") !== "0",
+        isBad: failing.length > 0 && share("failed") !== "0",
         drawing: drawing(
           [
             area("Failed", usual),
@@ -85,7 +90,7 @@
         ),
       },
       {
-        value: share(rejected, "rejected"),
+        value: share("rejected"),
         unit: "%",
         text: "Rejected by Troop (4xx)",
         drawing: drawing([area("Rejected", rejected)], "/s"),

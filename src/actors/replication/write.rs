@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ahash::{HashMap, HashSet};
 use async_trait::async_trait;
 use cluster::engine::{Acks, Draft, MAX_DRAFTS, Rejection};
 use cluster::id::RecordKey;
@@ -208,7 +209,11 @@ impl Replication {
         if plan.edits.is_empty() {
             return Ok((plan.written(), None));
         }
-        let mut drafts = self.drafts(&catalog, &plan).await?;
+        let tokens = cascaded_tokens(&catalog, &plan);
+        let mut drafts = self.drafts(&catalog, &plan, &tokens).await?;
+        let is_large = drafts.len() > MAX_DRAFTS;
+        let later = drafts.extract_if(.., |draft| is_large && tokens.contains(&draft.key));
+        let later = Vec::from_iter(later);
         Self::check_size(drafts.len()).map_err(AttemptError::Rejected)?;
         for draft in &mut drafts {
             draft.is_default = origin.is_default;
@@ -218,14 +223,29 @@ impl Replication {
         let receipt = self.commit(drafts, origin, concern).await;
         let receipt = receipt.map_err(|error| AttemptError::of(error, &plan.edits))?;
         origin.log(&plan.edits);
+        self.delete_revoked(&later).await;
         Ok((plan.written(), Some(receipt)))
+    }
+
+    /// Deletes tokens that are no longer in effect, because their parent is gone.
+    async fn delete_revoked(&self, tokens: &[Draft]) {
+        for part in tokens.chunks(MAX_DRAFTS) {
+            if let Err(error) = self.try_delete(part.to_vec()).await {
+                tracing::warn!(%error, "cannot delete revoked tokens; they stay as conflicts");
+            }
+        }
     }
 
     /// The last edit of each row, with the version that it is based on. Also deletes expired rows
     /// that prevent the change.
-    async fn drafts(&self, catalog: &Catalog, plan: &Plan) -> Result<Vec<Draft>, AttemptError> {
+    async fn drafts(
+        &self,
+        catalog: &Catalog,
+        plan: &Plan,
+        tokens: &HashSet<RecordKey>,
+    ) -> Result<Vec<Draft>, AttemptError> {
         let mut drafts: Vec<Draft> = Vec::with_capacity(plan.edits.len());
-        let mut seen = ahash::HashSet::default();
+        let mut seen = HashSet::default();
         for edit in plan
             .edits
             .iter()
@@ -236,13 +256,10 @@ impl Replication {
                 Edit::Put(row) => records::draft(row),
                 Edit::Remove(entity, id) => Draft::deletion(records::key(entity, *id)),
             };
-            draft.expect = Some(
-                self.version(
-                    &draft.key,
-                    catalog.get_including_expired(edit.entity().name, &edit.id()),
-                )
-                .await?,
-            );
+            if !tokens.contains(&draft.key) {
+                let present = catalog.get_including_expired(edit.entity().name, &edit.id());
+                draft.expect = Some(self.version(&draft.key, present).await?);
+            }
             drafts.push(draft);
         }
         drafts.reverse();
@@ -314,6 +331,20 @@ impl Replication {
         }
         Ok(record.map_or(RecordVersion::NONE, |record| record.version))
     }
+}
+
+/// The issued rows, such as tokens, that a plan deletes with their parent. Clients control how many
+/// there are and when they change, so neither may prevent the deletion.
+fn cascaded_tokens(catalog: &Catalog, plan: &Plan) -> HashSet<RecordKey> {
+    let edits = plan.edits.iter();
+    let mut deleted = HashMap::from_iter(edits.map(|edit| ((edit.entity().name, edit.id()), edit)));
+    deleted.retain(|_, last| matches!(last, Edit::Remove(..)));
+    deleted
+        .keys()
+        .filter_map(|(entity, id)| catalog.get_including_expired(entity, id))
+        .filter(|row| row.schema.issued && row.parents().iter().any(|to| deleted.contains_key(to)))
+        .map(|row| records::key(row.schema, row.id))
+        .collect()
 }
 
 fn stopped(ended: NodeStopped) -> AttemptError {

@@ -115,8 +115,12 @@ pub fn of_settings(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Ve
             .filter(|(_, found)| found.needs_attention(now))
             .min_by_key(|(_, found)| (found.starts <= now, found.expires))?;
         let mut alert = alert(AlertRule::Certificate, &found, now, known);
+        let action = match setting.as_str() {
+            "client_ssl_cert" => "restart",
+            _ => "reload",
+        };
         alert.detail = Some(format!(
-            "replace the certificate in the setting {setting}, and reload the node"
+            "replace the certificate in the setting {setting}, and {action} the node"
         ));
         Some(alert)
     });

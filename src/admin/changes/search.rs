@@ -14,7 +14,8 @@ use crate::admin::response::AdminResponse;
 use crate::catalog::history::{
     ChangeHistory, ChangedRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
 };
-use crate::catalog::{Schemas, WriteError};
+use crate::catalog::{Catalog, Row, Schemas, WriteError};
+use crate::model::{Route, Service};
 
 const MAX_WORDS: usize = 16;
 /// How many changes a request searches, and how many bytes of their rows. `next` continues there.
@@ -27,8 +28,10 @@ const MAX_ROWS: usize = 1_000;
 pub struct ChangeSearch {
     /// In lower case.
     words: Vec<String>,
-    /// The parent, and with `with_routes`, its routes.
+    /// The parent, with its routes and its upstream if the request asks for them.
     parents: HashSet<Uuid>,
+    /// Whether global plugins and the parents themselves are found too.
+    with_shared: bool,
     user: Option<Arc<AdminUser>>,
     schemas: Schemas,
 }
@@ -47,9 +50,14 @@ impl ChangeSearch {
             let routes = call.catalog.children("routes", "service", service);
             parents.extend(routes.map(|route| route.id));
         }
+        let with_shared = call.query.is_on("with_shared");
+        if let Some(parent) = parent.filter(|_| with_shared) {
+            parents.extend(upstream_of(&call.catalog, parent));
+        }
         Ok((!words.is_empty() || parent.is_some()).then(|| Self {
             words,
             parents,
+            with_shared,
             user: call.user.clone(),
             schemas: call.context.schemas.clone(),
         }))
@@ -101,11 +109,15 @@ impl ChangeSearch {
         Ok(rows.into_iter().find(|row| {
             filter.entity.is_none_or(|entity| entity == row.entity.name)
                 && self.may_read(row)
-                && row
-                    .versions()
-                    .flat_map(|version| version.parents())
-                    .any(|(_, id)| self.parents.contains(&id))
+                && row.versions().any(|version| self.includes(version))
         }))
+    }
+
+    fn includes(&self, row: &Row) -> bool {
+        let parents = row.parents();
+        let is_global = row.schema.name == "plugins" && parents.is_empty();
+        parents.iter().any(|(_, id)| self.parents.contains(id))
+            || self.with_shared && (is_global || self.parents.contains(&row.id))
     }
 
     fn may_read(&self, row: &ChangedRow) -> bool {
@@ -139,6 +151,16 @@ impl ChangeSearch {
         }
         Ok(missing.is_empty())
     }
+}
+
+/// The upstream of the route or service with this ID.
+fn upstream_of(catalog: &Catalog, id: Uuid) -> Option<Uuid> {
+    let service = match catalog.get("routes", &id) {
+        Some(route) => route.typed::<Route>()?.service?.id,
+        None => id,
+    };
+    let service = catalog.get("services", &service)?.typed::<Service>()?;
+    Some(catalog.find("upstreams", "name", &service.host)?.id)
 }
 
 fn remove_found(words: &mut Vec<&str>, text: &str) {

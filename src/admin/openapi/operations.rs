@@ -266,6 +266,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "string",
         "1 to include what belongs to the routes of a parent service",
     ),
+    (
+        "/changes",
+        "with_shared",
+        "string",
+        "1 to include the parent, its upstream and global plugins",
+    ),
     ("/changes", "tool", "string", "deck, troop or none"),
     (
         "/changes",

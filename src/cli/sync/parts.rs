@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::admin::access::reach::named_entities;
 use crate::catalog::{Catalog, Row};
 use crate::declarative::diff::RowDifference;
+use crate::model::Service;
 
 /// The entities that decide what a consumer may do.
 const RULES: [&str; 3] = ["acls", "consumer_group_consumers", "plugins"];
@@ -17,10 +18,10 @@ const RULES: [&str; 3] = ["acls", "consumer_group_consumers", "plugins"];
 /// The stages of a sync, in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SyncStage {
-    /// What the rest refers to, and what no request can use yet.
+    /// Adds what no request can use yet, and new consumers with their rules.
     #[default]
     Prepare,
-    /// Routes, and what applies to them.
+    /// Routes, and everything that isn't known to be safe in another stage.
     Routing,
     /// The credentials, groups and plugins of consumers.
     Consumers,
@@ -32,7 +33,7 @@ pub enum SyncStage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncPosition {
     pub stage: SyncStage,
-    /// The index of the unit's first difference.
+    /// Orders the units of a stage by their first differences.
     first: usize,
 }
 
@@ -41,12 +42,7 @@ pub fn ordered<'a>(
     found: &'a [RowDifference],
     present: &Catalog,
 ) -> Vec<(SyncPosition, &'a RowDifference)> {
-    let anonymous = anonymous_consumers(found, present);
-    let staged = Vec::from_iter(
-        found
-            .iter()
-            .map(|each| (stage(each, present, &anonymous), each)),
-    );
+    let staged = Vec::from_iter(stages(found, present).into_iter().zip(found));
     let new_route = |difference: &RowDifference| {
         let route = owner(difference.row(), "routes")?;
         let is_new = matches!(difference, RowDifference::Created(_));
@@ -64,11 +60,14 @@ pub fn ordered<'a>(
 
     let (mut firsts, mut ordered) = (HashMap::new(), Vec::new());
     for (at, (stage, difference)) in staged.into_iter().enumerate() {
+        // the rules of new consumers refer to other new rows
+        let is_late = stage == SyncStage::Prepare && owner(difference.row(), "consumers").is_some();
+        let at = if is_late { found.len() + at } else { at };
         let unit = match stage {
-            SyncStage::Prepare | SyncStage::CleanUp => None,
+            SyncStage::CleanUp => None,
             SyncStage::Routing if only_adds_routes => new_route(difference),
             SyncStage::Routing => Some(Uuid::nil()),
-            SyncStage::Consumers => {
+            SyncStage::Prepare | SyncStage::Consumers => {
                 owner(difference.row(), "consumers").filter(|id| with_changed_rules.contains(id))
             }
         };
@@ -79,36 +78,121 @@ pub fn ordered<'a>(
     ordered
 }
 
-fn stage(difference: &RowDifference, present: &Catalog, anonymous: &HashSet<Uuid>) -> SyncStage {
-    let row = difference.row();
-    let entity = row.schema.name;
-    let (route, service) = (owner(row, "routes"), owner(row, "services"));
-    let is_new = |entity, id: Option<Uuid>| id.is_some_and(|id| present.get(entity, &id).is_none());
-    let affects_routes = match owner(row, "consumers").filter(|_| entity != "consumers") {
-        Some(consumer) => {
-            let moves = difference
-                .versions()
-                .any(|each| each.parents() != row.parents());
-            let has_new_place = moves || is_new("routes", route) || is_new("services", service);
-            if !RULES.contains(&entity) || !has_new_place && !anonymous.contains(&consumer) {
-                return SyncStage::Consumers;
+/// The stage of each difference.
+fn stages(found: &[RowDifference], present: &Catalog) -> Vec<SyncStage> {
+    let rules = StageRules::new(found, present);
+    // the stages of new rows; parents come before their children
+    let mut created = HashMap::new();
+    let stages = found.iter().map(|difference| {
+        let row = difference.row();
+        let parents = row.parents().into_iter();
+        let earliest = parents
+            .filter_map(|parent| created.get(&parent).copied())
+            .max();
+        let stage = rules.stage(difference).max(earliest.unwrap_or_default());
+        if matches!(difference, RowDifference::Created(_)) {
+            created.insert((row.schema.name, row.id), stage);
+        }
+        stage
+    });
+    stages.collect()
+}
+
+/// Decides which differences can be applied before or after the routes change.
+struct StageRules<'a> {
+    present: &'a Catalog,
+    /// The hosts of the present services. An upstream with such a name gets requests.
+    hosts: HashSet<String>,
+    /// Consumers and groups that plugins know by name, and that change with them.
+    named: HashSet<Uuid>,
+}
+
+impl<'a> StageRules<'a> {
+    fn new(found: &[RowDifference], present: &'a Catalog) -> Self {
+        let services = present
+            .rows("services")
+            .filter_map(|row| row.typed::<Service>());
+        let mut named = anonymous_consumers(found, present);
+        let groups = found
+            .iter()
+            .filter(|each| each.row().schema.name == "consumer_groups");
+        for group in groups {
+            // it takes the name of another one
+            for holder in present.all_conflicting(group.row()) {
+                named.extend([holder.id, group.row().id]);
             }
-            true
         }
-        None => {
-            // services and plugins refer to upstreams, groups and anonymous consumers by name
-            let is_renamed = difference.versions().any(|each| each.name() != row.name())
-                && (entity != "consumers" || anonymous.contains(&row.id));
-            is_renamed || entity == "plugins" || route.or(service).is_some()
+        Self {
+            present,
+            hosts: services.map(|service| service.host.to_string()).collect(),
+            named,
         }
-    };
-    let has_no_route_yet =
-        route.is_none() && (present.len("routes") == 0 || is_new("services", service));
-    match difference {
-        RowDifference::Created(_) if has_no_route_yet => SyncStage::Prepare,
-        _ if affects_routes => SyncStage::Routing,
-        RowDifference::Deleted(_) => SyncStage::CleanUp,
-        _ => SyncStage::Prepare,
+    }
+
+    fn stage(&self, difference: &RowDifference) -> SyncStage {
+        let row = difference.row();
+        let entity = row.schema.name;
+        let is_created = matches!(difference, RowDifference::Created(_));
+        let has_consumer = entity != "consumers" && owner(row, "consumers").is_some();
+        if has_consumer && !RULES.contains(&entity) {
+            // a credential
+            return SyncStage::Consumers;
+        }
+        if is_created && self.is_unused(row) {
+            return SyncStage::Prepare;
+        }
+        let moves = difference
+            .versions()
+            .any(|each| each.parents() != row.parents());
+        if moves
+            || self.is_named(row)
+            || self.has_new(row, "routes")
+            || self.has_new(row, "services")
+        {
+            return SyncStage::Routing;
+        }
+        match (entity, difference) {
+            _ if has_consumer => SyncStage::Consumers,
+            ("consumers", RowDifference::Updated { .. }) => SyncStage::Consumers,
+            // consumers and their credentials refer to these
+            ("consumers" | "consumer_groups" | "ca_certificates", RowDifference::Deleted(_)) => {
+                SyncStage::CleanUp
+            }
+            _ => SyncStage::Routing,
+        }
+    }
+
+    /// Whether a new row changes nothing for the present routes and consumers.
+    fn is_unused(&self, row: &Row) -> bool {
+        if self.has_new(row, "routes") {
+            return false;
+        }
+        if self.present.len("routes") == 0 {
+            return true;
+        }
+        match row.schema.name {
+            _ if self.is_named(row) => false,
+            "upstreams" => {
+                self.present.all_conflicting(row).is_empty()
+                    && row.name().is_none_or(|name| !self.hosts.contains(&name))
+            }
+            "certificates" | "ca_certificates" | "consumer_groups" | "key_sets" => true,
+            _ => {
+                self.has_new(row, "consumers")
+                    || self.has_new(row, "upstreams")
+                    || self.has_new(row, "services") && owner(row, "routes").is_none()
+            }
+        }
+    }
+
+    fn is_named(&self, row: &Row) -> bool {
+        let owners = ["consumers", "consumer_groups"].map(|entity| owner(row, entity));
+        owners.iter().flatten().any(|id| self.named.contains(id))
+    }
+
+    /// Whether the row is, or belongs to, a row of this entity that doesn't exist yet.
+    fn has_new(&self, row: &Row, entity: &'static str) -> bool {
+        owner(row, entity).is_some_and(|id| self.present.get(entity, &id).is_none())
     }
 }
 
@@ -143,6 +227,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::catalog::Schemas;
+    use crate::declarative::diff::{Ownership, differences};
     use crate::entities::entity;
 
     #[test]
@@ -163,5 +249,65 @@ mod tests {
         let ids =
             units.map(|unit| Vec::from_iter(unit.iter().map(|(_, each)| each.row().id.as_u128())));
         assert_eq!(Vec::from_iter(ids), [vec![1, 3], vec![2]]);
+    }
+
+    #[test]
+    fn nothing_that_routes_use_changes_apart_from_them() {
+        let row = |name, id, mut fields: Value| {
+            let id = Uuid::from_u128(id);
+            fields["id"] = json!(id);
+            Arc::new(Row::new(
+                entity(name).unwrap(),
+                id,
+                fields.as_object().unwrap(),
+            ))
+        };
+        let to = |id| json!({"id": Uuid::from_u128(id)});
+        // the same names with other IDs
+        let version = |at: u128| {
+            vec![
+                row("routes", 1, json!({"paths": ["/"]})),
+                row(
+                    "plugins",
+                    2,
+                    json!({"name": "key-auth", "config": {"anonymous": "guest"}}),
+                ),
+                row("upstreams", 3, json!({"name": "kept"})),
+                row("consumers", 4, json!({"username": "eve"})),
+                row(
+                    "targets",
+                    at,
+                    json!({"upstream": to(3), "target": format!("a.test:{at}")}),
+                ),
+                row("upstreams", at + 1, json!({"name": "replaced"})),
+                row(
+                    "targets",
+                    at + 2,
+                    json!({"upstream": to(at + 1), "target": "a.test:80"}),
+                ),
+                row("consumers", at + 3, json!({"username": "guest"})),
+                row(
+                    "plugins",
+                    at + 4,
+                    json!({"name": "request-termination", "consumer": to(at + 3)}),
+                ),
+                row("consumer_groups", at + 5, json!({"name": "banned"})),
+                row(
+                    "consumer_group_consumers",
+                    at + 6,
+                    json!({"consumer": to(4), "consumer_group": to(at + 5)}),
+                ),
+            ]
+        };
+        let (present, schemas) = (Catalog::of(version(10)), Schemas::bare());
+        let found = differences(
+            &present,
+            &version(20),
+            Ownership { tags: &[] },
+            &schemas.context(),
+        );
+        let ordered = ordered(&found, &present);
+        assert_eq!(ordered.len(), 14);
+        assert_eq!(ordered.chunk_by(|one, other| one.0 == other.0).count(), 1);
     }
 }

@@ -300,4 +300,16 @@ mod tests {
         assert!(validate(&schema, &json!("(")).is_err());
         assert!(validate(&schema, &json!("a".repeat(MAX_REGEX + 1))).is_err());
     }
+
+    #[test]
+    fn international_formats_are_checked() {
+        for (format, valid) in [
+            ("idn-email", "jörg@bücher.test"),
+            ("idn-hostname", "bücher.test"),
+        ] {
+            let schema = compile(Draft::Draft7, &json!({"format": format})).unwrap();
+            assert_eq!(validate(&schema, &json!(valid)), Ok(()));
+            assert!(validate(&schema, &json!("a b/<")).is_err());
+        }
+    }
 }

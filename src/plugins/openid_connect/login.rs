@@ -24,6 +24,7 @@ use crate::kit::auth;
 use crate::kit::durations::seconds;
 use crate::kit::form::{FormBody, FormKind};
 use crate::kit::session::{BoundLogin, CookieScope, CookieSettings, may_start};
+use crate::model::RouterInput;
 use crate::plugin::{Exchange, Reply};
 
 /// Parameters that the provider adds when the user returns.
@@ -210,6 +211,19 @@ impl OpenIdConnect {
         }
     }
 
+    /// The URL of a path on the request's host. Behind a load balancer that isn't trusted, only
+    /// `redirect_uri` shows that clients use HTTPS.
+    fn absolute_url(&self, x: &Exchange, path: &str) -> String {
+        let origin = origin(x);
+        let secure = origin.replacen("http://", "https://", 1);
+        let configured = self.config.clients.redirect_uri.iter().flatten();
+        let mut paths = configured.filter_map(|uri| uri.0.strip_prefix(&secure));
+        match paths.any(|path| path.is_empty() || path.starts_with('/')) {
+            true => secure + path,
+            false => origin + path,
+        }
+    }
+
     fn uses_form(&self) -> bool {
         self.config.login.response_mode == "form_post"
     }
@@ -269,7 +283,7 @@ impl OpenIdConnect {
                 || self.config.access.max_age.is_none()
                     && !self.needs_refresh(x, &session.identity))
         {
-            let location = format!("{}{}", origin(x), login.url);
+            let location = self.absolute_url(x, &login.url);
             return Some(Err(OidcFailure::Reply(redirect(&location))));
         }
         let identity = self.exchange_code(x, &response).await;
@@ -277,7 +291,22 @@ impl OpenIdConnect {
             // also the URL of another tab, to leave room for the application's cookies
             self.delete_url_cookie(x);
         }
-        Some(identity.map(|identity| (identity, restore_request(x, login))))
+        Some(identity.and_then(|identity| {
+            let route = |x: &Exchange| x.configuration.matching_route(&RouterInput::of(x));
+            let before = route(x);
+            let attempt = restore_request(x, login);
+            if attempt.is_rewritten && self.proxies_callbacks() && route(x) != before {
+                let reason = "the login has returned to another route";
+                return Err(OidcFailure::unauthorized(reason));
+            }
+            Ok((identity, attempt))
+        }))
+    }
+
+    /// Whether a rewritten callback goes to the upstream without being routed again.
+    fn proxies_callbacks(&self) -> bool {
+        let responds = self.config.login.responds_to(AuthMethod::AuthorizationCode);
+        !responds && !self.returns_with_session()
     }
 
     async fn exchange_code(
@@ -298,10 +327,7 @@ impl OpenIdConnect {
         if unix_time(x) - login.started > self.login_timeout().as_secs_f64() {
             return Err(OidcFailure::unauthorized("the login has taken too long"));
         }
-        if is_rewritten(x, login)
-            && !self.returns_with_session()
-            && !self.config.login.responds_to(AuthMethod::AuthorizationCode)
-        {
+        if is_rewritten(x, login) && self.proxies_callbacks() {
             let expected = login.redirect_uri.parse::<http::Uri>();
             if !expected.is_ok_and(|uri| uri.path() == x.request.raw_path()) {
                 return Err(OidcFailure::unauthorized(
@@ -408,7 +434,7 @@ impl OpenIdConnect {
         if !responds && !must_route_again {
             return Ok(());
         }
-        let url = format!("{}{}", origin(x), login.url);
+        let url = self.absolute_url(x, &login.url);
         let reply = match responds {
             true => self.login_reply(identity, &url, unix_time(x)),
             false => redirect(&url),

@@ -124,6 +124,10 @@
 //! With `reverify`, a session ends if no key verifies its access token. If the last attempt to
 //! fetch the keys has failed, the request fails with 500 instead, and the session stays valid.
 //!
+//! # Behind a load balancer
+//! If it ends TLS, add it to `trusted_ips`. Otherwise, `X-Forwarded-Proto` is ignored: cookies lack
+//! `Secure`, and the default `redirect_uri` uses HTTP.
+//!
 //! # Scope
 //! Global, service or route.
 //!

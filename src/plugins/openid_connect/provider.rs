@@ -111,6 +111,11 @@ pub struct ProviderData {
 }
 
 impl ProviderData {
+    /// Whether the provider publishes keys, but no attempt to fetch them has succeeded.
+    pub fn lacks_all_keys(&self) -> bool {
+        !self.has_current_keys && self.key_sets.is_empty()
+    }
+
     /// The published value with this name, such as `token_endpoint`.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.document.get(name)?.as_str()
@@ -390,6 +395,7 @@ impl Provider {
             document: document.as_object().cloned().expect("an object"),
             issuer: self.source.issuer.clone(),
             keys,
+            has_current_keys: true,
             ..ProviderData::default()
         })));
         self.status.send_replace(DiscoveryStatus::Cooldown);

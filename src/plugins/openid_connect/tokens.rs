@@ -247,7 +247,13 @@ impl OpenIdConnect {
         auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
         // even if the key's ID is known: some providers give it to their next key
         Box::pin(self.provider.refresh()).await;
-        let new = self.provider.known().filter(|new| !Arc::ptr_eq(new, &data));
+        let new = self.provider.known();
+        if new.as_ref().is_some_and(|new| new.lacks_all_keys()) {
+            // with 401, clients would discard valid tokens
+            let reason = "cannot fetch the keys of the identity provider";
+            return Err(OidcFailure::Unexpected(reason.to_owned()));
+        }
+        let new = new.filter(|new| !Arc::ptr_eq(new, &data));
         new.filter(|new| new.keys.verifies(token))
             .ok_or_else(invalid_signature)
     }

@@ -14,6 +14,8 @@ pub struct LocalCopy {
     store: Arc<Embedded>,
     /// Changes that could not be saved yet.
     unsaved: Vec<StoredChange>,
+    /// The version that could not be saved yet.
+    pending: Option<Position>,
     /// If `unsaved` starts with all entities: the changes that have led to them.
     history: Option<SharedHistory>,
     /// Whether changes were given up, so that the copy stays at an older version.
@@ -27,6 +29,7 @@ impl LocalCopy {
         Self {
             store,
             unsaved: Vec::new(),
+            pending: None,
             history: None,
             outdated: false,
             partial: false,
@@ -37,7 +40,9 @@ impl LocalCopy {
         self.store.position()
     }
 
-    pub fn load(&self) -> Result<StoredRows, StoreError> {
+    /// Fails if the copy lacks changes that still can't be saved.
+    pub fn load(&mut self) -> Result<StoredRows, StoreError> {
+        self.retry()?;
         self.store.load()
     }
 
@@ -60,26 +65,27 @@ impl LocalCopy {
             // a later version can read the others, so it must read everything again
             position.version = Position::INCOMPLETE;
         }
-        let had_error = !self.unsaved.is_empty();
+        let had_error = self.pending.replace(position).is_some();
         self.unsaved.extend_from_slice(&new.changes);
-        let saved = self
-            .store
-            .commit_copy(&self.unsaved, self.history.as_ref(), position);
-        match saved {
-            Ok(()) => {
-                self.unsaved.clear();
-                self.history = None;
-            }
-            Err(error) => {
-                if !had_error {
-                    tracing::error!(%error, "cannot save this node's copy of the configuration; \
-                        if it restarts while PostgreSQL is not available, it uses an older one");
-                }
-                if self.unsaved.len() > MAX_UNSAVED {
-                    self.unsaved.clear();
-                    self.outdated = true;
-                }
-            }
+        let Err(error) = self.retry() else { return };
+        if !had_error {
+            tracing::error!(%error, "cannot save this node's copy of the configuration; \
+                if it restarts while PostgreSQL is not available, it uses an older one");
+        } else if self.unsaved.len() > MAX_UNSAVED {
+            tracing::error!("too many unsaved changes; the copy stays outdated until a restart");
+            self.unsaved.clear();
+            (self.pending, self.outdated) = (None, true);
         }
+    }
+
+    /// Saves the changes that are still missing, if there are any.
+    pub fn retry(&mut self) -> Result<(), StoreError> {
+        if let Some(position) = self.pending {
+            self.store
+                .commit_copy(&self.unsaved, self.history.as_ref(), position)?;
+            self.unsaved.clear();
+            (self.pending, self.history) = (None, None);
+        }
+        Ok(())
     }
 }

@@ -39,8 +39,15 @@ impl Followers {
         let mut versions = self.0.subscribe();
         let all = versions.wait_for(|nodes| nodes.values().all(|own| *own >= version));
         if tokio::time::timeout(limit, all).await.is_err() {
+            let mut nodes = 0;
             self.0
-                .send_modify(|nodes| nodes.retain(|_, own| *own >= version));
+                .send_modify(|all| nodes = all.extract_if(|_, own| *own < version).count());
+            if nodes > 0 {
+                tracing::warn!(
+                    nodes,
+                    "other nodes haven't confirmed a change; they are slow or have stopped"
+                );
+            }
         }
     }
 

@@ -34,7 +34,7 @@ mod schema;
 mod server;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -74,7 +74,7 @@ pub struct PostgresStore {
     server: PostgresServer,
     /// Only for reading, if `server` is not available.
     replica: Option<PostgresServer>,
-    session: Mutex<DatabaseSession>,
+    session: Arc<Mutex<DatabaseSession>>,
     health: Arc<PostgresHealth>,
     followers: Arc<Followers>,
     /// `None` for commands, which only add to the history.
@@ -154,12 +154,12 @@ impl PostgresStore {
             server,
             replica,
             history_limits: copy.as_ref().map(|copy| copy.history_limits()),
-            session: Mutex::new(DatabaseSession {
+            session: Arc::new(Mutex::new(DatabaseSession {
                 connection: None,
                 locked: false,
                 position: None,
                 copy: copy.map(LocalCopy::new),
-            }),
+            })),
             health: Arc::default(),
             followers: Arc::default(),
         })
@@ -222,6 +222,7 @@ impl PostgresStore {
         health.watch();
         if let Some(runtime) = &self.runtime {
             runtime.spawn(Arc::clone(&self.followers).run(server.clone(), Arc::clone(&health)));
+            runtime.spawn(repair_copy(Arc::downgrade(&self.session)));
             runtime.spawn(watch::run(server, replica, health, report));
         }
     }
@@ -466,6 +467,19 @@ impl PostgresStore {
     }
 }
 
+/// Brings the copy up to date after its disk was full, even if nothing changes any more.
+async fn repair_copy(session: Weak<Mutex<DatabaseSession>>) {
+    loop {
+        tokio::time::sleep(watch::CHECK_INTERVAL).await;
+        let Some(session) = session.upgrade() else {
+            return;
+        };
+        // the first error has been logged
+        let retry = move || session.lock().copy.as_mut().map(LocalCopy::retry);
+        let _ = tokio::task::spawn_blocking(retry).await;
+    }
+}
+
 impl Store for PostgresStore {
     fn load(&self) -> Result<StoredRows, StoreError> {
         let session = &mut *self.session.lock();
@@ -490,7 +504,7 @@ impl Store for PostgresStore {
             self.advance(session, new);
             unusable_rows.clone_from(&new.unusable);
         }
-        let mut stored = match (&session.copy, new) {
+        let mut stored = match (&mut session.copy, new) {
             (Some(copy), _) => copy.load()?,
             (None, new) => StoredRows {
                 rows: new.map_or_else(Vec::new, NewChanges::into_rows),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{figure, is_root, skipped};
 use crate::cluster::{Cluster, borrowed, join, proxies, publish, settings};
-use crate::support::{Node, Upstream, free_ports, wait_for};
+use crate::support::{Node, PostgresServer, Upstream, free_ports, wait_for};
 
 /// A small file system, unmounted when it is dropped.
 struct SmallFileSystem<'a>(&'a Path);
@@ -169,4 +169,28 @@ fn a_node_with_a_full_disk_rejects_writes_and_keeps_serving() {
         again.as_millis(),
         equal.as_millis()
     ));
+}
+
+#[test]
+fn the_copy_of_a_database_catches_up_when_the_disk_has_space_again() {
+    let (mut server, upstream) = (PostgresServer::start(), Upstream::start("ok"));
+    let mut node = server.node(&[]);
+    node.kill();
+    let prefix = node.prefix().to_owned();
+    let Some(disk) = is_root().then(|| SmallFileSystem::mount(&prefix)).flatten() else {
+        return skipped("mounting a file system needs root");
+    };
+    let node = node.restart();
+    let has_problem = || node.admin.get("/status").expect(200)["store_problem"].is_string();
+    disk.fill();
+    wait_for("the copy can't be written", || {
+        let name = uuid::Uuid::new_v4().to_string().repeat(40);
+        node.admin.add("/consumers", json!({"username": name}));
+        has_problem()
+    });
+    publish(&node, "s", &upstream);
+    disk.free();
+    wait_for("the copy is saved", || !has_problem());
+    server.kill();
+    assert_eq!(node.restart().proxy.get("/s").text(), "ok");
 }

@@ -53,10 +53,13 @@ fn status(node: &Node, token: &str) -> u16 {
 struct Browser(Vec<(String, String)>);
 
 impl Browser {
-    fn send(&mut self, client: &Client, method: &str, path: &str) -> Response {
+    fn cookies(&self) -> String {
         let cookies = self.0.iter().map(|(name, value)| format!("{name}={value}"));
-        let cookies = cookies.collect::<Vec<_>>().join("; ");
-        let response = client.send(method, path, &[("Cookie", &cookies)], "");
+        cookies.collect::<Vec<_>>().join("; ")
+    }
+
+    fn send(&mut self, client: &Client, method: &str, path: &str) -> Response {
+        let response = client.send(method, path, &[("Cookie", &self.cookies())], "");
         for cookie in response.header_values("Set-Cookie") {
             let pair = cookie
                 .split(';')
@@ -83,7 +86,7 @@ impl Browser {
         let (server, path) = login["http://".len()..].split_once('/').expect("a path");
         let provider = Client::to(server.parse().expect("an address"));
         let returned = location(&self.get(&provider, &format!("/{path}")));
-        let (_, path) = returned["http://".len()..].split_once('/').expect("a path");
+        let path = returned.splitn(4, '/').nth(3).expect("a path");
         format!("/{path}")
     }
 }
@@ -211,6 +214,48 @@ fn a_login_cannot_carry_its_query_to_another_path() {
             .iter()
             .all(|request| request.path.starts_with("/page"))
     );
+}
+
+#[test]
+fn a_login_returns_to_https_if_the_redirect_uri_has_it() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let config = json!({"redirect_uri": ["https://app.test/page"], "preserve_query_args": true});
+    let (node, mut browser) = (gateway(&provider, &upstream, config), Browser::default());
+    let callback = browser.log_in(&node, "/page?a=1");
+    let headers = [("Cookie", &*browser.cookies()), ("Host", "app.test")];
+    let response = node.proxy.send("GET", &callback, &headers, "");
+    assert_eq!(location(&response), "https://app.test/page?a=1");
+}
+
+#[test]
+fn a_login_with_a_form_cannot_bypass_a_route_for_get() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let config = json!({"auth_methods": ["authorization_code"], "response_mode": "form_post"});
+    let node = gateway(&provider, &upstream, config);
+    let stricter = json!({"paths": ["/admin"], "methods": ["GET"]});
+    node.admin.add("/routes", stricter);
+    for (path, status) in [("/page", 200), ("/admin", 401)] {
+        let mut browser = Browser::default();
+        let callback = browser.log_in(&node, path);
+        let (_, form) = callback.split_once('?').expect("a query");
+        let headers = [
+            ("Cookie", &*browser.cookies()),
+            ("Content-Type", "application/x-www-form-urlencoded"),
+        ];
+        assert_eq!(node.proxy.send("POST", path, &headers, form).status, status);
+    }
+    assert_eq!(upstream.requests().len(), 1);
+}
+
+#[test]
+fn tokens_are_not_called_invalid_before_the_keys_are_fetched() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    provider.state().failing = Some(("/keys", "server_error"));
+    let node = gateway(&provider, &upstream, json!({"auth_methods": ["bearer"]}));
+    let token = provider.token(json!({}));
+    assert_eq!(status(&node, &token), 500);
+    provider.state().failing = None;
+    wait_for("the keys are fetched", || status(&node, &token) == 200);
 }
 
 #[test]

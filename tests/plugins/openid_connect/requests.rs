@@ -241,7 +241,7 @@ fn the_certificate_of_the_provider_is_verified() {
         .admin
         .add("/services/s/routes", json!({"paths": ["/"]}));
     let node = gateway(&provider, &upstream, json!({}));
-    for (verifies, expected) in [(false, 200), (true, 401)] {
+    for (verifies, expected) in [(false, 200), (true, 500)] {
         let config = json!({"auth_methods": ["bearer"], "using_pseudo_issuer": true,
             "extra_jwks_uris": [format!("https://{}/keys", server.tls)], "ssl_verify": verifies});
         configure(&node, &provider, config);

@@ -199,9 +199,12 @@ fn explanation(
         }
     }
     let entry = entry.as_deref();
-    let passes = response.is_none() && trial.reply.is_none();
     let needs_credentials = trial.unauthorized.is_some();
-    let mut authorized_response = trial.reply.as_ref().map(shown::reply);
+    let mut authorized_response = match trial.responder {
+        Some(plugin) => Some(json!({"plugin": plugin, "status": null, "reason": null})),
+        None => trial.reply.as_ref().map(shown::reply),
+    };
+    let passes = response.is_none() && authorized_response.is_none();
     if let Some(entry) = entry
         && entry.service.is_none()
         && authorized_response.is_none()

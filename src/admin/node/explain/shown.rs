@@ -254,6 +254,7 @@ pub fn summary(explanation: &Value) -> String {
 fn responds(response: &Value) -> String {
     let status = &response["status"];
     let text = match response["plugin"].as_str() {
+        Some(plugin) if status.is_null() => format!("The plugin {plugin} responds itself"),
         Some(plugin) => format!("The plugin {plugin} responds with {status}"),
         None => format!("The response is {status}"),
     };

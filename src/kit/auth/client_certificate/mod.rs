@@ -134,6 +134,8 @@ type VerifiedChain = Result<Arc<TrustedCertificate>, webpki::Error>;
 /// A certificate that a trusted authority has issued.
 struct TrustedCertificate {
     names: CertificateNames,
+    /// Whether its issuers may assign its common name.
+    allows_common_name: bool,
     /// IDs of the CA certificates in its chain. That of the issuer comes first.
     authorities: Vec<Uuid>,
     /// For the intermediate CA certificates that can be revoked, from the root down, and then for
@@ -163,11 +165,9 @@ impl TrustedCertificate {
         let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
         let end = Duration::from_secs(path.expires.as_secs());
         let rest = end.saturating_sub(unix_now());
-        let mut names = CertificateNames::of(&parsed);
-        // a name outside the constraints must not become an ACL group
-        names.common_name.take_if(|_| !path.allows_common_name);
         let certificate = Self {
-            names,
+            names: CertificateNames::of(&parsed),
+            allows_common_name: path.allows_common_name,
             authorities: path.authorities,
             revocation,
             is_reported: AtomicBool::new(false),
@@ -250,6 +250,12 @@ impl CertificateAuth {
         let trust = self.trust_store(x);
         let key = key(&trust, chain);
         let reason = match self.trusted(key, &trust, chain) {
+            // without a consumer, the subject identifies the client and becomes its group
+            Ok(certificate)
+                if self.options.skip_consumer_lookup && !certificate.allows_common_name =>
+            {
+                "its common name violates the name constraints of a CA".to_owned()
+            }
             Ok(certificate) => match self.revocation_error(x, &certificate).await {
                 None => {
                     x.authenticated.certificate = Some(true);
