@@ -28,11 +28,11 @@ function madePublic({ made_public: names = [] }: Row): string {
   return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
 }
 
-/** Says which protected routes lose requests to a public one. Empty if there are none. */
+/** Says which protected routes lose requests to a less protected one. Empty if there are none. */
 function bypassed({ bypassed: pairs }: Row): string {
   if (!pairs) return "";
   const [from, to] = ["route", "through"].map((at) => listed(pairs.map((pair: Row) => pair[at])));
-  return `Requests of ${from} will reach its service without a credential, through ${to}.`;
+  return `Requests of ${from} will go to ${to}, without the same protection.`;
 }
 
 /** Says on which routes `acl` rejects everybody after a dry run. Empty if there are none. */
@@ -68,7 +68,8 @@ async function stopped(rows: Row[]): Promise<string[]> {
     const requests = busy.reduce((sum, { total }) => sum + total.requests, 0);
     const load = rate(requests / (traffic.until - traffic.from));
     const whose = named(own.filter((row) => busy.some(({ id }) => id === row.id)));
-    return `This stops the requests ${whose} (${load}/s in the last 5 minutes).`;
+    const unless = one === "consumer" ? "" : ", unless another route matches them";
+    return `This stops the requests ${whose} (${load}/s in the last 5 minutes)${unless}.`;
   });
   return Promise.all(texts);
 }

@@ -8,6 +8,17 @@ export function yaml(value: unknown): string {
   return isEmpty ? "" : dump(value, { noRefs: true, lineWidth: -1 });
 }
 
+/** Stands for the password in a file. Stored values can't guess it. */
+export const PASSWORD = `password${crypto.getRandomValues(new BigUint64Array(1))}`;
+
+/** A file for decK, which must not take stored values for variables and fill in secrets. */
+export function deckFile(content: Row): string {
+  let text = yaml(content);
+  // JSON is valid YAML, and has escape sequences in all strings
+  if (text.includes("${{")) text = JSON.stringify(content, null, 2).replaceAll("${{", "\\u0024{{");
+  return text.replaceAll(PASSWORD, () => '${{ env "DECK_PASSWORD" }}');
+}
+
 /** Throws an error with a message for people. A list called `kind` may be around the entity. */
 export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
   const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : load(text);
@@ -182,7 +193,7 @@ export function deck(
 ): string {
   const own = { [kind.schema]: entities.map((entity) => forDeck(kind.path, entity)) };
   const content = parent ? { [parent.path]: [{ ...parent.entry, ...own }] } : own;
-  return yaml({ _format_version: "3.0", ...content });
+  return deckFile({ _format_version: "3.0", ...content });
 }
 
 export async function copy(text: string): Promise<void> {

@@ -329,6 +329,7 @@ impl Replication {
                     if !std::mem::replace(&mut recalled, true) {
                         self.recall_orphans().await?;
                     }
+                    self.sweep_tokens(until).await?;
                     self.sweep_orphans(until).await
                 };
                 if orphans.await.is_err() {
@@ -361,17 +362,13 @@ impl Replication {
         if gone.is_empty() {
             return;
         }
-        if let Err(error) = self.try_delete(gone).await {
-            tracing::warn!(%error, "cannot delete {what} yet; will retry");
-        }
-    }
-
-    async fn try_delete(&self, gone: Vec<Draft>) -> Result<(), ClusterError> {
         let origin = Some(ChangeOrigin::new(ChangeSource::Expiry, None).text());
         let deleted = self
             .handle
             .write_as(origin, gone, Acks::None, Duration::ZERO);
-        deleted.await.map(drop)
+        if let Err(error) = deleted.await {
+            tracing::warn!(%error, "cannot delete {what} yet; will retry");
+        }
     }
 
     /// The status of a record on this node; `None` if the cluster does not respond in time.

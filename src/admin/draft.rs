@@ -29,8 +29,7 @@ use crate::catalog::history::{ChangedRow, same};
 use crate::catalog::{Catalog, Change, Row, Schemas, WriteError, Written, is_access_control};
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
-use crate::plugin::Purpose;
-use crate::snapshot::reach;
+use crate::snapshot::access_change::AccessChange;
 
 /// Maximum number of rows in the response to a dry run.
 const MAX_SHOWN: usize = 1_000;
@@ -173,14 +172,10 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
-    for (field, names) in changed_access(&draft, user.clone()).await? {
+    for (field, names) in changed_access(&draft, &rows, user.clone()).await? {
         if !names.is_empty() {
             tried[field] = names.into();
         }
-    }
-    let lifted = lifted_restrictions(&rows);
-    if !lifted.is_empty() {
-        tried["lifted_restrictions"] = json!(lifted);
     }
     if rows.iter().any(may_lose_name) {
         let broken = broken_references(&draft, user.clone()).await?;
@@ -210,8 +205,9 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
 /// The routes that a draft opens, closes or bypasses, as fields of the response.
 async fn changed_access(
     draft: &DraftNode,
+    rows: &[ChangedRow],
     user: Option<Arc<AdminUser>>,
-) -> Result<[(&'static str, Vec<Value>); 3], AdminResponse> {
+) -> Result<[(&'static str, Vec<Value>); 4], AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
     let deciding = [
@@ -225,27 +221,35 @@ async fn changed_access(
     if deciding.iter().all(|name| before.same_rows(&after, name)) {
         return Ok(Default::default());
     }
+    let mut lifted = lifted_restrictions(rows);
     let names = actix_web::rt::task::spawn_blocking(move || {
         let name = |route: &Arc<Row>, catalog: &Arc<Catalog>| {
             let may_read = user.iter().all(|user| user.may_read_row(route, catalog));
             may_read.then(|| route.name().unwrap_or_else(|| route.id.to_string()))
         };
-        let [opened, closed] = reach::opened_and_closed(&before, &after).map(|routes| {
+        let change = AccessChange::between(&before, &after);
+        let unrestricted = change.unrestricted.into_iter();
+        lifted.extend(
+            unrestricted.filter_map(|(route, plugin)| name(route, &after).and(Some(plugin))),
+        );
+        let [opened, closed] = [change.opened, change.closed].map(|routes| {
             Vec::from_iter(
                 routes
                     .into_iter()
                     .filter_map(|route| name(route, &after).map(Value::from)),
             )
         });
-        let bypassed = reach::bypassed(&before, &after)
-            .into_iter()
-            .filter_map(|[route, other]| {
-                Some(json!({"route": name(route, &before)?, "through": name(other, &after)?}))
-            });
+        let bypassed = change.bypassed.into_iter().filter_map(|[route, other]| {
+            Some(json!({"route": name(route, &before)?, "through": name(other, &after)?}))
+        });
         let mut fields = [
             ("made_public", opened),
             ("made_closed", closed),
             ("bypassed", bypassed.collect()),
+            (
+                "lifted_restrictions",
+                lifted.into_iter().map(Value::from).collect(),
+            ),
         ];
         for (_, list) in &mut fields {
             list.sort_by_cached_key(Value::to_string);
@@ -271,7 +275,7 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
         let mut new_scope = row.after.iter().flat_map(|after| after.parents());
         let stops = is_gone(row) || new_scope.any(|parent| !scope.contains(&parent));
         let is_needed = scope.iter().all(|(_, id)| !gone.contains(id));
-        (kind.purpose == Purpose::Restriction && stops && is_needed).then_some(kind.name)
+        (kind.restricts_access() && stops && is_needed).then_some(kind.name)
     });
     lifted.collect()
 }

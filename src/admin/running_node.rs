@@ -91,6 +91,11 @@ pub trait RunningNode: Send + Sync {
         None
     }
 
+    /// Why the node's history lacks the latest changes, if it does.
+    fn history_problem(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Stored rows that this version cannot read, so that they are not in effect: entity, ID and
     /// reason.
     fn unusable_rows(&self) -> Vec<String> {

@@ -142,6 +142,7 @@ pub fn on_argument(
         (true, _) => Some(format!("to set the data directory, use -p {unknown}")),
         _ if commands == ["config", "dump"] => Some(format!("to write a file, use -o {unknown}")),
         (_, true) => Some(format!("to set the settings file, use -c {unknown}")),
+        _ if command == Some("undo") => Some(format!("use '{} revert {unknown}'", name.command)),
         _ => None,
     }
 }

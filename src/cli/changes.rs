@@ -211,7 +211,7 @@ fn revert_in(
 ) -> CommandResult {
     let path = format!("/changes/{}/revert?force={}", escape(id), options.force);
     let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
-    let warnings = opened_routes(&done);
+    let warnings = warnings_of(&done);
     if !warnings.is_empty() {
         for warning in warnings {
             print_error(&format!("warning: {warning}"));
@@ -255,10 +255,14 @@ fn revert_in(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says which rejected requests would get through after a dry run.
-fn opened_routes(tried: &Value) -> Vec<String> {
+/// What the change of a dry run means for requests.
+fn warnings_of(tried: &Value) -> Vec<String> {
     let texts = [
         ("made_public", "this makes these routes public"),
+        (
+            "made_closed",
+            "acl will reject all requests to these routes",
+        ),
         (
             "lifted_restrictions",
             "this can let in requests that these plugins reject",
@@ -275,9 +279,15 @@ fn opened_routes(tried: &Value) -> Vec<String> {
         .map(|pair| {
             let [route, other] =
                 ["route", "through"].map(|at| pair[at].as_str().unwrap_or_default());
-            format!("requests of the route {route} will go to {other}, which is public")
+            format!("requests of {route} will go to the route {other}, without the same protection")
         });
-    lists.chain(bypassed).collect()
+    let broken = tried["broken_references"].as_array().into_iter().flatten();
+    let broken = broken.map(|found| {
+        let parts = [&found["plugin"]["name"], &found["field"], &found["value"]];
+        let [plugin, field, value] = parts.map(|part| part.as_str().unwrap_or_default());
+        format!("{plugin} still has '{value}' in {field}, so requests that need it will fail")
+    });
+    lists.chain(bypassed).chain(broken).collect()
 }
 
 fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value> {

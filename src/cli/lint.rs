@@ -27,6 +27,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             has_all_entities: state.forbidden.is_empty(),
             has_ids: true,
         };
+        lua_modules = state.lua_modules;
         (state.catalog, state.schemas.features, coverage)
     } else {
         let settings = running_settings(&options.node.location)?;

@@ -2,6 +2,7 @@
 //! entities belong to a file.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::LazyLock;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use schema::{EntitySchema, Object, Value};
@@ -11,10 +12,14 @@ use super::tree::children;
 use crate::entities::ENTITIES;
 use crate::yaml::scalar;
 
+/// Begins a variable, unless the file has an escape sequence for one of these characters.
+pub const VARIABLE_START: &str = "${{";
 /// Variables in files must begin like this, so that a file can't read others.
 const PREFIX: &str = "DECK_";
-/// Stands for a variable while a file is parsed. The variable's number and `_` follow.
-const PLACEHOLDER: &str = "TROOP_VARIABLE_";
+/// Stands for a variable while a file is parsed. The variable's number and `_` follow. It is
+/// random, so that no stored value in a dump can look like it.
+static PLACEHOLDER: LazyLock<String> =
+    LazyLock::new(|| format!("TROOP_{:X}_", rand::random::<u64>()));
 /// The groups of a consumer, or the consumers of a group.
 const MEMBERSHIPS: &str = "consumer_group_consumers";
 
@@ -45,11 +50,11 @@ impl FileTemplate {
         let mut template = Self::default();
         let mut found = Vec::new();
         let (mut rest, mut line) = (text, 1);
-        while let Some((before, after)) = rest.split_once("${{") {
+        while let Some((before, after)) = rest.split_once(VARIABLE_START) {
             line += before.matches('\n').count();
             let closed = after.split_once("}}");
             let closed = closed.filter(|(expression, _)| !expression.contains('\n'));
-            let placeholder = format!("{PLACEHOLDER}{}_", found.len());
+            let placeholder = format!("{}{}_", *PLACEHOLDER, found.len());
             template.text.extend([before, &placeholder]);
             let expression = closed.map(|(expression, _)| expression);
             found.push((placeholder, line, before, expression));
@@ -102,7 +107,7 @@ impl FileTemplate {
     /// Fills in the variables of the parsed text.
     pub fn fill(&self, value: Value) -> Value {
         match value {
-            Value::String(text) if text.contains(PLACEHOLDER) => {
+            Value::String(text) if text.contains(&*PLACEHOLDER) => {
                 let filled = self.fill_text(&text);
                 // numbers and booleans, but not `~` or `1:30`
                 let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte);
@@ -123,14 +128,14 @@ impl FileTemplate {
     }
 
     fn fill_text(&self, text: &str) -> String {
-        let mut parts = text.split(PLACEHOLDER);
+        let mut parts = text.split(&*PLACEHOLDER);
         let mut filled = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let found = part.split_once('_').and_then(|(number, rest)| {
                 let value = self.values.get(number.parse::<usize>().ok()?)?;
                 Some([value.as_str(), rest])
             });
-            filled.extend(found.unwrap_or([PLACEHOLDER, part]));
+            filled.extend(found.unwrap_or([&PLACEHOLDER, part]));
         }
         filled
     }
@@ -139,7 +144,7 @@ impl FileTemplate {
 /// The name of the first variable in a parsed document.
 pub fn find_variable(value: &Value) -> Option<&str> {
     match value {
-        Value::String(text) => text.split("${{").skip(1).find_map(|rest| {
+        Value::String(text) => text.split(VARIABLE_START).skip(1).find_map(|rest| {
             let quoted = rest.trim_start().strip_prefix("env")?;
             quoted
                 .split('"')
@@ -164,7 +169,7 @@ fn scalars_by_variable(text: &str) -> Option<HashMap<usize, (String, ScalarStyle
             ScalarStyle::Plain if tag.is_some() => ScalarStyle::DoubleQuoted,
             style => style,
         };
-        let parts = text.split(PLACEHOLDER).skip(1);
+        let parts = text.split(&*PLACEHOLDER).skip(1);
         for number in parts.filter_map(|part| part.split_once('_')?.0.parse::<usize>().ok()) {
             scalars.insert(number, (text.to_string(), style));
         }
@@ -679,5 +684,23 @@ mod tests {
         };
         assert!(parse(r#"${{ env "DECK_A" }}"#).is_err_and(|error| error.contains("DECK_A")));
         assert!(parse(r#"anna # ${{ env "DECK_A" }}"#).is_ok());
+    }
+
+    #[test]
+    fn stored_values_never_become_variables() {
+        let schemas = crate::catalog::Schemas::bare();
+        for value in [r#"${{ env "DECK_A" }}"#, "a\n${{ b\n", r"\${{"] {
+            let document = json!({"_format_version": "3.0", "consumers": [{"custom_id": value}]});
+            let yaml = crate::declarative::yaml(document.as_object().unwrap());
+            for text in [
+                yaml,
+                crate::declarative::escape_variables(&document.to_string()),
+            ] {
+                let template = FileTemplate::new(&text, &|_| Some("secret".to_owned())).unwrap();
+                let (read, _) = crate::declarative::read_value(&template.text).unwrap();
+                assert_eq!(template.fill(read), document);
+                assert!(crate::declarative::parse(&text, &schemas.context()).is_ok());
+            }
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use schema::record::ShorthandMeaning;
 use schema::{EntitySchema, Object, Value};
 
+use super::deck::VARIABLE_START;
 use crate::catalog::Row;
 use crate::entities::ENTITIES;
 use crate::yaml::scalar;
@@ -144,7 +145,7 @@ fn write_value(value: &Value, depth: usize, out: &mut String) {
         Value::Null => out.push('~'),
         Value::String(text) => write_text(text, depth, out),
         // nested lists are written as JSON, which is valid YAML
-        value => out.push_str(&value.to_string()),
+        value => out.push_str(&escape_variables(&value.to_string())),
     }
     if !out.ends_with('\n') {
         out.push('\n');
@@ -170,9 +171,9 @@ fn write_text(text: &str, depth: usize, out: &mut String) {
 fn write_line(text: &str, out: &mut String) {
     if is_plain(text) {
         out.push_str(text);
-    } else if text.contains(is_special) {
+    } else if text.contains(is_special) || text.contains(VARIABLE_START) {
         // JSON's escapes are valid in YAML, which needs some more
-        for c in Value::from(text).to_string().chars() {
+        for c in escape_variables(&Value::from(text).to_string()).chars() {
             if is_special(c) {
                 out.push_str(&format!("\\u{:04X}", u32::from(c)))
             } else {
@@ -182,6 +183,12 @@ fn write_line(text: &str, out: &mut String) {
     } else {
         out.push_str(&format!("'{}'", text.replace('\'', "''")));
     }
+}
+
+/// Keeps a sync from reading the strings of a JSON text as variables. Otherwise, whoever can store
+/// a value could get the secrets of the next person who syncs a dump.
+pub fn escape_variables(json: &str) -> String {
+    json.replace(VARIABLE_START, "\\u0024{{")
 }
 
 /// Whether the text needs no quotes.
@@ -199,6 +206,7 @@ fn is_plain(text: &str) -> bool {
 /// Whether the text can be written as a block, such as a certificate.
 fn is_block(text: &str) -> bool {
     text.contains('\n')
+ && !text.contains(VARIABLE_START)
         && !text.starts_with([' ', '\n'])
         && !text.ends_with("\n\n")
         // not `lines`, which also splits at CRLF

@@ -46,7 +46,7 @@ use crate::catalog::Row;
 use crate::yaml;
 
 pub use error::DeclarativeError;
-pub use export::{export, input, yaml};
+pub use export::{escape_variables, export, input, yaml};
 pub use load::load;
 pub use present::{load_onto, load_part};
 use problem::DocumentError;
@@ -87,7 +87,6 @@ pub fn load_sent(
     if let Some(what) = limits::exceeded(&document) {
         return Err(DeclarativeError::too_large(&what));
     }
-    reject_variables(&document)?;
     load(document, context)
 }
 
@@ -124,7 +123,9 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
     if let Some(what) = limits::exceeded(&value).filter(|_| sent) {
         return Err(DeclarativeError::too_large(&what));
     }
-    reject_variables(&value)?;
+    if text.contains(deck::VARIABLE_START) {
+        reject_variables(&value)?;
+    }
     let mut document = load(value, context)
         .map_err(|error| error.with_lines(&source_lines::SourceLine::of(text, json)))?;
     document.warnings.splice(0..0, warnings);

@@ -77,8 +77,8 @@ impl Linter<'_> {
             if shares.is_some_and(|shares| shares(&plugin.config))
                 && !self.snapshot.divides_requests(plugin.id)
             {
-                let reason = "it has no upstream_host, and no other route has the same conditions";
-                let fix = "set config.upstream_host, or give the stable service an equal route";
+                let reason = "it has no upstream_host, and no stable route of its own";
+                let fix = "set config.upstream_host, or use one equal route without a canary";
                 self.add(
                     (FindingLevel::Warning, "canary-alone"),
                     row,

@@ -11,7 +11,7 @@ use crate::catalog::{Catalog, Row};
 use crate::http::Method;
 use crate::model::{PluginRow, Route, Service};
 use crate::plugin::listing::Listing;
-use crate::plugin::{Descriptor, Exchange, Phases, Purpose};
+use crate::plugin::{Descriptor, Exchange, Phases};
 use crate::plugins::shared_route;
 use crate::snapshot::probes::{COMMON_METHODS, SampleRequest, probes};
 use crate::snapshot::shared_route::CONDITIONS;
@@ -388,12 +388,7 @@ fn guards(entry: &RouteEntry) -> BTreeSet<Uuid> {
         .plugins
         .iter()
         .flat_map(|planned| planned.instances());
-    let guarding = instances.filter(|instance| {
-        matches!(
-            instance.descriptor.purpose,
-            Purpose::Authentication(_) | Purpose::Restriction
-        ) || instance.descriptor.admission.is_some()
-    });
+    let guarding = instances.filter(|instance| instance.descriptor.guards_route());
     guarding.map(|instance| instance.id).collect()
 }
 

@@ -411,3 +411,16 @@ fn a_shorter_path_with_hosts_shadows_a_route() {
         ["open-route route 'all'", "shadowed-route route 'closed'"]
     );
 }
+
+#[test]
+fn only_the_oldest_of_several_canaries_has_an_effect() {
+    let canary = json!({"name": "canary", "config": {"percentage": 10}});
+    let routes = json!([
+        {"name": "second", "paths": ["/"], "created_at": 2, "plugins": [canary]},
+        {"name": "first", "paths": ["/"], "created_at": 1, "plugins": [canary]},
+        {"name": "stable", "paths": ["/"], "created_at": 3},
+    ]);
+    let mut found = linted(json!({"services": [{"host": "a.test", "routes": routes}]}));
+    found.retain(|found| found.rule == "canary-alone");
+    assert!(matches!(&found[..], [only] if only.entity.contains("second")));
+}

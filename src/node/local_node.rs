@@ -149,20 +149,21 @@ impl RunningNode for LocalNode {
     }
 
     fn store_problem(&self) -> Option<String> {
-        let postgres = self.postgres.as_ref();
-        if let Some(error) = postgres.and_then(|own| own.outdated().or(own.problem())) {
-            return Some(error.to_string());
+        match &self.postgres {
+            Some(postgres) => match postgres.outdated().or(postgres.problem()) {
+                Some(error) => Some(error.to_string()),
+                None => self.history_problem().map(str::to_owned),
+            },
+            None if !self.store.file_exists() => Some(Readiness::NoStore.message().to_owned()),
+            None => (!self.store.is_writable())
+                .then(|| "the last write to the store failed; the log has the reason".to_owned()),
         }
-        if postgres.is_none() && !self.store.file_exists() {
-            return Some(Readiness::NoStore.message().to_owned());
-        }
-        let store = if postgres.is_some() {
-            "its copy on disk"
-        } else {
-            "the store"
-        };
-        (!self.store.is_writable())
-            .then(|| format!("the last write to {store} failed; the log has the reason"))
+    }
+
+    fn history_problem(&self) -> Option<&'static str> {
+        self.postgres.as_ref()?.is_copy_behind().then_some(
+            "changes reach PostgreSQL, but not this node's copy and history; check its disk",
+        )
     }
 
     fn unusable_rows(&self) -> Vec<String> {

@@ -194,6 +194,16 @@ impl Descriptor {
         self.version.is_some()
     }
 
+    /// Whether it keeps clients out regardless of their credential: `acl`, `request-termination`.
+    pub fn restricts_access(&self) -> bool {
+        self.purpose == Purpose::Restriction || self.admission.is_some()
+    }
+
+    /// Whether it decides who can call a route.
+    pub fn guards_route(&self) -> bool {
+        matches!(self.purpose, Purpose::Authentication(_)) || self.restricts_access()
+    }
+
     /// Adjusts a stored configuration of a custom plugin to its schema, as Kong does when it reads
     /// a row. Other plugins keep unknown fields: they are from a newer version, so edits must fail.
     pub fn adjust(&self, config: &mut Value) {

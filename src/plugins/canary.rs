@@ -45,7 +45,8 @@
 //!             config: {start: 1800000000, duration: 3600, steps: 10}
 //! ```
 //!
-//! If no other route has the same conditions, the plugin has no effect.
+//! If no other route has the same conditions, the plugin has no effect. If several equal routes
+//! have the plugin, only the oldest of them gets its share.
 //!
 //! - **To abort the release**, set `enabled: false` on the plugin. The stable route then gets all
 //!   requests. To clean up, delete the new route together with its plugin.

@@ -13,6 +13,7 @@
 //! | [`latencies`] | how long the plugins of a route take |
 //! | [`offline`] | snapshots without a node |
 //! | [`plan`] | which plugin configurations run on a request |
+//! | [`access_change`] | how a change affects who can call routes |
 //! | [`probes`] | sample requests for a route |
 //! | [`reach`] | which requests a plugin would run on, if it was saved |
 //! | [`service`] | services |
@@ -21,6 +22,7 @@
 //! | [`tls_failure`] | explains TLS errors in logs |
 //! | [`upstream_tls`] | TLS connections to upstreams |
 
+pub mod access_change;
 pub mod build;
 pub mod certificate_requests;
 pub mod certificates;

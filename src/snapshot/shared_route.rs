@@ -42,13 +42,30 @@ impl SharedRoutes {
             .values()
             .filter_map(|id| indexes.get(id).copied())
             .collect();
-        // the equal route that the router would select; those of disabled plugins come last
+        let sharing = plugins
+            .iter()
+            .filter(|(name, _)| plugin(name).is_some_and(|kind| kind.shares_route.is_some()));
+        let mut sharing: Vec<_> = sharing
+            .flat_map(|(_, instances)| instances.of_routes())
+            .filter_map(|(id, instance)| Some((*indexes.get(&id)?, instance)))
+            .collect();
+        sharing.sort_by_key(|(index, _)| {
+            let route = &routes.get(*index)?.as_ref()?.route;
+            Some((route.created_at, route.id))
+        });
+        // the equal route that the router would select; those with such plugins come last
         let equal_route = |index: usize| -> Option<usize> {
             let own = routes.get(index)?.as_ref()?;
             let others = routes.iter().enumerate().filter_map(|(other, entry)| {
                 let route = &entry.as_ref()?.route;
                 let is_same = other != index && has_same_conditions(route, &own.route);
-                is_same.then(|| (disabled.contains(&other), route.created_at, route.id, other))
+                is_same.then(|| {
+                    let rank = (
+                        disabled.contains(&other),
+                        sharing.iter().any(|(own, _)| *own == other),
+                    );
+                    (rank, route.created_at, route.id, other)
+                })
             });
             others.min().map(|(_, _, _, other)| other)
         };
@@ -58,23 +75,16 @@ impl SharedRoutes {
                 shared.replacements.insert(index, other);
             }
         }
-        for (name, instances) in plugins {
-            if plugin(name).is_none_or(|descriptor| descriptor.shares_route.is_none()) {
-                continue;
-            }
-            for (id, instance) in instances.of_routes() {
-                let Some(index) = indexes.get(&id).copied() else {
-                    continue;
-                };
-                if let Some(other) = equal_route(index) {
-                    let route = SharedRoute {
-                        plugin: instance.clone(),
-                        route: index,
-                        other,
-                    };
-                    shared.pairs.insert(other, route.clone());
-                    shared.pairs.insert(index, route);
-                }
+        for &(index, instance) in &sharing {
+            if let Some(other) = equal_route(index) {
+                // of several plugins for the same requests, that of the oldest route decides
+                let first = shared.pairs.entry(other).or_insert(SharedRoute {
+                    plugin: instance.clone(),
+                    route: index,
+                    other,
+                });
+                let first = first.clone();
+                shared.pairs.insert(index, first);
             }
         }
         shared

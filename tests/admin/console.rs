@@ -300,6 +300,40 @@ fn a_dry_run_says_if_a_public_route_takes_over_from_a_protected_one() {
     }
 }
 
+#[test]
+fn a_dry_run_says_if_requests_get_around_a_restriction() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    let route = |name: &str, path: &str| json!({"name": name, "paths": [path]});
+    admin.add("/services/s/routes", route("all", "/"));
+    admin.add("/services/s/routes", route("office", "/office"));
+    admin.add("/routes", route("blocked", "/blocked"));
+    let restriction = |network| json!({"name": "ip-restriction", "config": {"allow": [network]}});
+    admin.add("/services/s/plugins", restriction("10.0.0.0/8"));
+    admin.add("/routes/office/plugins", restriction("10.1.0.0/16"));
+    admin.add(
+        "/routes/blocked/plugins",
+        json!({"name": "request-termination"}),
+    );
+    let narrower = admin.post("/services/s/routes?dry_run=1", route("new", "/office/a"));
+    for (tried, from, to) in [
+        (admin.delete("/routes/office?dry_run=1"), "office", "all"),
+        (admin.delete("/routes/blocked?dry_run=1"), "blocked", "all"),
+        (narrower, "office", "new"),
+    ] {
+        assert_eq!(
+            tried.expect(200)["bypassed"],
+            json!([{"route": from, "through": to}])
+        );
+    }
+    let moved = admin.patch("/routes/all?dry_run=1", json!({"service": null}));
+    assert_eq!(
+        moved.expect(200)["lifted_restrictions"],
+        json!(["ip-restriction"])
+    );
+}
+
 fn details(admin: &Client, path: &str) -> Value {
     admin.get(path).expect(200)["details"].clone()
 }

@@ -75,7 +75,7 @@ fn the_admin_api_does_what_its_description_says() {
                 "--phases",
                 "fuzzing",
                 "--max-examples",
-                "1",
+                "5",
                 "--workers",
                 "2",
             ])

@@ -4,7 +4,7 @@
   import type { Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
-  import { curl, deck, needsId, parse, yaml, type Parent } from "../document";
+  import { curl, deck, needsId, parse, PASSWORD, yaml, type Parent } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
@@ -399,16 +399,17 @@
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
       if (kind.path === "acls") return confirmed("Add to group", change);
-      // a plugin may already name it as its anonymous consumer
-      if (kind.path === "consumers") return confirmed("Create consumer", change);
-      return !(reach || body.config?.anonymous) || confirmed(`Add ${plugin}`, change, reach);
+      // a plugin may already name a consumer as its anonymous one
+      if (["consumers", "routes", "services"].includes(kind.path))
+        return confirmed(`Create ${kind.one}`, change);
+      return kind.path !== "plugins" || confirmed(`Add ${plugin}`, change, reach);
     }
     const decides = ["plugins", "routes", "consumers", "consumer_groups", "acls"].includes(
       kind.path,
     );
     const stops = body.enabled === false || body.weight === 0;
     // others may use these names; nothing uses that of a service
-    const names = kind.path === "services" ? ["host"] : ["name", "prefix", "snis"];
+    const names = kind.path === "services" ? ["host", "protocol"] : ["name", "prefix", "snis"];
     const isAccess = kind.path === "rbac/users";
     const matters = decides || stops || isAccess || names.some((name) => name in body);
     return !matters || confirmed("Save changes", ["PATCH", path, body], reach);
@@ -548,7 +549,7 @@
     if (needsId(kind.path, entity)) entity.id = id ?? newId();
     // the saved password is a hash, which would become the new password
     if (kind.path === "basic-auth" && !isNew && !body.password) {
-      entity.password = '${{ env "DECK_PASSWORD" }}';
+      entity.password = PASSWORD;
     }
     const copies = targets.map(({ path, row }) => ({
       ...entity,

@@ -27,6 +27,8 @@
   const problem = $derived(numberProblem(value));
 
   function read(text: string): number | string | null {
+    // a thousand in some countries, and one in others
+    if (/^\s*[1-9]\d{0,2}\.\d\d0\s*$/.test(text)) return text.trim();
     const isNumber = /^\s*-?(\d+\.?\d*|\.\d+)\s*$/.test(text) && Number.isFinite(Number(text));
     return isNumber ? Number(text) : text.trim() || null;
   }

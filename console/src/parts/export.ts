@@ -2,7 +2,7 @@
 
 import { all, allowed, type Row } from "../api.svelte";
 import { refreshed } from "../bulk";
-import { download, forDeck, needsId, yaml } from "../document";
+import { download, forDeck, needsId, deckFile } from "../document";
 import { kindOf } from "../kinds";
 import { hides } from "../roles";
 import { compact, masked, schemaOf, type Field } from "../schema";
@@ -66,7 +66,7 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
     .filter((plugin) => hasBoth(plugin) && isOwn(plugin))
     .map((plugin) => ({ ...plugin, service: named(plugin.service), route: named(plugin.route) }));
   const others = await routesOf(undefined);
-  const file = yaml({
+  const file = deckFile({
     _format_version: "3.0",
     services: await Promise.all(
       services.map(async (service) => ({
@@ -103,7 +103,7 @@ export async function exportSelected(chosen: Selected[]): Promise<void> {
         ...(path === "upstreams" && { targets: await targetsOf(row) }),
       })),
     );
-    const file = yaml({ _format_version: "3.0", [path]: list });
+    const file = deckFile({ _format_version: "3.0", [path]: list });
     const note = LEFT_OUT[path] && `Exported without ${LEFT_OUT[path]}. ${WHOLE}`;
     download(`${path}.yaml`, note ? `# ${note}\n${file}` : file);
     if (note) say({ text: note });

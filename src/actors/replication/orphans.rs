@@ -1,15 +1,16 @@
-//! Deletes health overrides of deleted targets. Normally, they are deleted with their target, but
-//! another node may have added one before it knew about the deletion. The live node with the
+//! Deletes health overrides and tokens whose parent is gone. Normally, they are deleted with it,
+//! but another node may have added one before it knew about the deletion. The live node with the
 //! smallest ID deletes them; if it does not do so, the next one.
 
 use cluster::NodeStopped;
-use cluster::engine::Draft;
+use cluster::engine::{Draft, MAX_DRAFTS};
 use cluster::id::RecordKey;
 use uuid::Uuid;
 
 use super::commands::HEALTH_OVERRIDES;
 use super::send::overrides_key;
 use super::{Replication, SWEEP_BATCH};
+use crate::entities::entity;
 
 /// How long an override is kept if its target is unknown, as the target may still arrive, in
 /// milliseconds.
@@ -66,6 +67,26 @@ impl Replication {
         }
         self.delete(gone, "health overrides of deleted targets")
             .await;
+        Ok(())
+    }
+
+    /// Deletes issued rows, such as tokens, whose parent was deleted before `until`.
+    pub(super) async fn sweep_tokens(&self, until: u64) -> Result<(), NodeStopped> {
+        let found = self.handle.conflicts().await?;
+        let issued = found
+            .iter()
+            .filter(|status| entity(&status.key.kind).is_some_and(|kind| kind.issued));
+        let mut gone = Vec::new();
+        for status in issued.take(MAX_DRAFTS) {
+            if let Some(parent) = status.missing.first()
+                && let Some(parent) = self.handle.record(parent.clone()).await?
+                && !parent.is_alive()
+                && parent.version.stamp.millis() <= until
+            {
+                gone.push(Draft::deletion(status.key.clone()));
+            }
+        }
+        self.delete(gone, "revoked tokens").await;
         Ok(())
     }
 }

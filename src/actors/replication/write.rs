@@ -223,17 +223,11 @@ impl Replication {
         let receipt = self.commit(drafts, origin, concern).await;
         let receipt = receipt.map_err(|error| AttemptError::of(error, &plan.edits))?;
         origin.log(&plan.edits);
-        self.delete_revoked(&later).await;
-        Ok((plan.written(), Some(receipt)))
-    }
-
-    /// Deletes tokens that are no longer in effect, because their parent is gone.
-    async fn delete_revoked(&self, tokens: &[Draft]) {
-        for part in tokens.chunks(MAX_DRAFTS) {
-            if let Err(error) = self.try_delete(part.to_vec()).await {
-                tracing::warn!(%error, "cannot delete revoked tokens; they stay as conflicts");
-            }
+        // without their parent, they are already out of effect
+        for part in later.chunks(MAX_DRAFTS) {
+            self.delete(part.to_vec(), "revoked tokens").await;
         }
+        Ok((plan.written(), Some(receipt)))
     }
 
     /// The last edit of each row, with the version that it is based on. Also deletes expired rows

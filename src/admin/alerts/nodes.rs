@@ -416,7 +416,11 @@ pub async fn conflicts(context: &AdminContext, known: &AlertList) -> Vec<Alert> 
         return Vec::new();
     };
     let conflicts = cluster.handle().conflicts().await.unwrap_or_default();
-    let conflicts = conflicts.iter().filter(|status| !is_command(&status.key));
+    let conflicts = conflicts.iter().filter(|status| {
+        // tokens of deleted clients are cleaned up
+        let is_issued = entities::entity(&status.key.kind).is_some_and(|kind| kind.issued);
+        !is_issued && !is_command(&status.key)
+    });
     let catalog = context.catalog.load();
     let mut alerts = Vec::new();
     for status in conflicts.take(MAX_NAMED) {

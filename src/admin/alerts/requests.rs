@@ -388,7 +388,7 @@ fn onset_of(route: &UnusualRoute<'_>, step: u32, series: Option<&FoundSeries>) -
     let length = RESOLUTIONS[0].step * 1000;
     let start = u64::from(step) * length;
     // requests are counted a little after they have ended
-    let delay = traffic::INTERVAL.as_millis() as u64;
+    let delay = traffic::MAX_DELAY.as_millis() as u64;
     let counts = series.and_then(|series| series.steps.get(&step));
     let requests = counts.map_or(0, |all| relevant(route.rule, all.requests, all.rejected));
     Onset {
@@ -443,7 +443,7 @@ async fn totals(
         let step = RESOLUTIONS[resolution].step;
         // workers report their counts late, so the next step can include earlier requests
         let last_start = routes.iter().map(|route| route.alert.since / 1000).max();
-        let counted_at = last_start.unwrap_or(now) + 2 * traffic::INTERVAL.as_secs();
+        let counted_at = last_start.unwrap_or(now) + traffic::MAX_DELAY.as_secs();
         let whole = counted_at / step + 1;
         let begin = u64::from(first) * step * 1000;
         let end = row::now().min(whole * step * 1000);

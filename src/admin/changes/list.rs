@@ -34,6 +34,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let folds = call.query.is_on("fold");
     if call.query.is_on("catch_up") {
         call.context.authority.catch_up().await?;
+        if let Some(reason) = call.context.running.history_problem() {
+            return Err(AdminResponse::message(503, reason));
+        }
     }
     let found = read(&call, move |history| {
         // before the page, which then has this change even if others are being saved

@@ -47,6 +47,9 @@ fn of_fields(record: &RecordSchema, subschema: Option<&Subschema>, kind: Message
         {
             schema["default"] = default.clone();
         }
+        if kind == MessageKind::Request && field.timestamp && field.name == "updated_at" {
+            schema = json!({"description": "As in Kong, the current time replaces any value."});
+        }
         properties.insert(field.name.to_owned(), schema);
         let is_set = field.default.is_some() || field.auto || field.null_is_default;
         if kind == MessageKind::Request && field.required && !is_set && !is_optional(field) {

@@ -56,6 +56,8 @@ pub struct ConfiguredNode {
     has_batch: bool,
     /// The file that the node loads when it reloads.
     declared: Option<String>,
+    /// The modules that Lua code may load, if it runs in a sandbox.
+    pub lua_modules: Option<Vec<String>>,
     pub catalog: Catalog,
     /// The entities that the user may not read.
     pub forbidden: Vec<&'static str>,
@@ -126,7 +128,10 @@ impl ConfiguredNode {
             .find_map(|setting| Some((setting, configuration[setting].as_str()?)))
             .filter(|_| dbless);
         let catalog = Catalog::of(rows);
+        let modules = configuration["untrusted_lua_sandbox_requires"].clone();
         Ok(Self {
+            lua_modules: (configuration["untrusted_lua"] == "sandbox")
+                .then(|| serde_json::from_value(modules).unwrap_or_default()),
             dbless,
             tag,
             declared: declared.map(|(setting, value)| match setting {
@@ -369,7 +374,9 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
     let context = state.schemas.context();
     let document = dump(&state.catalog, &rows, dump_options, &context);
     let text = match options.json {
-        true => format!("{:#}\n", serde_json::Value::Object(document)),
+        true => {
+            declarative::escape_variables(&format!("{:#}\n", serde_json::Value::Object(document)))
+        }
         false => yaml(&document),
     };
     match &options.output {

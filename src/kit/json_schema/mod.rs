@@ -35,6 +35,8 @@ const STACK_PER_OBJECT: usize = 2 << 10;
 /// Maximum length of an error message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
+const UNKNOWN_TYPE: &str =
+    "expected array, boolean, integer, null, number, object, string, or a list of them";
 /// The message for a request that is rejected with [`JsonSchemaError::TooComplex`].
 pub const TOO_COMPLEX: &str = "request is too complex to validate";
 
@@ -123,7 +125,14 @@ fn build(draft: Draft, schema: &Value) -> Result<Validator<MeteredJson>, String>
         .with_keyword("pattern", pattern::compile)
         .with_keyword(pattern::ALIAS, pattern::compile)
         .build(&renamed)
-        .map_err(|error| shortened(located(&error, error.to_string())))
+        .map_err(|error| {
+            let is_type = error.instance_path().as_str().ends_with("/type");
+            let text = match error.kind() {
+                ValidationErrorKind::AnyOf { .. } if is_type => UNKNOWN_TYPE.to_owned(),
+                _ => error.to_string(),
+            };
+            shortened(located(&error, text))
+        })
 }
 
 /// The format `regex`. This check can take quadratic time, and can't be stopped.
@@ -310,6 +319,14 @@ mod tests {
             let schema = compile(Draft::Draft7, &json!({"format": format})).unwrap();
             assert_eq!(validate(&schema, &json!(valid)), Ok(()));
             assert!(validate(&schema, &json!("a b/<")).is_err());
+        }
+    }
+
+    #[test]
+    fn an_unknown_type_is_explained() {
+        for draft in [Draft::Draft4, Draft::Draft202012] {
+            let error = compile(draft, &json!({"type": "objct"})).unwrap_err();
+            assert_eq!(error, format!("/type: {UNKNOWN_TYPE}"));
         }
     }
 }

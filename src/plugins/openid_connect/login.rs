@@ -292,7 +292,13 @@ impl OpenIdConnect {
             self.delete_url_cookie(x);
         }
         Some(identity.and_then(|identity| {
-            let route = |x: &Exchange| x.configuration.matching_route(&RouterInput::of(x));
+            let route = |x: &Exchange| {
+                let query = Some(x.query());
+                x.configuration.matching_route(&RouterInput {
+                    query,
+                    ..RouterInput::of(x)
+                })
+            };
             let before = route(x);
             let attempt = restore_request(x, login);
             if attempt.is_rewritten && self.proxies_callbacks() && route(x) != before {

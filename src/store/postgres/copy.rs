@@ -40,9 +40,12 @@ impl LocalCopy {
         self.store.position()
     }
 
-    /// Fails if the copy lacks changes that still can't be saved.
-    pub fn load(&mut self) -> Result<StoredRows, StoreError> {
-        self.retry()?;
+    /// Whether it lacks changes that are in effect.
+    pub fn is_behind(&self) -> bool {
+        self.pending.is_some() || self.outdated
+    }
+
+    pub fn load(&self) -> Result<StoredRows, StoreError> {
         self.store.load()
     }
 
@@ -71,7 +74,7 @@ impl LocalCopy {
         if !had_error {
             tracing::error!(%error, "cannot save this node's copy of the configuration; \
                 if it restarts while PostgreSQL is not available, it uses an older one");
-        } else if self.unsaved.len() > MAX_UNSAVED {
+        } else if !new.complete && self.unsaved.len() > MAX_UNSAVED {
             tracing::error!("too many unsaved changes; the copy stays outdated until a restart");
             self.unsaved.clear();
             (self.pending, self.outdated) = (None, true);

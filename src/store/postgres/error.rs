@@ -66,6 +66,8 @@ pub enum PostgresError {
             keep this node's, save it first with `troop config db_export`"
     )]
     Diverged,
+    #[error("the disk of this node doesn't respond; check the volume of its data directory")]
+    DiskHangs,
     #[error("cannot read {entity} {id} in the database: {source}")]
     Undecryptable {
         entity: String,

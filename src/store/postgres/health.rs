@@ -7,7 +7,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::PostgresError;
+use super::copy::LocalCopy;
 use crate::store::embedded::position::Position;
+
+/// How long a write to the copy may keep the node from following other nodes.
+const MAX_SAVE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct PostgresHealth {
@@ -23,6 +27,9 @@ pub struct PostgresHealth {
     refusal: Mutex<Option<PostgresError>>,
     /// The database's time when the node last read it, in milliseconds since the Unix epoch.
     read_at: Mutex<Option<i64>>,
+    /// When the current write to the node's copy began.
+    saving_since: Mutex<Option<Instant>>,
+    is_copy_behind: AtomicBool,
 }
 
 struct Outage {
@@ -60,6 +67,28 @@ impl PostgresHealth {
         {
             tracing::error!(%error, "cannot follow the changes of other nodes; this node is not \
                 ready, and its Admin API is closed");
+        }
+    }
+
+    /// Whether the node's copy, and with it its history, lacks changes that are in effect.
+    pub fn is_copy_behind(&self) -> bool {
+        self.is_copy_behind.load(Ordering::Acquire)
+    }
+
+    /// Writes to the copy, and records how that goes.
+    pub(super) fn write_copy(&self, copy: &mut LocalCopy, write: impl FnOnce(&mut LocalCopy)) {
+        *self.saving_since.lock() = Some(Instant::now());
+        write(copy);
+        *self.saving_since.lock() = None;
+        self.is_copy_behind
+            .store(copy.is_behind(), Ordering::Release);
+    }
+
+    /// The database has this version, which the node can't apply while its disk hangs.
+    pub(super) fn check_disk(&self, latest: Position) {
+        let since = *self.saving_since.lock();
+        if self.lacks(latest) && since.is_some_and(|since| since.elapsed() > MAX_SAVE_TIME) {
+            self.fell_behind(&PostgresError::DiskHangs);
         }
     }
 
@@ -245,5 +274,23 @@ mod tests {
         assert!(health.problem().is_some() && health.is_reachable());
         health.written();
         assert_eq!(health.problem(), None);
+    }
+
+    #[test]
+    fn a_node_is_behind_if_its_disk_keeps_it_from_following() {
+        let health = PostgresHealth::default();
+        let at = |version| Position {
+            version,
+            database: uuid::Uuid::nil(),
+            commit: uuid::Uuid::nil(),
+        };
+        health.watch();
+        health.set_position(Some(at(1)));
+        health.check_disk(at(2));
+        *health.saving_since.lock() = Some(Instant::now() - 2 * MAX_SAVE_TIME);
+        health.check_disk(at(1));
+        assert_eq!(health.behind(), None);
+        health.check_disk(at(2));
+        assert_eq!(health.behind(), Some(PostgresError::DiskHangs));
     }
 }

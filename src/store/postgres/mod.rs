@@ -222,7 +222,10 @@ impl PostgresStore {
         health.watch();
         if let Some(runtime) = &self.runtime {
             runtime.spawn(Arc::clone(&self.followers).run(server.clone(), Arc::clone(&health)));
-            runtime.spawn(repair_copy(Arc::downgrade(&self.session)));
+            runtime.spawn(repair_copy(
+                Arc::downgrade(&self.session),
+                Arc::clone(&health),
+            ));
             runtime.spawn(watch::run(server, replica, health, report));
         }
     }
@@ -462,20 +465,25 @@ impl PostgresStore {
         self.health.set_position(session.position);
         self.health.caught_up();
         if let Some(copy) = &mut session.copy {
-            copy.save(new);
+            self.health.write_copy(copy, |copy| copy.save(new));
         }
     }
 }
 
 /// Brings the copy up to date after its disk was full, even if nothing changes any more.
-async fn repair_copy(session: Weak<Mutex<DatabaseSession>>) {
+async fn repair_copy(session: Weak<Mutex<DatabaseSession>>, health: Arc<PostgresHealth>) {
     loop {
         tokio::time::sleep(watch::CHECK_INTERVAL).await;
-        let Some(session) = session.upgrade() else {
-            return;
+        let Some(session) = session.upgrade().filter(|_| health.is_copy_behind()) else {
+            continue;
         };
-        // the first error has been logged
-        let retry = move || session.lock().copy.as_mut().map(LocalCopy::retry);
+        let health = Arc::clone(&health);
+        let retry = move || {
+            if let Some(copy) = &mut session.lock().copy {
+                // the first error has been logged
+                health.write_copy(copy, |copy| drop(copy.retry()));
+            }
+        };
         let _ = tokio::task::spawn_blocking(retry).await;
     }
 }
@@ -504,7 +512,18 @@ impl Store for PostgresStore {
             self.advance(session, new);
             unusable_rows.clone_from(&new.unusable);
         }
-        let mut stored = match (&mut session.copy, new) {
+        let mut stored = match (&session.copy, new) {
+            (Some(copy), _) if copy.is_behind() => {
+                // its disk is full, so only the database has everything
+                session.position = None;
+                let all = self.wait(self.read_first(session))?;
+                self.advance(session, &all);
+                unusable_rows.clone_from(&all.unusable);
+                StoredRows {
+                    rows: all.into_rows(),
+                    ..StoredRows::default()
+                }
+            }
             (Some(copy), _) => copy.load()?,
             (None, new) => StoredRows {
                 rows: new.map_or_else(Vec::new, NewChanges::into_rows),

@@ -111,6 +111,7 @@ async fn check(
         health.caught_up();
         health.matches();
     }
+    health.check_disk(state.position);
     health.reached();
     let behind = state.now - (asked + answered) / 2;
     Ok(DatabaseCheck {

@@ -189,6 +189,7 @@ fn the_copy_of_a_database_catches_up_when_the_disk_has_space_again() {
         has_problem()
     });
     publish(&node, "s", &upstream);
+    assert!(node.run(&["undo"]).stderr.contains("check its disk"));
     disk.free();
     wait_for("the copy is saved", || !has_problem());
     server.kill();

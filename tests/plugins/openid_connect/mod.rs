@@ -248,6 +248,21 @@ fn a_login_with_a_form_cannot_bypass_a_route_for_get() {
 }
 
 #[test]
+fn a_login_cannot_bypass_a_route_for_its_query() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let node = Node::with_route_to(&upstream, &[("router_flavor", "expressions")]);
+    let config = json!({"auth_methods": ["authorization_code"], "preserve_query_args": true});
+    configure(&node, &provider, config);
+    let expression = r#"http.queries.op == "admin" && http.method == "DELETE""#;
+    node.admin.add("/routes", json!({"expression": expression}));
+    for (method, status) in [("GET", 200), ("DELETE", 401)] {
+        let mut browser = Browser::default();
+        let callback = browser.log_in(&node, "/?op=admin");
+        assert_eq!(browser.send(&node.proxy, method, &callback).status, status);
+    }
+}
+
+#[test]
 fn tokens_are_not_called_invalid_before_the_keys_are_fetched() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     provider.state().failing = Some(("/keys", "server_error"));

@@ -1,0 +1,226 @@
+//! How a change affects who can call the routes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use crate::catalog::{Catalog, Row};
+use crate::model::{PluginRow, Route};
+use crate::plugin::{Descriptor, Purpose};
+use crate::plugins::plugin;
+use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
+use crate::snapshot::PluginPlan;
+use crate::snapshot::effective::RouteAccess;
+use crate::snapshot::plan::InstancesByScope;
+use crate::snapshot::probes::{COMMON_METHODS, probes};
+use crate::snapshot::reach::{add_placeholder, scope_of};
+
+/// What a change means for clients.
+#[derive(Default)]
+pub struct AccessChange<'a> {
+    /// The routes that no longer need a credential.
+    pub opened: Vec<&'a Arc<Row>>,
+    /// The routes that now reject everybody.
+    pub closed: Vec<&'a Arc<Row>>,
+    /// The routes that move away from a restricting plugin, each with its name.
+    pub unrestricted: Vec<(&'a Arc<Row>, &'static str)>,
+    /// The routes that lose requests to a less protected one of the same service, each with that.
+    pub bypassed: Vec<[&'a Arc<Row>; 2]>,
+}
+
+impl<'a> AccessChange<'a> {
+    pub fn between(before: &'a Catalog, after: &'a Catalog) -> Self {
+        let (old, new) = (AccessPlugins::of(before), AccessPlugins::of(after));
+        let mut change = Self {
+            bypassed: bypassed(&old, &new),
+            ..Self::default()
+        };
+        for route in after.rows("routes") {
+            let Some(former) = before.get("routes", &route.id) else {
+                continue;
+            };
+            let (was, is) = (old.guards(former), new.guards(route));
+            if is.access.is_public && !was.access.is_public {
+                change.opened.push(route);
+            } else if is.access.is_closed && !was.access.is_closed {
+                change.closed.push(route);
+            }
+            if service_of(former) != service_of(route) {
+                change
+                    .unrestricted
+                    .extend(was.missing_in(&is).map(|name| (route, name)));
+            }
+        }
+        change
+    }
+}
+
+/// Routes the sample requests of all services with changed routes, before and after the change.
+fn bypassed<'a>(old: &AccessPlugins<'a>, new: &AccessPlugins<'a>) -> Vec<[&'a Arc<Row>; 2]> {
+    let (before, after) = (old.catalog, new.catalog);
+    let changed = changed_routes(before, after).chain(changed_routes(after, before));
+    let services = BTreeSet::from_iter(changed.map(|route| service_of(route)));
+    let affected = |catalog: &'a Catalog| {
+        catalog
+            .rows("routes")
+            .filter(|route| services.contains(&service_of(route)))
+    };
+    if !affected(before).any(|route| old.guards(route).has_any()) {
+        return Vec::new();
+    }
+    let routers = [before, after].map(CatalogRouter::of);
+    let mut moved = BTreeMap::new();
+    let routes = affected(before).chain(changed_routes(after, before));
+    for probe in routes
+        .filter_map(|route| probes(&*route.typed()?))
+        .flatten()
+    {
+        for method in COMMON_METHODS {
+            let request = RouterInput {
+                method,
+                ..RouterInput::of(&probe.exchange)
+            };
+            if let [Some(from), Some(to)] = routers.each_ref().map(|router| router.find(&request))
+                && from.id != to.id
+            {
+                moved.insert((from.id, to.id), [from, to]);
+            }
+        }
+    }
+    let weakened = moved.into_values().filter(|[from, to]| {
+        // a route without a service only exists to stop requests
+        let is_same_service = service_of(from).is_none_or(|own| service_of(to) == Some(own));
+        is_same_service && new.guards(to).are_weaker_than(&old.guards(from))
+    });
+    weakened.collect()
+}
+
+/// The routes that the other configuration has in another version, or not at all.
+fn changed_routes<'a>(own: &'a Catalog, other: &'a Catalog) -> impl Iterator<Item = &'a Arc<Row>> {
+    own.rows("routes").filter(|row| {
+        let same = other.get("routes", &row.id);
+        same.is_none_or(|same| !Arc::ptr_eq(row, same))
+    })
+}
+
+fn service_of(route: &Row) -> Option<Uuid> {
+    Some(route.typed::<Route>()?.service?.id)
+}
+
+/// Routes requests with a configuration that isn't in effect.
+struct CatalogRouter<'a> {
+    router: Router,
+    routes: Vec<&'a Arc<Row>>,
+}
+
+impl<'a> CatalogRouter<'a> {
+    fn of(catalog: &'a Catalog) -> Self {
+        let routes = Vec::from_iter(catalog.rows("routes").filter(|route| {
+            let service = service_of(route).and_then(|id| catalog.get("services", &id));
+            service.is_none_or(|service| !service.is_disabled())
+        }));
+        let mut builder = RouterBuilder::new(RouterFlavor::default());
+        for (index, route) in routes.iter().enumerate() {
+            builder.set(index, route.typed().as_deref());
+        }
+        Self {
+            router: builder.router(),
+            routes,
+        }
+    }
+
+    fn find(&self, request: &RouterInput<'_>) -> Option<&'a Arc<Row>> {
+        self.routes
+            .get(self.router.find(request)?.route_index)
+            .copied()
+    }
+}
+
+/// What keeps clients away from a route.
+struct RouteGuards {
+    access: RouteAccess,
+    restrictions: Vec<(Arc<PluginRow>, &'static Descriptor)>,
+    /// Whether no request reaches the service.
+    stops_all: bool,
+}
+
+impl RouteGuards {
+    fn has_any(&self) -> bool {
+        !self.access.is_public || !self.restrictions.is_empty()
+    }
+
+    /// The names of the restrictions that the others lack, or have with another configuration.
+    fn missing_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
+        let missing = self.restrictions.iter().filter(|(own, _)| {
+            let mut others = others.restrictions.iter();
+            !others.any(|(other, _)| other.name == own.name && other.config == own.config)
+        });
+        missing.map(|(_, plugin)| plugin.name)
+    }
+
+    fn are_weaker_than(&self, others: &Self) -> bool {
+        let opens = self.access.is_public && !others.access.is_public;
+        !self.stops_all && (opens || others.missing_in(self).next().is_some())
+    }
+}
+
+/// The plugins of a configuration that decide who can call routes.
+struct AccessPlugins<'a> {
+    catalog: &'a Catalog,
+    /// In the order in which they run.
+    plugins: Vec<(&'static Descriptor, InstancesByScope)>,
+    rows: HashMap<Uuid, (Arc<PluginRow>, &'static Descriptor)>,
+}
+
+impl<'a> AccessPlugins<'a> {
+    fn of(catalog: &'a Catalog) -> Self {
+        let (mut by_name, mut rows) = (HashMap::new(), HashMap::new());
+        let plugins = catalog.rows("plugins");
+        for row in plugins.filter_map(|row| row.typed::<PluginRow>()) {
+            let Some(descriptor) = plugin(&row.name) else {
+                continue;
+            };
+            let decides = descriptor.guards_route()
+                || descriptor.may_identify
+                || descriptor.replaces_upstream;
+            if row.enabled && decides {
+                let (_, all) = by_name
+                    .entry(descriptor.name)
+                    .or_insert_with(|| (descriptor, InstancesByScope::default()));
+                add_placeholder(all, descriptor, row.id, scope_of(&row));
+                rows.insert(row.id, (row, descriptor));
+            }
+        }
+        let mut plugins = Vec::from_iter(by_name.into_values());
+        plugins.sort_by_key(|(plugin, _)| (Reverse(plugin.priority), plugin.name));
+        Self {
+            catalog,
+            plugins,
+            rows,
+        }
+    }
+
+    fn guards(&self, route: &Row) -> RouteGuards {
+        let plugins = self.plugins.iter().map(|(plugin, all)| (*plugin, all));
+        let plan = PluginPlan::new(plugins, Some(route.id), service_of(route));
+        let planned = plan.plugins.iter();
+        let running = planned.filter_map(|planned| self.rows.get(&planned.pick(None, &[])?.id));
+        let (rows, mut kinds) = (
+            running.clone().map(|(row, plugin)| (&**row, *plugin)),
+            running.clone(),
+        );
+        let authenticates =
+            kinds.any(|(_, plugin)| matches!(plugin.purpose, Purpose::Authentication(_)));
+        let terminates = |anonymous: &str| plan.terminates(anonymous, self.catalog);
+        RouteGuards {
+            access: RouteAccess::of(rows, terminates),
+            restrictions: running
+                .filter(|(_, plugin)| plugin.restricts_access())
+                .cloned()
+                .collect(),
+            stops_all: !authenticates && plan.stops(None, self.catalog),
+        }
+    }
+}
