@@ -440,3 +440,46 @@ test("signing in names a bad character, and signing out resets other tabs", asyn
   await reloaded;
   await close(page);
 });
+
+test("deleting a route says who gets its requests without its protection", async (t) => {
+  const node = await gateway(t);
+  await node.add("/services/pay/routes", { name: "office", paths: ["/checkout/office"] });
+  const restriction = { name: "ip-restriction", config: { allow: ["10.0.0.0/8"] } };
+  await node.add("/routes/office/plugins", restriction);
+  const page = await open(browser, node, "/routes/office/edit");
+  await page.getByRole("button", { name: "Delete" }).click();
+  await page.getByRole("dialog").getByText("Requests of office will go to checkout").waitFor();
+  await close(page);
+});
+
+test("a stored value is no variable in a file for decK", async (t) => {
+  const node = await gateway(t);
+  const consumer = { username: "anna", custom_id: '${{ env "DECK_HEADERS" }}' };
+  await node.add("/consumers", consumer);
+  const page = await open(browser, node, "/consumers/anna/edit");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByRole("button", { name: "Copy for decK" }).click();
+  await page.getByRole("button", { name: "Copied" }).waitFor();
+  const file = await page.evaluate(() => navigator.clipboard.readText());
+  assert.ok(!file.includes("${{"), file);
+  assert.deepEqual(load(file).consumers, [consumer]);
+  await close(page);
+});
+
+test("a number that may mean a thousand isn't read as one", async (t) => {
+  const node = await gateway(t);
+  const { id } = await node.add("/plugins", { name: "rate-limiting", config: { minute: 5 } });
+  const page = await open(browser, node, `/plugins/${id}`);
+  await page.getByRole("spinbutton", { name: /minute/i }).fill("1.000");
+  await page.getByText("Expected a number, not 1.000").first().waitFor();
+  await close(page);
+});
+
+test("too few failures for an alert aren't called healthy", async (t) => {
+  const node = await gateway(t);
+  await node.send("PATCH", "/services/pay", { url: "http://127.0.0.1:9" });
+  await sendRequests(node);
+  const page = await open(browser, node, "/");
+  await page.getByRole("heading", { name: "No alerts" }).waitFor();
+  await close(page);
+});
