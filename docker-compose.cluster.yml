@@ -13,6 +13,11 @@ services:
       replicas: 3
     environment:
       TROOP_CLUSTER: "on"
+      # start.sh creates both.
+      TROOP_PREFIX: /tmp/node
+      TROOP_CLUSTER_SECRET: /var/lib/troop/secret
+      # Compose doesn't tell a node that it is stopped for good.
+      TROOP_CLUSTER_FORGET_AFTER: 2m
       # Resolves to all nodes.
       TROOP_CLUSTER_SEEDS: troop:8005
       TROOP_PROXY_LISTEN: 0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol
@@ -30,7 +35,7 @@ services:
     security_opt: ["no-new-privileges:true"]
     tmpfs: [/tmp]
     healthcheck:
-      test: ["CMD-SHELL", "troop health -p $$(cat /tmp/prefix)"]
+      test: ["CMD", "troop", "health"]
       interval: 5s
       timeout: 3s
       start_period: 15s

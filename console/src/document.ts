@@ -8,7 +8,7 @@ export function yaml(value: unknown): string {
   return isEmpty ? "" : dump(value, { noRefs: true, lineWidth: -1 });
 }
 
-/** Stands for the password in a file. Stored values can't guess it. */
+/** Stands for the password in a file. It is random, so that no stored value contains it. */
 export const PASSWORD = `password${crypto.getRandomValues(new BigUint64Array(1))}`;
 
 /** A file for decK, which must not take stored values for variables and fill in secrets. */
@@ -165,7 +165,12 @@ const SCOPES = ["service", "route", "consumer", "consumer_group"];
 
 /** Whether decK can only identify an entity by its ID. */
 export function needsId(path: string, entity: Row): boolean {
-  return ["services", "routes", "certificates"].includes(path) && !entity.name;
+  return ["services", "routes", "certificates"].includes(path) && !usableName(entity);
+}
+
+/** A name that looks like an ID could refer to another entity. */
+export function usableName({ name }: Row): string | undefined {
+  return name && !/^[\da-f]{32}$/i.test(name.replaceAll("-", "")) ? name : undefined;
 }
 
 /** An entity whose references are `{ name }` or `{ id }`, in the forms that decK expects. */

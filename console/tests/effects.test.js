@@ -471,7 +471,7 @@ test("a number that may mean a thousand isn't read as one", async (t) => {
   const { id } = await node.add("/plugins", { name: "rate-limiting", config: { minute: 5 } });
   const page = await open(browser, node, `/plugins/${id}`);
   await page.getByRole("spinbutton", { name: /minute/i }).fill("1.000");
-  await page.getByText("Expected a number, not 1.000").first().waitFor();
+  await page.getByText("Write 1000 or 1").first().waitFor();
   await close(page);
 });
 

@@ -18,8 +18,8 @@ until exec 9> "node-$number.lock" && flock --nonblock 9; do
     number=$((number + 1))
 done
 export TROOP_PREFIX="$PWD/node-$number" TROOP_NODE_NAME="node-$number" TROOP_CLUSTER_SECRET="$PWD/secret"
-# for the health check
-echo "$TROOP_PREFIX" > "${TMPDIR:-/tmp}/prefix"
+# Other commands in the container find the node through this link.
+ln -sfn "$TROOP_PREFIX" "${TMPDIR:-/tmp}/node"
 
 # Without users, the Admin API needs no token. So it only listens in the network that publishes its port.
 if [ -z "${TROOP_ADMIN_LISTEN-}" ]; then

@@ -9,7 +9,7 @@ if [ "$count" -lt 2 ]; then
     exit 1
 fi
 for node in $nodes; do
-    docker exec "$node" sh -c 'troop drain -p "$(cat /tmp/prefix)"'
+    docker exec "$node" troop drain
     # The load balancer checks nodes once a second.
     sleep 3
     docker stop "$node"

@@ -29,6 +29,7 @@ use crate::catalog::history::{ChangedRow, same};
 use crate::catalog::{Catalog, Change, Row, Schemas, WriteError, Written, is_access_control};
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
+use crate::snapshot::Snapshot;
 use crate::snapshot::access_change::AccessChange;
 
 /// Maximum number of rows in the response to a dry run.
@@ -221,13 +222,18 @@ async fn changed_access(
     if deciding.iter().all(|name| before.same_rows(&after, name)) {
         return Ok(Default::default());
     }
+    let running = draft.context.services.configuration.load();
+    let snapshot = running
+        .as_ref()
+        .and_then(|view| view.as_any().downcast_ref::<Snapshot>());
+    let flavor = snapshot.map(Snapshot::router_flavor).unwrap_or_default();
     let mut lifted = lifted_restrictions(rows);
     let names = actix_web::rt::task::spawn_blocking(move || {
         let name = |route: &Arc<Row>, catalog: &Arc<Catalog>| {
             let may_read = user.iter().all(|user| user.may_read_row(route, catalog));
             may_read.then(|| route.name().unwrap_or_else(|| route.id.to_string()))
         };
-        let change = AccessChange::between(&before, &after);
+        let change = AccessChange::between(&before, &after, flavor);
         let unrestricted = change.unrestricted.into_iter();
         lifted.extend(
             unrestricted.filter_map(|(route, plugin)| name(route, &after).and(Some(plugin))),

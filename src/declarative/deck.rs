@@ -683,6 +683,9 @@ mod tests {
             crate::declarative::parse(&text, &schemas.context()).map_err(|error| error.listing())
         };
         assert!(parse(r#"${{ env "DECK_A" }}"#).is_err_and(|error| error.contains("DECK_A")));
+        let sent = json!({"_format_version": "3.0",
+            "consumers": [{"username": r#"${{ env "DECK_A" }}"#}]});
+        assert!(crate::declarative::load_sent(sent, &schemas.context()).is_err());
         assert!(parse(r#"anna # ${{ env "DECK_A" }}"#).is_ok());
     }
 

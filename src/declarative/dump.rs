@@ -113,6 +113,9 @@ impl DumpWriter<'_> {
         let is_named = schema
             .endpoint_key
             .is_some_and(|key| body.get(key).is_some_and(Value::is_string));
+        // others then refer to it by its ID
+        let is_ambiguous = unique_name(schema, &body).is_some_and(|name| looks_like_id(&name))
+            && children(schema).next().is_some();
         let is_unique = is_named || schema.cache_key.len() > 1;
         let subschema = validate::find_subschema(schema, &body, self.context);
         let subschema = subschema.ok().flatten();
@@ -125,7 +128,7 @@ impl DumpWriter<'_> {
                 }
             }
         }
-        if is_unique && !self.options.ids && !self.has_passwords(row) {
+        if is_unique && !is_ambiguous && !self.options.ids && !self.has_passwords(row) {
             body.remove("id");
         }
         body.extend(always);
@@ -200,8 +203,14 @@ impl DumpWriter<'_> {
     fn name(&self, entity: &str, id: String) -> Value {
         let row = id.parse().ok().and_then(|id| self.catalog.get(entity, &id));
         let name = row.and_then(|row| unique_name(row.schema, &row.object()));
-        name.unwrap_or(id.into())
+        name.filter(|name| !looks_like_id(name))
+            .unwrap_or(id.into())
     }
+}
+
+fn looks_like_id(name: &Value) -> bool {
+    name.as_str()
+        .is_some_and(|name| Uuid::try_parse(name).is_ok())
 }
 
 fn unique_name(schema: &EntitySchema, body: &Object) -> Option<Value> {
@@ -254,7 +263,7 @@ pub(super) fn remove_defaults(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::declarative::parse;
+    use crate::declarative::{export, parse, yaml};
     use crate::plugins::plugin;
 
     #[test]
@@ -286,5 +295,39 @@ mod tests {
         assert!(groups.is_some());
         expected["consumers"][0]["groups"] = json!([{"name": "gold"}]);
         assert_eq!(Value::Object(dumped), expected);
+    }
+
+    #[test]
+    fn references_survive_names_that_are_ids_and_long_keys() {
+        let ids = [
+            "11111111-1111-4111-8111-111111111111",
+            "22222222-2222-4222-8222-222222222222",
+        ];
+        let written = json!({"_format_version": "3.0",
+            "consumers": [{"username": "anna"}],
+            "routes": [
+                {"id": ids[0], "name": ids[1], "paths": ["/a"]},
+                {"id": ids[1], "name": ids[0], "headers": {"x".repeat(1100): ["a"]}},
+            ],
+            "plugins": [{"name": "request-termination", "consumer": "anna",
+                "route": {"id": ids[0]}}],
+        });
+        let find = |_: &str, name: &str| Some(plugin(name)?.subschema());
+        let context = ValidationContext {
+            find_subschema: &find,
+            ..ValidationContext::bare()
+        };
+        let rows = parse(&written.to_string(), &context).unwrap().rows;
+        let dumped = dump(
+            &Catalog::of(rows.clone()),
+            &rows,
+            DumpOptions::default(),
+            &context,
+        );
+        for text in [yaml(&dumped), export(&rows)] {
+            let loaded = Catalog::of(parse(&text, &context).unwrap().rows);
+            let plugin = loaded.rows("plugins").next().unwrap();
+            assert_eq!(plugin.object()["route"]["id"], ids[0]);
+        }
     }
 }

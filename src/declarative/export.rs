@@ -10,6 +10,9 @@ use crate::catalog::Row;
 use crate::entities::ENTITIES;
 use crate::yaml::scalar;
 
+/// YAML needs `?` before keys that are much longer than this, in bytes.
+const MAX_IMPLICIT_KEY: usize = 1_000;
+
 /// A document with the rows of all exported entities, parents before children, with foreign keys as
 /// IDs. Passwords are already hashed, so it contains `_transform: false`.
 pub fn export<'a>(rows: impl IntoIterator<Item = &'a Arc<Row>>) -> String {
@@ -120,7 +123,13 @@ fn write_fields(table: &Object, depth: usize, out: &mut String) {
     fields.sort_by_key(|(name, value)| rank(name, value));
     for (name, value) in fields {
         indent(depth, out);
+        let start = out.len();
         write_line(name, out);
+        if out.len() - start > MAX_IMPLICIT_KEY {
+            out.insert_str(start, "? ");
+            out.push('\n');
+            indent(depth, out);
+        }
         out.push(':');
         match value {
             Value::Object(inner) if !inner.is_empty() => {
@@ -206,7 +215,7 @@ fn is_plain(text: &str) -> bool {
 /// Whether the text can be written as a block, such as a certificate.
 fn is_block(text: &str) -> bool {
     text.contains('\n')
- && !text.contains(VARIABLE_START)
+        && !text.contains(VARIABLE_START)
         && !text.starts_with([' ', '\n'])
         && !text.ends_with("\n\n")
         // not `lines`, which also splits at CRLF

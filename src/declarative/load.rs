@@ -188,10 +188,12 @@ impl DocumentIds {
 
     /// The ID of the entity that a foreign key refers to.
     fn find(&self, entity: &'static str, text: &str) -> Option<Uuid> {
-        let at = match self.by_key.get(&(entity, text.to_owned())) {
-            Some(at) => at,
-            None => self.by_id.get(&(entity, text.parse().ok()?))?,
-        };
+        // IDs come first: anybody could name their entity after the ID of another one
+        let by_id = text
+            .parse()
+            .ok()
+            .and_then(|id| self.by_id.get(&(entity, id)));
+        let at = by_id.or_else(|| self.by_key.get(&(entity, text.to_owned())))?;
         self.ids.get(*at).copied()
     }
 }

@@ -87,6 +87,7 @@ pub fn load_sent(
     if let Some(what) = limits::exceeded(&document) {
         return Err(DeclarativeError::too_large(&what));
     }
+    reject_variables(&document)?;
     load(document, context)
 }
 

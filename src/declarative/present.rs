@@ -295,10 +295,16 @@ impl KnownEntities<'_> {
     }
 
     fn id_of(&self, entity: &'static str, name: &str) -> Option<Uuid> {
-        match self.ids.get(&(entity, name.to_owned())) {
+        match self.in_document(entity, name) {
             Some(id) => *id,
             None => self.row_named(entity, name).map(|row| row.id),
         }
+    }
+
+    /// The ID of the document's entity with this name, unless that is the ID of a present row.
+    fn in_document(&self, entity: &'static str, name: &str) -> Option<&Option<Uuid>> {
+        let is_id = Uuid::try_parse(name).is_ok_and(|id| self.present.get(entity, &id).is_some());
+        self.ids.get(&(entity, name.to_owned())).filter(|_| !is_id)
     }
 
     /// The present row with this name or ID.
@@ -373,7 +379,7 @@ impl KnownEntities<'_> {
         for item in &*items {
             for (field, to) in item.entity.record.foreign_keys() {
                 let row = match item.input.get(field.name) {
-                    Some(Value::String(name)) if !self.ids.contains_key(&(to, name.clone())) => {
+                    Some(Value::String(name)) if self.in_document(to, name).is_none() => {
                         self.row_named(to, name)
                     }
                     Some(Value::Object(key)) => {

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::sys::statvfs::{Statvfs, statvfs};
 use nix::unistd::{AccessFlags, access};
 
 use crate::admin::audit::options::AuditOptions;
@@ -71,6 +72,12 @@ fn directories(settings: &Settings) -> Result<(), StartError> {
         directory(&path).map_err(|error| StartError::prefix(settings, error))?;
     }
     writable(&settings.pid_file()).map_err(|error| StartError::prefix(settings, error))?;
+    if statvfs(&settings.prefix).is_ok_and(|disk| disk.blocks() > 0 && free_blocks(&disk) == 0) {
+        return Err(StartError::prefix(
+            settings,
+            io::ErrorKind::StorageFull.into(),
+        ));
+    }
     settings
         .kept_node_id()
         .map_err(|error| StartError::prefix(settings, error))?;
@@ -93,6 +100,14 @@ fn directories(settings: &Settings) -> Result<(), StartError> {
         }
     }
     Ok(())
+}
+
+/// Some blocks are reserved for root.
+fn free_blocks(disk: &Statvfs) -> u64 {
+    match nix::unistd::geteuid().is_root() {
+        true => disk.blocks_free(),
+        false => disk.blocks_available(),
+    }
 }
 
 /// Whether this process can write or create the file, or create files in the directory.

@@ -138,7 +138,7 @@ impl Plugin for Csrf {
             return self.reject("Requests from this website are not allowed");
         }
         match &self.tokens {
-            Some(tokens) if !is_websocket && !tokens.is_valid(x) => {
+            Some(tokens) if !is_safe && !tokens.is_valid(x) => {
                 self.reject("CSRF token is missing or invalid")
             }
             _ => Ok(()),
@@ -436,6 +436,7 @@ mod tests {
         let forged = first.replace(&first[..2], "zz");
         assert_eq!(with_token(&plugin, &forged, &forged, |_| ()), 403);
         assert_eq!(status(&plugin, "POST", &[("csrf-token", &first)]), 403);
+        assert_eq!(status(&plugin, "POST", &[("Upgrade", "h2c")]), 403);
     }
 
     #[test]

@@ -53,6 +53,9 @@
 //! With `anonymous`, `groups_required` doesn't apply to clients that another plugin has
 //! authenticated, or that have a [session](session.md) which another plugin has started.
 //!
+//! If the server hides a user's groups from the plugin, the user has none. So prefer `allow` to
+//! `deny` in `acl`.
+//!
 //! # Scope
 //! Global, service or route.
 //!

@@ -136,6 +136,10 @@ impl RouterBuilder {
 }
 
 impl Router {
+    pub fn flavor(&self) -> RouterFlavor {
+        self.flavor
+    }
+
     /// Finds the route of a request. Expression routes have precedence over others.
     pub fn find(&self, query: &RouterInput<'_>) -> Option<RouteMatch> {
         self.expressions

@@ -17,6 +17,9 @@ use crate::snapshot::plan::InstancesByScope;
 use crate::snapshot::probes::{COMMON_METHODS, probes};
 use crate::snapshot::reach::{add_placeholder, scope_of};
 
+/// How many sample requests of changed routes are also tried with the paths of the others.
+const MAX_MIXED: usize = 16;
+
 /// What a change means for clients.
 #[derive(Default)]
 pub struct AccessChange<'a> {
@@ -24,17 +27,17 @@ pub struct AccessChange<'a> {
     pub opened: Vec<&'a Arc<Row>>,
     /// The routes that now reject everybody.
     pub closed: Vec<&'a Arc<Row>>,
-    /// The routes that move away from a restricting plugin, each with its name.
+    /// Routes, each with the name of a restricting plugin that no longer applies to it.
     pub unrestricted: Vec<(&'a Arc<Row>, &'static str)>,
-    /// The routes that lose requests to a less protected one of the same service, each with that.
+    /// Pairs of routes: the first loses requests to the second, which is less protected.
     pub bypassed: Vec<[&'a Arc<Row>; 2]>,
 }
 
 impl<'a> AccessChange<'a> {
-    pub fn between(before: &'a Catalog, after: &'a Catalog) -> Self {
+    pub fn between(before: &'a Catalog, after: &'a Catalog, flavor: RouterFlavor) -> Self {
         let (old, new) = (AccessPlugins::of(before), AccessPlugins::of(after));
         let mut change = Self {
-            bypassed: bypassed(&old, &new),
+            bypassed: bypassed(&old, &new, flavor),
             ..Self::default()
         };
         for route in after.rows("routes") {
@@ -47,18 +50,20 @@ impl<'a> AccessChange<'a> {
             } else if is.access.is_closed && !was.access.is_closed {
                 change.closed.push(route);
             }
-            if service_of(former) != service_of(route) {
-                change
-                    .unrestricted
-                    .extend(was.missing_in(&is).map(|name| (route, name)));
-            }
+            change
+                .unrestricted
+                .extend(was.missing_in(&is).map(|name| (route, name)));
         }
         change
     }
 }
 
 /// Routes the sample requests of all services with changed routes, before and after the change.
-fn bypassed<'a>(old: &AccessPlugins<'a>, new: &AccessPlugins<'a>) -> Vec<[&'a Arc<Row>; 2]> {
+fn bypassed<'a>(
+    old: &AccessPlugins<'a>,
+    new: &AccessPlugins<'a>,
+    flavor: RouterFlavor,
+) -> Vec<[&'a Arc<Row>; 2]> {
     let (before, after) = (old.catalog, new.catalog);
     let changed = changed_routes(before, after).chain(changed_routes(after, before));
     let services = BTreeSet::from_iter(changed.map(|route| service_of(route)));
@@ -70,18 +75,30 @@ fn bypassed<'a>(old: &AccessPlugins<'a>, new: &AccessPlugins<'a>) -> Vec<[&'a Ar
     if !affected(before).any(|route| old.guards(route).has_any()) {
         return Vec::new();
     }
-    let routers = [before, after].map(CatalogRouter::of);
+    let routers = [before, after].map(|catalog| CatalogRouter::of(catalog, flavor));
     let mut moved = BTreeMap::new();
-    let routes = affected(before).chain(changed_routes(after, before));
-    for probe in routes
-        .filter_map(|route| probes(&*route.typed()?))
-        .flatten()
-    {
+    let samples = |route: &Arc<Row>| {
+        route
+            .typed()
+            .and_then(|route| probes(&route))
+            .unwrap_or_default()
+    };
+    let present = Vec::from_iter(affected(before).flat_map(samples));
+    let added = Vec::from_iter(changed_routes(after, before).flat_map(samples));
+    let own = present
+        .iter()
+        .chain(&added)
+        .map(|sample| RouterInput::of(&sample.exchange));
+    // hosts and headers can count more than a longer path
+    let mixed = added.iter().take(MAX_MIXED).flat_map(|sample| {
+        present.iter().map(|other| RouterInput {
+            path: &other.exchange.path,
+            ..RouterInput::of(&sample.exchange)
+        })
+    });
+    for mut request in own.chain(mixed) {
         for method in COMMON_METHODS {
-            let request = RouterInput {
-                method,
-                ..RouterInput::of(&probe.exchange)
-            };
+            request.method = method;
             if let [Some(from), Some(to)] = routers.each_ref().map(|router| router.find(&request))
                 && from.id != to.id
             {
@@ -116,12 +133,12 @@ struct CatalogRouter<'a> {
 }
 
 impl<'a> CatalogRouter<'a> {
-    fn of(catalog: &'a Catalog) -> Self {
+    fn of(catalog: &'a Catalog, flavor: RouterFlavor) -> Self {
         let routes = Vec::from_iter(catalog.rows("routes").filter(|route| {
             let service = service_of(route).and_then(|id| catalog.get("services", &id));
             service.is_none_or(|service| !service.is_disabled())
         }));
-        let mut builder = RouterBuilder::new(RouterFlavor::default());
+        let mut builder = RouterBuilder::new(flavor);
         for (index, route) in routes.iter().enumerate() {
             builder.set(index, route.typed().as_deref());
         }
@@ -151,11 +168,13 @@ impl RouteGuards {
         !self.access.is_public || !self.restrictions.is_empty()
     }
 
-    /// The names of the restrictions that the others lack, or have with another configuration.
+    /// The names of the restrictions that the others lack, or replace with a different one.
     fn missing_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
         let missing = self.restrictions.iter().filter(|(own, _)| {
             let mut others = others.restrictions.iter();
-            !others.any(|(other, _)| other.name == own.name && other.config == own.config)
+            !others.any(|(other, _)| {
+                other.id == own.id || other.name == own.name && other.config == own.config
+            })
         });
         missing.map(|(_, plugin)| plugin.name)
     }

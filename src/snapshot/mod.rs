@@ -194,6 +194,10 @@ impl Snapshot {
         AddressSelection::new(destination, x)
     }
 
+    pub fn router_flavor(&self) -> RouterFlavor {
+        self.router.flavor()
+    }
+
     /// The certificates for clients.
     pub fn certificates(&self) -> &Certificates {
         &self.certificates

@@ -316,11 +316,19 @@ fn a_dry_run_says_if_requests_get_around_a_restriction() {
         "/routes/blocked/plugins",
         json!({"name": "request-termination"}),
     );
+    let with_host = json!({"name": "new", "hosts": ["a.test"]});
+    let with_host = admin.post("/services/s/routes?dry_run=1", with_host);
+    let replaced = admin.post("/routes/all/plugins?dry_run=1", restriction("0.0.0.0/0"));
+    assert_eq!(
+        replaced.expect(200)["lifted_restrictions"],
+        json!(["ip-restriction"])
+    );
     let narrower = admin.post("/services/s/routes?dry_run=1", route("new", "/office/a"));
     for (tried, from, to) in [
         (admin.delete("/routes/office?dry_run=1"), "office", "all"),
         (admin.delete("/routes/blocked?dry_run=1"), "blocked", "all"),
         (narrower, "office", "new"),
+        (with_host, "office", "new"),
     ] {
         assert_eq!(
             tried.expect(200)["bypassed"],

@@ -74,6 +74,9 @@ request "$admin/services" -d name=demo -d url=http://whoami > /dev/null
 request "$admin/services/demo/routes" -d 'paths[]=/demo' > /dev/null
 request "$proxy/demo" | grep '^Hostname' > /dev/null || fail "wrong response"
 request --insecure "https://$(compose port load-balancer 8443)/demo" > /dev/null
+for command in "cluster status" changes "config db_export /tmp/backup.yml"; do
+    compose exec -T troop troop $command > /dev/null < /dev/null
+done
 
 echo "a rolling upgrade"
 docker build --quiet --tag "$name" - <<< "FROM $name"$'\nLABEL upgraded=yes' > /dev/null

@@ -4,7 +4,7 @@
   import type { Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
-  import { curl, deck, needsId, parse, PASSWORD, yaml, type Parent } from "../document";
+  import { curl, deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
@@ -536,7 +536,7 @@
       if (field.type !== "foreign" || !(id || typed)) continue;
       const target = kindOf(field.reference!);
       const name = !id ? typed : target?.key && keyBy(target.path, id, target.key);
-      entity[field.name] = shown(name ? { name } : { id });
+      entity[field.name] = shown(!id || usableName({ name }) ? { name } : { id });
     }
     return entity;
   }

@@ -1,9 +1,13 @@
 <script lang="ts" module>
   import { isVaultReference } from "../schema";
 
+  /** `1.000` is a thousand in some countries, and one in others. */
+  const AMBIGUOUS = /^\s*[1-9]\d{0,2}\.\d\d0\s*$/;
+
   /** Why the value of a field for numbers can't be saved. Empty if it can. */
   export function numberProblem(value: unknown): string {
     const isText = typeof value === "string" && value !== "" && !isVaultReference(value);
+    if (isText && AMBIGUOUS.test(value)) return `Write ${value.replace(".", "")} or ${+value}`;
     return isText ? `Expected a number, not ${value}` : "";
   }
 </script>
@@ -27,8 +31,7 @@
   const problem = $derived(numberProblem(value));
 
   function read(text: string): number | string | null {
-    // a thousand in some countries, and one in others
-    if (/^\s*[1-9]\d{0,2}\.\d\d0\s*$/.test(text)) return text.trim();
+    if (AMBIGUOUS.test(text)) return text.trim();
     const isNumber = /^\s*-?(\d+\.?\d*|\.\d+)\s*$/.test(text) && Number.isFinite(Number(text));
     return isNumber ? Number(text) : text.trim() || null;
   }

@@ -2,7 +2,7 @@
 
 import { all, allowed, type Row } from "../api.svelte";
 import { refreshed } from "../bulk";
-import { download, forDeck, needsId, deckFile } from "../document";
+import { deckFile, download, forDeck, needsId, usableName } from "../document";
 import { kindOf } from "../kinds";
 import { hides } from "../roles";
 import { compact, masked, schemaOf, type Field } from "../schema";
@@ -34,7 +34,7 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
   ]);
   // those of consumers would need the consumers too
   const plugins = found.filter((plugin) => !plugin.consumer && !plugin.consumer_group);
-  const names = new Map([...services, ...routes].map(({ id, name }) => [id, name]));
+  const names = new Map([...services, ...routes].map((row) => [row.id, usableName(row)]));
 
   async function listed(own: Row[]): Promise<Row> {
     const entries = own.map(async (plugin) => {

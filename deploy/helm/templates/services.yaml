@@ -1,15 +1,12 @@
 {{- $services := dict "proxy" .Values.proxy "admin" (include "kong.admin" . | fromYaml) }}
 {{- range $name, $service := $services }}
 {{- if $service.enabled }}
+{{- $serviceName := tpl ($service.nameOverride | default (printf "%s-%s" (include "kong.fullname" $) $name)) $ }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  {{- with $service.nameOverride }}
-  name: {{ tpl . $ }}
-  {{- else }}
-  name: {{ include "kong.fullname" $ }}-{{ $name }}
-  {{- end }}
+  name: {{ $serviceName }}
   namespace: {{ include "kong.namespace" $ }}
   labels:
     {{- include "kong.labels" $ | nindent 4 }}
@@ -63,7 +60,7 @@ spec:
   ingressClassName: {{ . }}
   {{- end }}
   {{- $port := ternary $service.tls.servicePort $service.http.servicePort $service.tls.enabled }}
-  {{- $backend := dict "service" (dict "name" (printf "%s-%s" (include "kong.fullname" $) $name) "port" (dict "number" $port)) }}
+  {{- $backend := dict "service" (dict "name" $serviceName "port" (dict "number" $port)) }}
   {{- $hosts := .hosts | default list }}
   {{- if or .hostname (not $hosts) }}
   {{- $path := dict "path" .path "pathType" .pathType }}

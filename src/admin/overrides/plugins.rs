@@ -6,7 +6,7 @@ use crate::admin::node::schemas;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
-use crate::plugin::{Descriptor, Purpose};
+use crate::plugin::Descriptor;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/plugins/enabled", "GET", handler(enabled));
@@ -35,5 +35,5 @@ pub fn add_details(described: &mut Value, plugin: &Descriptor) {
     described["group"] = group.into();
     described["title"] = title.into();
     described["dry_run"] = plugin.limits.is_some().into();
-    described["restricts"] = (plugin.purpose == Purpose::Restriction).into();
+    described["restricts"] = plugin.restricts_access().into();
 }

@@ -29,6 +29,8 @@ const REJECTED: [usize; 7] = [
 
 /// Result code if there are more entries than requested.
 const SIZE_LIMIT_EXCEEDED: usize = 4;
+const NO_SUCH_OBJECT: usize = 32;
+const INSUFFICIENT_ACCESS: usize = 50;
 
 #[derive(Clone, Debug)]
 pub struct DirectoryOptions {
@@ -122,7 +124,6 @@ impl UserSearch {
                 return Ok(None);
             }
             let found = self.search(connection, &entry, None).await?.pop();
-            // users may not be allowed to read their entry
             let found = found.unwrap_or_else(|| LdapEntry {
                 name: entry_name(&self.attribute, &comparable(user), &self.base),
                 attributes: Vec::new(),
@@ -160,7 +161,9 @@ impl UserSearch {
         }
         match result.code {
             0 | SIZE_LIMIT_EXCEEDED => Ok(entries),
-            code if REJECTED.contains(&code) => Ok(Vec::new()),
+            NO_SUCH_OBJECT => Ok(Vec::new()),
+            // users may not be allowed to read their own entry
+            INSUFFICIENT_ACCESS if wanted.is_none() => Ok(Vec::new()),
             _ => Err(result.into()),
         }
     }
@@ -280,7 +283,11 @@ impl Directory {
         };
         match tokio::time::timeout(timeout, outcome).await {
             Ok(result) => result,
-            Err(_) => Err(DirectoryError::Timeout(timeout)),
+            Err(_) => {
+                // a firewall may have dropped the others too
+                self.idle.lock().clear();
+                Err(DirectoryError::Timeout(timeout))
+            }
         }
     }
 
@@ -333,13 +340,12 @@ mod tests {
     use super::*;
     use crate::plugin::testing::run;
 
-    /// Logs in as `ANNA` at a server that responds with this code, and shows no entries.
-    async fn log_in(code: u8) -> Result<Option<DirectoryUser>, DirectoryError> {
+    /// Logs in as `ANNA` at a server that responds with these codes, and shows no entries.
+    async fn log_in(bind: u8, search: u8) -> Result<Option<DirectoryUser>, DirectoryError> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let client = TcpStream::connect(listener.local_addr()?).await?;
         let (mut server, _) = listener.accept().await?;
-        // the results of the bind and of the search
-        for (tag, code) in [(0x61, code), (0x65, 0)] {
+        for (tag, code) in [(0x61, bind), (0x65, search)] {
             let result = [0x30, 12, 2, 1, 1, tag, 7, 0x0a, 1, code, 4, 0, 4, 0];
             server.write_all(&result).await?;
         }
@@ -357,14 +363,20 @@ mod tests {
     #[test]
     fn users_who_may_not_log_in_are_not_errors() {
         for code in [19, 48, 49] {
-            assert!(matches!(run(log_in(code)), Ok(None)), "{code}");
+            assert!(matches!(run(log_in(code, 0)), Ok(None)), "{code}");
         }
-        assert!(run(log_in(52)).is_err(), "the server is unavailable");
+        assert!(run(log_in(52, 0)).is_err(), "the server is unavailable");
+    }
+
+    #[test]
+    fn a_refused_search_does_not_mean_that_a_user_has_no_groups() {
+        assert!(run(log_in(0, 53)).is_err());
+        assert!(matches!(run(log_in(0, 50)), Ok(Some(_))));
     }
 
     #[test]
     fn a_name_that_cannot_be_read_is_in_lower_case() {
-        let user = run(log_in(0)).expect("a response").expect("a user");
+        let user = run(log_in(0, 0)).expect("a response").expect("a user");
         assert_eq!(user.name, "anna");
     }
 

@@ -10,8 +10,8 @@ use super::PostgresError;
 use super::copy::LocalCopy;
 use crate::store::embedded::position::Position;
 
-/// How long a write to the copy may keep the node from following other nodes.
-const MAX_SAVE_TIME: Duration = Duration::from_secs(5);
+/// How long a write to the copy may take before the node counts as behind.
+const MAX_SAVE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct PostgresHealth {
@@ -84,12 +84,10 @@ impl PostgresHealth {
             .store(copy.is_behind(), Ordering::Release);
     }
 
-    /// The database has this version, which the node can't apply while its disk hangs.
-    pub(super) fn check_disk(&self, latest: Position) {
+    /// Whether a write to the copy keeps all changes from taking effect, including its own.
+    pub(super) fn disk_hangs(&self) -> bool {
         let since = *self.saving_since.lock();
-        if self.lacks(latest) && since.is_some_and(|since| since.elapsed() > MAX_SAVE_TIME) {
-            self.fell_behind(&PostgresError::DiskHangs);
-        }
+        since.is_some_and(|since| since.elapsed() > MAX_SAVE_TIME)
     }
 
     /// Why PostgreSQL refuses this node, while others may make changes. This outlasts outages.
@@ -274,23 +272,5 @@ mod tests {
         assert!(health.problem().is_some() && health.is_reachable());
         health.written();
         assert_eq!(health.problem(), None);
-    }
-
-    #[test]
-    fn a_node_is_behind_if_its_disk_keeps_it_from_following() {
-        let health = PostgresHealth::default();
-        let at = |version| Position {
-            version,
-            database: uuid::Uuid::nil(),
-            commit: uuid::Uuid::nil(),
-        };
-        health.watch();
-        health.set_position(Some(at(1)));
-        health.check_disk(at(2));
-        *health.saving_since.lock() = Some(Instant::now() - 2 * MAX_SAVE_TIME);
-        health.check_disk(at(1));
-        assert_eq!(health.behind(), None);
-        health.check_disk(at(2));
-        assert_eq!(health.behind(), Some(PostgresError::DiskHangs));
     }
 }

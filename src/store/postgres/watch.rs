@@ -107,11 +107,12 @@ async fn check(
     let state = log::state(server, connection, false).await?;
     let answered = machine_millis();
     let has_changed = health.position() != Some(state.position);
-    if !has_changed {
+    if health.disk_hangs() {
+        health.fell_behind(&PostgresError::DiskHangs);
+    } else if !has_changed {
         health.caught_up();
         health.matches();
     }
-    health.check_disk(state.position);
     health.reached();
     let behind = state.now - (asked + answered) / 2;
     Ok(DatabaseCheck {

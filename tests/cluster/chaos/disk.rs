@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{figure, is_root, skipped};
 use crate::cluster::{Cluster, borrowed, join, proxies, publish, settings};
-use crate::support::{Node, PostgresServer, Upstream, free_ports, wait_for};
+use crate::support::{Node, PostgresServer, Upstream, free_ports, troop, wait_for};
 
 /// A small file system, unmounted when it is dropped.
 struct SmallFileSystem<'a>(&'a Path);
@@ -190,6 +190,9 @@ fn the_copy_of_a_database_catches_up_when_the_disk_has_space_again() {
     });
     publish(&node, "s", &upstream);
     assert!(node.run(&["undo"]).stderr.contains("check its disk"));
+    disk.fill();
+    let checked = troop(&["check"], &[("prefix", node.prefix_text())]);
+    assert!(checked.stderr.contains("no storage space"));
     disk.free();
     wait_for("the copy is saved", || !has_problem());
     server.kill();
