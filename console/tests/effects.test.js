@@ -483,3 +483,15 @@ test("too few failures for an alert aren't called healthy", async (t) => {
   await page.getByRole("heading", { name: "No alerts" }).waitFor();
   await close(page);
 });
+
+test("plugins are found by the usual words for them", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/plugins");
+  const words = { oidc: "openid-connect", tracing: "zipkin", "request validation": "validator" };
+  for (const [typed, plugin] of Object.entries(words)) {
+    await page.getByPlaceholder("Search by name or purpose").fill(typed);
+    await page.getByRole("link", { name: "key-auth-enc" }).waitFor({ state: "hidden" });
+    await page.getByRole("link", { name: plugin }).first().waitFor();
+  }
+  await close(page);
+});

@@ -220,11 +220,7 @@ fn unique_name(schema: &EntitySchema, body: &Object) -> Option<Value> {
 }
 
 /// Removes what the gateway would set anyway.
-pub(super) fn remove_defaults(
-    record: &RecordSchema,
-    config: Option<&RecordSchema>,
-    body: &mut Object,
-) {
+pub fn remove_defaults(record: &RecordSchema, config: Option<&RecordSchema>, body: &mut Object) {
     // deprecated names repeat other fields
     body.retain(|name, _| record.get(name).is_some_and(|field| !field.timestamp));
     for field in &record.fields {

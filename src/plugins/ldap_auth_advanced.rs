@@ -65,7 +65,7 @@
 //! | 401 | Missing or wrong credentials, or no consumer for the user |
 //! | 403 | The user isn't in the required groups |
 //! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
-//! | 500 | The LDAP server fails or rejects `bind_dn`, or the consumer in `anonymous` is missing |
+//! | 500 | The server fails or rejects `bind_dn` or `base_dn`, or `anonymous` names no consumer |
 
 use std::sync::Arc;
 

@@ -35,11 +35,19 @@
   });
   const uses = $derived(Map.groupBy(used, (plugin) => plugin.name));
 
-  const words = $derived((place.query.q ?? "").toLowerCase().split(/[\s_-]+/));
+  /** Without their endings, so that `tracing` finds `traces`. */
+  const words = $derived(
+    (place.query.q ?? "")
+      .toLowerCase()
+      .replace(/(?<=\w{4})(ing|ion|s)\b/g, "")
+      .split(/[\s_-]+/),
+  );
   const found = $derived(
-    available.filter(({ name, title, group }) =>
+    available.filter(({ name, title, group, keywords }) =>
       words.every((word) =>
-        `${name} ${name.replaceAll("-", "")} ${title} ${group}`.toLowerCase().includes(word),
+        `${name} ${name.replaceAll("-", "")} ${title} ${group} ${keywords}`
+          .toLowerCase()
+          .includes(word),
       ),
     ),
   );

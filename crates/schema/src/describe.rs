@@ -42,7 +42,7 @@ pub fn subschema(subschema: &Subschema, name: &str, format: SchemaFormat) -> Val
     let mut fields: Vec<Value> = subschema
         .fields
         .iter()
-        .filter(|f| !f.extension)
+        .filter(|f| !f.extension || format == SchemaFormat::Detailed)
         .map(|f| named(f, of))
         .collect();
     if let Some(config) = subschema.config {

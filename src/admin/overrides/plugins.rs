@@ -29,11 +29,50 @@ async fn enabled(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::ok(&body))
 }
 
+/// Other words that people search for, by a part of the plugin's name.
+const KEYWORDS: &[(&str, &str)] = &[
+    (
+        "acl",
+        "authorization roles permissions allowlist whitelist blacklist",
+    ),
+    ("acme", "tls ssl https"),
+    ("ai-", "llm openai anthropic"),
+    ("auth", "login credentials"),
+    ("cache", "redis"),
+    ("canary", "release rollout split blue green"),
+    (
+        "ip-restriction",
+        "cidr firewall block allowlist whitelist blacklist",
+    ),
+    ("jwt", "bearer verification validation"),
+    ("key-auth", "apikey token"),
+    ("ldap", "active directory"),
+    ("log", "logging"),
+    ("mtls", "mutual ssl"),
+    (
+        "openid",
+        "oidc sso login oauth2 jwt bearer token keycloak okta entra auth0",
+    ),
+    ("opentelemetry", "otel distributed jaeger tempo"),
+    ("prometheus", "monitoring grafana"),
+    ("protection", "waf"),
+    ("rate-limiting", "quota throttle"),
+    ("ratelimiting", "quota throttle"),
+    ("request-termination", "maintenance block"),
+    ("transformer", "rewrite headers body"),
+    ("validat", "json schema"),
+    ("zipkin", "distributed jaeger b3"),
+];
+
 /// Adds what `?details=1` says about a plugin.
 pub fn add_details(described: &mut Value, plugin: &Descriptor) {
     let (group, title) = plugin.listing.texts();
     described["group"] = group.into();
     described["title"] = title.into();
+    let keywords = KEYWORDS
+        .iter()
+        .filter(|(part, _)| plugin.name.contains(part));
+    described["keywords"] = keywords.flat_map(|(_, words)| words.split(' ')).collect();
     described["dry_run"] = plugin.limits.is_some().into();
     described["restricts"] = plugin.restricts_access().into();
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::Arc;
 
-use schema::{Object, Value, validate};
+use schema::{Object, RecordSchema, Value, validate};
 
 use crate::catalog::{Catalog, Edit, Row, Schemas};
 use crate::cli::{print_exact, print_line};
 use crate::declarative::diff::RowDifference;
+use crate::declarative::dump::remove_defaults;
 use crate::declarative::present::label;
 use crate::services::printable::one_line;
 use crate::services::secret_fields;
@@ -67,6 +68,11 @@ fn described(
         RowDifference::Created(row) => {
             let mut body = super::body(row);
             body.remove("id");
+            if let Some(config) = config_schema(row, &body, schemas)
+                && let Some(Value::Object(fields)) = body.get_mut("config")
+            {
+                remove_defaults(config, None, fields);
+            }
             hide(row, &mut body, schemas);
             let fields = body.iter();
             let lines = fields.map(|(name, value)| {
@@ -113,9 +119,12 @@ fn referenced(row: &Row, path: &str, names: &Catalog) -> Option<String> {
 }
 
 fn hide(row: &Row, body: &mut Object, schemas: &Schemas) {
+    secret_fields::hide(row.schema.record, config_schema(row, body, schemas), body);
+}
+
+fn config_schema(row: &Row, body: &Object, schemas: &Schemas) -> Option<&'static RecordSchema> {
     let subschema = validate::find_subschema(row.schema, body, &schemas.context());
-    let config = subschema.ok().flatten().and_then(|found| found.config);
-    secret_fields::hide(row.schema.record, config, body);
+    subschema.ok()??.config
 }
 
 fn shown(value: &Value) -> String {

@@ -74,6 +74,8 @@ pub enum DirectoryError {
     Connection(#[from] io::Error),
     #[error("the server rejects 'bind_dn' and 'ldap_password'")]
     Account,
+    #[error("'base_dn' doesn't exist, or 'bind_dn' may not see it")]
+    Base,
     #[error("response code {code}: {text}")]
     Response { code: usize, text: String },
 }
@@ -161,9 +163,9 @@ impl UserSearch {
         }
         match result.code {
             0 | SIZE_LIMIT_EXCEEDED => Ok(entries),
-            NO_SUCH_OBJECT => Ok(Vec::new()),
             // users may not be allowed to read their own entry
-            INSUFFICIENT_ACCESS if wanted.is_none() => Ok(Vec::new()),
+            NO_SUCH_OBJECT | INSUFFICIENT_ACCESS if wanted.is_none() => Ok(Vec::new()),
+            NO_SUCH_OBJECT => Err(DirectoryError::Base),
             _ => Err(result.into()),
         }
     }
