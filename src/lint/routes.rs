@@ -242,6 +242,9 @@ impl Linter<'_> {
             snapshot.access(Some(entry), plugins).is_public
                 && plugins.rate_limit().is_none()
                 && !is_terminated
+                && !plugins.descriptors().any(|(row, _)| {
+                    row.name == "ip-restriction" && row.config["allow"].get(0).is_some()
+                })
         });
         for row in open {
             self.add(

@@ -95,7 +95,7 @@ impl Linter<'_> {
             [
                 problem,
                 "attackers can guess it",
-                "create another one: without a value, the gateway generates a strong one",
+                "replace it with a long random one",
             ],
         );
     }

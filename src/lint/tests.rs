@@ -272,6 +272,8 @@ fn open_routes_are_found() {
     let service = json!({"name": "s", "host": "s.test", "routes": [
         {"name": "open", "paths": ["/a"]},
         {"name": "key", "paths": ["/b"], "plugins": [{"name": "key-auth"}]},
+        {"name": "office", "paths": ["/d"],
+            "plugins": [{"name": "ip-restriction", "config": {"allow": ["10.0.0.0/8"]}}]},
         {"name": "limited", "paths": ["/c"],
             "plugins": [{"name": "rate-limiting", "config": {"minute": 5}}]},
     ]});

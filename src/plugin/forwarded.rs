@@ -39,6 +39,11 @@ pub fn is_forwarded_tls(x: &Exchange) -> Option<bool> {
         .reduce(|all, next| all && next)
 }
 
+/// Whether the client uses TLS, to this gateway or to a trusted proxy.
+pub fn uses_tls(x: &Exchange) -> bool {
+    is_forwarded_tls(x).unwrap_or(x.client.scheme == "https")
+}
+
 /// The headers that [`write_forwarded`] writes.
 pub fn forwarded_headers(x: &Exchange) -> Headers {
     let (mut headers, mut lines) = (Headers::new(), Vec::new());

@@ -67,8 +67,8 @@
 //! | `ip` | The IP address |
 //! | `header` | The value of `hash_header` |
 //! | `none` | Chance, for each request |
-//! | `allow` | The consumer's groups: only consumers in one of `groups` get the new version |
-//! | `deny` | The consumer's groups: only consumers in one of `groups` get the old version |
+//! | `allow` | The consumer's ACL groups: only consumers in one of `groups` get the new version |
+//! | `deny` | The consumer's ACL groups: only consumers in one of `groups` get the old version |
 //!
 //! Without the header, the consumer is used, and without a consumer the IP address. With two
 //! services, the version is selected before the client is authenticated, so consumers are unknown.

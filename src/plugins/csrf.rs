@@ -55,7 +55,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::http::{Method, cookie, host};
-use crate::plugin::forwarded::is_forwarded_tls;
+use crate::plugin::forwarded::uses_tls;
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 use crate::services::counters::Moment;
@@ -234,7 +234,7 @@ impl CsrfTokens {
             return None;
         }
         let (name, token, lifetime) = (&self.name, self.create(x), self.lifetime);
-        let is_secure = x.client.scheme == "https" || name.starts_with("__");
+        let is_secure = uses_tls(x) || name.starts_with("__");
         let secure = if is_secure { "; Secure" } else { "" };
         Some(CsrfCookie(format!(
             "{name}={token}; Path=/; Max-Age={lifetime}; SameSite=Lax{secure}"
@@ -287,7 +287,7 @@ impl WebOrigin {
     /// Whether a request is for this website. One that arrives over HTTP can be for an HTTPS
     /// website, as a proxy in front of Troop may have terminated TLS.
     fn is_target_of(&self, x: &Exchange) -> bool {
-        let is_https = is_forwarded_tls(x).unwrap_or(x.client.scheme == "https");
+        let is_https = uses_tls(x);
         if is_https && self.scheme != "https" {
             return false;
         }
@@ -475,5 +475,15 @@ mod tests {
             json!({"config": {"key": "length must be at least 16",
                 "allowed_origins": ["expected a website such as https://app.example.com"]}})
         );
+    }
+
+    #[test]
+    fn the_cookie_is_secure_behind_a_proxy_that_ends_tls() {
+        let plugin = plugin::<Csrf>(json!({"key": KEY}));
+        let mut x = exchange("GET", "/", &[("X-Forwarded-Proto", "https")]);
+        x.client.trusted = true;
+        assert!(run(plugin.access(&mut x)).is_ok());
+        plugin.header_filter(&mut x);
+        assert!(values(&x.response.headers, "set-cookie")[0].contains("Secure"));
     }
 }

@@ -39,7 +39,7 @@
   const words = $derived(
     (place.query.q ?? "")
       .toLowerCase()
-      .replace(/(?<=\w{4})(ing|ion|s)\b/g, "")
+      .replace(/(?<=\w{4})(ing|ion|(?<![ip])s)\b/g, "")
       .split(/[\s_-]+/),
   );
   const found = $derived(

@@ -347,6 +347,9 @@
   {:else if traffic?.missing.length}
     <p class="note warn gap-x">Requests to {traffic.missing.join(", ")} are missing.</p>
   {/if}
+  {#if showsUse}
+    <p class="note gap-x">Open WebSockets and event streams only count when they end.</p>
+  {/if}
   <table class="fixed">
     <caption class="hidden">Services and their routes</caption>
     <thead>

@@ -68,11 +68,11 @@ fn described(
         RowDifference::Created(row) => {
             let mut body = super::body(row);
             body.remove("id");
-            if let Some(config) = config_schema(row, &body, schemas)
-                && let Some(Value::Object(fields)) = body.get_mut("config")
-            {
-                remove_defaults(config, None, fields);
-            }
+            remove_defaults(
+                row.schema.record,
+                config_schema(row, &body, schemas),
+                &mut body,
+            );
             hide(row, &mut body, schemas);
             let fields = body.iter();
             let lines = fields.map(|(name, value)| {

@@ -28,11 +28,24 @@ impl TokenTimes {
     }
 }
 
-/// Rejects refresh tokens, which servers also report as active, and tokens that are bound to a DPoP
-/// key, whose owners would never send them as bearer tokens (RFC 9449, section 7.2).
+const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
+
+/// Rejects refresh tokens, which servers also report as active, logout tokens, and tokens that are
+/// bound to a DPoP key, whose owners would never send them as bearer tokens (RFC 9449, 7.2).
 pub fn check_bearer(claims: &Map<String, Value>) -> Result<(), &'static str> {
     if claims.get("cnf").is_some_and(|key| !key["jkt"].is_null()) {
         return Err("the token needs a DPoP proof");
+    }
+    let events = claims.get("events");
+    if events.is_some_and(|events| events.get(LOGOUT_EVENT).is_some()) {
+        return Err("the token is a logout token");
+    }
+    // as Keycloak calls them
+    if claims
+        .get("typ")
+        .is_some_and(|kind| kind == "Refresh" || kind == "Offline")
+    {
+        return Err("the token is a refresh token");
     }
     match claims.get("token_type").and_then(Value::as_str) {
         Some(kind) if kind.eq_ignore_ascii_case("refresh_token") => {

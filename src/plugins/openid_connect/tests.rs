@@ -441,3 +441,16 @@ fn id_tokens_need_a_subject() {
         assert_eq!(verified.is_ok(), is_valid, "{sub}");
     }
 }
+
+#[test]
+fn refresh_and_logout_tokens_are_no_access_tokens() {
+    let plugin = oidc(json!({"auth_methods": ["bearer"]}));
+    let logout = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
+    for (claims, expected) in [
+        (json!({"typ": "Bearer"}), 200),
+        (json!({"typ": "Refresh"}), 401),
+        (json!({"events": logout}), 401),
+    ] {
+        assert_eq!(status(&plugin, &token(claims)), expected);
+    }
+}

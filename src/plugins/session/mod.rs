@@ -27,7 +27,8 @@
 //!
 //! A session starts when another authentication plugin has identified the consumer. That plugin
 //! needs `anonymous`, otherwise it also rejects clients with a session. Reject anonymous clients
-//! with `request-termination`, as above.
+//! with `request-termination`, as above. Users without a consumer, as with `ldap-auth`, get no
+//! session.
 //!
 //! As in Kong, a session replaces the authentication on all routes that accept its cookie, also on
 //! those whose authentication plugin is stricter. Only `groups_required` of `ldap-auth-advanced` is

@@ -48,7 +48,7 @@ use crate::http::message::path_of;
 use crate::http::path::{Ambiguity, normalize};
 use crate::http::{Headers, LineText, Response, date};
 use crate::plugin::exchange::{EntityRef, GatewayError, RequestId, ResponseSource};
-use crate::plugin::forwarded::{is_forwarded_tls, without_port};
+use crate::plugin::forwarded::{uses_tls, without_port};
 use crate::plugin::reply::{ReplyBody, ServiceResponse, default_message};
 use crate::plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use crate::proxy::client::UpstreamClient;
@@ -587,7 +587,7 @@ fn protocol_check(x: &Exchange, protocols: Protocols) -> Result<(), Reply> {
     }
     let Some(route) = &x.route else { return Ok(()) };
     let headers = &x.request.headers;
-    let is_tls = is_forwarded_tls(x).unwrap_or(x.client.scheme == "https");
+    let is_tls = uses_tls(x);
     if protocols.grpc || protocols.grpcs {
         let grpc = headers
             .get_str("content-type")

@@ -28,7 +28,7 @@ use crate::http::Body;
 use crate::http::path::{Ambiguity, normalize};
 use crate::model::{Consumer, Route};
 use crate::plugin::exchange::{Credential, EntityRef, RequestId};
-use crate::plugin::forwarded::{is_forwarded, is_forwarded_tls};
+use crate::plugin::forwarded::{is_forwarded, uses_tls};
 use crate::plugin::{ConfigView, Descriptor, Exchange};
 use crate::services::tasks::run_limited;
 use crate::settings::AmbiguousPaths;
@@ -320,7 +320,7 @@ fn early_response(
         ))
     } else if let Some(entry) = entry {
         let protocols = entry.protocols;
-        let is_plain = !is_forwarded_tls(x).unwrap_or(x.client.scheme == "https");
+        let is_plain = !uses_tls(x);
         let status = entry.route.https_redirect_status_code;
         if protocols.grpc || protocols.grpcs {
             let content_type = x
