@@ -17,6 +17,6 @@ export function lacksTilde(path: string): boolean {
 
 /** Warns of a path that looks like a pattern, but isn't one. */
 export function pathHint(path: string): string {
-  const isLiteral = lacksTilde(path) || (path.startsWith("/") && /[*{},]/.test(path));
+  const isLiteral = lacksTilde(path) || (path.startsWith("/") && /[*{},]|\/:\w/.test(path));
   return isLiteral ? "This is one literal prefix; patterns start with ~" : "";
 }

@@ -183,6 +183,20 @@ export function unknown(fields: Field[], value: Row, path = ""): string[] {
   });
 }
 
+/** Throws an error for lists, maps and records that aren't any, as forms can't show them. */
+export function checkShape(field: Field | undefined, value: any, path: string): void {
+  if (!field || value == null || isVaultReference(value)) return;
+  const isList = ["array", "set"].includes(field.type);
+  if (!isList && field.type !== "map" && !field.fields) return;
+  if (typeof value !== "object" || Array.isArray(value) !== isList) {
+    throw new Error(`${path}: expected ${isList ? "a list, such as [a, b]" : "names with values"}`);
+  }
+  for (const [name, own] of Object.entries(value)) {
+    const inner = field.fields?.find((each) => each.name === name) ?? field.elements;
+    checkShape(inner, own, `${path}.${name}`);
+  }
+}
+
 export function same(field: Field | undefined, a: unknown, b: unknown): boolean {
   return JSON.stringify(normal(field, a)) === JSON.stringify(normal(field, b));
 }

@@ -495,3 +495,23 @@ test("plugins are found by the usual words for them", async (t) => {
   }
   await close(page);
 });
+
+test("text in place of a list is an error in YAML", async (t) => {
+  const page = await open(browser, await gateway(t), "/routes/checkout/edit");
+  await page.getByRole("button", { name: "YAML", exact: true }).click();
+  await page.locator("textarea").fill("paths: /demo");
+  await page.getByText("paths: expected a list").waitFor();
+  await close(page);
+});
+
+test("a secret that is hashed isn't generated", async (t) => {
+  const node = await gateway(t);
+  const { id } = await node.add("/consumers", { username: "anna" });
+  const page = await open(browser, node, `/create/oauth2?consumers=${id}`);
+  await page.getByRole("button", { name: "YAML", exact: true }).click();
+  await page.locator("textarea").fill("name: app\nhash_secret: true");
+  await page.keyboard.press("Control+Enter");
+  await page.getByText("only its hash is stored").first().waitFor();
+  assert.deepEqual((await node.get("/oauth2")).data, []);
+  await close(page);
+});

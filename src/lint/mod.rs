@@ -97,6 +97,7 @@ pub fn lint(
     };
     linter.unreachable_routes();
     linter.unmarked_patterns();
+    linter.literal_placeholders();
     linter.open_routes();
     linter.upstreams_without_targets();
     linter.unsupported_protocols();

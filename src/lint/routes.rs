@@ -233,6 +233,28 @@ impl Linter<'_> {
         }
     }
 
+    /// Wildcards and parameters in the style of other routers.
+    pub(super) fn literal_placeholders(&mut self) {
+        let snapshot = self.snapshot;
+        for entry in snapshot.served_routes() {
+            let mut paths = entry.route.paths.iter().flatten();
+            if let Some(path) = paths.find(|path| has_placeholder(path))
+                && unmarked_pattern(&entry.route).is_none()
+                && let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
+            {
+                self.add(
+                    (FindingLevel::Warning, "literal-placeholder"),
+                    row,
+                    [
+                        &format!("has the path '{path}', which is matched literally"),
+                        "its requests go to other routes, without its plugins",
+                        "use a prefix such as '/users/', or a pattern such as '~/users/[^/]+'",
+                    ],
+                );
+            }
+        }
+    }
+
     pub(super) fn open_routes(&mut self) {
         let snapshot = self.snapshot;
         let open = self.routes_where(|entry, plugins| {
@@ -421,4 +443,8 @@ fn unmarked_pattern(route: &Route) -> Option<&String> {
         !path.starts_with('~')
             && (path.ends_with('$') || signs.iter().any(|sign| path.contains(sign)))
     })
+}
+
+fn has_placeholder(path: &str) -> bool {
+    !path.starts_with('~') && (path.contains(['*', '{']) || path.contains("/:"))
 }

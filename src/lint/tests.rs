@@ -426,3 +426,20 @@ fn only_the_oldest_of_several_canaries_has_an_effect() {
     found.retain(|found| found.rule == "canary-alone");
     assert!(matches!(&found[..], [only] if only.entity.contains("second")));
 }
+
+#[test]
+fn placeholders_of_other_routers_are_found() {
+    for (path, count) in [
+        ("/a/*", 1),
+        ("/a/{id}", 1),
+        ("/a/:id", 1),
+        ("/a:run", 0),
+        ("~/a/.*", 0),
+    ] {
+        let found = linted(json!({"routes": [{"paths": [path]}]}));
+        let found = found
+            .iter()
+            .filter(|found| found.rule == "literal-placeholder");
+        assert_eq!(found.count(), count, "{path}");
+    }
+}

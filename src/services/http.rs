@@ -117,9 +117,25 @@ impl HttpClient {
 
     /// Sends a request and reads the whole response. Must be called on an actix thread.
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
+        let again = (request.method == "GET").then(|| request.clone());
+        self.send_or_repeat(request, again).await
+    }
+
+    /// The same for a request that does no harm if it arrives twice, whatever its method.
+    pub async fn send_idempotent(
+        &self,
+        request: HttpRequest,
+    ) -> Result<HttpResponse, HttpClientError> {
+        self.send_or_repeat(request.clone(), Some(request)).await
+    }
+
+    async fn send_or_repeat(
+        &self,
+        request: HttpRequest,
+        again: Option<HttpRequest>,
+    ) -> Result<HttpResponse, HttpClientError> {
         let timeout = request.timeout;
         let client = self.client(request.verify)?;
-        let again = (request.method == "GET").then(|| request.clone());
         let attempts = async {
             match (exchange(&client, request).await, again) {
                 // the server may just have closed an idle connection

@@ -223,7 +223,7 @@ fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
         node.status.responds_with(503, "/status/ready")
     });
     let reason = node.status.get("/status/ready").text();
-    assert!(reason.contains("was changed since"), "{reason}");
+    assert!(reason.contains("been changed since"), "{reason}");
     assert_eq!(node.admin.get("/consumers/anna").status, 503);
     // after a restart, the database decides
     let node = node.restart();
@@ -460,4 +460,24 @@ fn no_change_is_lost_when_a_standby_takes_over() {
             started.elapsed()
         );
     });
+}
+
+#[test]
+fn a_node_notices_without_a_write_that_the_database_is_no_longer_read_only() {
+    let server = PostgresServer::start();
+    let node = server.node(&[]);
+    let set = |value: &str| {
+        server.query(&format!(
+            "ALTER SYSTEM SET default_transaction_read_only = {value}"
+        ));
+        server.query("SELECT pg_reload_conf()");
+    };
+    let problem = || node.admin.get("/status").expect(200)["store_problem"].clone();
+    set("on");
+    wait_for("the node says that it can't write", || {
+        node.admin.post("/services", json!({"host": "a.test"}));
+        problem().to_string().contains("read-only")
+    });
+    set("off");
+    wait_for("the problem has ended", || problem().is_null());
 }

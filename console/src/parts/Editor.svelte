@@ -15,6 +15,7 @@
   import {
     availablePlugins,
     changes,
+    checkShape,
     compact,
     complete,
     errorOfField,
@@ -342,6 +343,7 @@
       const value = parse(text, format === "json" ? "json" : "yaml", kind.schema);
       // as in the entries of a file
       if (fixedName && value.name === fixedName) delete value.name;
+      if (fixedName && value.name) throw new Error(`This form is for ${fixedName}`);
       void adaptToVault(value.name ?? null);
       if (isService) expandUrl(value);
       expandOldNames(fields, value);
@@ -352,7 +354,9 @@
         throw new Error(`Create ${nested} separately, or load the file with troop config sync`);
       }
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
-      doc = complete(fields, unmasked(fields, value, before));
+      const read = unmasked(fields, value, before);
+      for (const field of fields) checkShape(field, read[field.name], field.name);
+      doc = complete(fields, read);
       textError = "";
     } catch (error) {
       textError = (error as Error).message;
@@ -431,6 +435,10 @@
     try {
       splitUrl(doc.host);
       await resolve();
+      if (doc.hash_secret && !doc.client_secret) {
+        const message = "Enter a secret: only its hash is stored, so a generated one would be lost";
+        throw new ApiError(400, { message, fields: { client_secret: message } });
+      }
       if (unconfirmed) recognizeSave(complete(fields, await get(path)));
       if (!isNew && !changed) return discard();
       if (!(await isConfirmed())) return;

@@ -34,7 +34,7 @@ pub struct OAuth2Credential {
     /// Not used for public clients.
     #[field(optional, auto, encrypted)]
     pub client_secret: String,
-    /// Whether to store the secret as a hash.
+    /// Whether to store the secret as a hash. Then set it yourself, as nobody can read it.
     #[field(default = false)]
     pub hash_secret: bool,
     /// Absolute URLs, to which users are sent with an authorization code or token.

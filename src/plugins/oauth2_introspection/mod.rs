@@ -268,7 +268,7 @@ impl OAuth2Introspection {
         let response = self
             .services
             .http
-            .send(self.request(token, path, method))
+            .send_idempotent(self.request(token, path, method))
             .await;
         let result = match response {
             Ok(response) if response.status == 200 => active_claims(&response.body),

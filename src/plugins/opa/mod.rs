@@ -263,7 +263,7 @@ impl Opa {
     }
 
     async fn decide(&self, query: Bytes) -> Result<PolicyDecision, String> {
-        let response = self.http.send(self.request(query)).await;
+        let response = self.http.send_idempotent(self.request(query)).await;
         let response = response.map_err(|error| error.to_string())?;
         if response.status != 200 {
             return Err(format!("OPA responded with status {}", response.status));

@@ -41,15 +41,19 @@ impl ProviderClient {
 
     /// Sends a request and reads the whole response.
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
-        let url = Url::parse(&request.url);
+        self.client_for(&request.url).send(request).await
+    }
+
+    /// The client with the proxy for this URL.
+    pub fn client_for(&self, url: &str) -> &HttpClient {
+        let url = Url::parse(url);
         let host = url.host.unwrap_or_default();
         let mut exceptions = self.exceptions.iter();
-        let client = match url.scheme {
+        match url.scheme {
             _ if exceptions.any(|exception| includes(exception, host)) => &self.direct,
             Some("https") => &self.https,
             _ => &self.http,
-        };
-        client.send(request).await
+        }
     }
 }
 

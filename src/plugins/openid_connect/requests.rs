@@ -201,7 +201,9 @@ impl OpenIdConnect {
         let (http, request) = self
             .form_request(x, endpoint, client, form, headers)
             .await?;
-        send(&http, request).await
+        let url = query_removed(&request.url).to_owned();
+        let response = http.client_for(&url).send_idempotent(request).await;
+        response.map_err(|error| ProviderError::Failed(format!("{url}: {error}")))
     }
 
     /// The request of [`OpenIdConnect::post`], and the HTTP client for it.
@@ -444,6 +446,10 @@ impl OpenIdConnect {
             let endpoint = FormEndpoint::Introspection;
             let response = self.post(x, endpoint, client, form, fields).await?;
             let claims = object(&response)?;
+            if options.introspection_check_active && !claims.contains_key("active") {
+                let reason = "the introspection response has no 'active'";
+                return Err(ProviderError::Failed(reason.to_owned()));
+            }
             let is_active = claims.get("active") == Some(&Value::Bool(true));
             if options.introspection_check_active && !is_active {
                 return Err(ProviderError::Rejected(
@@ -495,6 +501,14 @@ impl OpenIdConnect {
             if claims.is_empty() || claims.contains_key("error") && !claims.contains_key("sub") {
                 let reason = "the user info endpoint doesn't know the access token";
                 return Err(ProviderError::Rejected(reason.to_owned()));
+            }
+            // servers without OpenID Connect, such as GitHub, call it `id`
+            if ["sub", "id"]
+                .iter()
+                .all(|name| claims.get(*name).is_none_or(Value::is_null))
+            {
+                let reason = "the response of the user info endpoint has no 'sub'";
+                return Err(ProviderError::Failed(reason.to_owned()));
             }
             Ok(claims)
         })

@@ -59,11 +59,11 @@ pub enum PostgresError {
             db_export`"
     )]
     LostChanges,
-    /// The same, and it was changed since.
+    /// The same, and it was changed since, or a node that has started without it can't tell.
     #[error(
-        "the database lacks changes that this node has and was changed since, as if an older \
-            backup had been restored. Restart this node to use the database's configuration. To \
-            keep this node's, save it first with `troop config db_export`"
+        "the database lacks changes that this node has and may have been changed since, as if an \
+            older backup had been restored. Restart this node to use the database's configuration. \
+            To keep this node's, save it first with `troop config db_export`"
     )]
     Diverged,
     #[error("the disk of this node doesn't respond; check the volume of its data directory")]

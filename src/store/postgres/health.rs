@@ -187,6 +187,11 @@ impl PostgresHealth {
         self.recover_from(|error| !error.prevents_writes());
     }
 
+    /// The server accepts writes, unless its disk is full.
+    pub(super) fn writable(&self) {
+        self.recover_from(|error| matches!(error, PostgresError::ReadOnly { .. }));
+    }
+
     /// Changes were written.
     pub(super) fn written(&self) {
         self.recover_from(|_| true);

@@ -114,6 +114,13 @@ async fn check(
         health.matches();
     }
     health.reached();
+    // a standby may have been promoted, and no write would tell this node
+    if matches!(health.problem(), Some(PostgresError::ReadOnly { .. })) {
+        let query = sqlx::query_scalar("SELECT current_setting('transaction_read_only') = 'off'");
+        if server.within(query.fetch_one(&mut *listener)).await? {
+            health.writable();
+        }
+    }
     let behind = state.now - (asked + answered) / 2;
     Ok(DatabaseCheck {
         has_changed,

@@ -538,6 +538,7 @@ fn opaque_tokens_are_verified_by_the_provider_once() {
         for token in ["bad", "empty", "error"] {
             assert_eq!(status(&node, token), 401, "{method}: {token}");
         }
+        assert_eq!(status(&node, "maintenance"), 500, "{method}");
     }
 }
 

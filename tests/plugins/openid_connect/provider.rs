@@ -155,6 +155,7 @@ impl ProviderState {
                     true => ok(json!({"sub": "u1", "email": "u1@id.test"})),
                     false if token == "empty" => ok(json!({})),
                     false if token == "error" => ok(json!({"error": "invalid_token"})),
+                    false if token == "maintenance" => ok(json!({"status": token})),
                     false => status(401),
                 }
             }
@@ -166,6 +167,9 @@ impl ProviderState {
             "/token" => self.issue(&issuer, &request.text(), request),
             "/introspect" => {
                 let token = value(&request.text(), "token");
+                if token == "maintenance" {
+                    return ok(json!({"status": token}));
+                }
                 let active = self.active.contains(&token);
                 ok(json!({"active": active, "sub": "u1", "scope": "read", "iss": issuer}))
             }
