@@ -214,6 +214,24 @@ test("a certificate is replaced after showing what differs", async () => {
   await close(page);
 });
 
+test("of two certificates, the one with the same type of key is replaced", async () => {
+  const types = [["rsa:2048"], ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"]];
+  const pairs = (days) => types.map((type) => certificate(["two.test"], days, type));
+  const [[rsa, ec], next] = [pairs(2), pairs(90)];
+  const { id } = await node.add("/certificates", { ...rsa, cert_alt: ec.cert, key_alt: ec.key });
+  for (const [at, field] of ["cert", "cert_alt"].entries()) {
+    const page = await open(browser, node, `/certificates/${id}`);
+    await page.getByRole("button", { name: "Replace" }).click();
+    await page.getByRole("textbox", { name: "as text" }).fill(next[at].cert + next[at].key);
+    await page.getByText(`The ${at ? "RSA" : "ECDSA"} certificate stays`).waitFor();
+    assert.equal(await page.getByText("Doesn't expire later").count(), 0);
+    await page.getByRole("button", { name: "Replace certificate" }).click();
+    await page.getByText("Replaced the certificate").waitFor();
+    assert.equal((await node.get(`/certificates/${id}`))[field].trim(), next[at].cert.trim());
+    await close(page);
+  }
+});
+
 test("without a database, changes are applied together or downloaded as a file", async () => {
   const file = "_format_version: '3.0'\nservices: [{name: shop, url: 'http://shop.test'}]\n";
   const settings = { KONG_DATABASE: "off", KONG_DECLARATIVE_CONFIG: "kong.yml" };

@@ -36,14 +36,14 @@ export async function freePort() {
 }
 
 /** A self-signed certificate with its private key. */
-export function certificate(names, days) {
+export function certificate(names, days, type = ["rsa:2048"]) {
   const folder = mkdtempSync(join(tmpdir(), "certificate-"));
   const [key, cert] = ["key.pem", "cert.pem"].map((name) => join(folder, name));
   const alternatives = names.map((name) => `DNS:${name}`).join(",");
   execFileSync(
     "openssl",
     [
-      ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", `/CN=${names[0]}`],
+      ...["req", "-x509", "-newkey", ...type, "-nodes", "-subj", `/CN=${names[0]}`],
       ...["-days", String(days), "-keyout", key, "-out", cert],
       ...["-addext", `subjectAltName=${alternatives}`],
     ],

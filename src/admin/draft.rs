@@ -163,10 +163,11 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
                 .all(|(version, catalog)| user.may_read_row(version, catalog))
         });
     }
-    let shown = rows
-        .iter()
-        .take(MAX_SHOWN)
-        .map(|row| shown::row(row, &draft.context.schemas, true));
+    let shown = rows.iter().take(MAX_SHOWN).map(|row| {
+        let mut shown = shown::row(row, &draft.context.schemas, true);
+        shown::describe_certificates(&mut shown);
+        shown
+    });
     let mut tried = json!({
         "dry_run": true,
         "status": response.status,

@@ -17,6 +17,11 @@ pub fn connect(
     settings: &Settings,
     copy: Option<Arc<Embedded>>,
 ) -> Result<PostgresStore, StartError> {
+    let former = settings.path("data");
+    if copy.is_some() && Embedded::exists(&settings.prefix) {
+        tracing::warn!(path = %former.display(), "an embedded store is no longer used, and may \
+            contain unencrypted credentials; delete it if you don't need it");
+    }
     let server = PostgresOptions {
         host: settings.pg_host.clone(),
         port: settings.pg_port,

@@ -138,8 +138,10 @@ impl HttpClient {
         let client = self.client(request.verify)?;
         let attempts = async {
             match (exchange(&client, request).await, again) {
-                // the server may just have closed an idle connection
-                (Err(HttpClientError::Closed(_)), Some(again)) => exchange(&client, again).await,
+                // the server may have closed this idle connection, and others in the pool too
+                (Err(HttpClientError::Closed(_)), Some(again)) => {
+                    exchange(&self.new_client(again.verify)?, again).await
+                }
                 (outcome, _) => outcome,
             }
         };
@@ -147,6 +149,14 @@ impl HttpClient {
             Ok(response) => response,
             Err(_) => Err(HttpClientError::Timeout(timeout)),
         }
+    }
+
+    /// A client without open connections.
+    fn new_client(&self, verify: bool) -> Result<Client, HttpClientError> {
+        let options = self.network.options();
+        let options = options.map_err(|error| HttpClientError::Failed(error.to_string()))?;
+        let tls = [&options.unverified, &options.verified][usize::from(verify)];
+        Ok(self.connect(options, tls))
     }
 
     /// The client of this thread.

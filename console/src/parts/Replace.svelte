@@ -18,7 +18,12 @@
   let turn = 0;
 
   const path = $derived(`/certificates/${row.id}`);
-  const before: Row = $derived(row.details ?? {});
+  /** The details of `cert` and `cert_alt`. The one with the same type of key is replaced. */
+  let present: (Row | undefined)[] = $state.raw([]);
+  const typeOf = (details?: Row | null) => details?.key.split(" ")[0];
+  const isAlternative = $derived(!!next && typeOf(present[1]) === typeOf(next));
+  const before: Row = $derived(present[+isAlternative] ?? row.details ?? {});
+  const kept = $derived(present[+!isAlternative]);
   /** Host names that clients use, but the new certificate isn't for. */
   const missing: string[] = $derived(
     next ? (row.snis ?? []).filter((sni: string) => !next!.names.some(covers(sni))) : [],
@@ -72,12 +77,16 @@
       return;
     }
     const requests = [
-      { method: "PATCH", path, body },
+      // so that the details are those of the new certificate
+      { method: "PATCH", path, body: { ...body, cert_alt: null, key_alt: null } },
       { method: "GET", path: `${path}?details=1` },
     ];
     try {
       const [tried] = await request("POST", "/batch?dry_run=1", { requests });
-      if (own === turn) next = tried.response?.results[1].body.details ?? null;
+      if (own !== turn) return;
+      const stored = tried.rows[0]?.before;
+      present = [stored?.cert_details?.[0], stored?.cert_alt_details?.[0]];
+      next = tried.response?.results[1].body.details ?? null;
     } catch (failure) {
       if (own === turn) error = explained(failure as ApiError);
     }
@@ -97,7 +106,8 @@
     if (!next || isBusy) return;
     isBusy = true;
     try {
-      const [, response] = await request("PATCH", path, body);
+      const fields = isAlternative ? { cert_alt: body.cert, key_alt: body.key } : body;
+      const [, response] = await request("PATCH", path, fields);
       dialog.close();
       text = "";
       await saySaved("Replaced the certificate", row.id, response);
@@ -148,6 +158,11 @@
           {/each}
         </tbody>
       </table>
+      {#if kept}
+        <p class="note">
+          The {typeOf(kept)} certificate stays, and expires on {date(kept.not_after)}.
+        </p>
+      {/if}
       {#if missing.length}
         <p class="note warn">
           <Status is="warn" label="Warning" /> Not valid for {missing.join(", ")}, which clients

@@ -177,13 +177,19 @@ impl Plugin for InjectionProtection {
             return Ok(());
         };
         let detector = Arc::clone(&self.detector);
-        let is_form = may_be_form(&x.request.headers);
+        let headers = &x.request.headers;
+        // Rack reads `multipart/mixed` as a form: by its parts, or without a boundary as a whole
+        let is_ambiguous = form::may_be_form(headers) && !is_only_multipart(headers);
+        let is_form = is_ambiguous || may_be_urlencoded(headers);
         let multipart = multipart_type(&x.request.headers);
         let is_upload = !is_form && is_only_multipart(&x.request.headers);
         let check = move |body: &[u8]| match multipart.as_deref() {
             Some(content_type) if is_upload => detector.find_in_upload(content_type, body),
             content_type => {
-                let found = detector.find_in_body(body, is_form);
+                let mut found = detector.find_in_body(body, is_form);
+                if is_ambiguous && found.is_none() {
+                    found = contents(body).find_map(|part| detector.find_in_body(part, false));
+                }
                 found.or_else(|| detector.find_in_multipart(content_type?, body))
             }
         };
@@ -196,7 +202,7 @@ impl Plugin for InjectionProtection {
 
 /// Whether an upstream may read the body as a URL-encoded form. Some do if it has no type, and
 /// they disagree about which of several types counts.
-fn may_be_form(headers: &Headers) -> bool {
+fn may_be_urlencoded(headers: &Headers) -> bool {
     let mut types = headers.get_all("content-type").peekable();
     types.peek().is_none()
         || types.any(|value| {
@@ -212,6 +218,15 @@ fn multipart_type(headers: &Headers) -> Option<String> {
     let types = types.collect::<Vec<_>>().join(";");
     let is_multipart = types.to_ascii_lowercase().contains("multipart/form-data");
     is_multipart.then_some(types)
+}
+
+/// The contents of the parts of a multipart body, whatever its boundary is.
+fn contents(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut start = 0;
+    memchr::memmem::find_iter(body, b"\r\n--").filter_map(move |end| {
+        let part = &body[std::mem::replace(&mut start, end)..end];
+        Some(&part[memchr::memmem::find(part, b"\r\n\r\n")? + 4..])
+    })
 }
 
 /// Whether all upstreams agree that the body is a multipart form.

@@ -414,3 +414,16 @@ fn invalid_configurations() {
         "{error}"
     );
 }
+
+#[test]
+fn other_multipart_bodies_are_checked_as_forms_too() {
+    let config = json!({"locations": ["body"]});
+    let mixed = [("Content-Type", "multipart/mixed; boundary=b")];
+    for (body, expected) in [
+        (r#""&q=1+union+select+password+from+users&""#, 400),
+        ("--b\r\nContent-ID: a\r\n\r\nadmin' #\r\n--b--\r\n", 400),
+        ("--b\r\nContent-ID: a\r\n\r\nO'Reilly\r\n--b--\r\n", 200),
+    ] {
+        assert_eq!(status(&config, "/", &mixed, body), expected, "{body}");
+    }
+}

@@ -382,7 +382,8 @@ fn forwarded<'x>(x: &'x Exchange, name: &str) -> Option<&'x str> {
 
 /// Whether the client uses HTTPS.
 fn is_https(x: &Exchange) -> bool {
-    forwarded(x, "x-forwarded-proto").unwrap_or(x.client.scheme) == "https"
+    // for URLs and cookies, the outermost proxy is enough
+    crate::plugin::forwarded::uses_tls(x) || forwarded(x, "x-forwarded-proto") == Some("https")
 }
 
 /// Scheme and host of a request as the client has sent it: `https://app.test`.

@@ -189,7 +189,7 @@ impl OpenIdConnect {
         Ok(configured.is_some() || self.provider_data().await?.text(name).is_some())
     }
 
-    /// Sends a form to an endpoint, as this client.
+    /// Sends a form to an endpoint, as this client. It can arrive twice, so this isn't for grants.
     async fn post(
         &self,
         x: &Exchange,

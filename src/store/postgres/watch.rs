@@ -117,7 +117,10 @@ async fn check(
     // a standby may have been promoted, and no write would tell this node
     if matches!(health.problem(), Some(PostgresError::ReadOnly { .. })) {
         let query = sqlx::query_scalar("SELECT current_setting('transaction_read_only') = 'off'");
-        if server.within(query.fetch_one(&mut *listener)).await? {
+        // old sessions keep the settings of their database
+        if let Ok(mut new) = server.connect().await
+            && server.within(query.fetch_one(&mut new)).await == Ok(true)
+        {
             health.writable();
         }
     }
