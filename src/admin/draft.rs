@@ -1,8 +1,7 @@
 //! Handles requests with a draft of the configuration, so that they change nothing: for
 //! `?dry_run=1` and as the first step of `/batch`.
 
-use std::collections::BTreeSet;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;

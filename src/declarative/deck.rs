@@ -147,7 +147,7 @@ pub fn find_variable(value: &Value) -> Option<&str> {
         Value::String(text) => text.split(VARIABLE_START).skip(1).find_map(|rest| {
             let quoted = rest.trim_start().strip_prefix("env")?;
             quoted
-                .split('"')
+                .split(['"', '`'])
                 .nth(1)
                 .filter(|name| name.starts_with(PREFIX))
         }),
@@ -686,6 +686,7 @@ mod tests {
         let sent = json!({"_format_version": "3.0",
             "consumers": [{"username": r#"${{ env "DECK_A" }}"#}]});
         assert!(crate::declarative::load_sent(sent, &schemas.context()).is_err());
+        assert!(parse("${{ env `DECK_A` }}").is_err_and(|error| error.contains("DECK_A")));
         assert!(parse(r#"anna # ${{ env "DECK_A" }}"#).is_ok());
     }
 

@@ -133,7 +133,7 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
     Ok(document)
 }
 
-/// Otherwise, the text of a variable would become a key that all readers of the file know.
+/// Rejects decK variables. Unfilled, they would become keys that every reader of the file knows.
 fn reject_variables(document: &Value) -> Result<(), DeclarativeError> {
     match deck::find_variable(document) {
         None => Ok(()),

@@ -149,7 +149,7 @@ impl Linter<'_> {
         }
     }
 
-    /// The same for a route for all hosts, and the hosts of its service's other routes.
+    /// Reports a route without hosts that loses requests to a shorter path with hosts.
     fn shadowed_hosts(&mut self, row: &Row, entry: &RouteEntry, hosts: &HostsByService<'_>) {
         let route = &entry.route;
         let Some(hosts) = route.service.and_then(|service| hosts.get(&service.id)) else {
@@ -385,7 +385,6 @@ fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
         .any(|row| shared_route(&row).is_some())
 }
 
-/// The IDs of the plugins that authenticate or restrict the clients of a route.
 fn hosts_by_service(snapshot: &Snapshot) -> HostsByService<'_> {
     let mut hosts = HostsByService::new();
     for entry in snapshot.served_routes() {
@@ -406,7 +405,7 @@ fn bypass<'a>(snapshot: &'a Snapshot, entry: &RouteEntry, x: &Exchange) -> Optio
     (is_shorter && !guards(entry).is_subset(&guards(winner))).then_some(&winner.route)
 }
 
-/// The plugins of a route that keep clients out.
+/// The IDs of the plugins that authenticate or restrict the clients of a route.
 fn guards(entry: &RouteEntry) -> BTreeSet<Uuid> {
     let instances = entry
         .plan

@@ -55,8 +55,8 @@
 //!
 //! # Name constraints
 //! If a CA is limited to certain domains, this also applies to a common name that looks like a host
-//! name and identifies the client: with `skip_consumer_lookup`, or without alternative names. Other
-//! such certificates get 401.
+//! name and identifies the client: with `skip_consumer_lookup`, or without alternative names.
+//! Names outside those domains get 401.
 //!
 //! # Scope
 //! Global, service or route.

@@ -96,7 +96,7 @@
 //! `authenticated_groups_claim`, the plugin [acl](acl.md) can use groups of the provider.
 //! Clients that are rejected get neither a session nor tokens.
 //!
-//! ID tokens work as bearer tokens, as those of Google and GitHub Actions must. To reject them, set
+//! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
 //!
 //! If a client has a consumer, `acl` ignores the provider's groups, also in `deny`, unless you set

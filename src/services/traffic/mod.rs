@@ -36,7 +36,7 @@ use series::TrafficSeries;
 
 /// How often workers send their counts, and how often these are added to the series.
 pub const INTERVAL: Duration = Duration::from_secs(1);
-/// How long after its end a request is in the series.
+/// How long it can take for a finished request to appear in the series.
 pub const MAX_DELAY: Duration = INTERVAL.saturating_mul(2);
 /// How often old counts are dropped, in intervals.
 const SWEEP_EVERY: u32 = 10;

@@ -59,7 +59,7 @@ pub enum PostgresError {
             db_export`"
     )]
     LostChanges,
-    /// The same, and it was changed since, or a node that has started without it can't tell.
+    /// Like `LostChanges`, but the database may have newer changes too.
     #[error(
         "the database lacks changes that this node has and may have been changed since, as if an \
             older backup had been restored. Restart this node to use the database's configuration. \
