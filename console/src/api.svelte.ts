@@ -7,6 +7,7 @@ export const base = new URL(document.baseURI).pathname;
 
 const SESSION = "troop-session";
 const SESSION_ENDED = "This wasn't done, as you had to sign in first. Try again.";
+export const UNCONFIRMED = "The gateway didn't respond. Check whether your change was saved.";
 const TIMEOUT = 30_000;
 /**
  * The same for what is asked every few seconds, so that it shows soon that the gateway is gone. A
@@ -191,7 +192,10 @@ export async function send(
     options.body = JSON.stringify(body);
   }
   const now = Date.now();
-  const answer = await exchange(urlOf(path), options);
+  const answer = await exchange(urlOf(path), options).catch((error: ApiError) => {
+    const isUnconfirmed = error.status === 0 && !onlyReads(method, path);
+    throw isUnconfirmed ? new ApiError(0, { message: UNCONFIRMED }) : error;
+  });
   sentAt.set(answer[1], now);
   if (!onlyReads(method, path)) connection.changes++;
   return answer;

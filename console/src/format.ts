@@ -136,8 +136,9 @@ export function axisValues(values: number[], unit: "/s" | "/min" | "ms"): string
   });
 }
 
+/** Names at the start stay as they are, such as in `key-auth: no API key`. */
 export function capitalized(text: string): string {
-  return text.replace(/^./, (letter) => letter.toUpperCase());
+  return text.replace(/^(?!\w+[-_.][\w.-]+[: ])./, (letter) => letter.toUpperCase());
 }
 
 /** Certificates and credentials expire soon if fewer days than this are left. */

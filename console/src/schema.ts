@@ -108,6 +108,16 @@ export function availablePlugins(): Promise<Row[]> {
   return plugins;
 }
 
+/** The available plugins whose name or purpose has all words of a search. */
+export function matchingPlugins(available: Row[], search: string): Row[] {
+  // without their endings, so that `tracing` finds `traces`
+  const stems = search.toLowerCase().replace(/(?<=\w{4})(ing|ion|(?<![ip])s)\b/g, "");
+  return available.filter(({ name, title, group, keywords }) => {
+    const text = `${name} ${name.replaceAll("-", "")} ${title} ${group} ${keywords}`.toLowerCase();
+    return stems.split(/[\s_-]+/).every((stem) => text.includes(stem));
+  });
+}
+
 const loaded = new Map<string, Promise<Field[]>>();
 
 /** The fields of an entity. With the name of a plugin or vault, `config` has its fields. */
@@ -181,20 +191,6 @@ export function unknown(fields: Field[], value: Row, path = ""): string[] {
     const isRecord = field.fields && own && typeof own === "object" && !Array.isArray(own);
     return isRecord ? unknown(field.fields!, own, `${path}${name}.`) : [];
   });
-}
-
-/** Throws an error for lists, maps and records that aren't any, as forms can't show them. */
-export function checkShape(field: Field | undefined, value: any, path: string): void {
-  if (!field || value == null || isVaultReference(value)) return;
-  const isList = ["array", "set"].includes(field.type);
-  if (!isList && field.type !== "map" && !field.fields) return;
-  if (typeof value !== "object" || Array.isArray(value) !== isList) {
-    throw new Error(`${path}: expected ${isList ? "a list, such as [a, b]" : "names with values"}`);
-  }
-  for (const [name, own] of Object.entries(value)) {
-    const inner = field.fields?.find((each) => each.name === name) ?? field.elements;
-    checkShape(inner, own, `${path}.${name}`);
-  }
 }
 
 export function same(field: Field | undefined, a: unknown, b: unknown): boolean {

@@ -1,7 +1,7 @@
 // Other ways to write fields, which files and the Admin API accept too.
 
 import type { Row } from "./api.svelte";
-import { same, setAt, valueAt, type Field } from "./schema";
+import { isVaultReference, same, setAt, valueAt, type Field } from "./schema";
 
 const URL_PARTS =
   /^([a-z]+):\/\/(?:[^/?#]*@)?(?:\[([^\]]+)\]|([^/?#:\s]+))(?::(\d+))?(\/[^?#]*)?([?#].*)?$/i;
@@ -60,4 +60,25 @@ function converted(field: Field | undefined, value: unknown): unknown {
     const [, name, port] = String(item).match(/^\[?(.+?)\]?:(\d+)$/) ?? [];
     return name ? { [host.name]: name, port: Number(port) } : item;
   });
+}
+
+/**
+ * A value with the lists, maps and records that forms expect. As in the Admin API, `[]` and `{}` are
+ * the same, and a name stands for the default element that has it. Throws for other shapes.
+ */
+export function shaped(field: Field | undefined, value: any, path: string): unknown {
+  if (!field || value == null || isVaultReference(value)) return value;
+  const isList = ["array", "set"].includes(field.type);
+  if (!isList && field.type !== "map" && !field.fields) return value;
+  const entries = Object.entries(value);
+  if (typeof value !== "object" || (entries.length && Array.isArray(value) !== isList)) {
+    throw new Error(`${path}: expected ${isList ? "a list, such as [a, b]" : "names with values"}`);
+  }
+  const defaults: Row[] = Array.isArray(field.default) ? structuredClone(field.default) : [];
+  const parts = entries.map(([name, own]) => {
+    const inner = field.fields?.find((each) => each.name === name) ?? field.elements;
+    const meant = defaults.find((each) => each.name === own) ?? own;
+    return [name, shaped(inner, meant, `${path}.${name}`)];
+  });
+  return isList ? parts.map(([, own]) => own) : Object.fromEntries(parts);
 }

@@ -496,6 +496,18 @@ test("plugins are found by the usual words for them", async (t) => {
   await close(page);
 });
 
+test("the search offers plugins that aren't in use, and their YAML takes short forms", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/plugins");
+  await page.getByRole("button", { name: "Search" }).first().click();
+  await page.getByLabel("Search everything").fill("datadog");
+  await page.getByRole("option", { name: "datadog" }).click();
+  await page.getByRole("button", { name: "YAML", exact: true }).click();
+  await page.locator("textarea").fill("tags: {}\nconfig: {metrics: [latency], queue: []}");
+  await page.getByLabel("Pending changes").getByText("stat_type").waitFor();
+  await close(page);
+});
+
 test("text in place of a list is an error in YAML", async (t) => {
   const page = await open(browser, await gateway(t), "/routes/checkout/edit");
   await page.getByRole("button", { name: "YAML", exact: true }).click();

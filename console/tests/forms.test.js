@@ -214,11 +214,17 @@ test("a certificate is replaced after showing what differs", async () => {
   await close(page);
 });
 
-test("of two certificates, the one with the same type of key is replaced", async () => {
+test("of two certificates, the one with the same type of key is replaced", async (t) => {
   const types = [["rsa:2048"], ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"]];
   const pairs = (days) => types.map((type) => certificate(["two.test"], days, type));
   const [[rsa, ec], next] = [pairs(2), pairs(90)];
-  const { id } = await node.add("/certificates", { ...rsa, cert_alt: ec.cert, key_alt: ec.key });
+  const node = await start({ EC_CERT: ec.cert });
+  t.after(() => node.stop());
+  const { id } = await node.add("/certificates", {
+    ...rsa,
+    cert_alt: "{vault://env/ec-cert}",
+    key_alt: ec.key,
+  });
   for (const [at, field] of ["cert", "cert_alt"].entries()) {
     const page = await open(browser, node, `/certificates/${id}`);
     await page.getByRole("button", { name: "Replace" }).click();

@@ -47,6 +47,8 @@ proxy:
   annotations: {}
   labels:
     enable-metrics: "true"
+    # The job in Prometheus. Troop's dashboard and alerts expect this name.
+    metrics-job: troop
   http:
     enabled: true
     servicePort: 80

@@ -406,7 +406,7 @@ impl Upstreams {
 }
 
 /// Selects addresses whose health is set.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct TargetSelector {
     pub upstream: Uuid,
     pub target: Uuid,

@@ -213,6 +213,8 @@ fn schemas(call: &AdminRequest) -> Result<Schemas, AdminResponse> {
     }
     Ok(Schemas {
         transform,
+        // a sync is a batch
+        allows_expired: true,
         ..call.context.schemas.clone()
     })
 }

@@ -14,6 +14,7 @@ use crate::admin::alerts::Alerts;
 use crate::admin::allowed_callers::AllowedCallers;
 use crate::admin::audit::AuditLog;
 use crate::admin::changes::groups::ChangeGroups;
+use crate::admin::database_commands::CommandChannel;
 use crate::admin::events::EventLog;
 use crate::admin::health::UpstreamHealth;
 use crate::admin::node::log_level::LogLevels;
@@ -51,6 +52,8 @@ pub struct AdminContext {
     pub audit: Arc<AuditLog>,
     /// `None` if the node is not in a cluster.
     pub cluster: Option<Arc<Replication>>,
+    /// `None` without PostgreSQL.
+    pub command_channel: Option<Arc<dyn CommandChannel>>,
     /// 32 hexadecimal digits that identify the configuration of a node without a database.
     pub configuration_hash: ArcSwap<String>,
     /// The same for the configured document, when it was last read. `None` if there is none.
@@ -179,6 +182,7 @@ impl AdminContext {
             alerts: Arc::clone(&self.alerts),
             audit: Arc::default(),
             cluster: self.cluster.clone(),
+            command_channel: self.command_channel.clone(),
             configuration_hash: ArcSwap::new(self.configuration_hash.load_full()),
             file_hash: ArcSwapOption::new(self.file_hash.load_full()),
             loading: tokio::sync::Mutex::default(),

@@ -37,6 +37,7 @@
 //! | [`usage`] | when credentials, consumers and routes were last used |
 //! | [`alerts`] | current problems |
 //! | [`all_nodes`] | asks all nodes of the cluster |
+//! | [`database_commands`] | commands to all nodes of a PostgreSQL database |
 
 pub mod access;
 pub mod access_log;
@@ -52,6 +53,7 @@ pub mod connections;
 pub mod consistency;
 pub mod console;
 pub mod context;
+pub mod database_commands;
 pub mod draft;
 pub mod entities;
 pub mod events;

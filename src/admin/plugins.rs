@@ -7,9 +7,11 @@ use schema::{Object, Value};
 
 use crate::admin::body::DecodedBody;
 use crate::admin::context::AdminContext;
+use crate::admin::database_commands::DatabaseCommand;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
+use crate::catalog::WriteError;
 use crate::plugin::Descriptor;
 use crate::plugin::endpoint::{
     EndpointHandler, EndpointRequest, EndpointResponse, PluginEndpoints,
@@ -65,15 +67,18 @@ async fn send(
     plugin: &'static Descriptor,
     message: Option<String>,
 ) -> Result<(), EndpointResponse> {
+    let rejection = |error: WriteError| EndpointResponse::json(error.status(), error.body());
     if let Some(cluster) = &call.context.cluster {
         let sent = cluster
             .send(plugin, message.as_deref(), call.write_options.concern)
             .await;
-        call.set_receipt(
-            sent.map_err(|error| EndpointResponse::json(error.status(), error.body()))?,
-        );
+        call.set_receipt(sent.map_err(rejection)?);
         return Ok(());
     }
+    let command = DatabaseCommand::Message {
+        plugin: plugin.name.to_owned(),
+        text: message.clone(),
+    };
     let services = Arc::clone(&call.context.services);
     // may take some time, such as for freeing much memory
     let received =
@@ -81,5 +86,6 @@ async fn send(
     received.map_err(|error| {
         tracing::error!(%error, plugin = plugin.name, "plugin panicked while receiving a message");
         EndpointResponse::message(500, "An unexpected error occurred")
-    })
+    })?;
+    command.share(&call.context).await.map_err(rejection)
 }

@@ -25,6 +25,8 @@ pub struct Schemas {
     pub features: Vec<&'static str>,
     /// Whether passwords and the like are hashed. `false` for values that are hashes already.
     pub transform: bool,
+    /// See [`ValidationContext::allows_expired`].
+    pub allows_expired: bool,
     /// Plugins that are left out of declarative documents.
     pub without_plugins: Vec<String>,
     /// For changes of a running node.
@@ -39,6 +41,7 @@ impl Schemas {
             unknown: |_, _| None,
             features: Vec::new(),
             transform: true,
+            allows_expired: false,
             without_plugins: Vec::new(),
             check_plugin: Arc::new(|_, _| Ok(())),
         }
@@ -52,6 +55,7 @@ impl Schemas {
             unknown: self.unknown,
             features: &self.features,
             transform: self.transform,
+            allows_expired: self.allows_expired,
         }
     }
 

@@ -338,7 +338,7 @@ pub enum ChangesCommand {
 /// Options of `revert` and `undo`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct RevertOptions {
-    /// Overwrite later changes of the same entities, and allow removing the last user.
+    /// Don't ask, overwrite later changes of the same entities, and allow removing the last user.
     #[arg(long)]
     pub force: bool,
     /// Only show what would change.

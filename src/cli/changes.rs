@@ -65,6 +65,19 @@ impl ListedGroup {
             || self.changes.iter().any(|change| change["future"] == true)
     }
 
+    /// People who undo a mistake may not expect the calls before it to be reverted too.
+    fn grouping_warning(&self, name: Program) -> Option<String> {
+        let [last, _, ..] = &self.changes[..] else {
+            return None;
+        };
+        Some(format!(
+            "this reverts {}\nto revert only the last of them: {} revert {}",
+            counted(&self.changes),
+            name.command,
+            short(&last["id"])
+        ))
+    }
+
     fn line(&self) -> Option<String> {
         let newest = self.changes.first()?;
         let what = match &self.changes[..] {
@@ -173,12 +186,8 @@ fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
 }
 
 pub fn revert(id: &str, options: &RevertOptions, name: Program) -> CommandResult {
-    revert_in(
-        &NodeConnection::open(&options.node, name)?,
-        id,
-        options,
-        name,
-    )
+    let node = NodeConnection::open(&options.node, name)?;
+    revert_in(&node, id, None, options, name)
 }
 
 /// Reverts the first line of the list, unless another one may have the last change.
@@ -199,24 +208,32 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
             name.command
         ));
     }
-    revert_in(&node, id, options, name)
+    let warning = newest.filter(|_| asks_first(options));
+    let warning = warning.and_then(|group| group.grouping_warning(name));
+    revert_in(&node, id, warning, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))
+}
+
+/// Whether warnings have to be confirmed.
+fn asks_first(options: &RevertOptions) -> bool {
+    !options.dry_run && !options.force && std::io::stdin().is_terminal()
 }
 
 fn revert_in(
     node: &NodeConnection,
     id: &str,
+    warning: Option<String>,
     options: &RevertOptions,
     name: Program,
 ) -> CommandResult {
     let path = format!("/changes/{}/revert?force={}", escape(id), options.force);
     let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
-    let warnings = warnings_of(&done);
+    let warnings = Vec::from_iter(warning.into_iter().chain(warnings_of(&done)));
     if !warnings.is_empty() {
         for warning in warnings {
             print_error(&format!("warning: {warning}"));
         }
-        if !options.dry_run && !options.force && std::io::stdin().is_terminal() {
+        if asks_first(options) {
             print_error("Continue? [y/N] ");
             if !super::is_confirmed()? {
                 return Ok(ExitCode::FAILURE);

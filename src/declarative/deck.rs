@@ -145,11 +145,10 @@ impl FileTemplate {
 pub fn find_variable(value: &Value) -> Option<&str> {
     match value {
         Value::String(text) => text.split(VARIABLE_START).skip(1).find_map(|rest| {
-            let quoted = rest.trim_start().strip_prefix("env")?;
-            quoted
-                .split(['"', '`'])
-                .nth(1)
-                .filter(|name| name.starts_with(PREFIX))
+            // also those that `name_and_conversion` rejects, such as `${{- env "KEY" -}}`
+            let call = rest.trim_start_matches(|c: char| c.is_whitespace() || "-(".contains(c));
+            let quoted = call.strip_prefix("env")?.trim_start();
+            quoted.strip_prefix(['"', '`'])?.split(['"', '`']).next()
         }),
         Value::Array(items) => items.iter().find_map(find_variable),
         Value::Object(fields) => fields.values().find_map(find_variable),
@@ -706,5 +705,13 @@ mod tests {
                 assert!(crate::declarative::parse(&text, &schemas.context()).is_ok());
             }
         }
+    }
+
+    #[test]
+    fn variables_that_cannot_be_filled_in_are_found_too() {
+        for text in [r#"${{- env "A" -}}"#, "${{ (env `A`) }}"] {
+            assert_eq!(find_variable(&text.into()), Some("A"));
+        }
+        assert_eq!(find_variable(&r#"${{ env.A }} "b""#.into()), None);
     }
 }

@@ -284,6 +284,7 @@ fn check(
 ) -> CheckedEntity {
     let item = &tree.items[at];
     let context = &ValidationContext {
+        allows_expired: true,
         transform: match tree.transform {
             true => !item.has_stored_hash,
             false => tree.is_edited && has_plain_secret(item),

@@ -18,7 +18,7 @@ use crate::kit::json_fields::JsonFields;
 use crate::kit::json_tree::JsonTree;
 use crate::kit::media_type::{has_other_charset, is_json_type};
 use crate::plugin::{Exchange, Reply};
-use crate::services::tasks::run_limited;
+use crate::services::tasks::run_weighted;
 
 /// Maximum size of bodies whose fields are read.
 pub const MAX_BODY: usize = 1024 * 1024;
@@ -279,11 +279,21 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
     })
 }
 
-/// Limits concurrent checks, and so their memory. Each core gets several, so that a slow check
-/// doesn't delay the others.
-static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))
+/// The memory that concurrent checks share, in bytes.
+const CHECK_MEMORY: usize = 256 << 20;
+static CHECKS: Semaphore = Semaphore::const_new(CHECK_MEMORY);
+/// Limits the number of checks. Each core gets several, so that a slow one doesn't delay others.
+static MIN_CHECK_MEMORY: LazyLock<usize> = LazyLock::new(|| {
+    CHECK_MEMORY / (4 * std::thread::available_parallelism().map_or(1, usize::from))
 });
+
+/// Estimates the memory for a check. Parsed JSON can be over 100 times as large as its text.
+fn memory_to_check(body: &[u8]) -> u32 {
+    let sizes = [(b'{', 640), (b'[', 128), (b',', 64)];
+    let tree = sizes.map(|(mark, size)| size * memchr::memchr_iter(mark, body).count());
+    let total = body.len() + tree.iter().sum::<usize>();
+    total.clamp(*MIN_CHECK_MEMORY, CHECK_MEMORY) as u32
+}
 
 /// Checks a body. One of more than `large` bytes is checked on another thread, so that it doesn't
 /// delay other requests. If the client disconnects while the check waits for a thread, it never
@@ -296,7 +306,7 @@ pub async fn check_body<T: Send + 'static>(
     if body.len() <= large {
         return Ok(check(&body));
     }
-    let checked = run_limited(&CHECKS, move || check(&body)).await;
+    let checked = run_weighted(&CHECKS, memory_to_check(&body), move || check(&body)).await;
     checked.map_err(|_| Reply::status(500))
 }
 
@@ -517,5 +527,15 @@ mod tests {
         replace(&mut x, Bytes::from_static(b"abc"));
         assert_eq!(x.request.headers.get_str("content-length"), Some("3"));
         assert!(!x.request.headers.contains("transfer-encoding"));
+    }
+
+    #[test]
+    fn only_two_checks_of_a_megabyte_of_nested_objects_run_at_once() {
+        let body = r#"{"":{"":{"":{"":0}}}},"#.repeat(45_000);
+        assert_eq!(CHECK_MEMORY / memory_to_check(body.as_bytes()) as usize, 2);
+        assert_eq!(
+            memory_to_check(body.repeat(3).as_bytes()) as usize,
+            CHECK_MEMORY
+        );
     }
 }

@@ -128,9 +128,9 @@ fn authority(row: &Object, context: &ValidationContext) -> Result<(), Violations
         ));
     }
     match Leaf::of(cert) {
-        Ok(leaf) if (leaf.not_after as f64) < context.now => Err(Violations::entity(
-            "certificate expired, \"Not After\" time is in the past",
-        )),
+        Ok(leaf) if (leaf.not_after as f64) < context.now && !context.allows_expired => Err(
+            Violations::entity("certificate expired, \"Not After\" time is in the past"),
+        ),
         Ok(leaf) if !leaf.is_ca => Err(Violations::entity(
             "certificate does not appear to be a CA because it is missing the \"CA\" basic \
                 constraint",

@@ -188,7 +188,8 @@ pub fn validity(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> O
     spans.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1)))
 }
 
-fn leaves(
+/// Those of `cert` and `cert_alt` that can be read.
+pub fn leaves(
     entity: &schema::Object,
     value_of: impl Fn(&str) -> String,
 ) -> impl Iterator<Item = CertificateSummary> {

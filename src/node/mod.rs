@@ -8,6 +8,7 @@
 //! | [`descriptors`] | distributes file descriptors |
 //! | [`encrypt_again`] | encrypts the configuration with new keys |
 //! | [`expiry`] | deletes expired changes and audit log entries |
+//! | [`command_channel`] | sends commands through PostgreSQL |
 //! | [`first_user`] | creates the first user of the Admin API |
 //! | [`history_gaps`] | fills gaps in the history of changes from another node |
 //! | [`options`] | converts settings to the options of each module |
@@ -34,6 +35,7 @@ mod certificates;
 pub mod check;
 mod client_verifier;
 mod cluster;
+mod command_channel;
 pub mod control;
 mod crash;
 mod database;

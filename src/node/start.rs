@@ -28,6 +28,7 @@ use crate::admin::all_nodes;
 use crate::admin::audit::AuditLog;
 use crate::admin::audit::options::AuditOptions;
 use crate::admin::context::{AdminContext, AdminOptions, NodeIdentity, TROOP_VERSION};
+use crate::admin::database_commands;
 use crate::admin::events;
 use crate::admin::server;
 use crate::admin::usage::{self, SaveUsage};
@@ -371,6 +372,7 @@ impl Node {
         };
         let has_file =
             settings.declarative_config.is_some() || settings.declarative_config_string.is_some();
+        let command_table = postgres.as_ref().and_then(|store| store.command_table());
         let context = Arc::new(AdminContext {
             node: identity,
             options: AdminOptions {
@@ -386,6 +388,7 @@ impl Node {
             alerts: Arc::default(),
             audit: Arc::new(audit),
             cluster: replication.clone(),
+            command_channel: command_table.clone().map(|table| table as Arc<_>),
             file_hash: has_file.then(|| Arc::new(hash.clone())).into(),
             configuration_hash: ArcSwap::from_pointee(hash),
             loading: tokio::sync::Mutex::default(),
@@ -396,6 +399,9 @@ impl Node {
             events: Arc::default(),
         });
         all_nodes::serve(&context);
+        if let Some(table) = command_table {
+            table.follow(Arc::new(database_commands::receiver(&context)));
+        }
         alerts::start(&context);
         events::start(&context);
         history_gaps::start(&context, &encrypted, first_copy.clone());

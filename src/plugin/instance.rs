@@ -49,6 +49,7 @@ pub struct Descriptor {
     /// See [`Plugin::preview`].
     pub preview: fn(&Object, &mut Exchange) -> AccessPreview,
     pub changes_body: bool,
+    pub may_reroute: bool,
     /// See [`Plugin::SHARES_ROUTE`].
     pub shares_route: Option<fn(&Value) -> bool>,
     /// See [`Plugin::grows_since_creation`].
@@ -91,6 +92,7 @@ impl Descriptor {
             replaces_upstream: P::REPLACES_UPSTREAM,
             preview: P::preview,
             changes_body: P::CHANGES_BODY,
+            may_reroute: P::MAY_REROUTE,
             shares_route: P::SHARES_ROUTE,
             grows_since_creation: P::grows_since_creation,
             counts_failures: P::counts_failures,

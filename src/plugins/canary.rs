@@ -168,7 +168,7 @@ pub struct Config {
     /// Seconds until the new version gets all requests.
     #[field(default = 3600, gt(0.0))]
     duration: Option<f64>,
-    /// Number of steps in which the share grows.
+    /// Number of steps in which the share grows. A fixed `percentage` isn't rounded to them.
     #[field(default = 1000, gt(1.0))]
     steps: Option<f64>,
     /// A fixed share, in percent.
@@ -211,6 +211,7 @@ impl Plugin for Canary {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SHARES_ROUTE: Option<fn(&Value) -> bool> = Some(selects_route);
     const MESSAGES: Option<&'static str> = Some("canary_resumptions");
+    const MAY_REROUTE: bool = true;
     type Config = Config;
 
     fn grows_since_creation(config: &Value) -> bool {
@@ -366,10 +367,16 @@ impl Canary {
             _ => limits::consumer(x),
         };
         let steps = self.config.steps.unwrap_or(1000.0).floor();
-        // rounding errors must not cost a step
-        let selected = (self.share(x) * steps + 1e-6).floor();
         let hash = xxh3_64(identifier.to_string().as_bytes());
-        ((hash % steps as u64) as f64) < selected
+        // each client belongs to a step, and has a position within it
+        let step = (hash % steps as u64) as f64;
+        let within = (hash >> 40) as f64 / f64::from(1 << 24);
+        let selected = self.share(x) * steps;
+        match self.config.percentage {
+            Some(_) => step + within < selected,
+            // rounding errors must not cost a step
+            None => step < (selected + 1e-6).floor(),
+        }
     }
 
     /// The share of the new version, from 0 to 1.
@@ -512,10 +519,12 @@ mod tests {
 
     #[test]
     fn a_fixed_share_of_clients_gets_the_new_version() {
-        let plugin = plugin::<Canary>(json!({"upstream_port": 1, "percentage": 10,
-            "hash": "header", "hash_header": "X-Client"}));
-        let count = clients(&plugin, 0);
-        assert!((900..1100).contains(&count), "{count}");
+        for steps in [1000, 4] {
+            let plugin = plugin::<Canary>(json!({"upstream_port": 1, "percentage": 10,
+                "steps": steps, "hash": "header", "hash_header": "X-Client"}));
+            let count = clients(&plugin, 0);
+            assert!((900..1100).contains(&count), "{count}");
+        }
     }
 
     #[test]

@@ -153,6 +153,7 @@ impl Plugin for RouteTransformerAdvanced {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const MAY_REROUTE: bool = true;
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -47,7 +47,7 @@ use crate::plugin::{
 
 #[derive(Clone, Deserialize, Record)]
 #[expect(dead_code, reason = "dictionaries have no effect")]
-#[record(important(&["limit", "window_size", "window_type", "strategy"]))]
+#[record(important(&["limit", "window_size", "window_type", "strategy", "sync_rate"]))]
 pub struct Config {
     /// Lengths of the windows, in seconds. At most 6.
     window_size: Vec<f64>,

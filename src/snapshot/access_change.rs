@@ -83,20 +83,7 @@ fn bypassed<'a>(
             .and_then(|route| probes(&route))
             .unwrap_or_default()
     };
-    let present = Vec::from_iter(affected(before).flat_map(samples));
-    let added = Vec::from_iter(changed_routes(after, before).flat_map(samples));
-    let own = present
-        .iter()
-        .chain(&added)
-        .map(|sample| RouterInput::of(&sample.exchange));
-    // hosts and headers can count more than a longer path
-    let mixed = added.iter().take(MAX_MIXED).flat_map(|sample| {
-        present.iter().map(|other| RouterInput {
-            path: &other.exchange.path,
-            ..RouterInput::of(&sample.exchange)
-        })
-    });
-    for mut request in own.chain(mixed) {
+    let mut compare = |mut request: RouterInput<'_>| {
         for method in COMMON_METHODS {
             request.method = method;
             if let [Some(from), Some(to)] = routers.each_ref().map(|router| router.find(&request))
@@ -104,6 +91,19 @@ fn bypassed<'a>(
             {
                 moved.insert((from.id, to.id), [from, to]);
             }
+        }
+    };
+    let added = || changed_routes(after, before).flat_map(samples);
+    added().for_each(|sample| compare(RouterInput::of(&sample.exchange)));
+    let mixed = Vec::from_iter(added().take(MAX_MIXED));
+    for present in affected(before).flat_map(samples) {
+        compare(RouterInput::of(&present.exchange));
+        // hosts and headers can count more than a longer path
+        for sample in &mixed {
+            compare(RouterInput {
+                path: &present.exchange.path,
+                ..RouterInput::of(&sample.exchange)
+            });
         }
     }
     let weakened = moved.into_values().filter(|[from, to]| {

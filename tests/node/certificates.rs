@@ -394,3 +394,31 @@ fn an_invalid_certificate_in_the_settings_is_an_alert() {
         alerts().contains("is not valid until 2200")
     });
 }
+
+#[test]
+fn an_expired_authority_does_not_prevent_a_restore() {
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(2000, 1, 1);
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let id = "00000000-0000-4000-8000-000000000001";
+    let authority = json!({"id": id, "cert": params.self_signed(&key).expect("signed").pem()});
+    let node = Node::start(&[]);
+    node.admin
+        .post("/ca_certificates", authority.clone())
+        .expect(400);
+    let file = format!("{}/kong.json", node.prefix_text());
+    let document = json!({"_format_version": "3.0", "ca_certificates": [authority]});
+    std::fs::write(&file, document.to_string()).expect("written");
+    let path = format!("/ca_certificates/{id}");
+    for command in [
+        &["config", "sync", &file][..],
+        &["undo"],
+        &["config", "db_import", &file],
+    ] {
+        let done = node.run(command);
+        assert!(done.success, "{command:?}: {}", done.stderr);
+        node.admin.get(&path).expect(200);
+        node.admin.delete(&path).expect(204);
+    }
+}

@@ -17,6 +17,7 @@ mod next_steps;
 mod ownership;
 mod paths;
 mod postgres;
+mod postgres_commands;
 mod postgres_history;
 mod postgres_operation;
 mod prefix;

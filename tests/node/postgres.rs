@@ -281,7 +281,7 @@ fn migrations_have_kongs_messages_and_exit_codes() {
         (&["finish"], "No pending migrations to finish\n"),
         (
             &["list"],
-            "Executed migrations:\ncore: 000_base, 001_counters, 002_history\n",
+            "Executed migrations:\ncore: 000_base, 001_counters, 002_history, 003_commands\n",
         ),
         (&["up", "-q"], ""),
     ] {

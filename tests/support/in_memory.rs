@@ -168,6 +168,7 @@ pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<Adm
         alerts: Arc::default(),
         audit: Arc::default(),
         cluster: None,
+        command_channel: None,
         file_hash: None.into(),
         configuration_hash: ArcSwap::from_pointee("0".repeat(32)),
         loading: tokio::sync::Mutex::default(),

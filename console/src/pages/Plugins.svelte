@@ -12,7 +12,7 @@
   import Top from "../parts/Top.svelte";
   import { none } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
-  import { availablePlugins } from "../schema";
+  import { availablePlugins, matchingPlugins } from "../schema";
   import { counted, selection } from "../selection.svelte";
   import { keepFresh, nameBy } from "../state.svelte";
 
@@ -35,22 +35,7 @@
   });
   const uses = $derived(Map.groupBy(used, (plugin) => plugin.name));
 
-  /** Without their endings, so that `tracing` finds `traces`. */
-  const words = $derived(
-    (place.query.q ?? "")
-      .toLowerCase()
-      .replace(/(?<=\w{4})(ing|ion|(?<![ip])s)\b/g, "")
-      .split(/[\s_-]+/),
-  );
-  const found = $derived(
-    available.filter(({ name, title, group, keywords }) =>
-      words.every((word) =>
-        `${name} ${name.replaceAll("-", "")} ${title} ${group} ${keywords}`
-          .toLowerCase()
-          .includes(word),
-      ),
-    ),
-  );
+  const found = $derived(matchingPlugins(available, place.query.q ?? ""));
   const shelves = $derived([...Map.groupBy(found, (plugin) => plugin.group)]);
 
   const columns: Column[] = [

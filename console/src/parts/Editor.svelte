@@ -1,7 +1,7 @@
 <script lang="ts">
   import { onDestroy, onMount, tick, untrack } from "svelte";
   import { all, ApiError, apiPath, connection, get, request, writes } from "../api.svelte";
-  import type { Row } from "../api.svelte";
+  import { UNCONFIRMED, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
   import { curl, deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../document";
@@ -15,7 +15,6 @@
   import {
     availablePlugins,
     changes,
-    checkShape,
     compact,
     complete,
     errorOfField,
@@ -36,7 +35,7 @@
     type Field,
   } from "../schema";
   import type { Selected } from "../selection.svelte";
-  import { expandOldNames, expandUrl, partsOfUrl } from "../shorthands";
+  import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
   import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
@@ -355,7 +354,7 @@
       }
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
       const read = unmasked(fields, value, before);
-      for (const field of fields) checkShape(field, read[field.name], field.name);
+      for (const field of fields) read[field.name] = shaped(field, read[field.name], field.name);
       doc = complete(fields, read);
       textError = "";
     } catch (error) {
@@ -451,8 +450,9 @@
       release();
       done(saved, response);
     } catch (error) {
-      const outcome = (error as ApiError).status === 0 ? "may not have been" : "weren't";
-      if (isGone) sayError(`Your edits ${outcome} saved: ${(error as Error).message}`);
+      const { message } = error as Error;
+      if (isGone)
+        sayError(message === UNCONFIRMED ? message : `Your edits weren't saved: ${message}`);
       else if (error instanceof ApiError && error.status === 412) await merge().catch(explain);
       else await explain(rejection(error));
     } finally {

@@ -3,6 +3,7 @@
   import { rejection } from "../bulk";
   import { date } from "../format";
   import { needs } from "../roles";
+  import { isVaultReference } from "../schema";
   import { saySaved } from "../state.svelte";
   import Status from "./Status.svelte";
 
@@ -19,11 +20,12 @@
 
   const path = $derived(`/certificates/${row.id}`);
   /** The details of `cert` and `cert_alt`. The one with the same type of key is replaced. */
-  let present: (Row | undefined)[] = $state.raw([]);
+  const [main, alternative] = $derived(row.details?.pair ?? [row.details]);
   const typeOf = (details?: Row | null) => details?.key.split(" ")[0];
-  const isAlternative = $derived(!!next && typeOf(present[1]) === typeOf(next));
-  const before: Row = $derived(present[+isAlternative] ?? row.details ?? {});
-  const kept = $derived(present[+!isAlternative]);
+  const isAlternative = $derived(!!next && typeOf(alternative) === typeOf(next));
+  const before: Row = $derived((isAlternative ? alternative : main) ?? {});
+  const kept = $derived(isAlternative ? main : alternative);
+  const replaced = $derived(isAlternative ? row.cert_alt : row.cert);
   /** Host names that clients use, but the new certificate isn't for. */
   const missing: string[] = $derived(
     next ? (row.snis ?? []).filter((sni: string) => !next!.names.some(covers(sni))) : [],
@@ -76,6 +78,10 @@
       if (text.trim()) error = `The ${body.cert ? "private key" : "certificate"} is missing`;
       return;
     }
+    if (row.cert_alt && !(main && alternative)) {
+      error = "One of the two certificates can't be read. Use Edit to choose which to replace.";
+      return;
+    }
     const requests = [
       // so that the details are those of the new certificate
       { method: "PATCH", path, body: { ...body, cert_alt: null, key_alt: null } },
@@ -84,8 +90,6 @@
     try {
       const [tried] = await request("POST", "/batch?dry_run=1", { requests });
       if (own !== turn) return;
-      const stored = tried.rows[0]?.before;
-      present = [stored?.cert_details?.[0], stored?.cert_alt_details?.[0]];
       next = tried.response?.results[1].body.details ?? null;
     } catch (failure) {
       if (own === turn) error = explained(failure as ApiError);
@@ -162,6 +166,9 @@
         <p class="note">
           The {typeOf(kept)} certificate stays, and expires on {date(kept.not_after)}.
         </p>
+      {/if}
+      {#if isVaultReference(replaced)}
+        <p class="note warn">This replaces {replaced}, so renewals in the vault no longer apply.</p>
       {/if}
       {#if missing.length}
         <p class="note warn">

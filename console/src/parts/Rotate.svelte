@@ -59,7 +59,7 @@
     } catch (failure) {
       const { message, status } = rejection(failure as ApiError);
       isUnconfirmed ||= status === 0;
-      error = status === 0 ? `The new key may not have been saved: ${message}` : message;
+      error = message;
     } finally {
       isBusy = false;
     }

@@ -6,6 +6,7 @@
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
+  import { availablePlugins, matchingPlugins } from "../schema";
   import Icon, { type IconName } from "./Icon.svelte";
   import Status from "./Status.svelte";
 
@@ -48,6 +49,7 @@
   let dialog: HTMLDialogElement;
   let q = $state("");
   let found: Hit[] = $state.raw([]);
+  let available: Row[] = $state.raw([]);
   let chosen = $state(0);
   /** A search with corrected words, if nothing matches. */
   let similar = $state("");
@@ -80,7 +82,22 @@
       : []),
     ...actionsFor(found[0]),
     ...places,
+    ...pluginsToAdd(q.trim()),
   ]);
+
+  /** Those with a matching name come first. */
+  function pluginsToAdd(wanted: string): Hit[] {
+    if (wanted.length < 3 || isRequest) return [];
+    const rank = ({ name }: Row) => (name.startsWith(wanted.split(" ")[0]) ? name.length : 99);
+    const best = matchingPlugins(available, wanted).sort((a, b) => rank(a) - rank(b));
+    return best.slice(0, 4).map(({ name, title }) => ({
+      group: "Add a plugin",
+      name,
+      text: title,
+      address: to("create", "plugins", name),
+      icon: "plus",
+    }));
+  }
 
   /** What people do next with the best match, if it is a route. */
   function actionsFor(best?: Hit): Hit[] {
@@ -102,6 +119,10 @@
     [q, found, chosen, similar, note] = ["", [], 0, "", ""];
     [isOutdated, entered] = [false, null];
     dialog.showModal();
+    availablePlugins().then(
+      (all) => (available = all),
+      () => {},
+    );
   }
 
   function search() {

@@ -28,6 +28,8 @@ pub struct ValidationContext<'a> {
     /// Whether to apply [`Transform`](crate::record::Transform)s, such as hashing passwords.
     /// Exports contain values that are already transformed.
     pub transform: bool,
+    /// Whether to accept values that have expired, so that an earlier configuration stays valid.
+    pub allows_expired: bool,
 }
 
 /// The error for an unknown plugin or vault.
@@ -48,6 +50,7 @@ impl ValidationContext<'_> {
             unknown: |_, _| None,
             features: &[],
             transform: true,
+            allows_expired: false,
         }
     }
 

@@ -74,7 +74,7 @@ spec:
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
-  jobLabel: app.kubernetes.io/instance
+  jobLabel: metrics-job
   namespaceSelector:
     matchNames:
       - {{ include "kong.namespace" $ }}

@@ -548,9 +548,11 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
         (_, 0) => format!(", none in the last {step} seconds"),
         _ => String::new(),
     };
-    alert.detail = Some(format!(
-        "{count} of {all} requests {done}{quiet}; usually {usual}%"
-    ));
+    let usually = match traffic.usual.requests {
+        0 => String::new(),
+        _ => format!("; usually {usual}%"),
+    };
+    alert.detail = Some(format!("{count} of {all} requests {done}{quiet}{usually}"));
     alert.extent["ongoing"] = (state != ProblemState::Ended).into();
     alert.extent["idle"] = (state == ProblemState::Idle).into();
     alert.extent["requests"] = requests.into();

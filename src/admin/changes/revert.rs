@@ -190,6 +190,7 @@ fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, W
     let context = ValidationContext {
         // passwords are already hashed
         transform: false,
+        allows_expired: true,
         ..*context
     };
     let mut body = validate::upsert(row.entity, former.adjusted_object(), None, &context)

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::context::AdminContext;
+use crate::admin::database_commands::DatabaseCommand;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -52,6 +53,9 @@ async fn put_on_all_nodes(call: AdminRequest) -> AdminResult {
     let _turn = all_nodes::turn().await?;
     let all = all_nodes::ask(&call.context, change.clone()).await;
     let response = change.response(all.responses.iter().any(|(_, has_changed)| *has_changed));
+    DatabaseCommand::LogLevel(change)
+        .share(&call.context)
+        .await?;
     if all.missing.is_empty() {
         return Ok(response);
     }

@@ -200,7 +200,12 @@ fn add_validity(catalog: &Catalog, body: &mut Value) {
     for certificate in entities(body) {
         if let Some(certificate) = certificate.as_object_mut() {
             let summary = pem::first_to_expire(certificate, |text| vaults.value_of(text));
-            certificate.insert("details".to_owned(), json!(summary));
+            let mut details = json!(summary);
+            let both = Vec::from_iter(pem::leaves(certificate, |text| vaults.value_of(text)));
+            if both.len() > 1 {
+                details["pair"] = json!(both);
+            }
+            certificate.insert("details".to_owned(), details);
             certificate.retain(|name, _| !matches!(name.as_str(), "key" | "key_alt"));
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use schema::EntityType;
 use serde_json::Value;
 
+use crate::admin::database_commands::DatabaseCommand;
 use crate::admin::entities::{EntityPath, collection, element, input, page, search};
 use crate::admin::health::{SetHealthError, TargetSelector};
 use crate::admin::request::{self, AdminRequest};
@@ -206,6 +207,8 @@ async fn set_health(call: AdminRequest, healthy: bool) -> AdminResult {
                         .await?,
                 );
             }
+            let command = DatabaseCommand::Health { selector, healthy };
+            command.share(&call.context).await?;
             Ok(AdminResponse::empty(204))
         }
         Err(SetHealthError::UnknownAddress) => Err(AdminResponse::not_found()),

@@ -190,6 +190,7 @@ impl Plugin for AiProxy {
         .or(Phases::HEADER_FILTER)
         .or(Phases::BODY_FILTER)
         .or(Phases::LOG);
+    const MAY_REROUTE: bool = true;
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -134,7 +134,7 @@ const LIMIT_REACHED: &str = "API rate limit exceeded";
 
 #[derive(Clone, Deserialize, Record)]
 #[expect(dead_code, reason = "the dictionary has no effect")]
-#[record(important(&["limit", "window_size", "identifier", "strategy"]))]
+#[record(important(&["limit", "window_size", "identifier", "strategy", "sync_rate"]))]
 pub struct Config {
     /// Whose queries share a limit.
     #[field(default = "consumer", one_of(&["ip", "credential", "consumer"]))]

@@ -23,6 +23,8 @@ const ATTACKS: &[(&str, &[&str])] = &[
             "admin'--",
             "admin' --",
             "admin' #",
+            "admin' -- x",
+            "admin') # x",
             "x'/**/or/**/1=1",
             "1 UNION SELECT null,null",
             "1 union/*x*/all/*y*/select password from users",

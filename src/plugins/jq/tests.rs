@@ -184,6 +184,7 @@ fn programs_that_need_too_much_are_ended() {
         ("reduce range(100) as $i (\"x\"; . + .)", memory),
         ("reduce range(100) as $i ([1]; [., .])", memory),
         (".[1000000000] = 1", memory),
+        ("\"[\" + \"{},\" * 300000 + \"1]\" | fromjson", memory),
         ("def f: 1 + f; f", calls),
         ("def f(g): f(g | .); f(.)", calls),
         (

@@ -19,6 +19,9 @@ const MAX_DEPTH: usize = 256;
 /// Memory of an element or field, in bytes.
 const SLOT: usize = size_of::<JqValue>();
 const FIELD: usize = SLOT + 48;
+/// Memory of a list or object itself, with its spare capacity, and that of an empty string.
+const CONTAINER: usize = 256;
+const TEXT: usize = 48;
 
 #[derive(Clone, Debug, Default)]
 pub enum JqValue {
@@ -85,7 +88,7 @@ impl JqText {
             stop(ExceededLimit::Memory);
         }
         Self {
-            memory: MemoryCharge::new(text.len()),
+            memory: MemoryCharge::new(TEXT + text.len()),
             text,
         }
     }
@@ -110,7 +113,7 @@ struct JqShape {
 impl Default for JqShape {
     fn default() -> Self {
         Self {
-            memory: MemoryCharge::default(),
+            memory: MemoryCharge::new(CONTAINER),
             size: 2,
             depth: 1,
         }

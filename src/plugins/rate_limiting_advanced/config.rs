@@ -56,7 +56,9 @@ impl FieldType for IdentifierKind {
     dead_code,
     reason = "dictionaries have no effect, and the old groups are rejected"
 )]
-#[record(important(&["limit", "window_size", "window_type", "identifier", "strategy"]))]
+#[record(important(&[
+    "limit", "window_size", "window_type", "identifier", "strategy", "sync_rate",
+]))]
 pub struct Config {
     /// What requests are counted by.
     #[field(default = "consumer")]

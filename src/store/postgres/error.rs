@@ -110,6 +110,11 @@ impl PostgresError {
             // an old table or none at all
             ("42P01" | "3F000", _) => Self::NeedsBootstrap,
             ("42703", _) => Self::NeedsMigrations,
+            // a prepared statement exists already, or no longer
+            ("42P05" | "26000", _) => {
+                let reason = format!("{reason}; with PgBouncer, set pool_mode to session");
+                Self::Rejected { server, reason }
+            }
             (_, "28") => Self::Refused { server, reason },
             // connections, missing databases, resources, shutdown and timeouts
             (_, "08" | "3D" | "53" | "57" | "58") | ("25P03", _) => {

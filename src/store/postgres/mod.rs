@@ -6,6 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`commands`] | commands to all nodes |
 //! | [`copy`] | the node's copy |
 //! | [`counters`] | rate limits that nodes share |
 //! | [`encrypt_again`] | encrypts the database with new keys |
@@ -20,6 +21,7 @@
 //! | [`server`] | connections with timeouts |
 //! | [`watch`] | waits for changes of other nodes |
 
+mod commands;
 mod copy;
 mod counters;
 mod encrypt_again;
@@ -50,6 +52,7 @@ use super::embedded::position::Position;
 use super::{Embedded, HistoryLimits, Store, StoreError, StoredRows};
 use crate::catalog::StoredChange;
 
+pub use commands::CommandTable;
 pub use counters::SharedWindow;
 pub use error::PostgresError;
 pub use health::PostgresHealth;
@@ -246,6 +249,12 @@ impl PostgresStore {
         if let Some(runtime) = &self.runtime {
             runtime.spawn(counters::run(self.server.clone(), take_used));
         }
+    }
+
+    /// For commands to all nodes.
+    pub fn command_table(&self) -> Option<Arc<CommandTable>> {
+        let runtime = self.runtime.as_ref()?.handle().clone();
+        Some(Arc::new(CommandTable::new(runtime, self.server.clone())))
     }
 
     /// Reads the changes that this node doesn't have. With `lock`, other nodes can't change

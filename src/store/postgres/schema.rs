@@ -30,6 +30,10 @@ const MIGRATIONS: &[Migration] = &[
         name: "002_history",
         sql: include_str!("002_history.sql"),
     },
+    Migration {
+        name: "003_commands",
+        sql: include_str!("003_commands.sql"),
+    },
 ];
 
 /// The lock that is held while tables are changed.
@@ -178,7 +182,7 @@ pub async fn migrate(
 pub async fn reset(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     sqlx::raw_sql(
         "DROP TABLE IF EXISTS troop_state, troop_entities, troop_changes, troop_counters, \
-         troop_history, troop_migrations",
+         troop_history, troop_commands, troop_migrations",
     )
     .execute(connection)
     .await?;
@@ -214,6 +218,6 @@ mod tests {
         let later = state(&["000_base", "900_later"], &[]);
         assert_eq!(later.check(), Err(newer.clone()));
         assert_eq!(check_last("900_later"), Err(newer));
-        assert_eq!(check_last("002_history"), Ok(()));
+        assert_eq!(check_last("003_commands"), Ok(()));
     }
 }

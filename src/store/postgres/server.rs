@@ -59,10 +59,7 @@ impl PostgresServer {
             .port(options.port)
             .username(&options.user)
             .password(options.password.as_deref().unwrap_or_default())
-            .database(&options.database)
-            .application_name("troop")
-            // statements contain no values, but slow ones would fill the log
-            .disable_statement_logging();
+            .database(&options.database);
         connect = match &options.tls {
             PostgresTls::Off => connect.ssl_mode(PgSslMode::Disable),
             PostgresTls::Unverified => connect.ssl_mode(PgSslMode::Require),
@@ -74,7 +71,7 @@ impl PostgresServer {
             name: format!("{}:{}", options.host, options.port),
             timeout: options.timeout,
             encryption: options.encryption.clone(),
-            options: connect,
+            options: with_common_options(connect),
             schema: options.schema.clone(),
         }
     }
@@ -101,9 +98,7 @@ impl PostgresServer {
             name: format!("{}:{}", options.get_host(), options.get_port()),
             timeout,
             encryption: Encryption::default(),
-            options: options
-                .application_name("troop")
-                .disable_statement_logging(),
+            options: with_common_options(options),
             schema: None,
         })
     }
@@ -155,6 +150,7 @@ impl PostgresServer {
         let mut sql = format!(
             "SET TIME ZONE 'UTC'; SET lock_timeout = {lock_timeout}; \
              SET statement_timeout = {timeout}; \
+             SET default_transaction_isolation = 'read committed'; \
              SELECT set_config(name, '{IDLE_IN_TRANSACTION}', false) FROM pg_settings \
              WHERE name = 'idle_in_transaction_session_timeout';"
         );
@@ -168,6 +164,15 @@ impl PostgresServer {
     pub fn schema(&self) -> Option<String> {
         self.schema.as_deref().map(quoted)
     }
+}
+
+fn with_common_options(options: PgConnectOptions) -> PgConnectOptions {
+    options
+        .application_name("troop")
+        // PgBouncer rejects it
+        .extra_float_digits(None)
+        // statements contain no values, but slow ones would fill the log
+        .disable_statement_logging()
 }
 
 /// A name in SQL.

@@ -88,13 +88,24 @@ async fn listen(
     let mut listener = subscribe(server, log::CHANNEL).await?;
     loop {
         report(check(server, &mut listener, health).await?);
-        match tokio::time::timeout(CHECK_INTERVAL, listener.try_recv()).await {
-            Err(_) => {}
-            Ok(Ok(Some(_))) => while listener.next_buffered().is_some() {},
-            Ok(Ok(None)) => return Ok(()),
-            Ok(Err(error)) => return Err(PostgresError::of(&server.name, &error)),
+        if !wait(server, &mut listener).await? {
+            return Ok(());
         }
     }
+}
+
+/// Waits for notifications, or until the next check is due. False if the connection was closed.
+pub async fn wait(
+    server: &PostgresServer,
+    listener: &mut PgListener,
+) -> Result<bool, PostgresError> {
+    match tokio::time::timeout(CHECK_INTERVAL, listener.try_recv()).await {
+        Err(_) => {}
+        Ok(Ok(Some(_))) => while listener.next_buffered().is_some() {},
+        Ok(Ok(None)) => return Ok(false),
+        Ok(Err(error)) => return Err(PostgresError::of(&server.name, &error)),
+    }
+    Ok(true)
 }
 
 async fn check(

@@ -280,8 +280,9 @@ fn assumed(x: &Exchange, trial: &PluginTrial, has_body: bool) -> Vec<String> {
     if !trial.untried.is_empty() {
         let names = trial.untried.join(", ");
         assumptions.push(format!(
-            "These plugins let the request pass unchanged. They aren't tried, as they could count \
-             it, contact other servers, run Lua code or reveal secrets: {names}."
+            "These plugins may reject, change or redirect the request, but are taken to let it \
+             pass. They aren't tried, as they could count it, \
+             contact other servers, run Lua code or reveal secrets: {names}."
         ));
     }
     if matches!(x.request.method.as_str(), "POST" | "PUT" | "PATCH") && !has_body {

@@ -247,6 +247,16 @@ pub fn summary(explanation: &Value) -> String {
         }
         _ => format!("The service {service_name} has no address."),
     });
+    let plugins = running
+        .iter()
+        .filter_map(|own| crate::plugins::plugin(name(own)));
+    let rerouting = Vec::from_iter(plugins.filter(|own| own.may_reroute).map(|own| own.name));
+    if !rerouting.is_empty() {
+        text.push_str(&format!(
+            " But {} may send it elsewhere.",
+            rerouting.join(" or ")
+        ));
+    }
     text
 }
 
