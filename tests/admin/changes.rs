@@ -4,7 +4,7 @@ use std::net::Shutdown;
 
 use serde_json::{Value, json};
 
-use crate::support::{JSON, Node, Output, moment, program, shell, wait_for};
+use crate::support::{JSON, Node, Output, moment, wait_for};
 
 fn id(row: &Value) -> &str {
     row["id"].as_str().expect("an ID")
@@ -275,19 +275,6 @@ fn commands_list_show_and_revert_changes() {
     );
     let none = run(&node, &["changes", "--entity", "services"]);
     assert_eq!(none.stderr, "no changes match\n");
-}
-
-#[test]
-fn undo_asks_on_a_terminal_before_it_reverts_several_changes() {
-    let (node, _) = node_with_consumer();
-    let undo = format!("{} undo -p {}", program(), node.prefix_text());
-    let asked = shell(&format!("echo n | script -qc '{undo}' /dev/null")).stdout;
-    assert!(asked.contains("this reverts 2 changes"), "{asked}");
-    let keys = || node.admin.get("/consumers/anna/key-auth").expect(200)["data"].take();
-    assert_ne!(keys(), json!([]));
-    let (_, last) = asked.split_once("troop revert ").expect("a command");
-    run(&node, &["revert", &last[..8]]);
-    assert_eq!(keys(), json!([]));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::{Folder, Node, Output, troop};
+use crate::support::{Folder, Node, Output, program, shell, troop};
 
 #[track_caller]
 fn fails_with(output: &Output, text: &str) {
@@ -171,4 +171,19 @@ fn a_revert_that_fails_on_a_foreign_key_has_a_next_step() {
     node.admin
         .add("/services/s/routes", json!({"paths": ["/"]}));
     fails_with(&node.run(&["revert", id]), "find it with 'troop changes'");
+}
+
+#[test]
+fn undo_asks_on_a_terminal_before_it_reverts_several_changes() {
+    let node = Node::start(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin.add("/consumers/anna/key-auth", json!({}));
+    let undo = format!("{} undo -p {}", program(), node.prefix_text());
+    let asked = shell(&format!("echo n | script -qc '{undo}' /dev/null")).stdout;
+    assert!(asked.contains("this reverts 2 changes"), "{asked}");
+    let keys = || node.admin.get("/consumers/anna/key-auth").expect(200)["data"].take();
+    assert_ne!(keys(), json!([]));
+    let (_, last) = asked.split_once("troop revert ").expect("a command");
+    assert!(node.run(&["revert", &last[..8]]).success);
+    assert_eq!(keys(), json!([]));
 }
