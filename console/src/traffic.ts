@@ -96,6 +96,12 @@ export function rates({ from, until, step, recordedSince }: Traffic, points: Poi
   });
 }
 
+/** Requests per second now. The interval that has only begun counts if the previous one had none. */
+export function currentRate(traffic: Traffic, points: Points = []): number {
+  const begun = traffic.until - traffic.from - (points.length - 1) * traffic.step;
+  return latest(rates(traffic, points)) || (points.at(-1) ?? 0) / Math.max(1, begun);
+}
+
 /** Requests per second, since the first of them. */
 export function average(traffic: Traffic, { total, points }: Series): number {
   const { from, until, step, recordedSince } = traffic;

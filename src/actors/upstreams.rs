@@ -507,10 +507,13 @@ pub fn target_health(balancer: &Balancer, ring_target: &RingTarget) -> TargetSta
     }
 }
 
+/// The [`dns_source`] of a target whose first lookup is still running.
+pub const DNS_PENDING: &str = "unknown";
+
 /// The source of a target's addresses, as Kong calls it.
 pub fn dns_source(ring_target: &RingTarget) -> String {
     match &ring_target.resolution {
-        TargetResolution::Pending => "unknown".to_owned(),
+        TargetResolution::Pending => DNS_PENDING.to_owned(),
         TargetResolution::Failed(error) => error.to_string(),
         TargetResolution::Found(resolved) if resolved.transient => "ttl=0, virtual SRV".to_owned(),
         TargetResolution::Found(resolved) => resolved.kind.name().to_owned(),

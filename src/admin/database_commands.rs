@@ -8,13 +8,14 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::actors::upstreams::DNS_PENDING;
 use crate::admin::all_nodes::NodeQuery;
 use crate::admin::context::AdminContext;
 use crate::admin::health::TargetSelector;
 use crate::admin::node::log_level::LogLevelChange;
 use crate::catalog::WriteError;
 
-/// How long a health override waits for a target that is still being loaded or resolved.
+/// How long a health override waits for the addresses of its target.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The way to the other nodes.
@@ -52,36 +53,47 @@ impl DatabaseCommand {
         })
     }
 
-    fn execute(self, context: &AdminContext) {
+    /// A node repeats its own commands if their order matters, as earlier ones may have come since.
+    fn execute(self, context: &AdminContext, is_own: bool) {
         match self {
+            Self::Message { .. } if is_own => {}
             Self::Message { plugin, text } => {
                 if let Some(plugin) = context.plugins.iter().find(|own| own.name == plugin) {
                     (plugin.receive)(&context.services, text.as_deref());
                 }
             }
-            Self::Health { selector, healthy } => {
-                let started = Instant::now();
-                while context.health.set(&selector, healthy).is_err() {
-                    if started.elapsed() > TARGET_TIMEOUT {
-                        let id = selector.target;
-                        return tracing::warn!(%id, "cannot set the health of an unknown target");
-                    }
-                    std::thread::sleep(TARGET_TIMEOUT / 40);
-                }
-            }
+            Self::Health { selector, healthy } => set_health(context, &selector, healthy),
             Self::LogLevel(change) => drop(change.respond(context)),
         }
     }
 }
 
-/// Executes the commands of other nodes. May block.
-pub fn receiver(context: &Arc<AdminContext>) -> impl Fn(&str) + use<> {
+fn set_health(context: &AdminContext, selector: &TargetSelector, healthy: bool) {
+    let (started, id) = (Instant::now(), selector.target);
+    let is_resolving = || {
+        let target = context.health.target(selector.upstream, id);
+        target.is_none_or(|target| target.dns == DNS_PENDING)
+            && context.catalog.load().get("targets", &id).is_some()
+    };
+    while is_resolving() {
+        if started.elapsed() > TARGET_TIMEOUT {
+            return tracing::warn!(%id, "cannot set the health of a target without addresses");
+        }
+        std::thread::sleep(TARGET_TIMEOUT / 40);
+    }
+    if let Err(reason) = context.health.set(selector, healthy) {
+        tracing::warn!(%id, ?reason, "cannot set the health of a target");
+    }
+}
+
+/// Executes the commands in the database. May block.
+pub fn receiver(context: &Arc<AdminContext>) -> impl Fn(&str, bool) + use<> {
     let context = Arc::downgrade(context);
-    move |text| match (
+    move |text, is_own| match (
         serde_json::from_str::<DatabaseCommand>(text),
         context.upgrade(),
     ) {
-        (Ok(command), Some(context)) => command.execute(&context),
+        (Ok(command), Some(context)) => command.execute(&context, is_own),
         (Ok(_), None) => {}
         (Err(error), _) => tracing::warn!(%error, "cannot read the command of another node"),
     }

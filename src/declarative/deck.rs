@@ -65,7 +65,7 @@ impl FileTemplate {
             return Ok(template);
         }
         let scalars = scalars_by_variable(&template.text);
-        let mut strings = HashSet::new();
+        let (mut strings, mut errors) = (HashSet::new(), indexmap::IndexMap::new());
         for (number, (placeholder, line, before, expression)) in found.into_iter().enumerate() {
             let scalar = scalars.as_ref().and_then(|scalars| scalars.get(&number));
             if scalars.is_some() && scalar.is_none() {
@@ -73,8 +73,13 @@ impl FileTemplate {
                 template.values.push(String::new());
                 continue;
             }
-            let (name, conversion, mut value) =
-                evaluate(expression, variable).map_err(|error| format!("line {line}: {error}"))?;
+            let (name, conversion, mut value) = match evaluate(expression, variable) {
+                Ok(evaluated) => evaluated,
+                Err(error) => {
+                    errors.entry(error).or_insert(line);
+                    continue;
+                }
+            };
             match scalar {
                 Some((text, ScalarStyle::Plain)) => {
                     // decK would split it into several elements
@@ -99,6 +104,12 @@ impl FileTemplate {
                 _ => {}
             }
             template.values.push(value);
+        }
+        if !errors.is_empty() {
+            let lines = errors
+                .iter()
+                .map(|(error, line)| format!("line {line}: {error}"));
+            return Err(Vec::from_iter(lines).join("; "));
         }
         template.unquoted.retain(|text| !strings.contains(text));
         Ok(template)

@@ -18,7 +18,7 @@ use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::catalog::Row;
 use crate::catalog::row::{automatic_fields, now};
 use crate::entities::ENTITIES;
-use crate::model::remove_enterprise_fields;
+use crate::model::{pem, remove_enterprise_fields};
 
 /// Maximum `ttl`, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -73,6 +73,7 @@ pub(super) fn load_tree(
         warnings: ignored(&tree, &checked)
             .into_iter()
             .chain(hashes_as_passwords(&tree))
+            .chain(expired_authorities(&tree, context.now))
             .collect(),
         is_export: !tree.transform,
         secrets: HashMap::new(),
@@ -95,6 +96,21 @@ fn ignored(tree: &Tree, checked: &[CheckedEntity]) -> Vec<String> {
         format!("'{field}' of {count} {entity} has no effect here and is ignored")
     });
     lists.chain(fields).collect()
+}
+
+/// A warning for each CA certificate that has expired.
+fn expired_authorities(tree: &Tree, now: f64) -> impl Iterator<Item = String> {
+    let authorities = tree
+        .items
+        .iter()
+        .filter(|item| item.entity.name == "ca_certificates");
+    authorities
+        .filter_map(|item| pem::first_to_expire(&item.input, str::to_owned))
+        .filter(move |authority| (authority.not_after as f64) < now)
+        .map(|authority| {
+            let name = authority.subject;
+            format!("the CA certificate '{name}' has expired; replace or remove it")
+        })
 }
 
 /// A warning about passwords that are probably hashes from another gateway.

@@ -18,7 +18,7 @@ use crate::kit::json_fields::JsonFields;
 use crate::kit::json_tree::JsonTree;
 use crate::kit::media_type::{has_other_charset, is_json_type};
 use crate::plugin::{Exchange, Reply};
-use crate::services::tasks::run_weighted;
+use crate::services::tasks::run_limited;
 
 /// Maximum size of bodies whose fields are read.
 pub const MAX_BODY: usize = 1024 * 1024;
@@ -279,20 +279,21 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
     })
 }
 
-/// The memory that concurrent checks share, in bytes.
-const CHECK_MEMORY: usize = 256 << 20;
-static CHECKS: Semaphore = Semaphore::const_new(CHECK_MEMORY);
-/// Limits the number of checks. Each core gets several, so that a slow one doesn't delay others.
-static MIN_CHECK_MEMORY: LazyLock<usize> = LazyLock::new(|| {
-    CHECK_MEMORY / (4 * std::thread::available_parallelism().map_or(1, usize::from))
+/// Limits concurrent checks. Each core gets several, so that a slow check doesn't delay the others.
+static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
+    Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))
 });
+/// Checks that need more bytes than this share [`CHECK_MEMORY`]. The others don't wait for them.
+const HEAVY_CHECK: u32 = 16 << 20;
+const CHECK_MEMORY: usize = 256 << 20;
+static HEAVY_CHECKS: Semaphore = Semaphore::const_new(CHECK_MEMORY);
 
 /// Estimates the memory for a check. Parsed JSON can be over 100 times as large as its text.
 fn memory_to_check(body: &[u8]) -> u32 {
     let sizes = [(b'{', 640), (b'[', 128), (b',', 64)];
     let tree = sizes.map(|(mark, size)| size * memchr::memchr_iter(mark, body).count());
     let total = body.len() + tree.iter().sum::<usize>();
-    total.clamp(*MIN_CHECK_MEMORY, CHECK_MEMORY) as u32
+    total.min(CHECK_MEMORY) as u32
 }
 
 /// Checks a body. One of more than `large` bytes is checked on another thread, so that it doesn't
@@ -306,8 +307,15 @@ pub async fn check_body<T: Send + 'static>(
     if body.len() <= large {
         return Ok(check(&body));
     }
-    let checked = run_weighted(&CHECKS, memory_to_check(&body), move || check(&body)).await;
-    checked.map_err(|_| Reply::status(500))
+    let memory = match memory_to_check(&body) {
+        ..=HEAVY_CHECK => None,
+        bytes => Some(HEAVY_CHECKS.acquire_many(bytes).await),
+    };
+    let checked = run_limited(&CHECKS, move || {
+        let _memory = memory;
+        check(&body)
+    });
+    checked.await.map_err(|_| Reply::status(500))
 }
 
 /// Whether the body has no `Content-Type`, or an empty one.

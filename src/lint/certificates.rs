@@ -43,7 +43,10 @@ impl Linter<'_> {
                 [
                     &problem,
                     "clients and upstreams reject expired certificates",
-                    "replace it, or let the plugin acme renew certificates",
+                    match row.schema.name {
+                        "ca_certificates" => "replace or remove it",
+                        _ => "replace it, or let the plugin acme renew certificates",
+                    },
                 ],
             );
         }

@@ -62,6 +62,7 @@ macro_rules! function_plugin {
             const MAY_IDENTIFY: bool = Self::PRIORITY.is_positive();
             const PROTOCOLS: &'static [&'static str] = HTTP_PROTOCOLS;
             const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
+            const MAY_REROUTE: bool = true;
             type Config = Config;
 
             fn checks() -> Vec<Check> {

@@ -156,7 +156,7 @@ pub fn expiry(text: &str) -> Option<i64> {
 /// What people want to know about a certificate.
 #[derive(Debug, Serialize)]
 pub struct CertificateSummary {
-    subject: String,
+    pub subject: String,
     issuer: String,
     /// Host names.
     names: Vec<String>,
@@ -164,7 +164,7 @@ pub struct CertificateSummary {
     key: String,
     /// Seconds since the Unix epoch.
     not_before: i64,
-    not_after: i64,
+    pub not_after: i64,
     /// Whether the issuer is the subject itself.
     self_signed: bool,
     /// Hexadecimal bytes, separated by colons.

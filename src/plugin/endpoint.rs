@@ -73,7 +73,7 @@ impl EndpointRequest {
         self.fields.get(name)
     }
 
-    /// Sends a message to all nodes of the cluster, including this one. There,
+    /// Sends a message to all nodes, including this one. There,
     /// [`Plugin::receive`](crate::plugin::Plugin::receive) handles it. Disconnected nodes receive
     /// it later.
     pub async fn send(&self, message: Option<&str>) -> Result<(), EndpointResponse> {

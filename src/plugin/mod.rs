@@ -92,7 +92,8 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     const SERVES_REQUESTS: bool = Self::REPLACES_UPSTREAM;
     /// Whether [`Plugin::access`] always responds, so that later plugins can't reject a request.
     const REPLACES_UPSTREAM: bool = false;
-    /// Whether the plugin can send requests to another address than that of their service.
+    /// Whether the plugin can send requests to another address than that of their service. For
+    /// explanations, which don't run it unless [`Plugin::ACCESS_IS_PURE`].
     const MAY_REROUTE: bool = false;
     /// Whether [`Plugin::access`] only reads the request and the configuration, and changes nothing
     /// but the request: it counts nothing and contacts no server. It then also runs for requests

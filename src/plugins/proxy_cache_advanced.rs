@@ -42,8 +42,8 @@
 //!
 //! # Purging
 //! To clear the cache, send `DELETE /proxy-cache-advanced` to the Admin API. To remove one
-//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`. In a cluster,
-//! this applies to all nodes.
+//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`. This applies
+//! to all nodes, even if the one that you ask doesn't have the response and returns 404.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -30,16 +30,7 @@ pub async fn run_limited<T: Send + 'static>(
     permits: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    run_weighted(permits, 1, work).await
-}
-
-/// Like [`run_limited`], for work that needs this many permits.
-pub async fn run_weighted<T: Send + 'static>(
-    permits: &'static Semaphore,
-    weight: u32,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
-    let permit = permits.acquire_many(weight).await;
+    let permit = permits.acquire().await;
     let done = spawn_blocking(move || {
         let _permit = permit;
         work()

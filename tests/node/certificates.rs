@@ -418,6 +418,10 @@ fn an_expired_authority_does_not_prevent_a_restore() {
     ] {
         let done = node.run(command);
         assert!(done.success, "{command:?}: {}", done.stderr);
+        assert!(
+            command == ["undo"] || done.stderr.contains("has expired"),
+            "{done:?}"
+        );
         node.admin.get(&path).expect(200);
         node.admin.delete(&path).expect(204);
     }

@@ -64,3 +64,35 @@ fn health_and_log_level_are_set_on_all_nodes() {
         wait_for(command, has_followed);
     }
 }
+
+#[test]
+fn the_last_health_mark_wins_also_for_a_new_target() {
+    let server = PostgresServer::start();
+    let (one, other) = (server.node(&[]), server.node(&[]));
+    let checks = json!({"passive": {"unhealthy": {"http_failures": 1}}});
+    one.admin
+        .add("/upstreams", json!({"name": "u", "healthchecks": checks}));
+    let mark = |node: &Node, health: &str| {
+        let path = format!("/upstreams/u/targets/127.0.0.1:1/{health}");
+        node.admin.put(&path, json!({})).expect(204);
+    };
+    let health = |node: &Node| {
+        node.admin.get("/upstreams/u/health").expect(200)["data"][0]["health"].clone()
+    };
+    wait_for("it has the upstream", || {
+        other.admin.is_ok("/upstreams/u/health")
+    });
+    other.signal(Signal::SIGSTOP);
+    one.admin
+        .add("/upstreams/u/targets", json!({"target": "127.0.0.1:1"}));
+    mark(&one, "unhealthy");
+    other.signal(Signal::SIGCONT);
+    wait_for("it has the mark", || health(&other) == "UNHEALTHY");
+    for _ in 0..10 {
+        std::thread::scope(|threads| {
+            threads.spawn(|| mark(&one, "unhealthy"));
+            mark(&other, "healthy");
+        });
+        wait_for("both agree", || health(&one) == health(&other));
+    }
+}

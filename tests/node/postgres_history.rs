@@ -225,3 +225,14 @@ fn commands_do_not_trust_an_outdated_copy() {
     node.admin.get("/consumers/anna").expect(200);
     node.admin.get("/consumers/ben").expect(404);
 }
+
+#[test]
+fn nodes_keep_working_after_an_additive_migration_of_a_later_version() {
+    let server = PostgresServer::start();
+    let running = server.node(&[]);
+    server.query("INSERT INTO troop_migrations (name) VALUES ('900_later_additive')");
+    let new = server.node(&[]);
+    new.admin.add("/consumers", json!({"username": "anna"}));
+    running.admin.add("/consumers", json!({"username": "bob"}));
+    assert_eq!(count(&running), 2);
+}

@@ -334,8 +334,11 @@
     <section class="region">
       <div class="head"><h2>Cluster</h2></div>
       <p class="mid">
-        This node works by itself. Nodes with <code>cluster = on</code> and the same secret share their
-        configuration and rate limits.
+        {#if node.info?.configuration.troop_store === "postgres"}
+          Nodes with the same database share their configuration. Traffic, alerts and health are
+          only those of this node.
+        {:else}This node works by itself. Nodes with <code>cluster = on</code> and the same secret share
+          their configuration and rate limits.{/if}
       </p>
     </section>
   {/if}

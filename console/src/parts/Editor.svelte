@@ -276,7 +276,7 @@
     const edits = $state.snapshot(body);
     const headers: Record<string, string> = version ? { "If-Match": version } : {};
     return request("PATCH", path, edits, headers).catch((error: ApiError) => {
-      if (error.status === 0) unconfirmed = edits;
+      if (error.status === 0 || error.status >= 500) unconfirmed = edits;
       throw error;
     });
   }

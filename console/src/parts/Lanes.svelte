@@ -3,7 +3,7 @@
   import { number, percent, rate } from "../format";
   import { health } from "../live.svelte";
   import { RANGES, timeRange } from "../range";
-  import { ends, latest, rates, split, withCause } from "../traffic";
+  import { currentRate, ends, latest, rates, split, withCause } from "../traffic";
   import type { Mark, Points, Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
@@ -68,7 +68,9 @@
     const since = Math.min(...failing.map((problem) => problem.since));
     const [usual, unusual] = split(times, failed, since);
     const passed = traffic.until - traffic.from;
-    const perSecond = range.isLive ? (latest(requests) ?? 0) : all.total.requests / passed;
+    const perSecond = range.isLive
+      ? currentRate(traffic, all.points.requests)
+      : all.total.requests / passed;
     return [
       {
         value: rate(perSecond || 0),

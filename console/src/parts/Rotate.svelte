@@ -58,7 +58,7 @@
       await saySaved("Rotated the key", row.id, response);
     } catch (failure) {
       const { message, status } = rejection(failure as ApiError);
-      isUnconfirmed ||= status === 0;
+      isUnconfirmed ||= status === 0 || status >= 500;
       error = message;
     } finally {
       isBusy = false;

@@ -82,7 +82,7 @@
       : []),
     ...actionsFor(found[0]),
     ...places,
-    ...pluginsToAdd(q.trim()),
+    ...pluginsToAdd(q.trim().toLowerCase()),
   ]);
 
   /** Those with a matching name come first. */

@@ -40,10 +40,11 @@ pub fn add_endpoints(endpoints: &mut PluginEndpoints, name: &'static str, paths:
 }
 
 async fn purge_all(request: EndpointRequest) -> EndpointResult {
-    request.send(None).await?;
+    let sent = request.send(None).await;
     for redis in RedisCaches::all(&request.services) {
         redis.purge_all().await.map_err(not_purged)?;
     }
+    sent?;
     Ok(EndpointResponse::empty(204))
 }
 
@@ -62,15 +63,16 @@ async fn get(request: EndpointRequest) -> EndpointResult {
     Ok(EndpointResponse::json(200, entry_json(&key, &entry)))
 }
 
-/// Returns whether this node had the response. In a cluster, the other nodes purge it in any case.
+/// Returns whether this node had the response. The other nodes purge it in any case.
 async fn purge(request: EndpointRequest) -> EndpointResult {
     let key = key(&request)?;
     let cache = Cache::of(&request.services);
     let mut was_there = cache.memory.peek(&key, Moment(0)).is_some();
-    request.send(Some(&key.to_string())).await?;
+    let sent = request.send(Some(&key.to_string())).await;
     for redis in RedisCaches::all(&request.services) {
         was_there |= redis.purge(&key).await.map_err(not_purged)?;
     }
+    sent?;
     if was_there {
         Ok(EndpointResponse::empty(204))
     } else {

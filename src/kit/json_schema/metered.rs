@@ -80,10 +80,13 @@ impl<'a> Node<'a, MeteredJson> for &'a Value {
         cmp::equal(self, expected)
     }
 
+    /// Only errors use this, and each alternative's error copies it. Messages only show names.
     fn to_value(&self) -> Cow<'a, Value> {
-        // errors copy it
         step(WHOLE);
-        Cow::Borrowed(self)
+        match self {
+            Value::String(name) if name.len() <= super::MAX_NAME => Cow::Borrowed(self),
+            _ => Cow::Owned(Value::Null),
+        }
     }
 
     fn identity(&self) -> Option<NodeIdentity> {

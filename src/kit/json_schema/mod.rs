@@ -231,6 +231,14 @@ mod tests {
     }
 
     #[test]
+    fn errors_do_not_copy_the_body() {
+        let schema = compile(Draft::Draft7, &json!({"type": "null"})).unwrap();
+        let body = json!({"a": [1]});
+        let error = schema.validator.as_ref().unwrap().validate(&body);
+        assert!(error.unwrap_err().instance().is_null());
+    }
+
+    #[test]
     fn errors_have_a_place_but_no_values() {
         let schema = r#"{"properties":{"pin":{"type":"string","pattern":"^[0-9]+$"}}}"#;
         let schema = parse(Draft::Draft202012, schema).unwrap();

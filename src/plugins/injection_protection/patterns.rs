@@ -62,7 +62,7 @@ const SQL: &[&str] = &[
     // admin'--
     r#"';?-- | ['"] \s* ;? \s* (?: --[\s-]* | \#\s* ) $"#,
     // admin' -- x
-    r#"^ [\w.@-]* ['"] [\s);]* (?: -- | \# ) \s"#,
+    r#"^ [\w.@-]* (?: ' | [a-z]" ) [\s);]* (?: -- | \# ) \s"#,
     // sleep(5)
     r"\b (?: sleep\s*\(\s*\d | benchmark\s*\(\s*\d+\s*, | pg_sleep\s*\( | waitfor\s+delay\s*'
         | dbms_(?:pipe|lock|output)\.\w | utl_(?:http|inaddr|file)\.\w

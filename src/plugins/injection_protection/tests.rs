@@ -105,6 +105,7 @@ const ATTACKS: &[(&str, &[&str])] = &[
 /// Texts that people and programs send all the time.
 const ORDINARY: &[&str] = &[
     "O'Reilly",
+    "12\" # 4 screw",
     "Tom's and Jerry's",
     "rock 'n' roll and more",
     "black or white",

@@ -526,18 +526,22 @@ async fn validate_response(
         Some(BodyFormat::Json(schema)) if is_json(headers) => Arc::clone(schema),
         _ => return Ok(Ok(())),
     };
-    let bytes = match &x.response.body {
+    let mut bytes = match &x.response.body {
         Body::Empty => return Ok(Ok(())),
         Body::Bytes(bytes) => bytes.clone(),
         Body::Stream(_) => return Ok(Err("response body is larger than 1 MiB".to_owned())),
     };
     let coding = BodyCoding::of(headers);
-    // a compressed body can be much larger than it seems
-    let large = if form::is_encoded(headers) { 0 } else { LARGE };
-    let checked = form::check_body(bytes, large, move |body| {
-        let body = coding.decode(body, form::MAX_BODY);
-        let body = body.map_err(|error| error.to_string())?;
-        let value = json_value::parse(&body)
+    // a step of its own, as the memory for the check depends on the result
+    if form::is_encoded(headers) {
+        let decode = move |body: &[u8]| coding.decode(body, form::MAX_BODY).map(Cow::into_owned);
+        match form::check_body(bytes, 0, decode).await? {
+            Ok(decoded) => bytes = decoded.into(),
+            Err(error) => return Ok(Err(error.to_string())),
+        }
+    }
+    let checked = form::check_body(bytes, LARGE, move |body| {
+        let value = json_value::parse(body)
             .map_err(|error| format!("response body is not valid JSON: {error}"))?;
         let mut budget = ValidationBudget::default().with_body(body.len());
         json_schema::validate(&schema, &value, &mut budget).map_err(|error| match error {

@@ -6,26 +6,35 @@ use std::time::{Duration, Instant};
 
 use sqlx::{Connection, PgConnection};
 use tokio::runtime::Handle;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::PostgresError;
 use super::server::PostgresServer;
 use super::watch::{RECONNECT_DELAY, subscribe, wait};
+use super::{PostgresError, PostgresHealth};
 
 const CHANNEL: &str = "troop_commands";
 /// How long commands are kept.
 const TTL: Duration = Duration::from_secs(24 * 3_600);
 /// Maximum number of commands per query.
 const BATCH: i64 = 1_000;
+/// How long commands wait for the configuration that they may refer to.
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a sender waits until it has read its own command.
+const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
-type ExecuteCommand = Arc<dyn Fn(&str) + Send + Sync>;
+/// Gets a command, and whether this node has sent it.
+type ExecuteCommand = Arc<dyn Fn(&str, bool) + Send + Sync>;
 
 /// Sends commands to the other nodes, and receives theirs.
 pub struct CommandTable {
     runtime: Handle,
     server: PostgresServer,
+    health: Arc<PostgresHealth>,
     node: String,
+    /// The number of the last command that was executed; 0 before the first connection.
+    executed: watch::Sender<i64>,
     /// Earlier commands don't concern this process.
     started: Instant,
     /// For sending.
@@ -33,10 +42,16 @@ pub struct CommandTable {
 }
 
 impl CommandTable {
-    pub(super) fn new(runtime: Handle, server: PostgresServer) -> Self {
+    pub(super) fn new(
+        runtime: Handle,
+        server: PostgresServer,
+        health: Arc<PostgresHealth>,
+    ) -> Self {
         Self {
             runtime,
             server,
+            health,
+            executed: watch::Sender::default(),
             node: Uuid::new_v4().to_string(),
             started: Instant::now(),
             connection: Mutex::default(),
@@ -49,55 +64,61 @@ impl CommandTable {
         let sent = self
             .runtime
             .spawn(async move { table.store(&command).await });
-        sent.await.unwrap_or(Err(PostgresError::Unconfirmed))
+        let number = sent.await.unwrap_or(Err(PostgresError::Unconfirmed))?;
+        // otherwise, it could undo the client's next command for a moment
+        let mut executed = self.executed.subscribe();
+        let _ = timeout(ECHO_TIMEOUT, executed.wait_for(|last| *last >= number)).await;
+        Ok(())
     }
 
-    async fn store(&self, command: &str) -> Result<(), PostgresError> {
+    /// Returns the number of the command.
+    async fn store(&self, command: &str) -> Result<i64, PostgresError> {
         let server = &self.server;
         let mut slot = server
             .within(async { Ok(self.connection.lock().await) })
             .await?;
         // the server may have closed an idle connection
         if let Some(mut idle) = slot.take()
-            && server.within(self.insert(&mut idle, command)).await.is_ok()
+            && let Ok(number) = server.within(self.insert(&mut idle, command)).await
         {
             *slot = Some(idle);
-            return Ok(());
+            return Ok(number);
         }
         let mut new = server.connect().await?;
-        server.within(self.insert(&mut new, command)).await?;
+        let number = server.within(self.insert(&mut new, command)).await?;
         *slot = Some(new);
-        Ok(())
+        Ok(number)
     }
 
-    async fn insert(&self, connection: &mut PgConnection, command: &str) -> sqlx::Result<()> {
+    async fn insert(&self, connection: &mut PgConnection, command: &str) -> sqlx::Result<i64> {
         let mut transaction = connection.begin().await?;
         // readers would skip a lower number that is committed later
         let lock = sqlx::query("LOCK TABLE troop_commands IN SHARE ROW EXCLUSIVE MODE");
         lock.execute(&mut *transaction).await?;
-        let query = sqlx::query(
+        let query = sqlx::query_scalar(
             "WITH new AS ( \
                  INSERT INTO troop_commands (number, node, command) \
                  SELECT greatest(max(number) + 1, (extract(epoch FROM now()) * 1e6)::bigint), \
                      $1::uuid, $2 \
                  FROM troop_commands RETURNING number \
              ), old AS (DELETE FROM troop_commands WHERE number < (SELECT number FROM new) - $3) \
-             SELECT pg_notify($4, '')",
+             SELECT number, pg_notify($4, '') FROM new",
         );
         let query = query.bind(&self.node).bind(command);
         let query = query.bind(TTL.as_micros() as i64).bind(CHANNEL);
-        query.execute(&mut *transaction).await?;
-        transaction.commit().await
+        let number = query.fetch_one(&mut *transaction).await?;
+        transaction.commit().await?;
+        Ok(number)
     }
 
-    /// From now on, executes the commands of other nodes in their order. `execute` may block.
+    /// From now on, executes all commands in the order of the table. `execute` may block.
     pub fn follow(self: &Arc<Self>, execute: ExecuteCommand) {
         let table = Arc::clone(self);
         self.runtime.spawn(async move {
-            let (mut last, mut logged) = (None, None);
+            let mut logged = None;
             loop {
                 // the other connections report outages
-                if let Err(error) = table.listen(&mut last, &execute).await
+                if let Err(error) = table.listen(&execute).await
                     && !error.is_transient()
                     && logged.as_ref() != Some(&error)
                 {
@@ -109,37 +130,49 @@ impl CommandTable {
         });
     }
 
-    /// Executes the commands after `last` until the connection is lost.
-    async fn listen(
-        &self,
-        last: &mut Option<i64>,
-        execute: &ExecuteCommand,
-    ) -> Result<(), PostgresError> {
+    /// Executes new commands until the connection is lost.
+    async fn listen(&self, execute: &ExecuteCommand) -> Result<(), PostgresError> {
         let server = &self.server;
         let mut listener = subscribe(server, CHANNEL).await?;
-        let now = sqlx::query_scalar("SELECT (extract(epoch FROM now()) * 1e6)::bigint");
-        let now: i64 = server.within(now.fetch_one(&mut listener)).await?;
-        let last = last.get_or_insert(now - self.started.elapsed().as_micros() as i64);
+        if *self.executed.borrow() == 0 {
+            let now = sqlx::query_scalar("SELECT (extract(epoch FROM now()) * 1e6)::bigint");
+            let now: i64 = server.within(now.fetch_one(&mut listener)).await?;
+            self.executed
+                .send_replace(now - self.started.elapsed().as_micros() as i64);
+        }
         loop {
-            let query = sqlx::query_as::<_, (i64, Option<String>)>(
-                "SELECT number, CASE WHEN node <> $1::uuid THEN command END FROM troop_commands \
-                 WHERE number > $2 ORDER BY number LIMIT $3",
+            let query = sqlx::query_as::<_, (i64, String, bool, i64)>(
+                "SELECT number, command, node = $1::uuid, (SELECT version FROM troop_state) \
+                 FROM troop_commands WHERE number > $2 ORDER BY number LIMIT $3",
             );
-            let query = query.bind(&self.node).bind(*last).bind(BATCH);
+            let query = query
+                .bind(&self.node)
+                .bind(*self.executed.borrow())
+                .bind(BATCH);
             let new = server.within(query.fetch_all(&mut listener)).await?;
-            if new.is_empty() && !wait(server, &mut listener).await? {
-                return Ok(());
+            match new.first() {
+                Some((.., version)) => self.wait_for_config(*version).await,
+                None if wait(server, &mut listener).await? => {}
+                None => return Ok(()),
             }
-            for (number, command) in new {
-                *last = number;
-                if let Some(command) = command {
-                    let execute = Arc::clone(execute);
-                    if let Err(error) = self.runtime.spawn_blocking(move || execute(&command)).await
-                    {
-                        tracing::error!(%error, "cannot execute the command of another node");
-                    }
+            for (number, command, is_own, _) in new {
+                let execute = Arc::clone(execute);
+                let done = self
+                    .runtime
+                    .spawn_blocking(move || execute(&command, is_own));
+                if let Err(error) = done.await {
+                    tracing::error!(%error, "cannot execute a command to all nodes");
                 }
+                self.executed.send_replace(number);
             }
+        }
+    }
+
+    async fn wait_for_config(&self, version: i64) {
+        let mut positions = self.health.positions();
+        let current = positions.wait_for(|own| own.is_some_and(|own| own.version >= version));
+        if timeout(CONFIG_TIMEOUT, current).await.is_err() {
+            tracing::warn!("executing commands to all nodes with an outdated configuration");
         }
     }
 }

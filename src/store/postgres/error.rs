@@ -47,8 +47,7 @@ pub enum PostgresError {
     #[error("the database needs new migrations; run `troop migrations up`")]
     NeedsMigrations,
     #[error(
-        "the database was migrated by a later version of troop ({migration}); update this node to \
-            make changes"
+        "the database was migrated by a later version of troop ({migration}); update this node"
     )]
     Newer { migration: String },
     /// The database was replaced or has lost changes, while this node still has them.

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::PostgresError;
 use super::rows::{self, STATEMENT_ROWS};
+use super::schema::MigrationState;
 use super::server::PostgresServer;
 use crate::catalog::{Edit, Row, StoredChange};
 use crate::entities;
@@ -64,8 +65,7 @@ impl NewChanges {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseState {
     pub position: Position,
-    /// The last migration.
-    pub migration: String,
+    pub migrations: MigrationState,
     /// The database's time, in milliseconds since the Unix epoch.
     pub now: i64,
     /// Whether it follows another server, and may lack changes.
@@ -79,17 +79,17 @@ pub async fn state(
     lock: bool,
 ) -> Result<DatabaseState, PostgresError> {
     const READ: &str = "SELECT database::text, version, commit::text, \
-        (SELECT coalesce(max(name), '') FROM troop_migrations), \
+        ARRAY(SELECT name FROM troop_migrations ORDER BY name), \
         (extract(epoch FROM clock_timestamp()) * 1000)::bigint, pg_is_in_recovery() \
         FROM troop_state";
     const LOCK: &str = "SELECT database::text, version, commit::text, \
-        (SELECT coalesce(max(name), '') FROM troop_migrations), \
+        ARRAY(SELECT name FROM troop_migrations ORDER BY name), \
         (extract(epoch FROM clock_timestamp()) * 1000)::bigint, pg_is_in_recovery() \
         FROM troop_state FOR UPDATE OF troop_state";
     let sql = if lock { LOCK } else { READ };
-    let query = sqlx::query_as::<_, (String, i64, String, String, i64, bool)>(sql);
+    let query = sqlx::query_as::<_, (String, i64, String, Vec<String>, i64, bool)>(sql);
     let state = server.within(query.fetch_one(connection)).await?;
-    let (database, version, commit, migration, now, is_replica) = state;
+    let (database, version, commit, executed, now, is_replica) = state;
     let position = Position {
         database: uuid(&database),
         version,
@@ -97,7 +97,7 @@ pub async fn state(
     };
     Ok(DatabaseState {
         position,
-        migration,
+        migrations: MigrationState::after(executed),
         now,
         is_replica,
     })

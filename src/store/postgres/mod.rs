@@ -119,7 +119,7 @@ async fn lock(server: &PostgresServer, connection: &mut PgConnection) -> Result<
     let begin = sqlx::raw_sql("BEGIN").execute(&mut *connection);
     server.within(begin).await?;
     let state = log::state(server, connection, true).await?;
-    schema::check_last(&state.migration)
+    state.migrations.check()
 }
 
 impl PostgresStore {
@@ -254,7 +254,11 @@ impl PostgresStore {
     /// For commands to all nodes.
     pub fn command_table(&self) -> Option<Arc<CommandTable>> {
         let runtime = self.runtime.as_ref()?.handle().clone();
-        Some(Arc::new(CommandTable::new(runtime, self.server.clone())))
+        Some(Arc::new(CommandTable::new(
+            runtime,
+            self.server.clone(),
+            self.health(),
+        )))
     }
 
     /// Reads the changes that this node doesn't have. With `lock`, other nodes can't change
@@ -298,7 +302,7 @@ impl PostgresStore {
         known: Option<Position>,
         state: &log::DatabaseState,
     ) -> Result<NewChanges, PostgresError> {
-        schema::check_last(&state.migration)?;
+        state.migrations.check()?;
         let latest = state.position;
         let Some(mut new) = log::changes_since(server, connection, known, latest).await? else {
             if state.is_replica {

@@ -2,7 +2,6 @@
 //!
 //! Other tables aren't touched, so a database can contain Kong's at the same time.
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
@@ -36,6 +35,10 @@ const MIGRATIONS: &[Migration] = &[
     },
 ];
 
+/// The end of the names of migrations that older versions can ignore, such as a new table or index.
+/// Prefer those: other migrations prevent rolling upgrades.
+const ADDITIVE: &str = "_additive";
+
 /// The lock that is held while tables are changed.
 const LOCK: i64 = 0x74_726f_6f70;
 
@@ -53,14 +56,25 @@ pub struct MigrationState {
 }
 
 impl MigrationState {
+    pub(super) fn after(executed: Vec<String>) -> Self {
+        let new = MIGRATIONS.iter().map(|migration| migration.name);
+        let new = new.filter(|name| !executed.iter().any(|done| done == name));
+        Self {
+            new: new.collect(),
+            executed,
+            has_only_kong: false,
+        }
+    }
+
     pub fn needs_bootstrap(&self) -> bool {
         self.executed.is_empty()
     }
 
-    /// A migration of a later version.
+    /// A migration of a later version that this one can't ignore.
     fn unknown(&self) -> Option<&String> {
         self.executed
             .iter()
+            .filter(|name| !name.ends_with(ADDITIVE))
             .find(|name| !MIGRATIONS.iter().any(|known| known.name == **name))
     }
 
@@ -77,18 +91,6 @@ impl MigrationState {
         } else {
             Err(PostgresError::NeedsMigrations)
         }
-    }
-}
-
-/// Fails if the last migration of a database isn't that of this version.
-pub fn check_last(migration: &str) -> Result<(), PostgresError> {
-    let known = MIGRATIONS.last().map_or("", |last| last.name);
-    match migration.cmp(known) {
-        Ordering::Less => Err(PostgresError::NeedsMigrations),
-        Ordering::Equal => Ok(()),
-        Ordering::Greater => Err(PostgresError::Newer {
-            migration: migration.to_owned(),
-        }),
     }
 }
 
@@ -116,12 +118,9 @@ pub async fn state(connection: &mut PgConnection) -> Result<MigrationState, sqlx
     } else {
         has_kong
     };
-    let new = MIGRATIONS.iter().map(|migration| migration.name);
-    let new = new.filter(|name| !executed.iter().any(|done| done == name));
     Ok(MigrationState {
-        new: new.collect(),
-        executed,
         has_only_kong,
+        ..MigrationState::after(executed)
     })
 }
 
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_must_have_exactly_the_known_migrations() {
+    fn a_database_has_the_known_migrations_and_only_additive_others() {
         assert_eq!(state(&["000_base"], &[]).check(), Ok(()));
         assert_eq!(
             state(&[], &["000_base"]).check(),
@@ -216,8 +215,7 @@ mod tests {
             migration: "900_later".to_owned(),
         };
         let later = state(&["000_base", "900_later"], &[]);
-        assert_eq!(later.check(), Err(newer.clone()));
-        assert_eq!(check_last("900_later"), Err(newer));
-        assert_eq!(check_last("003_commands"), Ok(()));
+        assert_eq!(later.check(), Err(newer));
+        assert_eq!(state(&["000_base", "900_additive"], &[]).check(), Ok(()));
     }
 }
