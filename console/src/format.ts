@@ -153,6 +153,8 @@ export function expiry(certificate: Row): {
   const days = Math.floor((certificate.details?.not_after - Date.now() / 1000) / DAY);
   if (Number.isNaN(days)) return { is: "off", label: "in a vault", days };
   if (days < 0) return { is: "bad", label: "expired", days };
+  if (certificate.details.not_before > Date.now() / 1000)
+    return { is: "warn", label: "not valid yet", days };
   return days < SOON
     ? { is: "warn", label: "expires soon", days }
     : { is: "ok", label: "valid", days };

@@ -61,6 +61,27 @@ test("a problem's change is named with its references, and its group counts once
   await close(page);
 });
 
+test("the revert of a large change starts with what fails, and can show the rest", async (t) => {
+  const node = await gateway(t);
+  const names = ["a", "b", "c", "d", "e"];
+  for (const name of names) await node.add("/services", { name, host: "a.test" });
+  const route = await node.add("/services/d/routes", { name: "cart", paths: ["/cart"] });
+  const headers = { "X-Troop-Command": crypto.randomUUID() };
+  const body = new URLSearchParams({ retries: 1 });
+  for (const name of names)
+    await fetch(`${node.admin}/services/${name}`, { method: "PATCH", headers, body });
+  const [last] = (await node.get("/changes")).data;
+  const change = { ...last, id: last.group };
+  const alert = { rule: "failures", entity: { kind: "routes", ...route }, change };
+  const page = await openWithAlert(node, "/", alert);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  const dialog = page.getByRole("dialog", { name: "Revert change" });
+  assert.equal(await dialog.locator("b").first().textContent(), "d");
+  await dialog.getByRole("button", { name: "Show more" }).click();
+  assert.deepEqual((await dialog.locator("b").allTextContents()).sort(), names);
+  await close(page);
+});
+
 test("the pages of entities with few requests", async (t) => {
   const [node, service] = [await gateway(t), await upstream()];
   t.after(() => service.close());

@@ -69,10 +69,22 @@ pub fn dump(
         let own = own.filter(|row| writer.parent(row).is_none());
         let list: Vec<Value> = own.map(|row| writer.entity(row, None)).collect();
         if !list.is_empty() {
-            document.insert(entity.name.to_owned(), list.into());
+            document.insert(entity.name.to_owned(), sorted(entity, list));
         }
     }
     document
+}
+
+/// By name, and then by content, so that gateways with the same configuration have the same dump.
+fn sorted(schema: &EntitySchema, mut list: Vec<Value>) -> Value {
+    list.sort_by_cached_key(|entity| {
+        let name = entity
+            .get("name")
+            .or_else(|| entity.get(schema.endpoint_key?));
+        let name = name.and_then(Value::as_str).map(str::to_owned);
+        (name, entity.to_string())
+    });
+    list.into()
 }
 
 struct DumpWriter<'a> {
@@ -165,7 +177,7 @@ impl DumpWriter<'_> {
                 (child.name, nested.collect())
             };
             if !list.is_empty() {
-                body.insert(name.to_owned(), list.into());
+                body.insert(name.to_owned(), sorted(child, list));
             }
         }
         body.into()
@@ -325,5 +337,24 @@ mod tests {
             let plugin = loaded.rows("plugins").next().unwrap();
             assert_eq!(plugin.object()["route"]["id"], ids[0]);
         }
+    }
+
+    #[test]
+    fn entities_are_sorted_by_name() {
+        let document = |names: [&str; 4]| {
+            let acls = names.map(|group| json!({"group": group}));
+            let consumer = |name| json!({"username": name, "acls": acls});
+            json!({"_format_version": "3.0", "consumers": names.map(consumer)})
+        };
+        let context = ValidationContext::bare();
+        let written = document(["c", "a", "d", "b"]).to_string();
+        let rows = parse(&written, &context).unwrap().rows;
+        let dumped = dump(
+            &Catalog::of(rows.clone()),
+            &rows,
+            DumpOptions::default(),
+            &context,
+        );
+        assert_eq!(Value::Object(dumped), document(["a", "b", "c", "d"]));
     }
 }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`certificates`] | certificates that expire |
 //! | [`generated`] | values that differ between nodes that load the same file |
+//! | [`json_schema`] | typos in JSON Schemas |
 //! | [`lua`] | modules that Lua code may not load |
 //! | [`plugins`] | plugins that never run |
 //! | [`routes`] | routes without requests or limits, services and upstreams that can't work |
@@ -13,6 +14,7 @@
 
 mod certificates;
 mod generated;
+mod json_schema;
 mod lua;
 mod plugins;
 mod routes;
@@ -113,6 +115,7 @@ pub fn lint(
     }
     linter.code_that_never_runs();
     linter.paths_taken_as_names();
+    linter.misspelled_keywords();
     linter.unavailable_functions();
     if let Some(allowed) = lua_modules {
         linter.forbidden_modules(allowed);

@@ -443,3 +443,17 @@ fn placeholders_of_other_routers_are_found() {
         assert_eq!(found.count(), count, "{path}");
     }
 }
+
+#[test]
+fn typos_in_json_schemas_are_found() {
+    let schema = json!({"id": "urn:a", "title": "A", "description": "", "default": {"typ": 1},
+        "x-type": 1, "requierd": ["item"], "properties": {"item": {"anyOf": [{"maxlength": 1}]}}});
+    let config = json!({"version": "draft4", "body_schema": schema.to_string()});
+    let found = linted(json!({"plugins": [{"name": "request-validator", "config": config}]}));
+    let found = found.iter().filter(|one| one.rule == "unknown-keyword");
+    let fixes: Vec<_> = found.map(|one| one.fix.as_str()).collect();
+    assert_eq!(
+        fixes,
+        ["did you mean 'maxLength'?", "did you mean 'required'?"]
+    );
+}

@@ -15,7 +15,7 @@ use crate::node::{
     StartError, certificates, database, declared, enabled_plugins, options, schemas,
 };
 use crate::proxy::server::BoundListener;
-use crate::settings::value::{Database, LogTarget};
+use crate::settings::value::Database;
 use crate::settings::{Listen, Settings};
 use crate::store::{Embedded, StoreError};
 
@@ -81,25 +81,25 @@ fn directories(settings: &Settings) -> Result<(), StartError> {
     settings
         .kept_node_id()
         .map_err(|error| StartError::prefix(settings, error))?;
-    for (name, log) in [
-        ("proxy_access_log", &settings.proxy_access_log),
-        ("admin_access_log", &settings.admin_access_log),
-        ("status_access_log", &settings.status_access_log),
-    ] {
-        if let (LogTarget::File(_), Some(path)) = (log, settings.log_file(log)) {
-            let folder = path.parent().unwrap_or(&path);
-            if path.is_dir() {
-                let error = named(&path, io::ErrorKind::IsADirectory.into());
-                return Err(StartError::Settings(format!("{name}: {error}")));
-            }
-            // existing directories are not changed
-            if !folder.is_dir() {
-                directory(folder)
-                    .map_err(|error| StartError::Settings(format!("{name}: {error}")))?;
-            }
+    for (name, log) in settings.access_log_settings() {
+        if let Some(path) = settings.log_file(log) {
+            log_file(name, &path)?;
         }
     }
     Ok(())
+}
+
+/// Checks that the log of this setting can be written.
+pub(super) fn log_file(setting: &str, path: &Path) -> Result<(), StartError> {
+    let checked = if path.is_dir() {
+        Err(named(path, io::ErrorKind::IsADirectory.into()))
+    } else if path.starts_with("/dev") {
+        // the output of the node isn't that of a check
+        Ok(())
+    } else {
+        writable(path)
+    };
+    checked.map_err(|error| StartError::Settings(format!("{setting}: {error}")))
 }
 
 /// Some blocks are reserved for root.

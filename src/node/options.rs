@@ -117,6 +117,7 @@ pub fn access_log(
     let Some(path) = settings.log_file(target) else {
         return Ok(None);
     };
+    super::check::log_file(name, &path)?;
     let folder = path.parent().map_or(Ok(()), std::fs::create_dir_all);
     folder.map_err(|error| {
         StartError::Settings(format!(

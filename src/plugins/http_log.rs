@@ -25,8 +25,8 @@
 //! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
 //! tries again for up to `queue.max_retry_time`, and follows `Retry-After` within that time.
 //! Dropped records are counted in `troop_log_records_dropped_total`. If you change the plugin,
-//! records that are already waiting are sent with its old configuration, so they can arrive after
-//! newer ones.
+//! records that are already waiting still go to its old URL, and can arrive after newer ones. If
+//! the URL is the same, they get the new headers and credentials.
 //!
 //! A batch that gets 400 or 413 is sent again in halves, in order, down to single records. Only
 //! those that the server still refuses are dropped. Servers such as Splunk HEC keep the records
@@ -52,7 +52,7 @@ use schema::types::{HeaderName, HttpUrl};
 use schema::{Check, Field, FieldType, Object, Record, Violations};
 use serde::Deserialize;
 
-use crate::kit::logs::http::{ServerUrl, deliver};
+use crate::kit::logs::http::{BatchSender, ServerUrl};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::logs::shorten::shorten;
 use crate::lua::custom_fields::{CustomFieldsByLua, Recorder};
@@ -148,20 +148,13 @@ impl Plugin for HttpLog {
         let server = request.url.clone();
         let as_list = options.max_batch_size > 1;
         let share = options.max_bytes.map_or(usize::MAX, |bytes| bytes / 8);
-        let http = env.services.http.clone();
+        let sender = BatchSender::new(request, env);
         let outbox = env.services.deliveries.outbox(
             Self::NAME,
             &server,
             options,
             &env.services.metrics,
-            move |records: Arc<[Bytes]>| {
-                let request = HttpRequest {
-                    body: body(&records, as_list),
-                    ..request.clone()
-                };
-                let http = http.clone();
-                async move { deliver(&http, request).await }
-            },
+            move |records: Arc<[Bytes]>| sender.send(body(&records, as_list)),
         );
         Ok(Self {
             outbox,

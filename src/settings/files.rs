@@ -212,16 +212,20 @@ impl Settings {
         }
     }
 
+    /// The names and values of the settings for access logs.
+    pub fn access_log_settings(&self) -> [(&'static str, &LogTarget); 4] {
+        [
+            ("proxy_access_log", &self.proxy_access_log),
+            ("admin_access_log", &self.admin_access_log),
+            ("admin_gui_access_log", &self.admin_gui_access_log),
+            ("status_access_log", &self.status_access_log),
+        ]
+    }
+
     /// The access logs that are enabled.
     pub fn access_logs(&self) -> Vec<PathBuf> {
-        let logs = [
-            &self.proxy_access_log,
-            &self.admin_access_log,
-            &self.admin_gui_access_log,
-            &self.status_access_log,
-        ];
-        let files = logs.into_iter().filter_map(|log| self.log_file(log));
-        files.collect()
+        let logs = self.access_log_settings().into_iter();
+        logs.filter_map(|(_, log)| self.log_file(log)).collect()
     }
 
     /// The settings file and all files that settings name, except access logs.

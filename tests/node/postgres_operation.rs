@@ -214,6 +214,14 @@ fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
     });
     assert_eq!(added.status, 503, "{}", added.text());
     assert!(added.text().contains("may have stored it"));
+    wait_for("an alert names the standby", || {
+        admin.get("/alerts").text().contains("synchronous standby")
+    });
+    server.query("ALTER SYSTEM RESET synchronous_standby_names");
+    server.query("SELECT pg_reload_conf()");
+    wait_for("the problem ends without another change", || {
+        admin.get("/status").expect(200)["store_problem"].is_null()
+    });
 }
 
 #[test]

@@ -77,6 +77,13 @@ fn settings_that_prevent_a_start_fail_the_check() {
             &folder.path("file/access.log"),
             "proxy_access_log: ",
         ),
+        ("proxy_access_log", "/proc", "is a directory"),
+        // not even root can write it
+        (
+            "proxy_access_log",
+            "/proc/sys/kernel/ostype",
+            "proxy_access_log: ",
+        ),
         (
             "proxy_listen",
             "192.0.2.1:8000",

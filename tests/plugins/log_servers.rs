@@ -67,6 +67,35 @@ fn http_log_sends_batches_again_that_the_server_rejects() {
 }
 
 #[test]
+fn waiting_records_get_a_rotated_token_but_not_one_that_is_only_tried() {
+    let upstream = Upstream::start("ok");
+    let logs = Upstream::respond(|_| Response {
+        status: 401,
+        ..Response::ok("")
+    });
+    let node = Node::with_route_to(&upstream, &[]);
+    let plugin = |token| {
+        json!({"name": "http-log", "instance_name": "logs", "config": {"http_endpoint": logs.url(),
+            "headers": {"X-Token": token}, "queue": {"max_retry_delay": 0.02}}})
+    };
+    let has_got = |token| {
+        logs.requests()
+            .iter()
+            .any(|one| one.header("X-Token") == Some(token))
+    };
+    node.admin.add("/plugins", plugin("old"));
+    assert_eq!(node.proxy.get("/").status, 200);
+    node.admin
+        .patch("/plugins/logs?dry_run=1", plugin("tried"))
+        .expect(200);
+    let attempts = logs.count();
+    wait_for("the record is sent again", || logs.count() > attempts + 1);
+    assert!(!has_got("tried"));
+    node.admin.patch("/plugins/logs", plugin("new")).expect(200);
+    wait_for("it has the new token", || has_got("new"));
+}
+
+#[test]
 fn records_are_delivered_before_the_node_stops() {
     let (upstream, logs) = (Upstream::start("ok"), Upstream::start(""));
     let mut node = Node::with_route_to(&upstream, &[]);

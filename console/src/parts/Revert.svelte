@@ -17,13 +17,17 @@
     id: string;
     /** What the change was, for a small button next to it. */
     summary?: string;
+    /** The entity that has a problem. What concerns it is shown first. */
+    about?: { kind: string; entity: string };
     /** Gets the ID of the revert. */
     done?: (id: string) => void;
   }
-  let { id, summary, done }: Props = $props();
+  let { id, summary, about, done }: Props = $props();
 
   /** How many entities and later changes are shown. */
   const SHOWN = 3;
+  /** How many more entities a click shows. */
+  const MORE = 50;
   const FROM_FILE =
     "This node is configured from a file (database = off), so changes can't be reverted. " +
     "Edit the entity, or load the earlier configuration again.";
@@ -33,8 +37,10 @@
   let cancel: HTMLButtonElement;
   /** The change that the dialog is about, even if the page continues with another one. */
   let path = "";
+  let subject: Props["about"];
   let restored: Row[] = $state.raw([]);
   let total = $state(0);
+  let shown = $state(SHOWN);
   let effects: string[] = $state.raw([]);
   /** The later changes of the same entities. `null` if nothing is overwritten. */
   let later: Row[] | null = $state.raw(null);
@@ -63,6 +69,20 @@
     return changes.map((change: Row) => known.find(({ id }) => id === change.id) ?? change);
   }
 
+  /** The rows, starting with the entity, its service and what refers to them. */
+  async function closestFirst(rows: Row[]): Promise<Row[]> {
+    if (!subject || rows.length <= SHOWN) return rows;
+    const { kind, entity } = subject;
+    const route = kind === "routes" ? await get(`/routes/${entity}`).catch(() => null) : null;
+    const ids = [entity, route?.service?.id].filter(Boolean);
+    const distance = (row: Row) => {
+      if (ids.includes(row.id)) return 0;
+      const fields = Object.values<Row | null>(row.before ?? row.after);
+      return row.entity !== kind && fields.some((value) => ids.includes(value?.id)) ? 1 : 2;
+    };
+    return rows.toSorted((a, b) => distance(a) - distance(b));
+  }
+
   /** Returns whether the open dialog now shows its result. */
   async function preview(): Promise<boolean> {
     const own = ++turn;
@@ -75,9 +95,9 @@
         newer = await described(failure.body);
         return post(`${path}?dry_run=1&force=1`, {});
       });
-      const texts = await effectsOfRevert(tried);
+      const [texts, rows] = await Promise.all([effectsOfRevert(tried), closestFirst(tried.rows)]);
       if (own !== turn) return false;
-      [restored, total, effects, later, isReady] = [tried.rows, tried.total, texts, newer, true];
+      [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
       return !!dialog?.open;
     } catch (failure) {
       if (own === turn) explain(failure);
@@ -96,7 +116,7 @@
 
   function open() {
     path = `/changes/${id}/revert`;
-    [restored, total, effects, later] = [[], 0, [], null];
+    [subject, restored, total, shown, effects, later] = [about, [], 0, SHOWN, [], null];
     dialog.showModal();
     void preview().then(focus);
   }
@@ -143,14 +163,21 @@
     <p class="mid" role="status">{total ? "Reverting…" : "Checking what this changes…"}</p>
   {/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
-  {#each restored.slice(0, SHOWN) as row (row.id)}
+  {#each restored.slice(0, shown) as row (row.id)}
     <p>{capitalized(noun(row.entity))} <b class="m">{nameOfChanged(row)}</b></p>
     <Diff
       before={readableVersion(row.before, restored)}
       after={readableVersion(row.after, restored)}
     />
   {/each}
-  {#if total > SHOWN}<p class="dim">and {total - SHOWN} more</p>{/if}
+  {#if total > Math.min(shown, restored.length)}
+    <p class="row">
+      <span class="dim">and {total - Math.min(shown, restored.length)} more</span>
+      {#if restored.length > shown}
+        <button type="button" class="link" onclick={() => (shown += MORE)}>Show more</button>
+      {/if}
+    </p>
+  {/if}
   {#if later}
     <div class="note warn" role="alert">
       <p class="m">This overwrites later changes of the same entities</p>

@@ -205,6 +205,9 @@ impl Migrator {
             let reason = bootstrap(state, self.name);
             return fail(format!("Cannot run migrations: {reason}"));
         }
+        if let Err(newer @ PostgresError::Newer { .. }) = state.check() {
+            return Err(newer.into());
+        }
         if state.new.is_empty() {
             self.print("Database is already up-to-date");
         } else {

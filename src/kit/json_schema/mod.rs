@@ -35,6 +35,7 @@ const STACK_PER_OBJECT: usize = 2 << 10;
 /// Maximum length of an error message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
+const NO_MATCH: &str = "value does not match the schema";
 const UNKNOWN_TYPE: &str =
     "expected array, boolean, integer, null, number, object, string, or a list of them";
 /// The message for a request that is rejected with [`JsonSchemaError::TooComplex`].
@@ -153,16 +154,23 @@ pub fn validate(
     if budget.run(|| validator.is_valid(value))? {
         return Ok(());
     }
-    // finding the reason collects the errors of all alternatives, which can take much memory
+    // finding the reason collects the errors of all alternatives, each with a copy of its path
+    if has_longer_path(value, MAX_MESSAGE) {
+        return Err(JsonSchemaError::Invalid(NO_MATCH.to_owned()));
+    }
     budget.reduce_to_base();
     let reason = match budget.run(|| validator.validate(value)) {
         Ok(Err(error)) => match error.kind() {
             ValidationErrorKind::BacktrackLimitExceeded { .. } => {
                 return Err(JsonSchemaError::TooComplex);
             }
+            // the validator's message counts the items of a copy, which errors don't have
+            ValidationErrorKind::AdditionalItems { limit } => {
+                located(&error, format!("value has more than {limit} items"))
+            }
             _ => shortened(located(&error, error.masked().to_string())),
         },
-        Ok(Ok(())) | Err(_) => "value does not match the schema".to_owned(),
+        Ok(Ok(())) | Err(_) => NO_MATCH.to_owned(),
     };
     Err(JsonSchemaError::Invalid(reason))
 }
@@ -174,6 +182,18 @@ fn has_name(value: &Value, matches: fn(&str) -> bool) -> bool {
         Value::Object(fields) => fields
             .iter()
             .any(|(name, field)| matches(name) || has_name(field, matches)),
+        _ => false,
+    }
+}
+
+/// Whether the names on the way to any value have more bytes than this.
+fn has_longer_path(value: &Value, max: usize) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(|item| has_longer_path(item, max)),
+        Value::Object(fields) => fields.iter().any(|(name, field)| {
+            max.checked_sub(name.len())
+                .is_none_or(|left| has_longer_path(field, left))
+        }),
         _ => false,
     }
 }
@@ -236,6 +256,16 @@ mod tests {
         let body = json!({"a": [1]});
         let error = schema.validator.as_ref().unwrap().validate(&body);
         assert!(error.unwrap_err().instance().is_null());
+    }
+
+    #[test]
+    fn errors_do_not_copy_long_paths() {
+        let schema = json!({"type": "object", "additionalProperties": {"$ref": "#"}});
+        let schema = compile(Draft::Draft7, &schema).unwrap();
+        let name = "k".repeat(300);
+        let reason = |body| validate(&schema, &body).unwrap_err().to_string();
+        assert!(reason(json!({&name: 1})).starts_with("/kk"));
+        assert_eq!(reason(json!({&name: {&name: 1}})), NO_MATCH);
     }
 
     #[test]

@@ -1,11 +1,17 @@
 //! Servers that receive log records and traces over HTTP.
 
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use parking_lot::Mutex;
 use schema::url::Url;
+use uuid::Uuid;
 
+use crate::plugin::Env;
 use crate::services::delivery::{BatchRetry, DeliveryFailure, SentBatch};
 use crate::services::http::{HttpClient, HttpClientError, HttpRequest};
 
@@ -43,11 +49,47 @@ impl ServerUrl {
     }
 }
 
-/// Sends a request. Returns why the server didn't accept it.
-pub async fn deliver(
-    http: &HttpClient,
-    request: HttpRequest,
-) -> Result<SentBatch, DeliveryFailure> {
+/// Sends batches to a server. All versions of a plugin that have the same URL send the request of
+/// the latest one, so records that are waiting get a rotated token too.
+pub struct BatchSender {
+    http: HttpClient,
+    request: Arc<Mutex<HttpRequest>>,
+}
+
+/// The requests of all senders, by plugin and URL.
+#[derive(Default)]
+struct LatestRequests(HashMap<(Uuid, String), Weak<Mutex<HttpRequest>>>);
+
+impl BatchSender {
+    /// `request` has no body.
+    pub fn new(request: HttpRequest, env: &Env) -> Self {
+        let all = env.services.shared.get(Mutex::<LatestRequests>::default);
+        let all = &mut all.lock().0;
+        all.retain(|_, request| request.strong_count() > 0);
+        let latest = all.entry((env.id, request.url.clone())).or_default();
+        let request = match latest.upgrade() {
+            Some(shared) => {
+                *shared.lock() = request;
+                shared
+            }
+            None => Arc::new(Mutex::new(request)),
+        };
+        *latest = Arc::downgrade(&request);
+        let http = env.services.http.clone();
+        Self { http, request }
+    }
+
+    /// Returns why the server didn't accept the batch.
+    pub fn send(
+        &self,
+        body: Bytes,
+    ) -> impl Future<Output = Result<SentBatch, DeliveryFailure>> + use<> {
+        let request = self.request.lock().clone();
+        deliver(self.http.clone(), HttpRequest { body, ..request })
+    }
+}
+
+async fn deliver(http: HttpClient, request: HttpRequest) -> Result<SentBatch, DeliveryFailure> {
     let response = match http.send(request).await {
         Ok(response) => response,
         // the body doesn't matter

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kit::logs::http::{ServerUrl, deliver};
-use crate::services::Services;
+use crate::kit::logs::http::{BatchSender, ServerUrl};
+use crate::plugin::Env;
 use crate::services::delivery::{DeliveryOptions, Outbox};
 use crate::services::http::{HttpRequest, set_headers};
 
@@ -27,7 +27,7 @@ impl Collector<'_> {
         self,
         plugin: &'static str,
         options: DeliveryOptions,
-        services: &Services,
+        env: &Env,
         body: impl Fn(&[Bytes]) -> Bytes + Send + Sync + 'static,
     ) -> Outbox {
         let url = ServerUrl::parse(self.url);
@@ -46,20 +46,13 @@ impl Collector<'_> {
             verify: true,
             max_response: MAX_RESPONSE,
         };
-        let http = services.http.clone();
-        services.deliveries.outbox(
+        let sender = BatchSender::new(request, env);
+        env.services.deliveries.outbox(
             plugin,
             &url.address,
             options,
-            &services.metrics,
-            move |spans: Arc<[Bytes]>| {
-                let request = HttpRequest {
-                    body: body(&spans),
-                    ..request.clone()
-                };
-                let http = http.clone();
-                async move { deliver(&http, request).await }
-            },
+            &env.services.metrics,
+            move |spans: Arc<[Bytes]>| sender.send(body(&spans)),
         )
     }
 }

@@ -244,6 +244,7 @@ impl Plugin for CustomPlugin {
     const PRIORITY: i32 = 0;
     const PHASES: Phases = Phases::NONE;
     const MAY_IDENTIFY: bool = true;
+    const MAY_REROUTE: bool = true;
     type Config = NoConfig;
 
     fn new(_: NoConfig, _: &Env) -> Result<Self, Violations> {

@@ -61,8 +61,8 @@ const SQL: &[&str] = &[
         )",
     // admin'--
     r#"';?-- | ['"] \s* ;? \s* (?: --[\s-]* | \#\s* ) $"#,
-    // admin' -- x
-    r#"^ [\w.@-]* (?: ' | [a-z]" ) [\s);]* (?: -- | \# ) \s"#,
+    // admin' -- x, but not the inches in 27" -- new
+    r#"^ [\w.@-]* (?: ' | [a-z_@] [\d.-]* " | " [);] ) [\s);]* (?: -- | \# ) \s"#,
     // sleep(5)
     r"\b (?: sleep\s*\(\s*\d | benchmark\s*\(\s*\d+\s*, | pg_sleep\s*\( | waitfor\s+delay\s*'
         | dbms_(?:pipe|lock|output)\.\w | utl_(?:http|inaddr|file)\.\w

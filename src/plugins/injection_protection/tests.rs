@@ -24,6 +24,8 @@ const ATTACKS: &[(&str, &[&str])] = &[
             "admin' --",
             "admin' #",
             "admin' -- x",
+            "user1\" -- x",
+            "1\") -- x",
             "admin') # x",
             "x'/**/or/**/1=1",
             "1 UNION SELECT null,null",

@@ -449,7 +449,7 @@ impl Config {
         collector.outbox(
             OpenTelemetry::NAME,
             options,
-            &env.services,
+            env,
             move |records| match &resource {
                 Some(resource) => request(resource, records),
                 None => joined(records),

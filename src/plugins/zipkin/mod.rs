@@ -225,7 +225,7 @@ impl Plugin for Zipkin {
             };
             let options = config.queue.options();
             Arc::new(ZipkinReporter {
-                outbox: collector.outbox(Self::NAME, options, &env.services, spans::list),
+                outbox: collector.outbox(Self::NAME, options, env, spans::list),
                 config: config.clone(),
                 node_id: env.services.node.id.to_string(),
             })

@@ -135,10 +135,14 @@ impl CommandTable {
         let server = &self.server;
         let mut listener = subscribe(server, CHANNEL).await?;
         if *self.executed.borrow() == 0 {
-            let now = sqlx::query_scalar("SELECT (extract(epoch FROM now()) * 1e6)::bigint");
-            let now: i64 = server.within(now.fetch_one(&mut listener)).await?;
-            self.executed
-                .send_replace(now - self.started.elapsed().as_micros() as i64);
+            // a number in the table, as the database's clock can be set back
+            let last = sqlx::query_scalar(
+                "SELECT coalesce(max(number), 1) FROM troop_commands \
+                 WHERE number < (extract(epoch FROM now()) * 1e6)::bigint - $1",
+            );
+            let last = last.bind(self.started.elapsed().as_micros() as i64);
+            let before_start = server.within(last.fetch_one(&mut listener)).await?;
+            self.executed.send_replace(before_start);
         }
         loop {
             let query = sqlx::query_as::<_, (i64, String, bool, i64)>(

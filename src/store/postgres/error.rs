@@ -23,7 +23,11 @@ pub enum PostgresError {
     ReadOnly { server: String },
     #[error("PostgreSQL at {server} has no space left, so it accepts no changes")]
     Full { server: String },
-    #[error("another node or session holds a lock in PostgreSQL; try again")]
+    #[error(
+        "another node or session holds a lock in PostgreSQL; if this lasts, look in \
+            pg_stat_activity for an open transaction, or a commit that waits for a synchronous \
+            standby"
+    )]
     Locked,
     #[error(
         "the configuration was changed by another node at the same time; the change was not made; \
@@ -150,7 +154,10 @@ impl PostgresError {
 
     /// Whether the server still responds to queries that change nothing.
     pub fn prevents_writes(&self) -> bool {
-        matches!(self, Self::ReadOnly { .. } | Self::Full { .. })
+        matches!(
+            self,
+            Self::ReadOnly { .. } | Self::Full { .. } | Self::Locked
+        )
     }
 
     /// Whether a node that gets this error when it reads new changes has stopped following them.

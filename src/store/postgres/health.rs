@@ -192,6 +192,11 @@ impl PostgresHealth {
         self.recover_from(|error| matches!(error, PostgresError::ReadOnly { .. }));
     }
 
+    /// No other session holds a lock that changes need.
+    pub(super) fn unlocked(&self) {
+        self.recover_from(|error| *error == PostgresError::Locked);
+    }
+
     /// Changes were written.
     pub(super) fn written(&self) {
         self.recover_from(|_| true);
@@ -216,7 +221,7 @@ impl PostgresHealth {
     }
 
     pub(super) fn failed(&self, error: &PostgresError) {
-        if matches!(error, PostgresError::Locked | PostgresError::Conflict) {
+        if *error == PostgresError::Conflict {
             return;
         }
         let mut outage = self.outage.lock();

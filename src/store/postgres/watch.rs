@@ -135,6 +135,12 @@ async fn check(
             health.writable();
         }
     }
+    if health.problem() == Some(PostgresError::Locked) {
+        match try_locks(server).await {
+            Ok(()) => health.unlocked(),
+            Err(error) => health.failed(&error),
+        }
+    }
     let behind = state.now - (asked + answered) / 2;
     Ok(DatabaseCheck {
         has_changed,
@@ -143,6 +149,18 @@ async fn check(
             false => 0,
         },
     })
+}
+
+/// Takes the locks that a change needs without waiting, and releases them.
+async fn try_locks(server: &PostgresServer) -> Result<(), PostgresError> {
+    let locks = sqlx::raw_sql(
+        "BEGIN; \
+         LOCK TABLE troop_state, troop_entities, troop_changes IN ROW EXCLUSIVE MODE NOWAIT; \
+         SELECT FROM troop_state FOR UPDATE NOWAIT; ROLLBACK",
+    );
+    let mut connection = server.connect().await?;
+    server.within(locks.execute(&mut connection)).await?;
+    Ok(())
 }
 
 /// This machine's clock.
