@@ -228,7 +228,7 @@ export function followEvents(): () => void {
 
   function receive(text: string) {
     if (/^event: ?(alert|health|node)/m.test(text)) void loadHealth().catch(() => {});
-    if (/^event: ?(change|health|missed)/m.test(text)) {
+    if (/^event: ?(alert|change|health|missed)/m.test(text)) {
       reload ||= window.setTimeout(() => {
         reload = 0;
         connection.changes++;

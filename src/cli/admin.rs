@@ -96,6 +96,9 @@ fn renew(user: &str, location: &NodeLocation, name: Program) -> CommandResult {
 fn list(location: &NodeLocation, name: Program) -> CommandResult {
     let response = call(location, name, "GET", "/rbac/users?size=1000", "")?;
     let users: Value = serde_json::from_str(&response.body)?;
+    if users["data"].get(0).is_none() {
+        super::print_error("The Admin API has no users.");
+    }
     for user in users["data"].as_array().into_iter().flatten() {
         let user = user["name"].as_str().unwrap_or_default();
         let response = call(location, name, "GET", &format!("{}/roles", path(user)), "")?;

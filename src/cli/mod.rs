@@ -195,7 +195,9 @@ fn check(location: &NodeLocation) -> CommandResult {
         let missing_key = migrations::postgres::missing_key(&settings);
         errors.0.extend(missing_key);
     }
-    let warnings = settings.warnings();
+    let mut warnings = settings.warnings();
+    let missing = node::check::missing_secrets(&settings).into_iter();
+    warnings.extend(missing.map(|secret| secret.message));
     for warning in &warnings {
         let setting = warning.split([' ', ':']).next();
         if !errors

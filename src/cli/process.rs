@@ -110,13 +110,19 @@ fn check_restart(
     }
     let next = settings(&options.location)?;
     let present = shown.as_ref().map(listeners);
-    let problems = check::problems(
+    let mut problems = check::problems(
         &next,
         |listen| {
             let present = present.as_ref();
             present.is_none_or(|present| present.iter().any(|own| own.overlaps(listen)))
         },
         keys_in_use(old),
+    );
+    let missing = check::missing_secrets(&next).into_iter();
+    problems.extend(
+        missing
+            .filter(|secret| secret.is_vital)
+            .map(|secret| secret.message),
     );
     if !problems.is_empty() {
         return fail(problems.join("\n"));
@@ -233,7 +239,7 @@ pub fn reload(location: &NodeLocation, name: Program) -> CommandResult {
     if response.status != 200 {
         let why = outcome["message"].as_str().unwrap_or(&response.body);
         return fail(format!(
-            "{} was not reloaded and continues with its previous settings: {why}",
+            "{} was not reloaded and keeps running: {why}",
             name.title
         ));
     }

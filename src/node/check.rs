@@ -9,14 +9,19 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 use nix::unistd::{AccessFlags, access};
 
 use crate::admin::audit::options::AuditOptions;
-use crate::catalog::{Catalog, Change};
+use crate::catalog::Catalog;
+use crate::catalog::vault::{VaultError, Vaults, hide_variables, process_variable, set_env_prefix};
+use crate::entities::ENTITIES;
+use crate::model::PluginRow;
 use crate::node::cluster::ClusterIdentity;
 use crate::node::{
     StartError, certificates, database, declared, enabled_plugins, options, schemas,
 };
+use crate::plugins::plugin;
 use crate::proxy::server::BoundListener;
 use crate::settings::value::Database;
 use crate::settings::{Listen, Settings};
+use crate::snapshot::instance::guards_all_requests;
 use crate::store::{Embedded, StoreError};
 
 /// Returns all problems and changes nothing. `may_be_taken` tells which addresses may be in use.
@@ -56,9 +61,7 @@ pub fn problems(
         problems.extend(ClusterIdentity::of(settings).err());
     }
     problems.extend(store(settings, keys).err());
-    if settings.database == Database::Off {
-        problems.extend(declarative(settings).err());
-    }
+    problems.extend(declarative(settings).err());
     problems.iter().map(ToString::to_string).collect()
 }
 
@@ -162,16 +165,48 @@ fn store(settings: &Settings, keys: Vec<String>) -> Result<(), StartError> {
     }
 }
 
-/// Checks the declarative configuration.
-fn declarative(settings: &Settings) -> Result<(), StartError> {
+/// The declarative configuration. Empty if there is none.
+fn declarative(settings: &Settings) -> Result<Catalog, StartError> {
+    let empty = Catalog::default();
+    if settings.database != Database::Off {
+        return Ok(empty);
+    }
     let schemas = schemas(settings, enabled_plugins(settings));
-    let Some(declared::ParsedDocument { path, document, .. }) = declared::read(settings, &schemas)?
-    else {
-        return Ok(());
-    };
-    let planned = Catalog::default().plan(Change::Replace(document.rows), &schemas.context());
-    planned.map(drop).map_err(|error| StartError::Declarative {
-        path,
-        errors: error.message,
-    })
+    match declared::read(settings, &schemas)? {
+        Some(read) => read.try_on(&empty, &schemas),
+        None => Ok(empty),
+    }
+}
+
+/// A secret that the declarative configuration refers to, but that the node wouldn't have.
+pub struct MissingSecret {
+    pub message: String,
+    /// Whether the node would reject all requests without it.
+    pub is_vital: bool,
+}
+
+/// These don't prevent a start. Vaults on other servers aren't asked.
+pub fn missing_secrets(settings: &Settings) -> Vec<MissingSecret> {
+    hide_variables(settings.secret_variables());
+    set_env_prefix(&settings.vault_env_prefix);
+    let catalog = declarative(settings).unwrap_or_default();
+    let vaults = Vaults::of(&catalog, &process_variable);
+    let rows = ENTITIES.iter().flat_map(|entity| catalog.rows(entity.name));
+    let mut missing = Vec::new();
+    for row in rows.filter(|row| row.text().contains("{vault://") && !row.is_disabled()) {
+        let is_plugin = row.schema.name == "plugins";
+        let typed = is_plugin.then(|| row.typed::<PluginRow>()).flatten();
+        let kind = typed.as_ref().and_then(|typed| plugin(&typed.name));
+        let name = kind.map_or(row.schema.name, |kind| kind.name);
+        let config = kind.map(|kind| (kind.config)());
+        for (field, error) in vaults.resolve_row(row.schema.record, config, &mut row.object()) {
+            if !matches!(error, VaultError::NoRemoteValue(_)) {
+                missing.push(MissingSecret {
+                    message: format!("declarative_config: {name}: {field}: {error}"),
+                    is_vital: typed.as_deref().is_some_and(guards_all_requests),
+                });
+            }
+        }
+    }
+    missing
 }

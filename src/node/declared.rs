@@ -10,6 +10,7 @@ use crate::actors::catalog::{change_stored, load};
 use crate::catalog::{Catalog, Change, Schemas, WriteError};
 use crate::declarative::{self, Document, missing_plugins};
 use crate::entities::ENTITIES;
+use crate::model::VaultKind;
 use crate::node::StartError;
 use crate::settings::Settings;
 use crate::store::Store;
@@ -30,6 +31,26 @@ pub struct ParsedDocument {
     pub path: String,
     pub document: Document,
     pub hash: String,
+}
+
+impl ParsedDocument {
+    /// The catalog that this would result in.
+    pub fn try_on(&self, catalog: &Catalog, schemas: &Schemas) -> Result<Catalog, StartError> {
+        let rows = &self.document.rows;
+        let mut vaults = rows.iter().filter(|row| row.schema.name == "vaults");
+        let change = Change::Replace(rows.clone());
+        let planned = match vaults.all(|vault| vault.object()["name"] == VaultKind::Env.name()) {
+            true => schemas.plan(catalog, change),
+            // plugins can't be tried before their secrets are fetched
+            false => catalog.plan(change, &schemas.context()),
+        };
+        planned
+            .map(|plan| plan.next)
+            .map_err(|error| StartError::Declarative {
+                path: self.path.clone(),
+                errors: error.message,
+            })
+    }
 }
 
 /// Reads the configured document, if there is one.

@@ -189,8 +189,15 @@ impl Node {
         next: &Settings,
     ) -> Result<Option<declared::ParsedDocument>, StartError> {
         let (settings, schemas) = (next.clone(), self.admin.schemas.clone());
-        let read = tokio::task::spawn_blocking(move || declared::read(&settings, &schemas)).await;
-        read.unwrap_or_else(|error| {
+        let catalog = self.admin.catalog.load_full();
+        let read = tokio::task::spawn_blocking(move || {
+            let read = declared::read(&settings, &schemas)?;
+            if let Some(read) = &read {
+                read.try_on(&catalog, &schemas)?;
+            }
+            Ok(read)
+        });
+        read.await.unwrap_or_else(|error| {
             Err(StartError::Settings(format!(
                 "cannot read the declarative configuration: {error}"
             )))

@@ -60,13 +60,16 @@ pub fn check_global(
     services: &Arc<Services>,
 ) -> Result<(), Violations> {
     match row.typed::<PluginRow>() {
-        Some(typed)
-            if typed.enabled && scope(&typed) == Scope::default() && can_reject(&typed.name) =>
-        {
+        Some(typed) if guards_all_requests(&typed) => {
             create(&typed, catalog, &Arc::new(services.for_checks())).map(drop)
         }
         _ => Ok(()),
     }
+}
+
+/// Whether a node that can't use this plugin rejects all requests.
+pub fn guards_all_requests(plugin: &PluginRow) -> bool {
+    plugin.enabled && scope(plugin) == Scope::default() && can_reject(&plugin.name)
 }
 
 /// Whether the plugin may reject requests. This is assumed for unknown plugins.

@@ -271,3 +271,14 @@ fn a_node_that_is_refused_closes_its_admin_api_and_says_why() {
         assert!(status["outdated"].is_null(), "{status}");
     }
 }
+
+#[test]
+fn a_node_starts_from_its_copy_while_a_table_is_locked() {
+    let server = PostgresServer::start();
+    let node = server.node(&[]);
+    let lock = server.lock("troop_state");
+    let node = node.restart();
+    assert_eq!(node.admin.get("/services").status, 503);
+    drop(lock);
+    wait_for("the Admin API responds", || node.admin.is_ok("/services"));
+}

@@ -135,8 +135,7 @@ fn commands_work_with_an_invalid_settings_file() {
     }
     let done = troop(&["reload", "-c", &conf], &[]);
     assert!(
-        done.stderr
-            .contains("not reloaded and continues with its previous settings"),
+        done.stderr.contains("not reloaded and keeps running"),
         "{}",
         done.stderr
     );

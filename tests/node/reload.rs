@@ -74,6 +74,28 @@ fn a_reload_with_a_wrong_document_fails_and_changes_nothing() {
 }
 
 #[test]
+fn a_secret_that_all_requests_need_is_missed_before_anything_changes() {
+    let (folder, upstream) = (tempfile::tempdir().expect("a folder"), Upstream::start(""));
+    let (node, file) = declared(folder.path(), &document(&upstream, "/one"));
+    let plugins = "[{name: session, config: {secret: '{vault://env/nope}'}}]";
+    std::fs::write(&file, format!("_format_version: '3.0'\nplugins: {plugins}")).expect("written");
+    let other = Folder::create();
+    let settings = format!("headers = off\ndatabase = off\ndeclarative_config = {file}\n");
+    let conf = other.write("troop.conf", settings);
+    let checked = crate::support::troop(&["check", &conf], &[("prefix", &other.path("prefix"))]);
+    assert!(checked.stderr.contains("NOPE"), "{}", checked.stderr);
+    for command in ["reload", "restart"] {
+        let done = node.run(&[command, "-c", &conf]);
+        assert!(
+            !done.success && done.stderr.contains("NOPE"),
+            "{}",
+            done.stderr
+        );
+        assert!(node.proxy.get("/one").header("via").is_some());
+    }
+}
+
+#[test]
 fn a_reload_with_wrong_settings_fails_and_changes_nothing() {
     let node = Node::start(&[]);
     let folder = Folder::create();

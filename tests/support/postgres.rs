@@ -178,6 +178,17 @@ impl PostgresServer {
         done.stdout.trim_end().to_owned()
     }
 
+    /// Locks a table until the result is dropped.
+    pub fn lock(&self, table: &str) -> Process {
+        let mut command = psql(&self.address("kong"));
+        command.arg(format!("BEGIN; LOCK {table}")).arg("--file=-");
+        let session = command.stdin(std::process::Stdio::piped()).spawn();
+        let session = Process(session.expect("psql starts"));
+        let locks = "SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND granted";
+        wait_for("the table is locked", || !self.query(locks).is_empty());
+        session
+    }
+
     fn data(&self) -> PathBuf {
         self.folder.path().join("data")
     }

@@ -6,10 +6,10 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde_json::{Map, Number, Value};
 
 use crate::Object;
-use crate::field::{Field, FieldKind, Rule};
+use crate::field::{Field, FieldKind};
 use crate::hints::incomplete_url;
 use crate::record::{RecordSchema, Replacement, ShorthandMeaning, Subschema};
-use crate::rules;
+use crate::rules::{self, normalized_id};
 use crate::validate::{ValidationContext, check_value};
 use crate::violations::Violations;
 
@@ -291,7 +291,7 @@ fn automatic(
     }
     match field.kind {
         FieldKind::String if write == WriteKind::Insert && is_absent(value) => {
-            if field.rules.iter().any(|r| matches!(r, Rule::Uuid)) {
+            if field.is_uuid() {
                 return Some(new_id());
             }
             // decK sends null so that a required secret is reported instead of being generated
@@ -381,6 +381,13 @@ fn complete(
         ),
         (FieldKind::Integer | FieldKind::Number, Value::Number(number)) => {
             Value::Number(integer(number))
+        }
+        (FieldKind::String, Value::String(id)) if field.is_uuid() => normalized_id(&id).into(),
+        (FieldKind::Foreign { .. }, mut key) => {
+            if let Some(Value::String(id)) = key.get_mut("id") {
+                *id = normalized_id(id);
+            }
+            key
         }
         (_, value) => value,
     }

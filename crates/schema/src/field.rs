@@ -243,7 +243,7 @@ impl Field {
     pub fn auto(mut self) -> Self {
         self.auto = true;
         self.required = false;
-        if self.rules.iter().any(|rule| matches!(rule, Rule::Uuid)) {
+        if self.is_uuid() {
             return self.doc("A string representing a UUID (universally unique identifier).");
         }
         self
@@ -464,6 +464,10 @@ impl Field {
 
     pub fn uuid(self) -> Self {
         self.rule(Rule::Uuid)
+    }
+
+    pub(crate) fn is_uuid(&self) -> bool {
+        self.rules.iter().any(|rule| matches!(rule, Rule::Uuid))
     }
 
     pub fn exclusive(self, sets: &[&[&'static str]]) -> Self {

@@ -62,30 +62,26 @@ fn walk(
         {
             walk(inside, what, given, &format!("{path}."), hints);
         } else {
+            let has_url = shape
+                .record
+                .shorthands
+                .iter()
+                .any(|s| s.field.name == "url");
             let hint = match (name.as_str(), given.as_str()) {
-                ("path", Some(_)) if row.get("host").is_some_and(Value::is_null) => {
+                ("path", Some(_)) if has_url && row.get("host").is_some_and(Value::is_null) => {
                     Some("a URL begins with http:// or https://".to_owned())
                 }
                 (host_field, Some(host))
                     if (host_field == "host" || host_field.ends_with("_host"))
                         && host.contains("://") =>
                 {
-                    Some(
-                        match shape
-                            .record
-                            .shorthands
-                            .iter()
-                            .any(|s| s.field.name == "url")
-                        {
-                            true => "write the name alone, or the whole URL as 'url'".to_owned(),
-                            false => {
-                                let port = host_field.replace("host", "port");
-                                format!(
-                                    "write only the host name, and the port as '{within}{port}'"
-                                )
-                            }
-                        },
-                    )
+                    Some(match has_url {
+                        true => "write the name alone, or the whole URL as 'url'".to_owned(),
+                        false => {
+                            let port = host_field.replace("host", "port");
+                            format!("write only the host name, and the port as '{within}{port}'")
+                        }
+                    })
                 }
                 ("http_method" | "method", Some(text)) if text == text.to_ascii_lowercase() => {
                     Some("write the method in upper case, as in GET".to_owned())

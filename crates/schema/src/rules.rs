@@ -214,6 +214,14 @@ pub fn is_reference(text: &str) -> bool {
     text.starts_with("{vault://") && text.ends_with('}')
 }
 
+/// A UUID in lower case, as it is stored. Any other text stays as it is.
+pub fn normalized_id(text: &str) -> String {
+    match is_uuid(text) {
+        true => text.to_ascii_lowercase(),
+        false => text.to_owned(),
+    }
+}
+
 /// Whether this is a UUID with hyphens, in upper or lower case.
 pub fn is_uuid(text: &str) -> bool {
     text.len() == 36 && uuid::Uuid::try_parse(text).is_ok()

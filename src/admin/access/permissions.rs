@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use actix_web::http::Method;
 use schema::EntitySchema;
+use schema::rules::normalized_id;
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -66,7 +67,7 @@ impl EndpointRule {
         let path = endpoint.trim_matches('/').split('/');
         let segments = path.filter(|segment| !segment.is_empty());
         Self {
-            segments: (endpoint != "*").then(|| segments.map(str::to_owned).collect()),
+            segments: (endpoint != "*").then(|| segments.map(normalized_id).collect()),
             actions: actions.to_vec(),
             negative,
         }
@@ -88,7 +89,7 @@ impl EndpointRule {
         let mut names = 0;
         for (segment, called) in segments.iter().zip(path) {
             if segment != "*" {
-                called.iter().find(|name| *name == segment)?;
+                called.iter().find(|name| normalized_id(name) == *segment)?;
                 names += 1;
             }
         }
@@ -163,7 +164,7 @@ impl AdminPermissions {
             rows: match permission.entity_type.as_str() {
                 "tags" => EntityRuleTarget::Tag(id),
                 _ if id == "*" => EntityRuleTarget::All,
-                _ => EntityRuleTarget::Id(id),
+                _ => EntityRuleTarget::Id(normalized_id(&id)),
             },
             actions: permission.actions.to_vec(),
             negative: permission.negative,

@@ -142,7 +142,7 @@ fn checked_state(
     let migrator = Migrator::new(settings.clone(), name, &options)?;
     let state = match migrator.store.migrations() {
         Ok(state) => state,
-        Err(error) if error.is_lost_connection() => return Ok(None),
+        Err(error) if error.is_outage() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     if start.run_migrations && !state.new.is_empty() {

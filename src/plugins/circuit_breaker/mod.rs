@@ -109,8 +109,8 @@ pub struct Config {
     /// Number of failures in the window that opens the circuit.
     #[field(gt(0.0))]
     error_threshold: Option<u64>,
-    /// Percentage of failures in the window that opens the circuit. Values up to 1 are proportions:
-    /// `0.01` is 1%, `0.5` is 50% and `1` is 100%.
+    /// Share of failures in the window that opens the circuit. `50` is 50%, but values up to 1 are
+    /// proportions: `0.01` is 1%, `0.5` is 50% and `1` is 100%.
     #[field(default = 50, gt(0.0), between(0, 100))]
     error_threshold_percentage: Option<f64>,
     /// Number of requests in the window from which the percentage matters.

@@ -114,7 +114,7 @@ pub struct Config {
     #[field(default = false)]
     mandatory_scope: bool,
     /// Key that your login page sends. Whoever knows it can get tokens for all users.
-    #[field(auto, required, unique, encrypted)]
+    #[field(auto, required, unique, encrypted, weak_if_short)]
     provision_key: String,
     /// Lifetime of access tokens, in seconds. 0 means unlimited.
     #[field(default = 7200, check("not_negative", not_negative))]

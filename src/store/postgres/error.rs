@@ -143,6 +143,11 @@ impl PostgresError {
         )
     }
 
+    /// Whether a node that gets this error at its start uses its copy.
+    pub fn is_outage(&self) -> bool {
+        self.is_lost_connection() || *self == Self::Locked
+    }
+
     /// Whether the server responds, and may do so for other nodes, but not with what this node asks
     /// for. Without the privilege to use a schema, its tables seem to be missing.
     pub fn is_refusal(&self) -> bool {

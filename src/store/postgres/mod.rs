@@ -509,7 +509,7 @@ impl Store for PostgresStore {
         }
         let new = match self.wait(self.read_first(session)) {
             Ok(new) => Some(new),
-            Err(error) if error.is_lost_connection() => {
+            Err(error) if error.is_outage() => {
                 let new = self.read_replica(session);
                 if new.is_none() && session.position.is_none() {
                     return Err(error.into());

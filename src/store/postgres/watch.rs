@@ -67,6 +67,8 @@ pub async fn subscribe(
     let pool = PgPoolOptions::new()
         .max_connections(1)
         .acquire_timeout(server.timeout)
+        // outages have their own log lines
+        .acquire_slow_threshold(Duration::MAX)
         .idle_timeout(None)
         .max_lifetime(None)
         .connect_lazy_with(server.options());
