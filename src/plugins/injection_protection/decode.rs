@@ -138,11 +138,11 @@ fn escape(text: &[u8]) -> Option<(char, usize)> {
     match text {
         [b'\\' | b'%', b'u' | b'U', digits @ ..] => Some((character(digits.get(..4)?, 16)?, 6)),
         [b'\\', b'x' | b'X', digits @ ..] => Some((character(digits.get(..2)?, 16)?, 4)),
+        [b'&', b'#', b'x' | b'X', ..] => numeric_entity(text, 3, 16),
+        [b'&', b'#', ..] => numeric_entity(text, 2, 10),
         [b'&', entity @ ..] => {
             let end = entity.iter().take(12).position(|byte| *byte == b';')?;
             let decoded = match &entity[..end] {
-                [b'#', b'x' | b'X', digits @ ..] => character(digits, 16)?,
-                [b'#', digits @ ..] => character(digits, 10)?,
                 b"lt" | b"LT" => '<',
                 b"gt" | b"GT" => '>',
                 b"quot" | b"QUOT" => '"',
@@ -158,6 +158,14 @@ fn escape(text: &[u8]) -> Option<(char, usize)> {
         }
         _ => None,
     }
+}
+
+/// Browsers accept any number of digits, and don't need the semicolon.
+fn numeric_entity(text: &[u8], start: usize, radix: u32) -> Option<(char, usize)> {
+    let is_digit = |byte: &&u8| char::from(**byte).is_digit(radix);
+    let end = start + text[start..].iter().take_while(is_digit).count();
+    let length = end + usize::from(text.get(end) == Some(&b';'));
+    Some((character(&text[start..end], radix)?, length))
 }
 
 fn character(digits: &[u8], radix: u32) -> Option<char> {

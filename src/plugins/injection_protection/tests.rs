@@ -60,6 +60,8 @@ const ATTACKS: &[(&str, &[&str])] = &[
             "<svg/onload=alert(1)>",
             "\" onmouseover=\"alert(1)",
             "javascript:alert(1)",
+            "&#106avascript:alert(1)",
+            "&#x00000000006a;avascript:alert(1)",
             "java\tscript:alert(1)",
             "&#106;avascript&colon;alert(1)",
             "<iframe src=http://a.test>",
