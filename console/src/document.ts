@@ -128,12 +128,13 @@ function folded(lines: DiffLine[]): DiffLine[] {
   return result;
 }
 
-/** The entities of an exported file as texts, by their collection and first line. */
+/** The entities of an exported file as texts, by their collection and ID. */
 function entitiesOf(file: string): Map<string, string> {
   const entities = new Map<string, string>();
   for (const section of file.split(/^(?=\w)/m)) {
     const [heading, ...texts] = section.split(/^(?=- )/m);
-    for (const text of texts) entities.set(heading + text.split("\n", 1)[0], heading + text);
+    for (const text of texts)
+      entities.set(heading + (text.match(/^[- ] id: (.*)/m)?.[1] ?? text), heading + text);
   }
   return entities;
 }

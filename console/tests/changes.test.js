@@ -82,6 +82,20 @@ test("the revert of a large change starts with what fails, and can show the rest
   await close(page);
 });
 
+test("the past configuration tells plugins with the same name apart", async (t) => {
+  const node = await gateway(t);
+  for (const name of ["a", "b", "c"]) await node.add("/services", { name, host: "a.test" });
+  const headers = { "X-Troop-Command": crypto.randomUUID() };
+  const body = new URLSearchParams({ name: "key-auth" });
+  for (const name of ["a", "b", "c"])
+    await fetch(`${node.admin}/services/${name}/plugins`, { method: "POST", headers, body });
+  const [last] = (await node.get("/changes")).data;
+  const page = await open(browser, node, `/changes/${last.group}`);
+  await page.getByRole("button", { name: "View the configuration before this" }).click();
+  await page.getByText("3 entities differ").waitFor();
+  await close(page);
+});
+
 test("the pages of entities with few requests", async (t) => {
   const [node, service] = [await gateway(t), await upstream()];
   t.after(() => service.close());

@@ -108,6 +108,10 @@ pub fn transfer(mut stream: impl Read + Write, head: &str, body: &str) -> io::Re
         return Err(error);
     }
     let response = response?;
+    if response.is_empty() && !head.starts_with("GET ") {
+        let reason = "connection closed without a response, so the change may have been made";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
     let response = String::from_utf8_lossy(&response);
     let head = response.split("\r\n\r\n").next().unwrap_or_default();
     if let Some(warning) = header(head, WARNING_HEADER) {

@@ -434,7 +434,7 @@ pub struct KongMigration {
 pub enum ConfigCommand {
     /// Write an example file.
     Init {
-        /// File to write.
+        /// File to write. - is standard output.
         #[arg(default_value = "kong.yml")]
         file: PathBuf,
         #[command(flatten)]
@@ -488,7 +488,7 @@ pub enum ConfigCommand {
     /// Export the configuration to a file.
     #[command(name = "db_export")]
     DbExport {
-        /// File to write.
+        /// File to write. - is standard output.
         #[arg(default_value = "kong.yml")]
         file: PathBuf,
         #[command(flatten)]
@@ -546,11 +546,17 @@ pub struct LintOptions {
 /// Options of `config dump`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct DumpCommand {
-    /// File to write. By default, the configuration is printed.
-    #[arg(short, long, value_name = "FILE")]
-    pub output: Option<PathBuf>,
+    /// File to write. - is standard output.
+    #[arg(
+        short,
+        long,
+        alias = "output-file",
+        value_name = "FILE",
+        default_value = "-"
+    )]
+    pub output: PathBuf,
     /// Overwrite the file.
-    #[arg(short, long, requires = "output")]
+    #[arg(short, long, alias = "yes", requires = "output")]
     pub force: bool,
     /// Write JSON instead of YAML.
     #[arg(long)]

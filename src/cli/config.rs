@@ -67,7 +67,7 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
 }
 
 fn init(file: &Path) -> CommandResult {
-    if file.exists() {
+    if file.exists() && !is_standard_output(file) {
         return fail(format!(
             "{} already exists. Will not overwrite it.",
             file.display()
@@ -228,7 +228,7 @@ fn import_to(
 }
 
 fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult {
-    if file.exists() {
+    if file.exists() && !is_standard_output(file) {
         return fail(format!(
             "{} already exists. Will not overwrite it.",
             file.display()
@@ -369,8 +369,27 @@ fn all(catalog: &Catalog) -> Vec<Arc<Row>> {
         .collect()
 }
 
+pub fn is_standard_output(file: &Path) -> bool {
+    matches!(file.to_str(), Some("-" | "/dev/stdout"))
+}
+
 /// Writes a file that only its owner can read, as a configuration contains secrets.
 pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+    if is_standard_output(file) {
+        let mut output = std::io::stdout();
+        let written = output
+            .write_all(text.as_bytes())
+            .and_then(|()| output.flush());
+        return match written {
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                fail(format!("could not write the output: {error}"))
+            }
+            _ => Ok(()),
+        };
+    }
+    if file.exists() && !file.is_file() {
+        return fail(format!("{} is not a regular file", file.display()));
+    }
     // an incomplete export could lack the plugins that protect its routes
     let mut partial = file.as_os_str().to_owned();
     partial.push(".partial");

@@ -132,7 +132,7 @@ fn text(explanation: &Value) -> String {
             text_of(&route["reason"]).to_owned(),
         ]
     });
-    section(&mut out, "Other routes", others.collect());
+    section(&mut out, "Closest other routes", others.collect());
     let mut plugins = Vec::new();
     for plugin in list(&explanation["plugins"]) {
         let mut notes = vec![text_of(&plugin["summary"]).to_owned()];
@@ -314,7 +314,7 @@ mod tests {
         });
         assert_eq!(
             text(&explanation),
-            "a\\nb\n\nOther routes\n  y\\r\\u{1b}[2K  /\\n  \\u{7f}\\u{9b}é\n"
+            "a\\nb\n\nClosest other routes\n  y\\r\\u{1b}[2K  /\\n  \\u{7f}\\u{9b}é\n"
         );
     }
 

@@ -35,6 +35,13 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
             settings
         }
     };
+    if options
+        .output
+        .as_deref()
+        .is_some_and(super::config::is_standard_output)
+    {
+        return fail("--output needs a file, as the report is printed");
+    }
     if let Some(file) = options.output.as_deref().filter(|file| file.exists()) {
         return fail(format!(
             "{} already exists. Will not overwrite it.",

@@ -125,6 +125,7 @@ pub fn lint(
     linter.releases_without_groups();
     linter.releases_without_second_version();
     linter.unnoticed_hangs();
+    linter.uncounted_functions();
     linter.vault_references();
     linter.weak_secrets();
     linter.weak_plugin_secrets();

@@ -24,6 +24,9 @@ impl Linter<'_> {
         let watched = self.routes_where(|_, effective| {
             let mut running = effective.descriptors();
             running.any(|(row, plugin)| (plugin.counts_failures)(&row.config))
+                && !effective
+                    .descriptors()
+                    .any(|(_, plugin)| calls_function(plugin))
         });
         let watched: HashSet<Uuid> = watched.iter().map(|route| route.id).collect();
         let mut seen = HashSet::new();
@@ -43,6 +46,26 @@ impl Linter<'_> {
                     ["has the default read_timeout of 60 seconds", reason, fix],
                 );
             }
+        }
+    }
+
+    /// Plugins that count the failures of an upstream, on routes that call a function instead.
+    pub(super) fn uncounted_functions(&mut self) {
+        let routes = self.routes_where(|_, effective| {
+            let running = || effective.descriptors();
+            running().any(|(row, plugin)| (plugin.counts_failures)(&row.config))
+                && running().any(|(_, plugin)| calls_function(plugin))
+        });
+        for row in routes {
+            self.add(
+                (FindingLevel::Warning, "uncounted-function"),
+                row,
+                [
+                    "calls a function, whose failures aren't counted",
+                    "no circuit opens and no release is rolled back",
+                    "use the function's URL as the service, or alert on the route's failures",
+                ],
+            );
         }
     }
 
@@ -292,6 +315,10 @@ impl Linter<'_> {
             );
         }
     }
+}
+
+fn calls_function(plugin: &Descriptor) -> bool {
+    matches!(plugin.name, "aws-lambda" | "azure-functions")
 }
 
 /// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.

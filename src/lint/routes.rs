@@ -265,7 +265,14 @@ impl Linter<'_> {
                 && plugins.rate_limit().is_none()
                 && !is_terminated
                 && !plugins.descriptors().any(|(row, _)| {
-                    row.name == "ip-restriction" && row.config["allow"].get(0).is_some()
+                    let allowed = row.config["allow"]
+                        .as_array()
+                        .map_or(&[][..], Vec::as_slice);
+                    row.name == "ip-restriction"
+                        && !allowed.is_empty()
+                        && !allowed
+                            .iter()
+                            .any(|net| net == "0.0.0.0/0" || net == "::/0")
                 })
         });
         for row in open {
@@ -312,7 +319,7 @@ impl Linter<'_> {
 
     pub(super) fn upstreams_without_targets(&mut self) {
         let catalog = &self.snapshot.catalog;
-        for service in catalog.rows("services") {
+        for service in catalog.rows("services").filter(|row| !row.is_disabled()) {
             let body = service.object();
             let host = body.get("host").and_then(|host| host.as_str());
             let upstream = host.and_then(|host| catalog.find("upstreams", "name", host));
@@ -332,7 +339,7 @@ impl Linter<'_> {
 
     pub(super) fn unsupported_protocols(&mut self) {
         let catalog = &self.snapshot.catalog;
-        for row in catalog.rows("services") {
+        for row in catalog.rows("services").filter(|row| !row.is_disabled()) {
             let Some(service) = row.typed::<Service>() else {
                 continue;
             };

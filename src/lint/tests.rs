@@ -457,3 +457,25 @@ fn typos_in_json_schemas_are_found() {
         ["did you mean 'maxLength'?", "did you mean 'required'?"]
     );
 }
+
+#[test]
+fn disabled_services_have_no_errors() {
+    let service = json!({"name": "off", "host": "old", "protocol": "grpc", "enabled": false});
+    let found = findings(json!({"services": [service], "upstreams": [{"name": "old"}]}));
+    assert!(found.is_empty(), "{found:?}");
+}
+
+#[test]
+fn plugins_that_do_not_protect_a_route_are_found() {
+    let plugins = json!([
+        {"name": "circuit-breaker"},
+        {"name": "azure-functions", "config": {"appname": "a", "functionname": "f"}},
+        {"name": "ip-restriction", "config": {"allow": ["0.0.0.0/0"]}},
+    ]);
+    let route = json!({"name": "r", "paths": ["/"], "plugins": plugins});
+    let found = findings(json!({"services": [{"name": "s", "host": "s", "routes": [route]}]}));
+    assert_eq!(
+        found,
+        ["open-route route 'r'", "uncounted-function route 'r'"]
+    );
+}

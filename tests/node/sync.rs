@@ -717,3 +717,15 @@ fn a_lost_connection_leaves_no_false_certainty() {
     assert_eq!(code, 1);
     assert!(text.contains("may be in effect"), "{text}");
 }
+
+#[test]
+fn a_dash_is_the_standard_output() {
+    let node = Node::start(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    for arguments in [["config", "dump", "-o-"], ["config", "db_export", "-"]] {
+        assert!(
+            node.run(&arguments).stdout.contains("anna"),
+            "{arguments:?}"
+        );
+    }
+}

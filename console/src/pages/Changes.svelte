@@ -225,7 +225,7 @@
   }
 
   let past: ReturnType<typeof PastConfig>;
-  const first = $derived(shown?.changes.at(-1));
+  const first = $derived(shown?.changes[0]);
 </script>
 
 <Top title="Changes">

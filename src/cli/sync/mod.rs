@@ -19,8 +19,7 @@ use super::connection::NodeConnection;
 use super::missing_plugins::{accepting_kept, add_from_node, lacking_files};
 use super::output::label;
 use super::{
-    CommandResult, Program, fail, print_error, print_exact, print_line, running_rows,
-    running_settings,
+    CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::diff::{
@@ -379,18 +378,17 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
         }
         false => yaml(&document),
     };
-    match &options.output {
-        None => print_exact(text.trim_end()),
-        Some(file) => {
-            if file.exists() && !options.force {
-                return fail(format!(
-                    "{} already exists; overwrite it with --force",
-                    file.display()
-                ));
-            }
-            super::config::write(file, &text)?;
-            print_error(&format!("{} entities in {}", rows.len(), file.display()));
-        }
+    let file = &options.output;
+    let is_printed = super::config::is_standard_output(file);
+    if file.exists() && !is_printed && !options.force {
+        return fail(format!(
+            "{} already exists; overwrite it with --force",
+            file.display()
+        ));
+    }
+    super::config::write(file, &text)?;
+    if !is_printed {
+        print_error(&format!("{} entities in {}", rows.len(), file.display()));
     }
     warn_of_lost_order(&state, owned, options.with_id);
     // Kong also responds with 403 if it has no license

@@ -366,6 +366,9 @@ impl ResponseCaching {
         now: Moment,
         request_directives: &Directives,
     ) -> bool {
+        if entry.is_from_the_future(now) {
+            return false;
+        }
         let age = entry.age(now);
         if !self.policy.cache_control {
             return age <= self.policy.ttl;

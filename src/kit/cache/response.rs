@@ -8,6 +8,8 @@ use crate::services::counters::Moment;
 
 /// Memory used by an entry in addition to its headers and body, in bytes.
 const OVERHEAD: usize = 400;
+/// How far the clocks of threads and nodes may differ, in milliseconds.
+const MAX_CLOCK_SKEW: u64 = 5_000;
 
 /// The key of a cached response: a SHA-256 digest. Clients see it in hexadecimal in `X-Cache-Key`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -100,6 +102,11 @@ impl CachedResponse {
         (now.0 / 1000).saturating_sub(self.stored.0 / 1000)
     }
 
+    /// Whether it was stored before the clock was set back, so that its age is unknown.
+    pub fn is_from_the_future(&self, now: Moment) -> bool {
+        self.stored.0.saturating_sub(now.0) > MAX_CLOCK_SKEW
+    }
+
     /// Memory used by the entry, in bytes.
     pub fn size(&self) -> usize {
         OVERHEAD
@@ -147,5 +154,12 @@ pub mod tests {
         for (now, age) in [(1_900, 0), (2_000, 1), (2_999, 1), (3_000, 2), (0, 0)] {
             assert_eq!(entry.age(Moment(now)), age, "{now}");
         }
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_is_noticed() {
+        let entry = entry("", 60_000, 70_000);
+        assert!(entry.is_from_the_future(Moment(0)));
+        assert!(!entry.is_from_the_future(Moment(59_000)));
     }
 }

@@ -36,6 +36,7 @@
 //! A stream without one that is idle for that long hasn't failed.
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
+//! The plugin has no effect with `aws-lambda` and `azure-functions`, which don't use the service.
 //!
 //! A request is neither a success nor a failure if the client disconnects or sends a broken body
 //! before the upstream has responded, or is still uploading after a second when the upstream
