@@ -160,6 +160,12 @@ export function expiry(certificate: Row): {
     : { is: "ok", label: "valid", days };
 }
 
+/** The rows that have the most frequent value of a field. */
+export function mostFrequent(rows: Row[], field: string): Row[] {
+  const groups = [...Map.groupBy(rows, (row) => row[field]).values()];
+  return groups.sort((a, b) => b.length - a.length)[0] ?? [];
+}
+
 /** The first and last characters of a secret. */
 export function masked(secret: string): string {
   return secret.length > 12 ? `${secret.slice(0, 4)}…${secret.slice(-4)}` : "••••••••";

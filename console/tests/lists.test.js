@@ -235,3 +235,30 @@ test("tagging keeps what others have changed since the preview", async () => {
   assert.deepEqual(await tagsOf("shared"), ["theirs", "mine"]);
   await close(page);
 });
+
+test("less usual entities are found and described", async (t) => {
+  const node = await start();
+  t.after(() => node.stop());
+  await node.add("/services", { name: "billing", host: "b.test", enabled: false });
+  const service = await node.add("/services", { name: "shop", host: "s.test" });
+  const paths = ["~/users/(?<id>\\d+)/[a-z]{2}/(one|two)/[^/]+$"];
+  const route = await node.add("/services/shop/routes", { name: "u", paths, protocols: ["https"] });
+  const { id } = await node.add("/consumers", { username: "anna" });
+  const limit = { name: "rate-limiting", config: { minute: 5 }, consumer: { id } };
+  const plugin = await node.add("/services/shop/plugins", limit);
+  const page = await open(browser, node, "/");
+  for (const [path, text] of [
+    ["/services?q=bill", "billing"],
+    ["/services?view=disabled", "billing"],
+    [`/services/${service.id}`, "Consumer anna: 5/min"],
+    [`/consumers/${id}`, "Service shop: 5/min"],
+    [`/plugins/${plugin.id}`, "on service shop, consumer anna"],
+    [`/explain?route=${route.id}`, "Matches the route u."],
+  ]) {
+    await page.goto(node.console + path);
+    await page.getByText(text).first().waitFor();
+  }
+  const url = await page.getByLabel("URL or curl command").inputValue();
+  assert.equal(url, "https://localhost/users/1/aa/one/1");
+  await close(page);
+});

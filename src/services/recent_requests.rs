@@ -55,6 +55,7 @@ pub struct RecentRequest {
     /// The plugin that has responded.
     pub plugin: Option<&'static str>,
     pub method: Option<String>,
+    pub scheme: Option<&'static str>,
     pub host: Option<String>,
     pub path: Option<String>,
     pub client_ip: IpAddr,
@@ -281,6 +282,7 @@ mod tests {
             reason: None,
             plugin: None,
             method: None,
+            scheme: None,
             host: None,
             path: None,
             client_ip: [127, 0, 0, 1].into(),

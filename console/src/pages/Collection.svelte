@@ -118,8 +118,10 @@
   const loading = keepFresh(async () => {
     if (view === VIEWS.inactive) since = (await get("/consumers?size=1&usage=1")).usage_since;
     if (!isOwn) return void (loaded = null);
+    // only the gateway knows the groups of consumers
+    const search = isNear && place.query.q ? `&q=${encodeURIComponent(place.query.q)}` : "";
     if (isNear) await loadNear();
-    loaded = await all(`/${kind.path}?${query.slice(1)}`);
+    loaded = await all(`/${kind.path}?${query.slice(1)}${search}`);
   });
   const SORTS: Record<string, (row: Row) => string | number> = {
     name: nameOf,
@@ -140,7 +142,7 @@
       const isFound = words.every((word) =>
         word.startsWith("tag:") ? tags.includes(word.replace("tag:", "")) : text.includes(word),
       );
-      return isFound && (!isNear || near.has(row.id));
+      return isNear ? near.has(row.id) : isFound;
     });
     const sorted = found?.sort((a, b) =>
       by(a) < by(b) ? -1 : by(a) > by(b) ? 1 : nameOf(a) < nameOf(b) ? -1 : 1,

@@ -69,15 +69,14 @@
     replace(withQuery({}, [pageOf(kind.path, row), action].filter(Boolean).join("/")));
   });
 
-  const scope = $derived(
-    Object.entries(SCOPES).find(([, field]) => isPlugin && row?.[field]) as
-      [string, string] | undefined,
-  );
+  const scopes = $derived(Object.entries(SCOPES).filter(([, field]) => isPlugin && row?.[field]));
   const name = $derived(row ? nameOf(row) : key);
   const above = $derived(kind.path === "routes" ? kindOf("services")! : kind);
   /** What the entity belongs to: the collection, and the field with its ID. */
   const owner = $derived(
-    kind.path === "routes" && row?.service ? (["services", "service"] as [string, string]) : scope,
+    kind.path === "routes" && row?.service
+      ? (["services", "service"] as [string, string])
+      : scopes.at(0),
   );
   const back = $derived(owner ? to(owner[0], row![owner[1]].id) : to(above.path));
   const crumbs: [string, string][] = $derived([
@@ -126,12 +125,15 @@
         />
       {/if}
       <h1 class="cut">{name}</h1>
-      {#if scope}
+      {#if isPlugin}
         <span class="dim">
-          on {scope[1].replace("consumer_", "")}
-          <b class="m mid">{nameBy(scope[0], row[scope[1]].id, kindOf(scope[0])?.key)}</b>
+          {#each scopes as [path, field], at}
+            {at ? "," : "on"}
+            {field.replace("consumer_", "")}
+            <b class="m mid">{nameBy(path, row[field].id, kindOf(path)?.key)}</b>
+          {:else}on all routes{/each}
         </span>
-      {:else if isPlugin}<span class="dim">on all routes</span>{/if}
+      {/if}
       <Waiting id={row.id} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
       {#if problem && isFailing(problem)}

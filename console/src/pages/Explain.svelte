@@ -26,6 +26,8 @@
   let error = $state("");
 
   let turn = 0;
+  /** The name of the route that an example was made for, if it doesn't get it. */
+  let missed = $state("");
 
   if (place.query.route) void fill(place.query.route);
   else if (asked) void explain();
@@ -35,8 +37,11 @@
     const { visits } = place;
     const route = await get(apiPath`/routes/${id}`).catch(() => null);
     if (!route || visits !== place.visits) return;
-    const path = (route.paths?.[0] ?? "/").replace(/^~/, "").replace(/\$$/, "");
-    url = `http://${route.hosts?.[0]?.replace("*", "www") ?? "localhost"}${path}`;
+    const paths: string[] = route.paths ?? ["/"];
+    const path = paths.find((each) => !each.startsWith("~")) ?? example(paths[0] ?? "/");
+    const scheme = route.protocols.includes("http") ? "http" : "https";
+    const host = (route.hosts?.[0] ?? route.snis?.[0] ?? "localhost").replace("*", "www");
+    url = `${scheme}://${host}${path}`;
     method = route.methods?.[0] ?? "GET";
     for (const [name, values] of Object.entries(
       (route.headers ?? {}) as Record<string, string[]>,
@@ -44,11 +49,22 @@
       headers.push({ name, value: values[0] });
     }
     await explain();
+    if (found && found.route?.id !== route.id) missed = nameOf(route);
+  }
+
+  /** A path that the usual kinds of patterns match. */
+  function example(pattern: string): string {
+    return pattern
+      .replace(/^~\^?|\$$|\.\*/g, "")
+      .replace(/(\\[dwS]|\[[^\]]+\]|\.(?=\+))(?:[+*]|\{(\d{1,2})[^}]*\})?/g, (_, set, times) =>
+        (/^\[(?!\^|.*(9|\\[dw]))/.test(set) ? set[1] : "1").repeat(times ?? 1),
+      )
+      .replace(/\((\?P?<\w+>|\?:)?|\|[^)]*|[)?\\]/g, "");
   }
 
   async function explain(event?: Event) {
     event?.preventDefault();
-    error = "";
+    error = missed = "";
     if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
     const named = headers.filter((header) => header.name);
     const body: Row = isCurl(url) ? { curl: url } : { url: url.trim(), method };
@@ -185,6 +201,11 @@
   </div>
   {#if error}<p class="err" role="alert">{error}</p>{/if}
 </form>
+{#if missed}
+  <p class="note warn gap-x">
+    This example doesn't reach the route {missed}. Change it to a request that your clients send.
+  </p>
+{/if}
 {#if found}
   <div class="cols wide-left rule fill">
     <section class="region">

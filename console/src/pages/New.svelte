@@ -158,7 +158,12 @@
     }
     if (plugin && groups.length) {
       const body = { name: "acl", config: { allow: groups } };
-      list.push({ path: `${service}/plugins`, body, kind: "Plugin", text: `Allows ${group}` });
+      list.push({
+        path: `${service}/plugins`,
+        body,
+        kind: "Plugin",
+        text: `Allows the ACL group ${group}`,
+      });
     }
     if (limit) {
       const config: Row = { [period]: limit, limit_by: plugin ? "consumer" : "ip" };
@@ -549,7 +554,7 @@
           <!-- ACL groups apply to all services -->
           {#if connection.includesAllRows}
             <label class="row mid">
-              Restrict to group
+              Restrict to ACL group
               <input
                 class="input short"
                 placeholder="Everyone"
@@ -650,7 +655,8 @@
             Requests fail until the service is reachable: {obstruction}
           {:else if !lacksCredential}
             {#if isPattern}Put a path that matches in the test request.
-            {:else if reached && refusal === ""}Its server accepts connections. Send the test request.
+            {:else if reached && refusal === ""}Its server accepts connections. Send the test
+              request.
             {:else}Send the test request to see whether it works.{/if}
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}

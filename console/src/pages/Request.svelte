@@ -27,7 +27,7 @@
   const explained = $derived(
     request
       ? `${to("explain")}?${new URLSearchParams({
-          url: `http://${request.host}${request.path}`,
+          url: `${request.scheme ?? "http"}://${request.host}${request.path}`,
           method: request.method,
         })}`
       : "",

@@ -183,9 +183,10 @@
   /** Words are like `tag:shop`, `plugin:cors`, `host:a`, or have no prefix. */
   function matches(route: Row, words: string[]): boolean {
     if (isUrl) return route.id === matched;
+    const texts = searched.get(route.id) ?? textsOf(route);
     return words.every((word) => {
       const [, kind = "any", text = word] = word.match(/^(tag|plugin|host):(.*)$/) ?? [];
-      return searched.get(route.id)![kind].includes(text);
+      return texts[kind].includes(text);
     });
   }
 
@@ -213,8 +214,13 @@
   }
   const showsUse = $derived(["idle", "unused"].includes(chosen[0]));
 
-  /** Services without routes are only shown if nothing is filtered. */
   const isWhole = $derived(!q && !chosen[0]);
+
+  /** Whether a service is shown even without routes. */
+  function isFound(service: Row): boolean {
+    const isInView = !chosen[0] || (chosen[0] === "disabled" && !service.enabled);
+    return isWhole || (isInView && matches({ service }, words));
+  }
 
   /** The services whose routes are hidden. Another search or view shows them again. */
   const folded = new SvelteSet<string | undefined>();
@@ -232,7 +238,7 @@
       groups.set(id, [...(groups.get(id) ?? []), route]);
     }
     const headings = sortedServices
-      .filter((service) => isWhole || groups.has(service.id))
+      .filter((service) => groups.has(service.id) || isFound(service))
       .map((service) => [service, groups.get(service.id) ?? []] as [Row | null, Row[]]);
     if (groups.has("")) headings.push([null, groups.get("")!]);
     return headings.flatMap(([service, own]) => [
@@ -247,10 +253,10 @@
     return [(route.methods ?? []).join(", "), (route.paths ?? []).join(", ")].join(" ").trim();
   }
 
-  /** The services of the routes that are shown. */
+  /** The services that are shown, and those of the routes. */
   const shownServices = $derived.by(() => {
     const ids = new Set(shownRoutes.map((route) => route.service?.id));
-    return services.filter((service) => isWhole || ids.has(service.id));
+    return services.filter((service) => ids.has(service.id) || isFound(service));
   });
 
   /** With the services only if all of their routes are shown. */

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { allowed, apiPath, get, type Row } from "../api.svelte";
-  import { count, number, percent, rate, targetHealth } from "../format";
+  import { count, mostFrequent, number, percent, rate, targetHealth } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
   import { average, type Traffic } from "../traffic";
@@ -92,8 +92,15 @@
       const all = isFailure ? total.failed - total.unanswered : total.rejected;
       if (all && !alike.length && isFailure && !plugin) return [unexplained(all, true)];
       if (!own.length || !all) return [];
-      const share = (own.length / alike.length) * (all / total.requests);
-      return [{ share, status: own[0].status, reason: own[0].reason, isFailure }];
+      const share = (size: number) => (size / alike.length) * (all / total.requests);
+      const usual = mostFrequent(own, "status");
+      const [{ status, reason }] = mostFrequent(usual, "reason");
+      const rest = own.filter((request) => request.status !== status);
+      const statuses = [...new Set(rest.map((request) => request.status))].join(", ");
+      return [
+        { share: share(usual.length), status, reason, isFailure },
+        { share: share(rest.length), status: 0, reason: statuses, isFailure },
+      ].filter((loss) => loss.share);
     });
     if (plugin || !total.unanswered) return losses;
     return [...losses, { ...unexplained(total.unanswered, true), reason: "unanswered" }];

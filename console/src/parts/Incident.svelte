@@ -1,7 +1,7 @@
 <script lang="ts">
   import { allowed, get, ofAllRows, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { capitalized, elapsed, seconds, timeOfDay, utc } from "../format";
+  import { capitalized, elapsed, mostFrequent, seconds, timeOfDay, utc } from "../format";
   import { clock, gatewayTime, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
@@ -48,8 +48,7 @@
     if (!measure) return;
     const address = `/requests?route=${problem.entity}&outcome=${measure.outcome}&size=20`;
     const found = await allowed(get(address), { data: [] });
-    const alike = [...Map.groupBy(found.data as Row[], (request) => request.reason).values()];
-    reason = alike.sort((a, b) => b.length - a.length)[0]?.[0].reason ?? "";
+    reason = mostFrequent(found.data, "reason")[0]?.reason ?? "";
     const [last] = found.data;
     quiet = last ? clock.now - seconds(last.at) - last.latency.total / 1000 : 0;
   }, 5);

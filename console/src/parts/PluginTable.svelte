@@ -59,14 +59,20 @@
     return { plugin: { ...plugin, problem: details?.problem }, note: details?.summary };
   }
 
-  /** The route's own plugins only have the IDs of what they apply to. */
+  /** The entity's own plugins only have the IDs of what they apply to. */
   function scoped(plugin: Row): Row {
-    if (plugin.scope || !plugin.route) return plugin;
-    const scope = SCOPE.filter((field) => plugin[field]).map((field) => {
+    if (plugin.scope || !plugin[scope]) return plugin;
+    const own = SCOPE.filter((field) => plugin[field]).map((field) => {
       const [path, { id }] = [`${field}s`, plugin[field]];
       return [field, { id, name: nameBy(path, id, kindOf(path)?.key) || undefined }];
     });
-    return { scope: Object.fromEntries(scope) };
+    return { scope: Object.fromEntries(own) };
+  }
+
+  /** What else a plugin is limited to, such as `Consumer anna`. */
+  function otherScopes(plugin: Row): string {
+    const { [scope]: _, ...others } = scoped(plugin).scope ?? {};
+    return Object.keys(others).length ? scopeOf({ scope: others }, id) : "";
   }
 
   function effective(found: Row): Line[] {
@@ -136,6 +142,9 @@
               <Waiting id={plugin.id} />
             </td>
             <td class={["flex", { bad: plugin.problem }]}>
+              {#if scope !== "route" && otherScopes(plugin)}<b class="m">
+                  {otherScopes(plugin)}:
+                </b>{/if}
               {plugin.problem || note}
             </td>
             {#if scope === "route"}<td class="above-900 dim">{scopeOf(scoped(plugin), id)}</td>{/if}
