@@ -1,11 +1,15 @@
 //! What it means to import a document: its entities are added, or replace those with their IDs.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::{Document, located};
-use crate::catalog::{Catalog, Change};
+use crate::catalog::{Catalog, Change, Row};
+
+/// Their hashes are only valid for the ID of their consumer.
+const PASSWORDS: &str = "basicauth_credentials";
 
 /// The change that imports a document, and a line for each entity that it replaces although the IDs
 /// differ. Only an export may do that. `text` is that of the document.
@@ -32,6 +36,11 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
     let rows = &document.rows;
     let imported: HashSet<(&str, Uuid)> =
         rows.iter().map(|row| (row.schema.name, row.id)).collect();
+    let replaced: HashSet<Uuid> = rows
+        .iter()
+        .filter(|row| row.schema.name == PASSWORDS)
+        .map(|row| present.conflicting(row).map_or(row.id, |other| other.id))
+        .collect();
     let (mut conflicts, mut counted) = (Vec::new(), HashMap::<&str, usize>::new());
     for row in rows {
         let nth = counted.entry(row.schema.name).or_default();
@@ -45,7 +54,11 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
                 conflicts.push((row.schema.name, *nth, message));
             } else if row.schema.admin_api {
                 // the IDs of others, such as a group's members, are unknown to everyone
-                let message = format!("replaces the one with the ID {id}");
+                let mut message = format!("replaces the one with the ID {id}");
+                let mut passwords = present.children(PASSWORDS, "consumer", id);
+                if passwords.any(|own| !replaced.contains(&own.id)) {
+                    message.push_str("; set its newer basic-auth passwords again");
+                }
                 conflicts.push((row.schema.name, *nth, message));
             }
         }
@@ -56,4 +69,22 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
     } else {
         located(text, conflicts)
     }
+}
+
+/// A warning for each hash of a password that these rows move to another consumer.
+pub fn moved_passwords(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
+    let passwords = rows.iter().filter(|row| row.schema.name == PASSWORDS);
+    let moved = passwords.filter_map(|row| {
+        let new = row.object();
+        let name = new.get("username")?.as_str()?;
+        let old = present.find(PASSWORDS, "username", name)?.object();
+        let is_same = |field| old.get(field) == new.get(field);
+        (is_same("password") && !is_same("consumer")).then(|| {
+            format!(
+                "the password of '{name}' stops working, as its hash depends on the consumer's \
+                 ID; keep that ID, or set the password again"
+            )
+        })
+    });
+    moved.collect()
 }

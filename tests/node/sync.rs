@@ -729,3 +729,28 @@ fn a_dash_is_the_standard_output() {
         );
     }
 }
+
+#[test]
+fn passwords_that_stop_working_are_reported() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let backup = folder.path("backup.yml");
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    assert!(node.run(&["config", "db_export", &backup]).success);
+    assert_eq!(node.admin.delete("/consumers/anna").status, 204);
+    let anna = node.admin.add("/consumers", json!({"username": "anna"}));
+    let login = json!({"username": "app", "password": "sesame"});
+    node.admin.add("/consumers/anna/basic-auth", login);
+    let dump = node.run(&["config", "dump"]).stdout;
+    let moved = dump.replace(
+        anna["id"].as_str().expect("an ID"),
+        &uuid::Uuid::new_v4().to_string(),
+    );
+    let moved = folder.write("moved.yml", moved.replace("anna", "ben"));
+    let (_, text) = run(&["config", "diff", &moved, "-p", node.prefix_text()]);
+    assert!(
+        text.contains("the password of 'app' stops working"),
+        "{text}"
+    );
+    let (_, text) = run(&["config", "db_import", &backup, "-p", node.prefix_text()]);
+    assert!(text.contains("passwords again"), "{text}");
+}

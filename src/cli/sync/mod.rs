@@ -166,6 +166,8 @@ impl ConfiguredNode {
             lacking_files(&self.only_on_node, &schemas, load).map_or(error, anyhow::Error::msg)
         })?;
         file.ignore_unmanaged();
+        let moved = declarative::import::moved_passwords(&self.catalog, &file.rows);
+        file.warnings.extend(moved);
         let mut rows = file.rows.iter();
         if self.has_batch && rows.any(|row| self.forbidden.contains(&row.schema.name)) {
             let warning = "the file has entities that you may not read, so they seem to be new";

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::client::element;
 use super::config::{AuthMethod, ConsumerField, CredentialOptions, LoginToken, ParamType};
 use super::credentials::{ACCESS_TOKEN, FoundCredential, TOKEN_HEADERS, without_bearer};
-use super::identity::{OidcFailure, OidcIdentity, text, values};
+use super::identity::{OidcFailure, OidcIdentity, text};
 use super::login::{LoginAttempt, redirect, requested_url};
 use super::sessions::{OidcSessions, OpenSession};
 use super::{OpenIdConnect, unix_time};
@@ -386,8 +386,7 @@ impl OpenIdConnect {
             .map_err(OidcFailure::Reply)?;
         x.authenticated.groups.extend(groups);
         if let Some(path) = &options.authenticated_groups_claim {
-            let groups = identity.claim(path).map(values).unwrap_or_default();
-            auth::set_external_groups(x, groups);
+            auth::set_external_groups(x, identity.groups(path));
         }
         self.upstream_headers.clear(x);
         self.upstream_headers.set(&mut x.request.headers, &identity);
@@ -459,7 +458,7 @@ impl OpenIdConnect {
         let Some(path) = &options.consumer_groups_claim else {
             return Ok(Vec::new());
         };
-        let names = identity.claim(path).map(values).unwrap_or_default();
+        let names = identity.groups(path);
         let groups: Vec<Uuid> = names
             .iter()
             .filter_map(|name| x.configuration.find::<ConsumerGroup>("name", name))

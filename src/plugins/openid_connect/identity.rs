@@ -175,6 +175,16 @@ impl OidcIdentity {
         let claim = sources.find_map(|claims| find(claims, path));
         claim.or_else(|| self.tokens.scope.as_deref().filter(|_| path == ["scope"]))
     }
+
+    /// The groups in a claim. A text with spaces can be a list or one name, so it counts as both.
+    pub fn groups(&self, path: &[String]) -> Vec<String> {
+        let claim = self.claim(path);
+        let mut groups = claim.map(values).unwrap_or_default();
+        if groups.len() > 1 && path != ["scope"] && path != ["scp"] {
+            groups.extend(claim.and_then(text));
+        }
+        groups
+    }
 }
 
 /// The claims in a JSON Web Token. `None` for other tokens.
@@ -300,5 +310,17 @@ mod tests {
             let path: Vec<String> = path.iter().map(|name| (*name).to_owned()).collect();
             assert_eq!(identity.claim(&path), expected, "{path:?}");
         }
+    }
+
+    #[test]
+    fn a_text_with_spaces_is_also_one_group() {
+        let mut identity = OidcIdentity::new(AuthMethod::Bearer, 0, OidcTokens::default());
+        let claims = json!({"group": "a b", "scope": "a b", "list": ["a", "b"]});
+        identity.user_info = claims.as_object().cloned().map(Arc::new);
+        let groups = |name: &str| identity.groups(&[name.to_owned()]).join(",");
+        assert_eq!(
+            ["group", "scope", "list"].map(groups),
+            ["a,b,a b", "a,b", "a,b"]
+        );
     }
 }

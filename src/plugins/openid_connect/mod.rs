@@ -96,6 +96,10 @@
 //! `authenticated_groups_claim`, the plugin [acl](acl.md) can use groups of the provider.
 //! Clients that are rejected get neither a session nor tokens.
 //!
+//! **If names of groups contain spaces**, use `acl`: in `groups_required` and `roles_required`, a
+//! space means "and". Also have the provider send a list, even for one group. The string
+//! `"Printer Admins"` counts as the groups `Printer` and `Admins`, and for `acl` as a whole too.
+//!
 //! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
 //!

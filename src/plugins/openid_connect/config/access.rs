@@ -36,13 +36,13 @@ pub struct AccessOptions {
     /// Path of the claim with the audiences.
     #[field(optional, default = ["aud"], comma_separated)]
     pub audience_claim: ClaimPath,
-    /// Groups that users need.
+    /// Groups that users need. Each element is an alternative. `a b` requires both `a` and `b`.
     #[field(comma_separated)]
     pub groups_required: Option<Vec<String>>,
     /// Path of the claim with the groups.
     #[field(optional, default = ["groups"], comma_separated)]
     pub groups_claim: ClaimPath,
-    /// Roles that users need.
+    /// Roles that users need. Each element is an alternative. `a b` requires both `a` and `b`.
     #[field(comma_separated)]
     pub roles_required: Option<Vec<String>>,
     /// Path of the claim with the roles.
