@@ -76,6 +76,11 @@ pub enum MeshError {
     NotLoopback(SocketAddr),
     #[error("the certificate belongs to node {certificate}, but this is node {node}")]
     OtherNode { certificate: NodeId, node: NodeId },
+    #[error(
+        "the node at {0} has the same ID as this one; don't copy a node's data directory, \
+         node_id or cluster certificate"
+    )]
+    DuplicateId(String),
 }
 
 /// Events of the mesh.
@@ -221,11 +226,15 @@ impl Mesh {
         let mut listening = JoinSet::new();
         listening.spawn(inbound::listen(shared.clone(), listener));
         listening.spawn(seeds::find_nodes(shared.clone()));
-        Ok(Self {
+        let mesh = Self {
             shared,
             address,
             _listening: listening,
-        })
+        };
+        match seeds::find_duplicate(&mesh.shared).await {
+            Some(other) => Err(MeshError::DuplicateId(other)),
+            None => Ok(mesh),
+        }
     }
 
     /// The address of the listener.

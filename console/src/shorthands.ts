@@ -3,10 +3,9 @@
 import type { Row } from "./api.svelte";
 import { isVaultReference, same, setAt, valueAt, type Field } from "./schema";
 
-const URL_PARTS =
-  /^([a-z]+):\/\/(?:[^/?#]*@)?(?:\[([^\]]+)\]|([^/?#:\s]+))(?::(\d+))?(\/[^?#]*)?([?#].*)?$/i;
+const URL_PARTS = /^([a-z]+):\/\/(?:\[([^\]]+)\]|([^/?#:@\s]+))(?::(\d+))?(\/[^?#]*)?$/i;
 
-/** The fields that the `url` of a service stands for. Null if it isn't a URL. */
+/** The fields that the `url` of a service stands for. Null if a part of it has no field. */
 export function partsOfUrl(url: unknown): Row | null {
   const [, scheme, ipv6, name, port, path = null] = String(url).trim().match(URL_PARTS) ?? [];
   if (!scheme) return null;
@@ -18,7 +17,10 @@ export function partsOfUrl(url: unknown): Row | null {
 /** Replaces the `url` of a service by its parts. Throws an error with a message for people. */
 export function expandUrl(service: Row): void {
   const parts = service.url == null ? {} : partsOfUrl(service.url);
-  if (!parts) throw new Error("url: expected a URL such as http://invoices.internal:8080");
+  if (!parts)
+    throw new Error(
+      "url: expected a URL such as http://invoices.internal:8080, without a password or query",
+    );
   delete service.url;
   Object.assign(service, parts);
 }

@@ -362,6 +362,8 @@ test("a service takes a URL, pasted as its host or as `url` in YAML", async () =
   const text = page.getByRole("textbox", { name: "The service as YAML" });
   await text.fill("- name: moved\n  routes: []\n  plugins: []");
   await page.getByText("Create routes, plugins separately").waitFor();
+  await text.fill("- name: moved\n  url: https://bob:pw@b.test/?code=a");
+  await page.getByText("without a password or query").waitFor();
   await text.fill("- name: moved\n  url: https://b.test");
   await save(page);
   assert.deepEqual(await address(), ["https", "b.test", 443, null]);

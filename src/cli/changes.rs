@@ -208,8 +208,7 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
             name.command
         ));
     }
-    let warning = newest.filter(|_| asks_first(options));
-    let warning = warning.and_then(|group| group.grouping_warning(name));
+    let warning = newest.and_then(|group| group.grouping_warning(name));
     revert_in(&node, id, warning, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))
 }

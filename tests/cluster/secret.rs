@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{agree, nodes, ready};
-use crate::support::{Node, free_ports, wait_for};
+use crate::support::{Folder, Node, free_ports, troop, wait_for};
 
 const OLD: &str = "an old secret with enough characters";
 const NEW: &str = "a new secret with enough characters!";
@@ -165,4 +165,29 @@ fn the_admin_api_is_closed_until_a_node_knows_the_users() {
     assert!(first.run(&["admin", "delete", "ben"]).success);
     let status = as_ben(&new.restart());
     assert!(matches!(status, 401 | 503), "{status}");
+}
+
+#[test]
+fn the_copy_of_a_running_node_does_not_start() {
+    let (listens, cluster) = cluster::<2>();
+    meet(&cluster);
+    let (folder, [listen, proxy]) = (Folder::create(), free_ports());
+    let root = cluster[0].admin.get("/").expect(200);
+    let settings = [
+        ("prefix", &*folder.path("copy")),
+        ("node_id", root["node_id"].as_str().expect("an ID")),
+        ("proxy_listen", &proxy.to_string()),
+        ("admin_listen", "off"),
+        ("status_listen", "off"),
+        ("cluster", "on"),
+        ("cluster_secret", OLD),
+        ("cluster_listen", &listen.to_string()),
+        ("cluster_seeds", &format!("{},{}", listens[1], listens[0])),
+    ];
+    let said = troop(&["start"], &settings).stderr;
+    assert!(said.contains("has the same ID"), "{said}");
+    cluster[1]
+        .admin
+        .add("/consumers", json!({"username": "anna"}));
+    wait_for("the original still follows", || has(&cluster[0], "anna"));
 }

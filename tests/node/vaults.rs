@@ -388,3 +388,24 @@ fn the_hint_for_an_unknown_vault_lists_the_names() {
     let text = node.admin.post("/vaults", vault).text();
     assert!(text.contains("the vaults are env, hcv"), "{text}");
 }
+
+#[test]
+fn a_wrong_token_is_rejected_if_a_plugin_needs_the_vault() {
+    let content = VaultContent::new(Mutex::new(json!({"key": "sesame"})));
+    let (vault, node) = (hashicorp(&content), Node::start(&[]));
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
+        "mount": "kv", "token": "t1"});
+    node.admin.add(
+        "/vaults",
+        json!({"name": "hcv", "prefix": "own", "config": config}),
+    );
+    node.admin
+        .add("/services", json!({"name": "s", "host": "s.test"}));
+    let plugin = json!({"name": "session", "config": {"secret": "{vault://own/team/gateway/key}"}});
+    node.admin.add("/services/s/plugins", plugin);
+    for (config, status) in [(json!({"token": "typo"}), 400), (json!({"ttl": 60}), 200)] {
+        node.admin
+            .patch("/vaults/own", json!({"config": config}))
+            .expect(status);
+    }
+}

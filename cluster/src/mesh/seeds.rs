@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::inbound::source_of;
@@ -21,6 +22,31 @@ const EVERY: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum number of addresses per name.
 const MAX_ADDRESSES: usize = 64;
+/// How long a node that starts waits for the name of a seed, and then for its ID.
+const FIRST_PROBE: Duration = Duration::from_millis(500);
+
+/// The address of another node that has this one's ID, if it is one of the seeds.
+pub(super) async fn find_duplicate(shared: &Arc<MeshState>) -> Option<String> {
+    let seeds = shared.config.seeds.iter().cloned();
+    let lookups: JoinSet<_> = seeds
+        .map(|seed| timeout(FIRST_PROBE, tokio::net::lookup_host(seed)))
+        .collect();
+    let addresses = lookups.join_all().await.into_iter().flatten().flatten();
+    let mut probes = JoinSet::new();
+    for address in addresses.flatten().take(MAX_ADDRESSES) {
+        let shared = Arc::clone(shared);
+        probes.spawn(timeout(FIRST_PROBE, async move {
+            let (_, hello) = shared.dial(address, None).await.ok()?;
+            let own = &shared.config;
+            (hello.node == own.node && hello.advertise != own.advertise).then_some(hello.advertise)
+        }));
+    }
+    probes
+        .join_all()
+        .await
+        .into_iter()
+        .find_map(|found| found.ok()?)
+}
 
 pub(super) async fn find_nodes(shared: Arc<MeshState>) {
     let mut known: HashMap<SocketAddr, NodeId> = HashMap::new();
