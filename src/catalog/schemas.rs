@@ -6,13 +6,13 @@ use std::sync::Arc;
 use schema::validate::UnknownName;
 use schema::{Subschema, ValidationContext, Violations};
 
+use super::vault::process_variable;
 use super::{Catalog, Change, Edit, Plan, Row, WriteError, row};
-use crate::model::PluginRow;
 
 /// The additional schema of a plugin or vault: `(entity, name)`.
 pub type FindSubschema = dyn Fn(&str, &str) -> Option<Subschema> + Send + Sync;
 
-/// Fails if the node would reject requests because it can't use this plugin.
+/// Fails if the node would reject all requests because it can't use this plugin.
 pub type CheckPlugin = dyn Fn(&Row, &Catalog) -> Result<(), Violations> + Send + Sync;
 
 /// What the schemas of entities depend on: the enabled plugins and the node's settings.
@@ -61,21 +61,18 @@ impl Schemas {
     }
 
     /// Plans a change of a running node. Rejects it if the node could no longer use a plugin that
-    /// applies to all requests, or any plugin because its vault was edited.
+    /// applies to all requests, as it would reject them all, or if an edited vault no longer has a
+    /// secret that is in use.
     pub fn plan(&self, catalog: &Catalog, change: Change) -> Result<Plan, WriteError> {
         let plan = catalog.plan(change, &self.context())?;
         let mut affected = HashSet::new();
         for edit in &plan.edits {
             match (edit.entity().name, edit) {
-                ("plugins", Edit::Put(row)) if is_global(row) => drop(affected.insert(row.id)),
+                ("plugins", Edit::Put(row)) => drop(affected.insert(row.id)),
                 ("vaults", _) => {
-                    let is_edited = matches!(edit, Edit::Put(_));
-                    let exists = |row: &Row| catalog.get("plugins", &row.id).is_some();
                     let plugins = plan.next.rows("plugins");
                     let referring = plugins.filter(|row| row.text().contains("{vault://"));
-                    let checked =
-                        referring.filter(|row| is_global(row) || is_edited && exists(row));
-                    affected.extend(checked.map(|row| row.id));
+                    affected.extend(referring.map(|row| row.id));
                 }
                 _ => {}
             }
@@ -88,22 +85,21 @@ impl Schemas {
                 continue;
             };
             let before = catalog.get("plugins", &id);
-            let before = before.filter(|before| is_global(before) || !is_global(row));
             // a plugin that already can't be used doesn't prevent changes
             if before.is_none_or(|before| (self.check_plugin)(before, catalog).is_ok()) {
-                let some = if is_global(row) { "all" } else { "some" };
                 let hint =
-                    format!("plugin {id} applies to {some} requests; this node would reject them");
+                    format!("plugin {id} applies to all requests; this node would reject them");
                 violations.1.push(("plugins".to_owned(), hint));
                 return Err(WriteError::schema_violation(violations));
             }
         }
+        let edits_vault =
+            |edit: &Edit| matches!(edit, Edit::Put(row) if row.schema.name == "vaults");
+        if plan.edits.iter().any(edits_vault)
+            && let Some(lost) = plan.next.lost_secret(catalog, &process_variable)
+        {
+            return Err(WriteError::schema_violation(Violations::entity(lost)));
+        }
         Ok(plan)
     }
-}
-
-fn is_global(plugin: &Row) -> bool {
-    plugin
-        .typed::<PluginRow>()
-        .is_some_and(|plugin| plugin.is_global())
 }

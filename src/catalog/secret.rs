@@ -120,6 +120,23 @@ impl Catalog {
         }
         found
     }
+
+    /// Describes a reference in use that had a value in an earlier version and now has none.
+    /// Secrets that nobody has asked their vault for, as in a dry run, don't count.
+    pub fn lost_secret(&self, before: &Self, environment: &Environment<'_>) -> Option<String> {
+        let [old, new] = [before, self].map(|catalog| Vaults::of(catalog, environment));
+        let rows = REFERRING.into_iter().flat_map(|entity| self.rows(entity));
+        rows.filter(|row| !row.is_disabled()).find_map(|row| {
+            references(row.text()).find_map(|reference| {
+                let remote = new.remote(reference).ok().flatten();
+                let is_known = remote.is_none_or(|secret| self.secrets.get(&secret).is_some());
+                let error = new.resolve(reference).err().filter(|_| is_known)?;
+                old.resolve(reference).ok()?;
+                let (entity, id) = (row.schema.name, row.id);
+                Some(format!("/{entity}/{id} would lose {reference}: {error}"))
+            })
+        })
+    }
 }
 
 /// Adds the secrets that a value refers to, also in the middle of text: Lua code passes references

@@ -66,13 +66,16 @@ impl ListedGroup {
     }
 
     /// People who undo a mistake may not expect the calls before it to be reverted too.
-    fn grouping_warning(&self, name: Program) -> Option<String> {
+    fn grouping_warning(&self, options: &RevertOptions, name: Program) -> Option<String> {
         let [last, _, ..] = &self.changes[..] else {
             return None;
         };
+        let warning = format!("this reverts {}", counted(&self.changes));
+        if !asks_first(options) && !options.dry_run {
+            return Some(warning);
+        }
         Some(format!(
-            "this reverts {}\nto revert only the last of them: {} revert {}",
-            counted(&self.changes),
+            "{warning}\nto revert only the last of them: {} revert {}",
             name.command,
             short(&last["id"])
         ))
@@ -208,7 +211,7 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
             name.command
         ));
     }
-    let warning = newest.and_then(|group| group.grouping_warning(name));
+    let warning = newest.and_then(|group| group.grouping_warning(options, name));
     revert_in(&node, id, warning, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))
 }

@@ -46,11 +46,3 @@ pub struct PluginRow {
     pub enabled: bool,
     pub tags: Option<Tags>,
 }
-
-impl PluginRow {
-    /// Whether it applies to all requests.
-    pub fn is_global(&self) -> bool {
-        let scope = [self.route, self.service, self.consumer, self.consumer_group];
-        scope.iter().all(Option::is_none)
-    }
-}

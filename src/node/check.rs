@@ -21,7 +21,7 @@ use crate::plugins::plugin;
 use crate::proxy::server::BoundListener;
 use crate::settings::value::Database;
 use crate::settings::{Listen, Settings};
-use crate::snapshot::instance::can_reject;
+use crate::snapshot::instance::guards_all_requests;
 use crate::store::{Embedded, StoreError};
 
 /// Returns all problems and changes nothing. `may_be_taken` tells which addresses may be in use.
@@ -203,8 +203,7 @@ pub fn missing_secrets(settings: &Settings) -> Vec<MissingSecret> {
             if !matches!(error, VaultError::NoRemoteValue(_)) {
                 missing.push(MissingSecret {
                     message: format!("declarative_config: {name}: {field}: {error}"),
-                    is_vital: typed.as_deref().is_some_and(PluginRow::is_global)
-                        && can_reject(name),
+                    is_vital: typed.as_deref().is_some_and(guards_all_requests),
                 });
             }
         }

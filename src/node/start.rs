@@ -65,7 +65,7 @@ use crate::services::traffic::TrafficHistory;
 use crate::settings::Settings;
 use crate::settings::files::create_directory;
 use crate::settings::value::Database;
-use crate::snapshot::instance::check_usable;
+use crate::snapshot::instance::check_global;
 use crate::snapshot::{ServiceDefaults, SnapshotBuilder};
 use crate::store::postgres::PostgresStore;
 use crate::store::{Embedded, Store};
@@ -236,7 +236,7 @@ impl Node {
 
         let checked_with = Arc::clone(&services);
         let schemas = Schemas {
-            check_plugin: Arc::new(move |row, catalog| check_usable(row, catalog, &checked_with)),
+            check_plugin: Arc::new(move |row, catalog| check_global(row, catalog, &checked_with)),
             ..schemas
         };
         let mut builder = SnapshotBuilder::new(

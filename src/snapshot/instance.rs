@@ -52,18 +52,24 @@ impl BuiltPlugin {
     }
 }
 
-/// Fails if this node can't use a plugin, and so would reject the requests that it applies to.
-pub fn check_usable(
+/// Fails if a plugin applies to all requests and this node can't use it, so that it would reject
+/// them all.
+pub fn check_global(
     row: &Row,
     catalog: &Catalog,
     services: &Arc<Services>,
 ) -> Result<(), Violations> {
     match row.typed::<PluginRow>() {
-        Some(typed) if typed.enabled && can_reject(&typed.name) => {
+        Some(typed) if guards_all_requests(&typed) => {
             create(&typed, catalog, &Arc::new(services.for_checks())).map(drop)
         }
         _ => Ok(()),
     }
+}
+
+/// Whether a node that can't use this plugin rejects all requests.
+pub fn guards_all_requests(plugin: &PluginRow) -> bool {
+    plugin.enabled && scope(plugin) == Scope::default() && can_reject(&plugin.name)
 }
 
 /// Whether the plugin may reject requests. This is assumed for unknown plugins.

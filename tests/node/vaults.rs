@@ -403,6 +403,9 @@ fn a_wrong_token_is_rejected_if_a_plugin_needs_the_vault() {
         .add("/services", json!({"name": "s", "host": "s.test"}));
     let plugin = json!({"name": "session", "config": {"secret": "{vault://own/team/gateway/key}"}});
     node.admin.add("/services/s/plugins", plugin);
+    // the vault isn't asked
+    let tried = json!({"config": {"token": "new"}});
+    node.admin.patch("/vaults/own?dry_run=1", tried).expect(200);
     for (config, status) in [(json!({"token": "typo"}), 400), (json!({"ttl": 60}), 200)] {
         node.admin
             .patch("/vaults/own", json!({"config": config}))

@@ -66,7 +66,7 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
     .filter((plugin) => hasBoth(plugin) && isOwn(plugin))
     .map((plugin) => ({ ...plugin, service: named(plugin.service), route: named(plugin.route) }));
   const others = await routesOf(undefined);
-  const file = deckFile({
+  const text = deckFile({
     _format_version: "3.0",
     services: await Promise.all(
       services.map(async (service) => ({
@@ -78,6 +78,7 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
     ...(others.length && { routes: others }),
     ...(await listed(ofBoth)),
   });
+  const file = `# Without global plugins and upstreams. See troop config dump.\n${text}`;
   if (hides("plugins")) return `# Without plugins, which your role doesn't include\n${file}`;
   const isWhole = found.filter(isOwn).length === plugins.filter(isOwn).length;
   return isWhole ? file : `# Without plugins of consumers and groups\n${file}`;
