@@ -167,6 +167,17 @@ impl SecretCache {
         Vaults::of(&catalog, &process_variable).resolve(reference)
     }
 
+    /// Forgets that these secrets couldn't be fetched, so that their vaults are asked again.
+    pub fn forget_failures(&self, secrets: &HashSet<RemoteSecret>) {
+        let _entries = self.entries.lock();
+        let known = self.known();
+        let mut next = RemoteSecrets::clone(&known);
+        next.retain(|secret, value| value.is_ok() || !secrets.contains(secret));
+        if next.len() < known.len() {
+            self.known.store(Arc::new(next));
+        }
+    }
+
     /// Fetches the secrets that this node doesn't know yet. Waits for them, but not for long.
     pub async fn fetch_missing(self: &Arc<Self>, mut wanted: HashSet<RemoteSecret>) {
         let mut changes = self.changes.subscribe();

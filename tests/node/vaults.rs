@@ -403,6 +403,11 @@ fn a_wrong_token_is_rejected_if_a_plugin_needs_the_vault() {
         .add("/services", json!({"name": "s", "host": "s.test"}));
     let plugin = json!({"name": "session", "config": {"secret": "{vault://own/team/gateway/key}"}});
     node.admin.add("/services/s/plugins", plugin);
+    for _ in 0..2 {
+        let (asked, typo) = (vault.count(), json!({"config": {"token": "typo"}}));
+        node.admin.patch("/vaults/own", typo).expect(400);
+        assert!(vault.count() > asked, "the token may be valid by now");
+    }
     // the vault isn't asked
     let tried = json!({"config": {"token": "new"}});
     node.admin.patch("/vaults/own?dry_run=1", tried).expect(200);

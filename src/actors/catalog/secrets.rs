@@ -30,9 +30,11 @@ impl Configuration {
         let (change, origin) = (change.clone(), origin.clone());
         let planned = validate_limited(self.catalog(), self.schemas(), move |catalog, context| {
             let plan = origin.permit(catalog, catalog.plan(change, context)?)?;
-            Ok(plan.next.remote_secrets(&process_variable))
+            Ok([catalog, &plan.next].map(|catalog| catalog.remote_secrets(&process_variable)))
         });
-        if let Ok(wanted) = planned.await {
+        if let Ok([used, wanted]) = planned.await {
+            // only those in use are retried in the background
+            secrets.forget_failures(&(&wanted - &used));
             secrets.fetch_missing(wanted).await;
             self.refresh_secrets().await;
         }
