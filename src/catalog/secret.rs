@@ -122,7 +122,7 @@ impl Catalog {
     }
 
     /// Describes a reference in use that had a value in an earlier version and now has none.
-    /// Secrets that nobody has asked their vault for, as in a dry run, don't count.
+    /// Ignores secrets that haven't been fetched: in a dry run, or while the vault hangs.
     pub fn lost_secret(&self, before: &Self, environment: &Environment<'_>) -> Option<String> {
         let [old, new] = [before, self].map(|catalog| Vaults::of(catalog, environment));
         let rows = REFERRING.into_iter().flat_map(|entity| self.rows(entity));

@@ -67,12 +67,7 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
 }
 
 fn init(file: &Path) -> CommandResult {
-    if file.exists() && !is_standard_output(file) {
-        return fail(format!(
-            "{} already exists. Will not overwrite it.",
-            file.display()
-        ));
-    }
+    must_not_exist(file)?;
     write(file, EXAMPLE)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -228,12 +223,7 @@ fn import_to(
 }
 
 fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult {
-    if file.exists() && !is_standard_output(file) {
-        return fail(format!(
-            "{} already exists. Will not overwrite it.",
-            file.display()
-        ));
-    }
+    must_not_exist(file)?;
     let running = running_settings(location)?;
     let rows = if process::running(&running)?.is_some() {
         process::must_respond(&running, name)?;
@@ -367,6 +357,17 @@ fn all(catalog: &Catalog) -> Vec<Arc<Row>> {
         .flat_map(|entity| catalog.rows(entity.name))
         .cloned()
         .collect()
+}
+
+/// Fails if writing to this path would overwrite a file.
+pub fn must_not_exist(file: &Path) -> anyhow::Result<()> {
+    if file.exists() && !is_standard_output(file) {
+        return fail(format!(
+            "{} already exists. Will not overwrite it.",
+            file.display()
+        ));
+    }
+    Ok(())
 }
 
 pub fn is_standard_output(file: &Path) -> bool {

@@ -35,18 +35,11 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
             settings
         }
     };
-    if options
-        .output
-        .as_deref()
-        .is_some_and(super::config::is_standard_output)
-    {
-        return fail("--output needs a file, as the report is printed");
-    }
-    if let Some(file) = options.output.as_deref().filter(|file| file.exists()) {
-        return fail(format!(
-            "{} already exists. Will not overwrite it.",
-            file.display()
-        ));
+    if let Some(file) = &options.output {
+        if super::config::is_standard_output(file) {
+            return fail("--output needs a file, as the report is printed");
+        }
+        super::config::must_not_exist(file)?;
     }
     let database = match &options.database {
         Some(address) => PostgresStore::at(address, TIMEOUT)?,

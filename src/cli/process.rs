@@ -121,7 +121,7 @@ fn check_restart(
     let missing = check::missing_secrets(&next).into_iter();
     problems.extend(
         missing
-            .filter(|secret| secret.is_vital)
+            .filter(|secret| secret.blocks_all_requests)
             .map(|secret| secret.message),
     );
     if !problems.is_empty() {

@@ -97,7 +97,7 @@ pub(super) fn log_file(setting: &str, path: &Path) -> Result<(), StartError> {
     let checked = if path.is_dir() {
         Err(named(path, io::ErrorKind::IsADirectory.into()))
     } else if path.starts_with("/dev") {
-        // the output of the node isn't that of a check
+        // /dev/stdout is different for each process, so it can't be checked here
         Ok(())
     } else {
         writable(path)
@@ -182,7 +182,7 @@ fn declarative(settings: &Settings) -> Result<Catalog, StartError> {
 pub struct MissingSecret {
     pub message: String,
     /// Whether the node would reject all requests without it.
-    pub is_vital: bool,
+    pub blocks_all_requests: bool,
 }
 
 /// These don't prevent a start. Vaults on other servers aren't asked.
@@ -203,7 +203,7 @@ pub fn missing_secrets(settings: &Settings) -> Vec<MissingSecret> {
             if !matches!(error, VaultError::NoRemoteValue(_)) {
                 missing.push(MissingSecret {
                     message: format!("declarative_config: {name}: {field}: {error}"),
-                    is_vital: typed.as_deref().is_some_and(guards_all_requests),
+                    blocks_all_requests: typed.as_deref().is_some_and(guards_all_requests),
                 });
             }
         }

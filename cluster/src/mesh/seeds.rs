@@ -22,7 +22,7 @@ const EVERY: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum number of addresses per name.
 const MAX_ADDRESSES: usize = 64;
-/// How long a node that starts waits for the name of a seed, and then for its ID.
+/// Timeout for resolving a seed at startup, and again for probing it.
 const FIRST_PROBE: Duration = Duration::from_millis(500);
 
 /// The address of another node that has this one's ID, if it is one of the seeds.

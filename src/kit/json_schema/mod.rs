@@ -165,9 +165,10 @@ pub fn validate(
                 return Err(JsonSchemaError::TooComplex);
             }
             // the validator's message counts the items of a copy, which errors don't have
-            ValidationErrorKind::AdditionalItems { limit } => {
-                located(&error, format!("value has more than {limit} items"))
-            }
+            ValidationErrorKind::AdditionalItems { limit } => shortened(located(
+                &error,
+                format!("value has more than {limit} items"),
+            )),
             _ => shortened(located(&error, error.masked().to_string())),
         },
         Ok(Ok(())) | Err(_) => NO_MATCH.to_owned(),
