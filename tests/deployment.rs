@@ -641,3 +641,20 @@ fn a_node_starts_if_a_pid_file_contains_its_own_process_id() {
     child.kill().expect("it is there");
     child.wait().expect("it ends");
 }
+
+#[test]
+fn the_service_can_write_logs_and_overrides_no_settings() {
+    let unit = text("config/troop.service");
+    assert!(unit.contains("\nLogsDirectory=troop\n"));
+    assert!(unit.contains("=XDG_DATA_HOME=/var/lib\n") && !unit.contains("=TROOP_"));
+}
+
+#[test]
+fn migrations_do_not_assume_the_embedded_store_on_a_postgres_node() {
+    let prefix = tempfile::tempdir().expect("a folder");
+    std::fs::create_dir(prefix.path().join("postgres")).expect("a folder");
+    let up = ["migrations", "up", "-p", &prefix.path().to_string_lossy()];
+    let done = crate::support::troop(&up, &[]);
+    assert!(!done.success && done.stderr.contains("/etc/kong/environment"));
+    assert!(crate::support::troop(&up, &[("database", "embedded")]).success);
+}

@@ -360,9 +360,3 @@ export async function confirmed(
     return [effect, ...(await effectsOf(tried))].filter(Boolean);
   });
 }
-
-/** Adds a consumer to a group or removes it. For an anonymous consumer, this can open routes. */
-export async function changeMembership(method: string, path: string, body?: Row): Promise<void> {
-  const action = method === "DELETE" ? "Remove from group" : "Add to group";
-  if (await confirmed(action, [method, path, body])) await request(method, path, body);
-}

@@ -207,10 +207,14 @@ export async function copy(text: string): Promise<void> {
   // browsers only have a clipboard on HTTPS and localhost
   const area = document.createElement("textarea");
   area.value = text;
-  document.body.append(area);
+  // nothing behind a dialog can be selected
+  const focused = document.activeElement as HTMLElement | null;
+  (document.querySelector("dialog:modal") ?? document.body).append(area);
   area.select();
-  document.execCommand("copy");
+  const isCopied = document.execCommand("copy");
   area.remove();
+  focused?.focus();
+  if (!isCopied) throw new Error("The browser doesn't allow copying");
 }
 
 export function download(name: string, text: string): void {

@@ -97,7 +97,7 @@ export function dayOf(time: number | string): string {
 /** `60 s`, `250 ms` */
 export function duration(milliseconds: number): string {
   return milliseconds >= 1000 && milliseconds % 100 === 0
-    ? `${number(milliseconds / 1000)} s`
+    ? `${grouped(milliseconds / 1000)} s`
     : `${number(milliseconds)} ms`;
 }
 

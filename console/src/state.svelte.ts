@@ -62,9 +62,9 @@ export function sayError(error: unknown): void {
 let last: { change?: Row; user?: string | null } = {};
 
 /** The change of a row that a request has made. None if it can't be told from another tab's. */
-async function ownChange(id: string, response?: Response): Promise<Row | undefined> {
+async function ownChange(filter: string, response?: Response): Promise<Row | undefined> {
   const user = connection.user ? apiPath`&user=${connection.user}` : "";
-  const path = `/changes?size=2&source=console&id=${id}${user}`;
+  const path = `/changes?size=2&source=console&${filter}${user}`;
   const [newest, previous] = (await ofAllRows(() => get(path), { data: [] })).data;
   const sent = response && sentAt.get(response);
   if (!sent || !previous || previous.id === last.change?.id) return newest;
@@ -74,12 +74,17 @@ async function ownChange(id: string, response?: Response): Promise<Row | undefin
 }
 
 /** `Saved on 3 of 3 nodes` in a cluster, and a button that reverts the change. */
-export async function saySaved(what: string, id: string, response?: Response): Promise<void> {
+export async function saySaved(
+  what: string,
+  id: string,
+  response?: Response,
+  by: "id" | "parent" = "id",
+): Promise<void> {
   if (writes.divert) return say({ text: `${what}, but not applied yet` });
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
-  last = { change: await ownChange(id, response), user: connection.user };
+  last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };
   say({ text, undo: !!last.change });
 }
 

@@ -1,7 +1,7 @@
 // Requests over time, and the changes that were made meanwhile.
 
 import { get, type Row } from "./api.svelte";
-import { seconds } from "./format";
+import { rate, seconds } from "./format";
 import { author, loadChanges, summary } from "./parts/changes";
 import { timeRange, type TimeRange } from "./range";
 import { to } from "./router.svelte";
@@ -90,9 +90,12 @@ export function ends(
 /** Counts per second. Unknown before Troop started, and for an interval that has only begun. */
 export function rates({ from, until, step, recordedSince }: Traffic, points: Points = []): Points {
   return points.map((count, at) => {
-    if (from + (at + 1) * step <= recordedSince) return null;
-    const length = Math.min(step, until - from - at * step);
-    return count === null || length < step / 2 ? null : count / length;
+    const start = from + at * step;
+    const end = Math.min(start + step, until);
+    const length = end - Math.max(start, recordedSince);
+    return count === null || length <= 0 || end - start < Math.min(step / 2, 30)
+      ? null
+      : count / Math.max(1, length);
   });
 }
 
@@ -110,6 +113,10 @@ export function average(traffic: Traffic, { total, points }: Series): number {
     (points.requests ?? []).findIndex((count) => count),
   );
   return total.requests / Math.max(1, until - Math.max(from + first * step, recordedSince));
+}
+
+export function mostlyFails({ total }: Series): boolean {
+  return total.failed * 2 > total.requests;
 }
 
 /** The newest value that is known. */
@@ -167,12 +174,13 @@ export function loadOf(target: Row, loads: Series[]): { requests: number; failed
   return load;
 }
 
-/** The current requests per second of each node. */
-export async function loadByNode(): Promise<Record<string, number | null>> {
-  const traffic = await loadTraffic("node", { measure: "requests" }, RECENT);
-  return Object.fromEntries(
-    traffic.data.map(({ id, points }) => [id, latest(rates(traffic, points.requests))]),
-  );
+export const loadByNode = () => loadTraffic("node", { measure: "requests" }, RECENT);
+
+/** A node's requests per second, or a dash if they are unknown. */
+export function rateOfNode(node: Row, traffic: Traffic | null): string {
+  if (!traffic || !node.alive || traffic.missing.includes(node.name ?? node.id)) return "–";
+  const series = traffic.data.find(({ id }) => id === node.id);
+  return rate(latest(rates(traffic, series?.points.requests)) ?? 0);
 }
 
 /** A change of the configuration in a chart. */

@@ -38,11 +38,11 @@ class SavedViews {
 
   save(name: string): void {
     const view = { page: place.segments.join("/"), name, query: this.current };
-    this.store([...this.list.filter((other) => !same(other, view)), view]);
+    this.store([...storedExcept(view), view]);
   }
 
   remove(view: SavedView): void {
-    this.store(this.list.filter((other) => !same(other, view)));
+    this.store(storedExcept(view));
   }
 
   private store(list: SavedView[]): void {
@@ -51,8 +51,9 @@ class SavedViews {
   }
 }
 
-function same(a: SavedView, b: SavedView): boolean {
-  return a.page === b.page && a.query === b.query;
+/** Reads the views again, as another tab may have changed them. */
+function storedExcept({ page, query }: SavedView): SavedView[] {
+  return stored().filter((other) => other.page !== page || other.query !== query);
 }
 
 export const views = new SavedViews();

@@ -178,3 +178,29 @@ test("an import takes one line, and earlier changes stay when a new one comes", 
   assert.equal(await rows.count(), 107);
   await close(page);
 });
+
+test("the impact of a deleted key is measured on all requests", async (t) => {
+  const node = await gateway(t);
+  await node.add("/consumers", { username: "anna" });
+  const key = await node.add("/consumers/anna/key-auth", { key: "secret" });
+  await node.send("DELETE", `/consumers/anna/key-auth/${key.id}`);
+  const page = await open(browser, node, "/consumers");
+  const [request] = await Promise.all([
+    page.waitForRequest(/series\?.*measure=failed%2Cunanswered%2Crejected/),
+    page.goto(`${node.console}/changes`),
+  ]);
+  assert.match(request.url(), /of=all/);
+  await close(page);
+});
+
+test("joining a group can be undone", async (t) => {
+  const node = await gateway(t);
+  await node.add("/consumers", { username: "anna" });
+  await node.add("/consumer_groups", { name: "gold" });
+  const page = await open(browser, node, "/consumers/anna");
+  await page.getByRole("combobox", { name: "Add to group" }).selectOption({ label: "gold" });
+  await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByText("Reverted", { exact: true }).first().waitFor();
+  assert.deepEqual((await node.get("/consumers/anna/consumer_groups")).data, []);
+  await close(page);
+});

@@ -262,3 +262,15 @@ test("less usual entities are found and described", async (t) => {
   assert.equal(url, "https://localhost/users/1/aa/one/1");
   await close(page);
 });
+
+test("disabling a selection doesn't name its routes", async () => {
+  await node.add("/services", { name: "archive", url: "http://archive.test" });
+  await node.add("/services/archive/routes", { name: "scans", paths: ["/scans"] });
+  const page = await open(browser, node, "/services");
+  await select(page, ["archive", "scans"]);
+  await page.getByText(/1 route.* selected/).waitFor();
+  await page.getByRole("button", { name: "Disable" }).click();
+  await page.getByRole("button", { name: "Disable 1 service", exact: true }).click();
+  await page.getByText(/Disabled 1 service(?! and)/).waitFor();
+  await close(page);
+});

@@ -6,7 +6,7 @@ env:
   # Where the configuration is stored:
   #   embedded  on persistent volumes, see `persistence`. The default.
   #   postgres  in PostgreSQL. The default with `postgresql.enabled`.
-  #   off       nowhere: it comes from `dblessConfig`. The default with `dblessConfig`.
+  #   off       nowhere: it comes from `dblessConfig`. The default with that or `env.declarative_config(_string)`.
   # database: embedded
   prefix: /kong_prefix/
   nginx_worker_processes: "2"
@@ -23,6 +23,7 @@ customEnv: {}
 envFrom: []
 
 image:
+  registry: ""
   repository: troop
   # Unset: the chart's appVersion.
   tag: ""
@@ -234,6 +235,12 @@ containerSecurityContext:
 # Whether the console listens on all addresses of a pod. Otherwise, use kubectl port-forward with port 8002.
 manager:
   enabled: false
+  http:
+    enabled: true
+    containerPort: 8002
+  tls:
+    enabled: true
+    containerPort: 8445
 
 # Kong's values for what Troop doesn't have or need. Those that would change how requests are handled can't be enabled.
 ingressController:

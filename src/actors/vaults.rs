@@ -46,6 +46,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(5);
 /// How often to look for secrets that are due for a refresh.
 const TICK: Duration = Duration::from_secs(1);
+/// How long a value that nothing uses is kept for a change that may be about to take effect.
+const FRESH_FOR: Duration = Duration::from_secs(10);
 /// Secrets are forgotten when nothing has referred to them for this long.
 const UNUSED_FOR: Duration = Duration::from_secs(300);
 /// Maximum number of requests to a vault at the same time.
@@ -167,12 +169,19 @@ impl SecretCache {
         Vaults::of(&catalog, &process_variable).resolve(reference)
     }
 
-    /// Forgets that these secrets couldn't be fetched, so that their vaults are asked again.
-    pub fn forget_failures(&self, secrets: &HashSet<RemoteSecret>) {
-        let _entries = self.entries.lock();
+    /// Forgets failures and old values of these secrets, so that their vaults are asked again.
+    pub fn forget_outdated(&self, secrets: &HashSet<RemoteSecret>) {
+        let mut entries = self.entries.lock();
         let known = self.known();
         let mut next = RemoteSecrets::clone(&known);
-        next.retain(|secret, value| value.is_ok() || !secrets.contains(secret));
+        for secret in secrets {
+            if let Some(entry) = entries.get_mut(secret)
+                && entry.fetched.is_none_or(|at| at.elapsed() > FRESH_FOR)
+            {
+                entry.fetched = None;
+                next.remove(secret);
+            }
+        }
         if next.len() < known.len() {
             self.known.store(Arc::new(next));
         }

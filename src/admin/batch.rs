@@ -92,7 +92,7 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
     // responses to changes are hardly larger than the requests
     let max_bytes = call.context.options.max_body.saturating_mul(2);
     for _ in 0..MAX_ATTEMPTS {
-        let draft = DraftNode::new(&call.context, &schemas);
+        let draft = DraftNode::for_batch(&call.context, &schemas);
         let mut results = BatchResults::default();
         for (at, request) in requests.iter().enumerate() {
             // other clients don't wait for the whole batch
@@ -175,10 +175,15 @@ fn take_requests(call: &mut AdminRequest) -> Result<Vec<BatchedRequest>, AdminRe
         DecodedBody::Json(Value::Object(body)) | DecodedBody::Form(body) => body.remove("requests"),
         _ => None,
     };
+    let is_missing = list.is_none();
     let requests: Vec<BatchedRequest> =
         serde_json::from_value(list.unwrap_or_default()).map_err(|error| {
             let expected = r#"{"requests": [{"method": "POST", "path": "/services", "body": {}}]}"#;
-            AdminResponse::message(400, format!("expected {expected}: {error}"))
+            let message = match is_missing {
+                true => format!("requests: required field missing; expected {expected}"),
+                false => format!("requests: {error}; expected {expected}"),
+            };
+            AdminResponse::message(400, message)
         })?;
     let max = match &call.user {
         Some(user) if !user.includes_all_rows() => MAX_FILTERED_REQUESTS,

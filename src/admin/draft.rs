@@ -25,7 +25,7 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::MethodHandler;
 use crate::catalog::history::{ChangedRow, same};
-use crate::catalog::{Catalog, Change, Row, Schemas, WriteError, Written, is_access_control};
+use crate::catalog::{Catalog, Change, Plan, Row, Schemas, WriteError, Written, is_access_control};
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
 use crate::snapshot::Snapshot;
@@ -42,11 +42,14 @@ pub struct DraftNode {
     authority: Arc<DraftAuthority>,
 }
 
+type Planner = fn(&Schemas, &Catalog, Change) -> Result<Plan, WriteError>;
+
 /// Makes changes in the draft only.
 struct DraftAuthority {
     before: Arc<Catalog>,
     catalog: Arc<ArcSwap<Catalog>>,
     schemas: Schemas,
+    plan: Planner,
     edited: Mutex<EditedRows>,
 }
 
@@ -65,11 +68,11 @@ impl Authority for DraftAuthority {
         origin: ChangeOrigin,
         _: WriteConcern,
     ) -> Result<(Written, Option<WriteReceipt>), WriteError> {
-        let schemas = self.schemas.clone();
+        let (schemas, plan) = (self.schemas.clone(), self.plan);
         let planned = validate_limited(
             self.catalog.load_full(),
             &self.schemas,
-            move |catalog, _| origin.permit(catalog, schemas.plan(catalog, change)?),
+            move |catalog, _| origin.permit(catalog, plan(&schemas, catalog, change)?),
         );
         let plan = planned.await?;
         let written = plan.written();
@@ -86,13 +89,14 @@ impl Authority for DraftAuthority {
 
 impl DraftNode {
     /// Starts with the node's current configuration.
-    pub fn new(context: &AdminContext, schemas: &Schemas) -> Self {
+    fn new(context: &AdminContext, schemas: &Schemas, plan: Planner) -> Self {
         let before = context.catalog.load_full();
         let catalog = Arc::new(ArcSwap::new(Arc::clone(&before)));
         let authority = Arc::new(DraftAuthority {
             before,
             catalog: Arc::clone(&catalog),
             schemas: schemas.clone(),
+            plan,
             edited: Mutex::default(),
         });
         let deciding: Arc<dyn Authority> = if context.options.dbless {
@@ -110,13 +114,20 @@ impl DraftNode {
         }
     }
 
-    /// The same for what is only tried: also accepts changes that a node without a database
-    /// rejects.
+    /// For the steps of a batch. Plugins may lack their secrets between two steps: these are
+    /// checked when the result is written.
+    pub fn for_batch(context: &AdminContext, schemas: &Schemas) -> Self {
+        Self::new(context, schemas, |schemas, catalog, change| {
+            catalog.plan(change, &schemas.context())
+        })
+    }
+
+    /// For what is only tried. Also accepts changes that a node without a database rejects.
     pub fn editable(context: &AdminContext, schemas: &Schemas) -> Self {
         let (catalog, authority) = (Arc::clone(&context.catalog), Arc::clone(&context.authority));
         let mut context = context.with_catalog(catalog, authority);
         context.options.dbless = false;
-        Self::new(&context, schemas)
+        Self::new(&context, schemas, Schemas::plan_offline)
     }
 
     /// The rows that differ from the node's configuration.

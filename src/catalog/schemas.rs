@@ -65,6 +65,24 @@ impl Schemas {
     /// secret that is in use.
     pub fn plan(&self, catalog: &Catalog, change: Change) -> Result<Plan, WriteError> {
         let plan = catalog.plan(change, &self.context())?;
+        self.check_usable(catalog, &plan, |_| true)?;
+        Ok(plan)
+    }
+
+    /// The same if vaults on other servers haven't been asked: assumes that they have all secrets.
+    pub fn plan_offline(&self, catalog: &Catalog, change: Change) -> Result<Plan, WriteError> {
+        let plan = catalog.plan(change, &self.context())?;
+        let is_local = |row: &Row| !plan.next.needs_remote_secret(row, &process_variable);
+        self.check_usable(catalog, &plan, is_local)?;
+        Ok(plan)
+    }
+
+    fn check_usable(
+        &self,
+        catalog: &Catalog,
+        plan: &Plan,
+        is_checked: impl Fn(&Row) -> bool,
+    ) -> Result<(), WriteError> {
         let mut affected = HashSet::new();
         for edit in &plan.edits {
             match (edit.entity().name, edit) {
@@ -78,7 +96,7 @@ impl Schemas {
             }
         }
         for id in affected {
-            let Some(row) = plan.next.get("plugins", &id) else {
+            let Some(row) = plan.next.get("plugins", &id).filter(|row| is_checked(row)) else {
                 continue;
             };
             let Err(mut violations) = (self.check_plugin)(row, &plan.next) else {
@@ -96,10 +114,12 @@ impl Schemas {
         let edits_vault =
             |edit: &Edit| matches!(edit, Edit::Put(row) if row.schema.name == "vaults");
         if plan.edits.iter().any(edits_vault)
-            && let Some(lost) = plan.next.lost_secret(catalog, &process_variable)
+            && let Some(lost) = plan
+                .next
+                .lost_secret(catalog, &process_variable, is_checked)
         {
             return Err(WriteError::schema_violation(Violations::entity(lost)));
         }
-        Ok(plan)
+        Ok(())
     }
 }

@@ -121,21 +121,30 @@ impl Catalog {
         found
     }
 
+    /// Whether a row refers to a secret on another server.
+    pub fn needs_remote_secret(&self, row: &Row, environment: &Environment<'_>) -> bool {
+        references(row.text())
+            .any(|reference| matches!(Vaults::of(self, environment).remote(reference), Ok(Some(_))))
+    }
+
     /// Describes a reference in use that had a value in an earlier version and now has none.
-    /// Ignores secrets that haven't been fetched: in a dry run, or while the vault hangs.
-    pub fn lost_secret(&self, before: &Self, environment: &Environment<'_>) -> Option<String> {
+    pub fn lost_secret(
+        &self,
+        before: &Self,
+        environment: &Environment<'_>,
+        is_checked: impl Fn(&Row) -> bool,
+    ) -> Option<String> {
         let [old, new] = [before, self].map(|catalog| Vaults::of(catalog, environment));
         let rows = REFERRING.into_iter().flat_map(|entity| self.rows(entity));
-        rows.filter(|row| !row.is_disabled()).find_map(|row| {
-            references(row.text()).find_map(|reference| {
-                let remote = new.remote(reference).ok().flatten();
-                let is_known = remote.is_none_or(|secret| self.secrets.get(&secret).is_some());
-                let error = new.resolve(reference).err().filter(|_| is_known)?;
-                old.resolve(reference).ok()?;
-                let (entity, id) = (row.schema.name, row.id);
-                Some(format!("/{entity}/{id} would lose {reference}: {error}"))
+        rows.filter(|row| !row.is_disabled() && is_checked(row))
+            .find_map(|row| {
+                references(row.text()).find_map(|reference| {
+                    let error = new.resolve(reference).err()?;
+                    old.resolve(reference).ok()?;
+                    let (entity, id) = (row.schema.name, row.id);
+                    Some(format!("/{entity}/{id} would lose {reference}: {error}"))
+                })
             })
-        })
     }
 }
 

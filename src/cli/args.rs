@@ -258,7 +258,7 @@ pub enum Command {
         #[command(flatten)]
         options: RevertOptions,
     },
-    /// Revert the last change, or the last group of changes. To restore it, do the same again.
+    /// Revert the last change, or all changes of the last sync. Run it again to redo.
     Undo {
         #[command(flatten)]
         options: RevertOptions,

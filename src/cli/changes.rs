@@ -37,6 +37,7 @@ pub fn run(
 
 /// A line of the list: the changes of a command, or those that a client has made in quick
 /// succession.
+#[derive(Default)]
 struct ListedGroup {
     /// The newest first.
     changes: Vec<Value>,
@@ -65,20 +66,13 @@ impl ListedGroup {
             || self.changes.iter().any(|change| change["future"] == true)
     }
 
-    /// People who undo a mistake may not expect the calls before it to be reverted too.
-    fn grouping_warning(&self, options: &RevertOptions, name: Program) -> Option<String> {
-        let [last, _, ..] = &self.changes[..] else {
-            return None;
-        };
-        let warning = format!("this reverts {}", counted(&self.changes));
-        if !asks_first(options) && !options.dry_run {
-            return Some(warning);
+    /// Removes all changes but the last, unless they are those of one command, such as a sync.
+    /// Returns how many were removed.
+    fn keep_last_command(&mut self) -> usize {
+        match self.changes.first() {
+            Some(last) if last["tool"].is_null() => self.changes.split_off(1).len(),
+            _ => 0,
         }
-        Some(format!(
-            "{warning}\nto revert only the last of them: {} revert {}",
-            name.command,
-            short(&last["id"])
-        ))
     }
 
     fn line(&self) -> Option<String> {
@@ -193,17 +187,17 @@ pub fn revert(id: &str, options: &RevertOptions, name: Program) -> CommandResult
     revert_in(&node, id, None, options, name)
 }
 
-/// Reverts the first line of the list, unless another one may have the last change.
+/// Reverts the last call of the Admin API, or all calls of the last command.
 pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
     // the node may not have the last change of a shared database yet
-    let newest = newest(&node, "&catch_up=1", 1)?;
-    let newest = newest.first();
-    let id = newest.and_then(ListedGroup::id).and_then(Value::as_str);
-    let Some((id, line)) = id.zip(newest.and_then(ListedGroup::line)) else {
+    let mut last = newest(&node, "&catch_up=1", 1)?.pop().unwrap_or_default();
+    let group = last.id().map(short).unwrap_or_default().to_owned();
+    let earlier = last.keep_last_command();
+    let Some((id, line)) = last.id().and_then(Value::as_str).zip(last.line()) else {
         return fail("there is no change to undo");
     };
-    if newest.is_some_and(ListedGroup::may_be_misplaced) {
+    if last.may_be_misplaced() {
         return fail(format!(
             "this change is listed first, but may not be the last one:\n  {line}\n\
              a clock may have been wrong, or your role may not see a later change; find the \
@@ -211,9 +205,19 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
             name.command
         ));
     }
-    let warning = newest.and_then(|group| group.grouping_warning(options, name));
-    revert_in(&node, id, warning, options, name)
-        .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))
+    let warning =
+        (last.changes.len() > 1).then(|| format!("this reverts {}", counted(&last.changes)));
+    let code = revert_in(&node, id, warning, options, name)
+        .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))?;
+    if earlier > 0 {
+        print_line(&format!(
+            "this is the last of {} changes in quick succession; to revert them all: {} revert \
+             {group}",
+            earlier + 1,
+            name.command
+        ));
+    }
+    Ok(code)
 }
 
 /// Whether warnings have to be confirmed.

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use super::args::{MigrationOptions, MigrationsCommand};
 use super::privileges::as_owner;
 use super::{CommandResult, Program, advice, fail, print_error, print_lines, settings};
+use crate::node;
 use crate::settings::Settings;
 use crate::settings::value::Database;
 use crate::store::{Embedded, Store};
@@ -48,6 +49,12 @@ pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
     }
     let settings = settings(&options.location)?;
     match settings.database {
+        Database::Embedded if node::check::lacks_postgres_settings(&settings) => fail(format!(
+            "the node in {} has used PostgreSQL, but 'database' is not set; run this command with \
+             the node's settings and variables (with systemd: /etc/kong/environment), or set \
+             database = embedded",
+            settings.prefix.display()
+        )),
         Database::Embedded => run_embedded(command, &settings, name),
         Database::Postgres => {
             let target = format!(

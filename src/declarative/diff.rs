@@ -312,7 +312,7 @@ mod tests {
         };
         let before = parse(&before.to_string(), &context).expect("a document");
         let present = Catalog::of(before.rows);
-        let after = load_onto(after, None, &present, &context);
+        let after = load_onto(after, None, &present, Default::default(), &context);
         let after = after.unwrap_or_else(|error| panic!("{}", error.listing()));
         let tags: Vec<String> = tags.iter().map(ToString::to_string).collect();
         let owned = Ownership { tags: &tags };

@@ -8,6 +8,25 @@ use uuid::{Builder, Uuid};
 /// The namespace of derived IDs.
 const NAMESPACE: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
 
+/// Makes derived IDs differ from those that another gateway derives from the same document. Keys in
+/// Redis contain IDs, so both would share rate limits and cached responses. The default changes
+/// nothing.
+#[derive(Clone, Copy, Default)]
+pub struct IdSalt(u64);
+
+impl IdSalt {
+    pub fn random() -> Self {
+        // without the two bits of the UUID's variant
+        Self(Uuid::new_v4().as_u64_pair().1 & (u64::MAX >> 2))
+    }
+
+    /// Keeps the first half, as the order of IDs can decide between routes.
+    pub(super) fn apply(self, id: Uuid) -> Uuid {
+        let (first, second) = id.as_u64_pair();
+        Uuid::from_u64_pair(first, second ^ self.0)
+    }
+}
+
 /// Derives the ID of an entity from its unique key, or from the fields that are unique together.
 /// `parent` is the foreign key of the entity in which it is nested.
 pub fn id_of(entity: &EntitySchema, input: &Object, parent: Option<(&str, Uuid)>) -> Option<Uuid> {

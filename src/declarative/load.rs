@@ -43,7 +43,7 @@ pub(super) fn load_tree(
     tree: Tree,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
-    let names = DocumentIds::of(&tree.items);
+    let names = DocumentIds::of(&tree);
     let (mut checked, mut errors) = (Vec::with_capacity(tree.items.len()), 0);
     for at in 0..tree.items.len() {
         if errors >= MAX_ERRORS {
@@ -147,8 +147,8 @@ fn has_plain_secret(item: &DocumentEntity) -> bool {
 }
 
 /// The ID that each entity will have.
-pub(super) fn ids(items: &[DocumentEntity]) -> Vec<Uuid> {
-    DocumentIds::of(items).ids
+pub(super) fn ids(tree: &Tree) -> Vec<Uuid> {
+    DocumentIds::of(tree).ids
 }
 
 /// IDs and names of a document's entities.
@@ -161,7 +161,7 @@ struct DocumentIds {
 }
 
 impl DocumentIds {
-    fn of(items: &[DocumentEntity]) -> Self {
+    fn of(Tree { items, salt, .. }: &Tree) -> Self {
         let mut names = Self {
             ids: Vec::new(),
             known: Vec::new(),
@@ -176,11 +176,13 @@ impl DocumentIds {
                 .parent
                 .map(|(parent, field)| (field, names.ids[parent]));
             let derived = id_of(item.entity, &item.input, parent)
+                .map(|id| salt.apply(id))
                 .filter(|id| !written.contains(&(item.entity.name, *id)));
             let id = written_id(item).or(derived);
             let id_or_other = id.unwrap_or_else(|| {
                 loop {
                     let id = id_of_content(item.entity, &item.input, parent, &mut same_content);
+                    let id = salt.apply(id);
                     if !written.contains(&(item.entity.name, id)) {
                         break id;
                     }

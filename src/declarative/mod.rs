@@ -47,6 +47,7 @@ use crate::yaml;
 
 pub use error::DeclarativeError;
 pub use export::{escape_variables, export, input, yaml};
+pub use ids::IdSalt;
 pub use load::load;
 pub use present::{load_onto, load_part};
 use problem::DocumentError;

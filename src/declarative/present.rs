@@ -14,7 +14,7 @@ use super::dump::remove_defaults;
 use super::error::DeclarativeError;
 use super::load::{document_of, ids, load_tree, written_ids};
 use super::tree::{DocumentEntity, Tree};
-use super::{Document, source_lines};
+use super::{Document, IdSalt, source_lines};
 use crate::catalog::row::NAMES;
 use crate::catalog::{Catalog, Row};
 use crate::entities::ENTITIES;
@@ -25,9 +25,12 @@ pub fn load_onto(
     document: Value,
     text: Option<&str>,
     present: &Catalog,
+    salt: IdSalt,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
-    load_tree_onto(Tree::read(document_of(document)?), text, present, context)
+    let mut tree = Tree::read(document_of(document)?);
+    tree.salt = salt;
+    load_tree_onto(tree, text, present, context)
 }
 
 /// Like [`load_onto`], for a part of a configuration whose rest is unknown. References to entities
@@ -81,7 +84,7 @@ fn load_tree_onto(
     }
     let referenced = known.add_referenced(&mut tree.items);
     let entities = tree.items.iter().map(|item| item.entity.name);
-    let secrets = entities.zip(ids(&tree.items)).zip(secrets);
+    let secrets = entities.zip(ids(&tree)).zip(secrets);
     let secrets = secrets.filter(|(_, secrets)| !secrets.is_empty()).collect();
     let loaded = load_tree(tree, context).map_err(|error| match text {
         Some(text) => {

@@ -4,6 +4,7 @@ use schema::validate::report_unknown;
 use schema::{EntitySchema, Object, Value};
 use serde_json::json;
 
+use super::ids::IdSalt;
 use crate::entities::ENTITIES;
 use crate::plugins::PLUGINS;
 
@@ -53,6 +54,8 @@ pub struct Tree {
     pub is_edited: bool,
     /// Whether entities may refer to others that aren't in the document.
     pub is_part: bool,
+    /// For the IDs of entities that have none.
+    pub salt: IdSalt,
 }
 
 /// Lists and indexes, starting at 0, from the outermost to the innermost.
@@ -83,6 +86,7 @@ impl Tree {
             transform: true,
             is_edited: false,
             is_part: false,
+            salt: IdSalt::default(),
         };
         tree.read_meta(&mut document);
         for entity in ENTITIES.iter() {

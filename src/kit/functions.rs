@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::http::hop_by_hop::named_by_connection;
 use crate::http::message::path_of;
-use crate::http::path::{Ambiguity, escape};
+use crate::http::path::Ambiguity;
 use crate::http::percent::push_encoded;
 use crate::http::{Headers, HopByHop, Method};
 use crate::plugin::forwarded::{forwarded_headers, is_forwarded};
@@ -74,7 +74,7 @@ pub fn respond(x: &mut Exchange, status: u16, mut headers: Headers, body: Bytes)
 /// called earlier, this does the same.
 pub fn path(x: &Exchange) -> Result<Cow<'_, str>, Reply> {
     let path = match path_of(&x.upstream.target) {
-        "" => Cow::Owned(path_without_service(x)),
+        "" => Cow::Owned(x.path_without_service()),
         path => Cow::Borrowed(path),
     };
     if Ambiguity::of(&path).traversal {
@@ -98,26 +98,6 @@ pub fn query(x: &Exchange) -> String {
         }
     }
     query
-}
-
-fn path_without_service(x: &Exchange) -> String {
-    let route = x.route.as_deref().filter(|route| route.strip_path);
-    let paths = route.and_then(|route| route.paths.as_deref());
-    let prefixes = paths.into_iter().flatten().filter_map(|path| {
-        let prefix = match path.strip_prefix('~') {
-            Some(_) => x.captures.whole.as_deref()?,
-            None => path,
-        };
-        x.path.strip_prefix(prefix)
-    });
-    // the longest prefix
-    let rest = prefixes.min_by_key(|rest| rest.len()).unwrap_or(&x.path);
-    let mut path = String::with_capacity(rest.len() + 1);
-    if !rest.starts_with('/') {
-        path.push('/');
-    }
-    escape(rest, &mut path);
-    path
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl Linter<'_> {
             let names = find_in_plugin(&plugin, unavailable_names).into_iter();
             for name in names.chain(plugins::unavailable_uses(&plugin.name)) {
                 let problem = format!("uses {name}, which Troop doesn't have");
-                let fix = "see the page of pre-function for what Lua code can use";
+                let fix = "check the spelling; the page of pre-function lists what is available";
                 self.add(
                     (FindingLevel::Warning, "unavailable-function"),
                     row,

@@ -303,30 +303,15 @@ fn set_target(
     uri: Option<&str>,
     arguments: Option<Arguments>,
 ) -> Result<(), RenderError> {
-    if uri.is_none() && arguments.is_none() {
-        return Ok(());
+    if let Some(arguments) = arguments {
+        x.set_query(&arguments.encode());
     }
-    let (path, query) = x
-        .upstream
-        .target
-        .split_once('?')
-        .map_or((&*x.upstream.target, ""), |split| split);
-    let path = match uri {
-        Some(uri) if !uri.starts_with('/') => {
+    if let Some(uri) = uri {
+        if !uri.starts_with('/') {
             return Err(RenderError("the path does not begin with /".to_owned()));
         }
-        Some(uri) => Cow::from(utf8_percent_encode(uri, PATH)),
-        None => Cow::Borrowed(path),
-    };
-    let query = arguments.map_or(Cow::Borrowed(query), |arguments| {
-        Cow::Owned(arguments.encode())
-    });
-    let target = if query.is_empty() {
-        path.into_owned()
-    } else {
-        format!("{path}?{query}")
-    };
-    x.upstream.target = target.into();
+        x.set_path(&Cow::from(utf8_percent_encode(uri, PATH)));
+    }
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! The Lua state of a worker, in which the code of all plugins runs.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::rc::{self, Rc};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -160,6 +161,11 @@ impl LuaWorker {
             purge_at: Cell::new(MIN_PURGE),
             lua,
         })
+    }
+
+    /// The fields of `kong`, `kong.request` and so on.
+    pub fn pdk_fields() -> mlua::Result<HashMap<String, Vec<String>>> {
+        Self::new()?.function("pdk_fields")?.call(())
     }
 
     fn function(&self, name: &str) -> mlua::Result<Function> {

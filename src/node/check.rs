@@ -96,8 +96,11 @@ fn directories(settings: &Settings) -> Result<(), StartError> {
 pub(super) fn log_file(setting: &str, path: &Path) -> Result<(), StartError> {
     let checked = if path.is_dir() {
         Err(named(path, io::ErrorKind::IsADirectory.into()))
-    } else if path.starts_with("/dev") {
-        // /dev/stdout is different for each process, so it can't be checked here
+    } else if ["/dev/stdout", "/dev/stderr", "/dev/fd"]
+        .iter()
+        .any(|own| path.starts_with(own))
+    {
+        // these are different for each process, so they can't be checked here
         Ok(())
     } else {
         writable(path)
@@ -153,6 +156,11 @@ pub(super) fn store_directory(settings: &Settings) -> PathBuf {
     }
 }
 
+/// Whether `database` is unset although the node in the prefix has used PostgreSQL.
+pub fn lacks_postgres_settings(settings: &Settings) -> bool {
+    settings.has_default_database() && settings.path(database::DIRECTORY).is_dir()
+}
+
 fn store(settings: &Settings, keys: Vec<String>) -> Result<(), StartError> {
     let encryption = options::encryption(settings)?;
     match Embedded::inspect(&store_directory(settings), settings.cluster, &encryption) {
@@ -172,10 +180,11 @@ fn declarative(settings: &Settings) -> Result<Catalog, StartError> {
         return Ok(empty);
     }
     let schemas = schemas(settings, enabled_plugins(settings));
-    match declared::read(settings, &schemas)? {
-        Some(read) => read.try_on(&empty, &schemas),
-        None => Ok(empty),
-    }
+    let Some(read) = declared::read(settings, &schemas)? else {
+        return Ok(empty);
+    };
+    let planned = schemas.plan_offline(&empty, read.change());
+    Ok(planned.map_err(|error| read.rejected(error))?.next)
 }
 
 /// A secret that the declarative configuration refers to, but that the node wouldn't have.

@@ -10,7 +10,6 @@ use crate::actors::catalog::{change_stored, load};
 use crate::catalog::{Catalog, Change, Schemas, WriteError};
 use crate::declarative::{self, Document, missing_plugins};
 use crate::entities::ENTITIES;
-use crate::model::VaultKind;
 use crate::node::StartError;
 use crate::settings::Settings;
 use crate::store::Store;
@@ -34,22 +33,17 @@ pub struct ParsedDocument {
 }
 
 impl ParsedDocument {
-    /// The catalog that this would result in.
-    pub fn try_on(&self, catalog: &Catalog, schemas: &Schemas) -> Result<Catalog, StartError> {
-        let rows = &self.document.rows;
-        let mut vaults = rows.iter().filter(|row| row.schema.name == "vaults");
-        let change = Change::Replace(rows.clone());
-        let planned = match vaults.all(|vault| vault.object()["name"] == VaultKind::Env.name()) {
-            true => schemas.plan(catalog, change),
-            // plugins can't be tried before their secrets are fetched
-            false => catalog.plan(change, &schemas.context()),
-        };
-        planned
-            .map(|plan| plan.next)
-            .map_err(|error| StartError::Declarative {
-                path: self.path.clone(),
-                errors: error.message,
-            })
+    /// The change that puts it into effect.
+    pub fn change(&self) -> Change {
+        Change::Replace(self.document.rows.clone())
+    }
+
+    /// The error if that change is rejected.
+    pub fn rejected(&self, error: WriteError) -> StartError {
+        StartError::Declarative {
+            path: self.path.clone(),
+            errors: error.message,
+        }
     }
 }
 

@@ -189,19 +189,18 @@ impl Node {
         next: &Settings,
     ) -> Result<Option<declared::ParsedDocument>, StartError> {
         let (settings, schemas) = (next.clone(), self.admin.schemas.clone());
-        let catalog = self.admin.catalog.load_full();
-        let read = tokio::task::spawn_blocking(move || {
-            let read = declared::read(&settings, &schemas)?;
-            if let Some(read) = &read {
-                read.try_on(&catalog, &schemas)?;
-            }
-            Ok(read)
-        });
-        read.await.unwrap_or_else(|error| {
-            Err(StartError::Settings(format!(
+        let read = tokio::task::spawn_blocking(move || declared::read(&settings, &schemas));
+        let read = read.await.map_err(|error| {
+            StartError::Settings(format!(
                 "cannot read the declarative configuration: {error}"
-            )))
-        })
+            ))
+        })??;
+        if let Some(read) = &read {
+            let origin = ChangeOrigin::new(ChangeSource::DeclarativeConfig, None);
+            let checked = self.configuration.check(read.change(), &origin).await;
+            checked.map_err(|error| read.rejected(error))?;
+        }
+        Ok(read)
     }
 
     /// Replaces the configuration by a document, even if `POST /config` has changed it.

@@ -105,6 +105,7 @@ pub struct Node {
     /// The actors' thread. Runs as long as the node.
     pub(super) actors: Arbiter,
     pub(super) admin: Arc<AdminContext>,
+    pub(super) configuration: Configuration,
     pub(super) upstreams: Arc<Upstreams>,
     /// Defaults from files that the settings name, as read at the start.
     pub(super) defaults: ServiceDefaults,
@@ -502,6 +503,7 @@ impl Node {
             _crash: crash,
             actors,
             admin: context,
+            configuration,
             upstreams,
             defaults,
             orders,

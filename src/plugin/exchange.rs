@@ -47,6 +47,8 @@ pub struct Exchange {
     pub attempts: SmallVec<[Attempt; 1]>,
     /// The correlation ID for the log record, if the plugin has set one.
     pub correlation_id: Option<String>,
+    /// What a plugin has set as `RateLimit-Remaining` of the response.
+    pub remaining_requests: Option<f64>,
     /// Size of the received request and the sent response, in bytes.
     pub size: MessageSizes,
     /// How the response was sent over HTTP/1. Set after its headers were written.
@@ -333,6 +335,10 @@ pub struct Authenticated {
     pub is_explained: bool,
     /// Where failed authentication plugins looked for credentials.
     pub unverified: Vec<Arc<[CredentialLocation]>>,
+    /// Whether a plugin has verified `Authorization`, which several plugins may read.
+    pub has_valid_authorization: bool,
+    /// How often other plugins have counted that header as a wrong guess.
+    pub authorization_guesses: u8,
 }
 
 /// Where a plugin looks for a credential.
@@ -488,6 +494,7 @@ impl Exchange {
             timing: Timing::starting(),
             attempts: SmallVec::new(),
             correlation_id: None,
+            remaining_requests: None,
             size: MessageSizes::default(),
             delivery: None,
             plugins: SmallVec::new(),
@@ -545,6 +552,7 @@ impl Exchange {
             failed_body_filter,
             attempts,
             correlation_id,
+            remaining_requests,
             size,
             delivery,
             plugins,
@@ -568,6 +576,7 @@ impl Exchange {
         *failed_body_filter = None;
         attempts.clear();
         *correlation_id = None;
+        *remaining_requests = None;
         *size = MessageSizes::default();
         *delivery = None;
         plugins.clear();
@@ -593,13 +602,42 @@ impl Exchange {
         target.split_once('?').map_or("", |(_, query)| query)
     }
 
+    /// The path that a service would get if the route had one.
+    pub fn path_without_service(&self) -> String {
+        let route = self.route.as_deref().filter(|route| route.strip_path);
+        let paths = route.and_then(|route| route.paths.as_deref());
+        let prefixes = paths.into_iter().flatten().filter_map(|path| {
+            let prefix = match path.strip_prefix('~') {
+                Some(_) => self.captures.whole.as_deref()?,
+                None => path,
+            };
+            self.path.strip_prefix(prefix)
+        });
+        // the longest prefix
+        let rest = prefixes.min_by_key(|rest| rest.len()).unwrap_or(&self.path);
+        let mut path = String::with_capacity(rest.len() + 1);
+        if !rest.starts_with('/') {
+            path.push('/');
+        }
+        crate::http::path::escape(rest, &mut path);
+        path
+    }
+
+    /// Sets the path for the upstream, which must be encoded, and keeps the query.
+    pub fn set_path(&mut self, path: &str) {
+        let target = match self.query() {
+            "" => path.to_owned(),
+            query => format!("{path}?{query}"),
+        };
+        self.upstream.target = target.into();
+    }
+
     /// Sets the query for the upstream. An empty one removes the `?`.
     pub fn set_query(&mut self, query: &str) {
-        let target = self.upstream.target.checked_mut();
-        if target.is_empty() {
-            // the route has no service
-            target.push_str(self.request.raw_path());
+        if self.upstream.target.is_empty() {
+            self.upstream.target = self.path_without_service().into();
         }
+        let target = self.upstream.target.checked_mut();
         target.truncate(target.find('?').unwrap_or(target.len()));
         if !query.is_empty() {
             target.push('?');

@@ -113,7 +113,10 @@ impl Plugin for Acl {
         if !self.admits(&groups) {
             return Err(Reply::error(403, "You cannot consume this service"));
         }
-        if !self.hide_groups_header {
+        if self.hide_groups_header {
+            // an authentication plugin may have set it
+            x.request.headers.remove(header);
+        } else {
             x.request.headers.set(header, group_list(&groups));
         }
         Ok(())

@@ -287,15 +287,10 @@ impl Plugin for Canary {
             x.upstream.port = port;
         }
         if let Some(path) = &config.upstream_uri {
+            let mut escaped = String::from(if path.starts_with('/') { "" } else { "/" });
+            escape(path, &mut escaped);
+            x.set_path(&escaped);
             x.upstream.composed = true;
-            let query = x.query().to_owned();
-            let target = x.upstream.target.checked_mut();
-            target.clear();
-            if !path.starts_with('/') {
-                target.push('/');
-            }
-            escape(path, target);
-            x.set_query(&query);
         }
         Ok(())
     }

@@ -26,14 +26,18 @@
 //!     service: demo
 //!     config:
 //!       key: "{vault://env/csrf-key}"
-//!       allowed_origins:
-//!         - https://app.example.com
 //! ```
 //!
 //! Your website's JavaScript reads the cookie `csrf-token` and sends its value in the header
-//! `csrf-token`. Other websites can't read the cookie. Tokens are signed and only valid for the
-//! consumer that they were sent to, so after a login, read the cookie again. With HTTPS, you can
+//! `csrf-token`. Other websites can't read the cookie. Tokens are signed, and consumers can only
+//! use those that were sent to them, so after a login, read the cookie again. With HTTPS, you can
 //! set `name` to `__Host-csrf-token`, so that your other subdomains can't replace the cookie.
+//!
+//! Routes without authentication accept a consumer's token too, and don't replace it until it
+//! expires. Use the same `key` for all routes of a host.
+//!
+//! Only pages on the same host as the API can read the cookie. Don't set `key` if `allowed_origins`
+//! has websites on other hosts: they can't send a token, so their changes would be rejected.
 //!
 //! `proxy-cache` doesn't cache responses with a new cookie. WebSockets don't need a token, as
 //! browsers can't send headers with them.
@@ -177,7 +181,8 @@ impl Csrf {
     }
 }
 
-/// Creates and verifies tokens: random bytes, the expiry and a signature.
+/// Creates and verifies tokens: random bytes, the expiry and a signature. A consumer's token has a
+/// second signature for routes without authentication, as all routes share the cookie.
 struct CsrfTokens {
     key: hmac::Key,
     name: String,
@@ -186,38 +191,51 @@ struct CsrfTokens {
 }
 
 impl CsrfTokens {
-    /// What is signed. The consumer comes last, as the other parts have a fixed length.
-    fn signed(token: &[u8], x: &Exchange) -> Vec<u8> {
-        let consumer = x.authenticated.consumer.as_ref();
-        let credential = x.authenticated.credential.as_ref();
-        let identity = match (consumer, credential) {
+    /// The ID of the consumer or credential. Empty without authentication.
+    fn identity(x: &Exchange) -> String {
+        match (&x.authenticated.consumer, &x.authenticated.credential) {
             (Some(consumer), _) => consumer.id.to_string(),
             (None, Some(credential)) => credential.id.clone(),
             (None, None) => String::new(),
-        };
-        [b"troop csrf", token, identity.as_bytes()].concat()
+        }
+    }
+
+    /// The identity comes last, as the other parts have a fixed length.
+    fn sign(&self, payload: &[u8], identity: &str) -> hmac::Tag {
+        let signed = [b"troop csrf", payload, identity.as_bytes()].concat();
+        hmac::sign(&self.key, &signed)
     }
 
     fn create(&self, x: &Exchange) -> String {
         let expires = now(x) + self.lifetime;
-        let mut token = rand::random::<[u8; RANDOM]>().to_vec();
-        token.extend_from_slice(&expires.to_be_bytes());
-        let signature = hmac::sign(&self.key, &Self::signed(&token, x));
-        token.extend_from_slice(signature.as_ref());
+        let mut payload = rand::random::<[u8; RANDOM]>().to_vec();
+        payload.extend_from_slice(&expires.to_be_bytes());
+        let identity = Self::identity(x);
+        let mut token = payload.clone();
+        token.extend_from_slice(self.sign(&payload, &identity).as_ref());
+        if !identity.is_empty() {
+            token.extend_from_slice(self.sign(&payload, "").as_ref());
+        }
         BASE64_URL_SAFE_NO_PAD.encode(token)
     }
 
-    /// When a token expires, in seconds since the Unix epoch. `None` if it is not valid for this
+    /// When to replace a token, in seconds since the Unix epoch. `None` if it is not valid for this
     /// client.
-    fn expiry(&self, token: &[u8], x: &Exchange) -> Option<u64> {
+    fn renewal_time(&self, token: &[u8], x: &Exchange) -> Option<u64> {
         let token = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
-        let (token, signature) = token.split_at_checked(RANDOM + EXPIRY)?;
-        if signature.len() != SIGNATURE {
+        let (payload, signatures) = token.split_at_checked(RANDOM + EXPIRY)?;
+        let (own, public) = signatures.split_at_checked(SIGNATURE)?;
+        let expiry = u64::from_be_bytes(payload[RANDOM..].try_into().ok()?);
+        if expiry <= now(x) {
             return None;
         }
-        hmac::verify(&self.key, &Self::signed(token, x), signature).ok()?;
-        let expiry = u64::from_be_bytes(token[RANDOM..].try_into().ok()?);
-        (expiry > now(x)).then_some(expiry)
+        let expected = self.sign(payload, &Self::identity(x));
+        if verify_slices_are_equal(own, expected.as_ref()).is_ok() {
+            return Some(expiry.saturating_sub(self.lifetime / 2));
+        }
+        verify_slices_are_equal(public, expected.as_ref()).ok()?;
+        // a new token from this route wouldn't be valid for the consumer
+        Some(expiry)
     }
 
     /// The cookies with the token's name.
@@ -225,12 +243,11 @@ impl CsrfTokens {
         cookie::values(&x.request.headers, &self.name)
     }
 
-    /// The cookie for the response, if the client has none that is valid for at least half of the
-    /// usual time.
+    /// The cookie for the response, if the client has no valid one or it is due for renewal.
     fn new_cookie(&self, x: &Exchange) -> Option<CsrfCookie> {
-        let enough = now(x) + self.lifetime / 2;
-        let mut expiries = self.cookies(x).filter_map(|token| self.expiry(token, x));
-        if expiries.any(|expiry| expiry > enough) {
+        let cookies = self.cookies(x);
+        let mut renewals = cookies.filter_map(|token| self.renewal_time(token, x));
+        if renewals.any(|renewal| renewal > now(x)) {
             return None;
         }
         let (name, token, lifetime) = (&self.name, self.create(x), self.lifetime);
@@ -247,7 +264,7 @@ impl CsrfTokens {
         let (Some(token), None) = (headers.next(), headers.next()) else {
             return false;
         };
-        self.expiry(token, x).is_some()
+        self.renewal_time(token, x).is_some()
             && self
                 .cookies(x)
                 .any(|cookie| verify_slices_are_equal(cookie, token).is_ok())
@@ -485,5 +502,26 @@ mod tests {
         assert!(run(plugin.access(&mut x)).is_ok());
         plugin.header_filter(&mut x);
         assert!(values(&x.response.headers, "set-cookie")[0].contains("Secure"));
+    }
+
+    #[test]
+    fn public_routes_keep_and_accept_the_token_of_a_consumer() {
+        let plugin = plugin::<Csrf>(json!({"key": KEY}));
+        let anna = Some(Arc::new(consumer("anna")));
+        let bob = Some(Arc::new(consumer("bob")));
+        let mut x = exchange("GET", "/", &[]);
+        x.authenticated.consumer.clone_from(&anna);
+        let first = token(&plugin, x).expect("a cookie");
+        let cookie = format!("csrf-token={first}");
+        for (seconds, is_replaced) in [(0, false), (4000, false), (7201, true)] {
+            let mut x = exchange("GET", "/", &[("Cookie", &cookie)]);
+            x.timing.started_at += Duration::from_secs(seconds);
+            assert_eq!(token(&plugin, x).is_some(), is_replaced, "{seconds}");
+        }
+        for (consumer, passes) in [(anna, true), (None, true), (bob, false)] {
+            let mut x = exchange("POST", "/", &[("CSRF-Token", &first), ("Cookie", &cookie)]);
+            x.authenticated.consumer = consumer;
+            assert_eq!(run(plugin.access(&mut x)).is_ok(), passes);
+        }
     }
 }

@@ -39,8 +39,8 @@
 //! begins with `<`, otherwise `text/plain`. To use another, set the header `Content-Type`.
 //!
 //! # Which responses
-//! Those of other plugins and of the gateway, but not those of services, even if they are cached.
-//! These need an option:
+//! Those of other plugins and of the gateway, but not those of services or cloud functions, even if
+//! they are cached. These need an option:
 //!
 //! | Response | Option |
 //! |---|---|
@@ -64,6 +64,7 @@ use crate::lua;
 use crate::lua::exit_functions::ExitFunctions;
 use crate::plugin::exchange::ResponseSource;
 use crate::plugin::listing::Listing;
+use crate::plugin::reply::ServiceResponse;
 use crate::plugin::{Env, Exchange, Phases, Plugin, Scopes};
 
 pub struct ExitTransformer {
@@ -121,11 +122,14 @@ impl Plugin for ExitTransformer {
 
 impl ExitTransformer {
     fn changes(&self, x: &Exchange) -> bool {
+        let is_of_plugin = x.error.as_ref().is_some_and(|error| error.plugin.is_some());
+        let is_of_function = x.error.is_none() && x.find_shared::<ServiceResponse>().is_some();
         let is_unexpected = match x.route {
-            Some(_) => !x.attempts.is_empty(),
+            Some(_) => !x.attempts.is_empty() && !is_of_plugin,
             None => x.response.status != 404,
         };
         x.source == ResponseSource::Gateway
+            && !is_of_function
             && x.find_shared::<CacheHit>().is_none()
             && (self.handle_unknown || x.route.is_some())
             && (self.handle_unexpected || !is_unexpected)
@@ -265,6 +269,9 @@ mod tests {
             plugin::<ExitTransformer>(config).header_filter(&mut x);
             assert_eq!(text(&x) == "changed", is_changed, "{has_route} {status}");
         }
+        let mut x = rejected("{}");
+        x.shared::<ServiceResponse>();
+        assert_eq!(changed(&mut x, &[function]), "{}");
         let mut x = rejected("{}");
         x.source = ResponseSource::Upstream;
         assert_eq!(changed(&mut x, &[function]), "{}");

@@ -1,7 +1,7 @@
 //! Logs each request as a line of JSON in a file.
 //!
 //! ```sh
-//! curl http://localhost:8001/plugins -d name=file-log -d config.path=/var/log/troop.json
+//! curl http://localhost:8001/plugins -d name=file-log -d config.path=/var/log/troop/log.json
 //! ```
 //!
 //! ```yaml
@@ -13,6 +13,7 @@
 //!
 //! The directory must exist, and Troop must be able to write to it. In Troop's data directory, only
 //! `logs` is allowed. After rotating the file, run `troop reload`, or set `reopen` to `true`.
+//! With [systemd](../operations.md#run-with-systemd), use `/var/log/troop`.
 //!
 //! Only [admins](../security.md#what-reaches-beyond-an-entity) can set a path other than
 //! `/dev/stdout` and `/dev/stderr`.
@@ -33,7 +34,7 @@
 //!
 //! ```sh
 //! curl http://localhost:8001/services/demo/plugins -d name=file-log \
-//!   -d config.path=/var/log/troop.json \
+//!   -d config.path=/var/log/troop/log.json \
 //!   -d 'config.custom_fields_by_lua.user_agent=return kong.request.get_header("user-agent")'
 //! ```
 //!

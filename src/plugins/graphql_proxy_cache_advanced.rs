@@ -14,10 +14,13 @@
 //! upstream: see [cache keys](proxy-cache.md#cache-key). Add other headers on which responses
 //! depend to `vary_headers`, also those that other plugins set, such as `opa`.
 //!
+//! The plugin has to read responses, so it removes all encodings except gzip from the
+//! `Accept-Encoding` of queries.
+//!
 //! # What isn't cached
 //! - Requests with other methods than POST, with bodies over 128 KiB, or with the ID of a document
 //!   that is stored on the server instead of a query
-//! - Responses with another status than 200, with `errors`, or over 1 MiB
+//! - Responses with another status than 200, with `errors`, or over 1 MiB when decompressed
 //! - Responses with `Set-Cookie`, or with `Cache-Control: private` or `no-store`
 //!
 //! # Redis
@@ -56,12 +59,13 @@ use bytes::Bytes;
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
 
-use crate::http::{Method, Need, query};
+use crate::http::{Headers, Method, Need, query};
 use crate::kit::cache::admin::{CachePaths, add_endpoints};
 use crate::kit::cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
 use crate::kit::cache::config::{CacheConfig, MemoryConfig};
 use crate::kit::cache::key::KeyOptions;
 use crate::kit::cache::{self, CacheStorage, ResponseCaching};
+use crate::kit::gzip::{self, BodyCoding};
 use crate::kit::media_type::MediaType;
 use crate::kit::redis_options::RedisOptions;
 use crate::kit::{form, graphql, unique_json};
@@ -167,6 +171,7 @@ impl Plugin for GraphqlProxyCacheAdvanced {
             self.0.bypass(x);
             return Ok(());
         }
+        gzip::ask_for_readable(&mut x.request.headers);
         self.0.access(x).await
     }
 
@@ -240,7 +245,7 @@ fn is_query(request: &Value) -> bool {
 }
 
 /// Whether a response is JSON without `errors`, which may be gone when the client tries again.
-fn is_without_errors(body: &[u8]) -> bool {
+fn is_without_errors(headers: &Headers, body: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct GraphqlResponse {
         errors: Option<serde::de::IgnoredAny>,
@@ -248,14 +253,17 @@ fn is_without_errors(body: &[u8]) -> bool {
     if body.len() > form::MAX_BODY {
         return false;
     }
+    let Ok(body) = BodyCoding::of(headers).decode(body, form::MAX_BODY) else {
+        return false;
+    };
     // a batch has several responses
     match body.trim_ascii_start().first() {
         Some(b'[') => {
-            let responses: Result<Vec<GraphqlResponse>, _> = serde_json::from_slice(body);
+            let responses: Result<Vec<GraphqlResponse>, _> = serde_json::from_slice(&body);
             responses.is_ok_and(|all| all.iter().all(|response| response.errors.is_none()))
         }
         _ => {
-            let response: Result<GraphqlResponse, _> = serde_json::from_slice(body);
+            let response: Result<GraphqlResponse, _> = serde_json::from_slice(&body);
             response.is_ok_and(|response| response.errors.is_none())
         }
     }
@@ -339,5 +347,30 @@ mod tests {
         }
         assert_eq!(post(&plugin, "/", query, "{}"), "Hit");
         assert_eq!(post(&plugin, "/", r#"{"query":"{ b }"}"#, "{}"), "Miss");
+    }
+
+    #[test]
+    fn compressed_responses_are_cached() {
+        let plugin: GraphqlProxyCacheAdvanced = plugin(json!({}));
+        let query = r#"{"query":"{ a }"}"#;
+        let json = "application/json";
+        let headers = [("Content-Type", json), ("Accept-Encoding", "br, gzip")];
+        for response in [r#"{"errors":[]}"#, r#"{"data":{}}"#] {
+            let mut x = exchange_with_body("POST", "/", &headers, query);
+            assert!(run(Plugin::access(&plugin, &mut x)).is_ok());
+            assert_eq!(values(&x.request.headers, "accept-encoding"), ["gzip"]);
+            x.source = ResponseSource::Upstream;
+            x.response.status = 200;
+            x.response.headers.append("Content-Type", json);
+            x.response.headers.append("Content-Encoding", "gzip");
+            plugin.header_filter(&mut x);
+            let body = gzip::compress(response.as_bytes()).expect("compressed");
+            plugin.body_filter(&mut x, &mut Bytes::from(body), true);
+        }
+        let mut x = exchange_with_body("POST", "/", &headers, query);
+        assert!(run(Plugin::access(&plugin, &mut x)).is_err());
+        assert_eq!(values(&x.response.headers, "x-cache-status"), ["Hit"]);
+        // this client doesn't accept gzip
+        assert_eq!(post(&plugin, "/", query, "{}"), "Miss");
     }
 }

@@ -93,7 +93,8 @@
 //! `require` only loads the modules that `untrusted_lua_sandbox_requires` lists, such as `cjson`:
 //! [those that Troop has](../lua-plugins.md#what-plugins-can-use), and others from
 //! `lua_package_path`. With `untrusted_lua = on`, code can load all modules, read files and start
-//! programs.
+//! programs. As in Kong, plugins in the sandbox share a module from a file, and can change all
+//! tables that it exposes.
 //!
 //! # Limits and errors
 //! Code can run for 500 ms per phase, without the time that it waits, and use 64 MiB per worker.

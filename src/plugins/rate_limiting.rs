@@ -89,7 +89,7 @@ use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::http::Headers;
+use crate::kit::limits::headers::LimitHeaderWriter;
 use crate::kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use crate::kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
 use crate::model::grouped;
@@ -280,7 +280,10 @@ impl Plugin for RateLimiting {
             .unwrap_or("API rate limit exceeded");
         let mut reply = Reply::error(self.status(), message);
         if !self.config.hide_client_headers {
-            usage.set_headers(&self.limits, &mut reply.headers);
+            usage.set_headers(
+                &self.limits,
+                LimitHeaderWriter::for_rejection(&mut reply.headers),
+            );
             reply
                 .headers
                 .set("Retry-After", itoa::Buffer::new().format(usage.reset));
@@ -290,7 +293,8 @@ impl Plugin for RateLimiting {
 
     fn header_filter(&self, x: &mut Exchange) {
         if let Some(usage) = self.state.take(x) {
-            usage.set_headers(&self.limits, &mut x.response.headers);
+            let remaining = usage.remaining[usage.tightest as usize];
+            usage.set_headers(&self.limits, LimitHeaderWriter::for_response(x, remaining));
         }
     }
 }
@@ -436,7 +440,7 @@ impl Usage {
     }
 
     /// Adds Kong's rate-limit headers.
-    fn set_headers(&self, limits: &Periods<Option<f64>>, headers: &mut Headers) {
+    fn set_headers(&self, limits: &Periods<Option<f64>>, mut headers: LimitHeaderWriter<'_>) {
         const LIMIT: Periods<&str> = [
             "X-RateLimit-Limit-Second",
             "X-RateLimit-Limit-Minute",
@@ -455,14 +459,16 @@ impl Usage {
         ];
         for (n, limit) in limits.iter().enumerate() {
             if let Some(limit) = limit {
-                set_number(headers, LIMIT[n], *limit);
-                set_number(headers, REMAINING[n], self.remaining[n]);
+                headers.set(LIMIT[n], *limit);
+                headers.set(REMAINING[n], self.remaining[n]);
             }
         }
         let n = self.tightest as usize;
-        set_number(headers, "RateLimit-Limit", limits[n].unwrap_or(0.0));
-        set_number(headers, "RateLimit-Remaining", self.remaining[n]);
-        set_number(headers, "RateLimit-Reset", self.reset as f64);
+        headers.set_general(
+            limits[n].unwrap_or(0.0),
+            self.remaining[n],
+            self.reset as f64,
+        );
     }
 }
 
@@ -506,18 +512,6 @@ fn check_config(row: &Map<String, Value>) -> Result<(), Violations> {
     Err(Violations::field("config", wrong))
 }
 
-#[inline]
-fn set_number(headers: &mut Headers, name: &str, value: f64) {
-    let integer = value as i64;
-    // nearly all limits are integers, which can be formatted faster
-    if integer as f64 == value {
-        let mut buffer = itoa::Buffer::new();
-        headers.set_checked(name.as_bytes(), buffer.format(integer).as_bytes());
-    } else {
-        headers.set_checked(name.as_bytes(), value.to_string().as_bytes());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, SystemTime};
@@ -525,6 +519,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::http::Headers;
     use crate::plugin::testing::{consumer, exchange, plugin, rejected_config, run, values};
 
     /// A quarter past noon, 2024-03-01.

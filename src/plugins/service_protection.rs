@@ -159,7 +159,7 @@ impl Plugin for ServiceProtection {
 
     fn header_filter(&self, x: &mut Exchange) {
         if let Some(usages) = self.state.take(x) {
-            self.limits.set_headers(&usages, &mut x.response.headers);
+            self.limits.set_headers(&usages, x);
         }
     }
 }

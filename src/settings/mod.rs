@@ -307,6 +307,11 @@ impl Settings {
         self.sources.file.as_ref()
     }
 
+    /// Whether `database` is unset.
+    pub fn has_default_database(&self) -> bool {
+        !self.explicit.contains("database")
+    }
+
     /// All addresses that a node with these settings listens on, with the names of their settings.
     pub fn listeners(&self) -> Vec<(&'static str, Listen)> {
         let mut all = Vec::new();

@@ -250,9 +250,12 @@ fn commands_list_show_and_revert_changes() {
     let shown = run(&node, &["changes", "show", group]).stdout;
     assert!(shown.contains("+ consumer anna created"), "{shown}");
     let tried = run(&node, &["undo", "--dry-run"]).stdout;
-    assert!(tried.contains("consumer anna deleted"), "{tried}");
-    node.admin.get("/consumers/anna").expect(200);
+    assert!(tried.contains(&format!("revert {group}")), "{tried}");
+    assert_ne!(node.admin.get("/key-auths").expect(200)["data"], json!([]));
     run(&node, &["undo"]);
+    assert_eq!(node.admin.get("/key-auths").expect(200)["data"], json!([]));
+    node.admin.get("/consumers/anna").expect(200);
+    run(&node, &["revert", group]);
     node.admin.get("/consumers/anna").expect(404);
     // the next one restores it, and the one after that deletes it again
     run(&node, &["undo"]);

@@ -226,11 +226,15 @@ fn the_admin_api_is_only_public_if_that_is_enabled() {
 #[test]
 fn the_console_is_as_closed_as_the_admin_api() {
     let certificates = ["admin.enabled=true", "admin.tls.client.secretName=ca"];
+    let manager = "manager.enabled=true,manager.http.containerPort=1";
     for (values, expected) in [
         (&[][..], "127.0.0.1:8002, 127.0.0.1:8445 ssl"),
         (&["env.admin_listen=off"], "off"),
         (&certificates, "off"),
         (&["env.admin_gui_listen=0.0.0.0:1"], "0.0.0.0:1"),
+        (&["manager.http.enabled=false"], "127.0.0.1:8445 ssl"),
+        (&[manager], "0.0.0.0:1, 0.0.0.0:8445 ssl"),
+        (&[manager, "env.admin_listen=off"], "off"),
     ] {
         let objects = with_values(values).expect("good values");
         let deployment = container(find(&objects, "Deployment", "kong-kong"));
@@ -248,7 +252,7 @@ fn pods_with_a_volume_use_no_ports_of_the_host() {
     let objects = with_values(&values).expect("good values");
     let daemons = find(&objects, "DaemonSet", "kong-kong").to_string();
     let store = find(&objects, "StatefulSet", "kong").to_string();
-    for field in ["hostNetwork", "hostPort"] {
+    for field in ["hostNetwork", "hostPort", "ClusterFirstWithHostNet"] {
         assert!(daemons.contains(field) && !store.contains(field), "{field}");
     }
 }
@@ -271,6 +275,7 @@ fn pods_start_without_the_primary_if_there_is_a_read_only_server() {
 fn secrets_are_not_in_the_environment_of_pods() {
     let secrets: Vec<String> = troop::settings::secret_settings()
         .map(|name| format!("env.{name}=a-secret-of-at-least-32-characters"))
+        .chain(["env.database=embedded".to_owned()])
         .collect();
     let secrets: Vec<&str> = secrets.iter().map(String::as_str).collect();
     let objects = with_values(&secrets).expect("good values");
@@ -384,4 +389,41 @@ fn unknown_and_unusable_values_are_named() {
     for (name, _) in unusable.iter().filter_map(|value| value.split_once('=')) {
         assert!(error.contains(name), "{name} is missing: {error}");
     }
+}
+
+#[test]
+fn the_database_can_be_configured_with_variables() {
+    for (values, expected) in [
+        ("env.declarative_config=/a.yml", "off"),
+        ("env.declarative_config_string=a", "off"),
+        ("env.database=postgres,customEnv.kong_pg_host=a", "postgres"),
+        (
+            "env.database=postgres,envFrom[0].secretRef.name=a",
+            "postgres",
+        ),
+    ] {
+        let objects = with_values(&[values]).expect("good values");
+        let container = container(find(&objects, "Deployment", "kong-kong"));
+        assert_eq!(variable(container, "KONG_DATABASE"), expected, "{values}");
+    }
+    with_values(&["env.database=postgres"]).expect_err("no host");
+}
+
+#[test]
+fn exposing_the_admin_api_requires_enabling_it() {
+    for value in ["admin.ingress.enabled=true", "admin.type=LoadBalancer"] {
+        let error = with_values(&[value]).expect_err("it listens on loopback");
+        assert!(error.contains("admin.enabled=true"), "{error}");
+        with_values(&[value, "admin.enabled=true"]).expect("good values");
+    }
+}
+
+#[test]
+fn the_registry_and_the_app_label_can_be_set() {
+    let values = ["image.registry=a.example", "image.tag=1", "podLabels.app=b"];
+    let objects = with_values(&values).expect("good values");
+    let deployment = find(&objects, "Deployment", "kong-kong");
+    assert_eq!(container(deployment)["image"], "a.example/troop:1");
+    let labels = &deployment["spec"]["template"]["metadata"]["labels"];
+    assert_eq!(labels["app"], "b");
 }

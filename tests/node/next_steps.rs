@@ -187,3 +187,18 @@ fn undo_asks_on_a_terminal_before_it_reverts_several_changes() {
     assert!(node.run(&["revert", &last[..8]]).success);
     assert_eq!(keys(), json!([]));
 }
+
+#[test]
+fn undo_names_the_command_that_reverts_the_earlier_calls() {
+    let node = Node::start(&[]);
+    node.admin
+        .add("/services", json!({"name": "s", "host": "a.test"}));
+    node.admin
+        .patch("/services/s", json!({"host": "b.test"}))
+        .expect(200);
+    let undone = node.run(&["undo"]).stdout;
+    assert_eq!(node.admin.get("/services/s").expect(200)["host"], "a.test");
+    let group = undone.split_whitespace().last().expect("an ID");
+    assert!(node.run(&["revert", group]).success);
+    node.admin.get("/services/s").expect(404);
+}

@@ -754,3 +754,21 @@ fn passwords_that_stop_working_are_reported() {
     let (_, text) = run(&["config", "db_import", &backup, "-p", node.prefix_text()]);
     assert!(text.contains("passwords again"), "{text}");
 }
+
+#[test]
+fn only_gateways_without_a_database_derive_the_same_ids() {
+    let folder = Folder::create();
+    let file = folder.write("shop.yml", SHOP);
+    for (settings, are_same) in [(&[][..], false), (&[("database", "off")], true)] {
+        let [first, second] = [(); 2].map(|()| {
+            let node = Node::start(settings);
+            let (code, text) = run(&["config", "sync", &file, "-p", node.prefix_text()]);
+            assert_eq!(code, 0, "{text}");
+            ["/routes", "/consumers", "/plugins"]
+                .map(|path| node.admin.get(path).expect(200)["data"][0]["id"].clone())
+        });
+        for (first, second) in first.iter().zip(&second) {
+            assert_eq!(first == second, are_same, "{first} and {second}");
+        }
+    }
+}

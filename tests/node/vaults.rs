@@ -7,7 +7,7 @@ use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use serde_json::{Value, json};
 
 use super::certificates::{self, OpensslServer};
-use crate::support::{Node, Request, Response, Upstream, wait_for};
+use crate::support::{Folder, Node, Request, Response, Upstream, wait_for};
 
 /// The secret in HashiCorp Vault; null if the vault denies access.
 type VaultContent = Arc<Mutex<Value>>;
@@ -408,6 +408,9 @@ fn a_wrong_token_is_rejected_if_a_plugin_needs_the_vault() {
         node.admin.patch("/vaults/own", typo).expect(400);
         assert!(vault.count() > asked, "the token may be valid by now");
     }
+    let hanging = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let moved = json!({"config": {"port": hanging.local_addr().expect("an address").port()}});
+    node.admin.patch("/vaults/own", moved).expect(400);
     // the vault isn't asked
     let tried = json!({"config": {"token": "new"}});
     node.admin.patch("/vaults/own?dry_run=1", tried).expect(200);
@@ -415,5 +418,44 @@ fn a_wrong_token_is_rejected_if_a_plugin_needs_the_vault() {
         node.admin
             .patch("/vaults/own", json!({"config": config}))
             .expect(status);
+    }
+}
+
+/// A configuration with a global plugin that needs a vault.
+fn with_global_plugin(vault: &Upstream, prefix: &str, token: &str) -> String {
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v2",
+        "mount": "kv", "token": token});
+    let key = format!("{{vault://{prefix}/team/gateway/key}}");
+    let document = json!({"_format_version": "3.0",
+        "vaults": [{"name": "hcv", "prefix": prefix, "config": config}],
+        "plugins": [{"name": "csrf", "config": {"key": key}}]});
+    document.to_string()
+}
+
+#[test]
+fn sync_and_reload_check_the_secrets_of_the_whole_change() {
+    let content = VaultContent::new(Mutex::new(json!({"key": "k".repeat(32)})));
+    let (vault, moved, folder) = (hashicorp(&content), hashicorp(&content), Folder::create());
+    let file = folder.write("kong.json", r#"{"_format_version": "3.0"}"#);
+    let declared = Node::start(&[("database", "off"), ("declarative_config", &file)]);
+    let synced = Node::start(&[]);
+    for (vault, prefix, token) in [
+        (&vault, "own", "t1"),
+        (&moved, "own", "typo"),
+        (&moved, "own", "t1"),
+        (&moved, "renamed", "t1"),
+    ] {
+        folder.write("kong.json", &with_global_plugin(vault, prefix, token));
+        for done in [
+            synced.run(&["config", "sync", &file]),
+            declared.run(&["reload"]),
+        ] {
+            assert_eq!(done.success, token == "t1", "{done:?}");
+            assert!(!done.stderr.contains("are in effect"), "{done:?}");
+        }
+        assert_eq!(
+            [&synced, &declared].map(|node| node.proxy.get("/").status),
+            [404; 2]
+        );
     }
 }

@@ -111,3 +111,41 @@ fn hashed_keys_are_never_shown_and_survive_an_export() {
     assert_eq!(with_key(&copy, KEY).text(), "hello");
     assert_eq!(with_key(&copy, hash).status, 401);
 }
+
+#[test]
+fn alternative_plugins_can_read_the_same_header() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[("auth_failure_limit", "2")]);
+    for name in ["guest", "bob"] {
+        node.admin.add("/consumers", json!({"username": name}));
+    }
+    // bob:key and bob:pw
+    let (key, password) = ("Basic Ym9iOmtleQ==", "Basic Ym9iOnB3");
+    node.admin
+        .add("/consumers/bob/key-auth", json!({"key": key}));
+    node.admin.add(
+        "/consumers/bob/basic-auth",
+        json!({"username": "bob", "password": "pw"}),
+    );
+    node.add_plugin(
+        "key-auth",
+        json!({"anonymous": "guest", "key_names": ["Authorization"]}),
+    );
+    node.add_plugin("basic-auth", json!({"anonymous": "guest"}));
+    for value in [key, password].repeat(5) {
+        node.proxy.send("GET", "/", &[("Authorization", value)], "");
+    }
+    let requests = upstream.requests();
+    let sent = requests
+        .iter()
+        .filter_map(|request| request.header("Authorization"));
+    assert_eq!(Vec::from_iter(sent), [key, password].repeat(5));
+    // a valid password doesn't hide guesses elsewhere
+    wait_for("the limit is reached", || {
+        let headers = [("Authorization", password)];
+        node.proxy
+            .send("GET", "/?Authorization=guess", &headers, "")
+            .status
+            == 429
+    });
+}

@@ -125,3 +125,20 @@ fn nodes_share_costs_in_redis() {
         });
     }
 }
+
+#[test]
+fn introspection_uses_the_host_header_of_the_upstream() {
+    let upstream = Upstream::respond(respond);
+    let node = Node::with_route_to(&upstream, &[]);
+    let pool = json!({"name": "pool", "host_header": "api.test"});
+    node.admin.add("/upstreams", pool);
+    let target = json!({"target": upstream.url().trim_start_matches("http://")});
+    node.admin.add("/upstreams/pool/targets", target);
+    let service = json!({"host": "pool"});
+    node.admin.patch("/services/s", service).expect(200);
+    limit(&node, json!({}));
+    let costs = "/graphql-rate-limiting-advanced/costs";
+    node.admin.add(costs, json!({"type_path": "User.name"}));
+    ask(&node, "{page{name}}");
+    assert_eq!(upstream.requests()[0].header("Host"), Some("api.test"));
+}

@@ -184,10 +184,17 @@
     wholeGroups = isCut ? { [group]: own } : {};
   });
 
+  /** The latest changes, if a filter may hide the reverts among them. */
+  let unfiltered: Row[] = $state.raw([]);
+  const hidesReverts = $derived(isLoaded && (filter.length > 0 || (!!view[3] && !counted)));
+  keepFresh(async () => {
+    unfiltered = hidesReverts ? (await get(`/changes?fold=1&size=${SEARCHED}`)).data : [];
+  });
+
   /** What has been reverted, unless the revert has been reverted too. */
   const reverted = $derived.by(() => {
     const ids = new Set<string>();
-    for (const { id, group, reverts } of counted ?? changes) {
+    for (const { id, group, reverts } of [...unfiltered, ...(counted ?? changes)]) {
       if (reverts && !ids.has(id) && !ids.has(group)) ids.add(reverts);
     }
     return ids;

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
-  import { capitalized, count, duration, number, rate } from "../format";
+  import { capitalized, count, duration, number } from "../format";
   import { outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
@@ -15,7 +15,7 @@
   import { timeRange } from "../range";
   import { needs, restriction } from "../roles";
   import { keepFresh, node, say, sayError } from "../state.svelte";
-  import { loadByNode, periodOf } from "../traffic";
+  import { type Traffic, loadByNode, rateOfNode, periodOf } from "../traffic";
 
   const SECONDS = 5;
   const LOG_LEVELS = ["debug", "info", "notice", "warn", "error", "crit"];
@@ -63,7 +63,7 @@
     logLevel = found.message.replace("log level: ", "");
   }, 30);
 
-  let loads: Record<string, number | null> = $state.raw({});
+  let loads = $state.raw<Traffic | null>(null);
   keepFresh(async () => (loads = await loadByNode()), SECONDS);
 
   /** What the nodes say about themselves. Those that don't respond are missing. */
@@ -103,8 +103,10 @@
     try {
       await request(method, path, body);
       say({ text: done });
+      return true;
     } catch (failure) {
       sayError(failure);
+      return false;
     }
   }
 
@@ -140,7 +142,9 @@
     class="btn"
     aria-label={label}
     value={current}
-    onchange={(event) => setLogLevel(path, event.currentTarget.value)}
+    onchange={async ({ currentTarget: menu }) => {
+      if (!(await setLogLevel(path, menu.value))) menu.value = current;
+    }}
     disabled={!!restriction("update", `${path}/log-level`)}
     title={restriction("update", `${path}/log-level`)}
   >
@@ -240,7 +244,7 @@
           <td class="above-1320">{each.version ?? "–"}</td>
           <td class="above-1320"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>
           <td class="num above-900">{each.lag === null ? "–" : duration(each.lag)}</td>
-          <td class="num above-900">{each.alive ? rate(loads[each.id] ?? 0) : "–"}</td>
+          <td class="num above-900">{rateOfNode(each, loads)}</td>
           <td class="num" title={report ? `Of ${count(report.cores, "core")}` : undefined}>
             {report && report.cpu_percent !== null ? `${number(report.cpu_percent)}%` : "–"}
           </td>

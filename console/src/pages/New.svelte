@@ -20,6 +20,7 @@
   import { pageOf } from "../kinds";
   import { ownName as nodeName } from "../live.svelte";
   import Copy from "../parts/Copy.svelte";
+  import { entryOf } from "../parts/export";
   import Icon from "../parts/Icon.svelte";
   import Status from "../parts/Status.svelte";
   import TextInput from "../parts/TextInput.svelte";
@@ -27,7 +28,7 @@
   import { pending } from "../pending.svelte";
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
-  import { located, messagesOf } from "../schema";
+  import { located, messagesOf, schemaOf } from "../schema";
   import { adminUrl, node, proxyUrl, saySaved } from "../state.svelte";
 
   /** What clients need to send, with the plugin that checks it. */
@@ -78,6 +79,7 @@
   /** The route that gets the requests now; `isFree` if the gateway says that there is none. */
   let taken = $state.raw<Row | null>(null);
   let isFree = $state(false);
+  let shadowed = $state.raw<Row | null>(null);
   /** The route that still gets them after the new one was created. */
   let rival = $state.raw<Row | null>(null);
   /** Why the gateway would respond to the test request itself; null if that isn't known. */
@@ -125,8 +127,8 @@
   );
   const lacksCredential = $derived(!!plugin && !hasKey);
   const client = $derived(ownClient || (name ? `${name}-client` : ""));
-  /** The consumer that has the name that was entered, with its ACL groups. */
-  let known = $state.raw<{ username: string; groups: string[] } | null>(null);
+  /** The consumer that has the name that was entered, with its ACL groups and entry for decK. */
+  let known = $state.raw<{ username: string; groups: string[]; entry: Row | null } | null>(null);
   /** A suggested name never stands for an existing consumer, who may be somebody else. */
   const existing = $derived(known?.username === ownClient ? known : null);
   /** Basic-auth usernames are unique, and an existing consumer may use its name already. */
@@ -247,8 +249,9 @@
     const path = apiPath`/consumers/${username}`;
     const found = await allowed(get(path), null);
     const acls: Row[] = found ? await allowed(all(`${path}/acls`), []) : [];
+    const entry = found && entryOf("consumers", await schemaOf("consumers"), found);
     if (username !== ownClient || created) return;
-    known = found && { username: found.username, groups: acls.map(({ group }) => group) };
+    known = found && { username: found.username, groups: acls.map(({ group }) => group), entry };
   }
   $effect(() => {
     void [ownClient, hasKey];
@@ -281,18 +284,29 @@
     return (data as Row[]).find((route) => route.id !== own && isTwin(route)) ?? null;
   }
 
+  /** A route for all hosts with a longer path. It can lose requests, as a host counts for more. */
+  async function shadowedRoute(): Promise<Row | null> {
+    if (!hosts.length) return null;
+    const { data } = await get(apiPath`/routes?size=1000&q=${ownPath}`);
+    const isBelow = (each: string) =>
+      each !== ownPath && each.replace(/^~\^?/, "").startsWith(ownPath);
+    return data.find((route: Row) => !route.hosts?.length && route.paths?.some(isBelow)) ?? null;
+  }
+
   function isTwin(route: Row): boolean {
     return route.paths?.includes(ownPath) && String(route.hosts ?? []) === String(hosts);
   }
 
   $effect(() => {
     void [ownPath, hosts];
-    [taken, isFree] = [null, false];
+    [taken, shadowed, isFree] = [null, null, false];
     const isPlain = !isPattern && hosts.length < 2 && !hostProblem;
     if (!(hasUrl || path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
-      const route = await currentRoute();
-      if (isCurrent()) [taken, isFree] = [route, !route && connection.includesAllRows];
+      const found = await Promise.all([currentRoute(), shadowedRoute()]);
+      if (!isCurrent()) return;
+      [taken, shadowed] = found;
+      isFree = !taken && !shadowed && connection.includesAllRows;
     });
   });
 
@@ -404,8 +418,7 @@
       const credential = requests.find((each) => each.kind === "Credential")!.body;
       file.consumers = [
         {
-          username: client,
-          ...ownFields(),
+          ...(existing?.entry ?? { username: client, ...ownFields() }),
           [list]: [credential],
           ...(groups.length && { acls: [{ group: groups[0] }] }),
         },
@@ -510,6 +523,11 @@
           </span> ·
         {:else if isFree && !errors.host && !errors.path}
           <span class="ok"><Icon name="check" /> Available</span> ·
+        {/if}
+        {#if shadowed}
+          <span class="warn">
+            <Status is="warn" label="Note" /> May take requests from {shadowed.name ?? shadowed.id}
+          </span> ·
         {/if}
         {#if ownPath === "/"}Without a path, the route matches all paths
         {:else if isPattern}

@@ -29,6 +29,8 @@
       ? `${to("explain")}?${new URLSearchParams({
           url: `${request.scheme ?? "http"}://${request.host}${request.path}`,
           method: request.method,
+          ...(request.client_ip && { client_ip: request.client_ip }),
+          ...(request.consumer && { consumer: request.consumer.id }),
         })}`
       : "",
   );

@@ -64,10 +64,10 @@
   /** These need details, which roles that only include some entities don't get. */
   const DETAILED = ["public", "unlimited", "idle"];
   /** By which routes can be sorted, besides their names. */
-  const FIGURES = new Map<string, (total: Series["total"]) => number>([
-    ["requests", ({ requests }) => requests],
-    ["failed", ({ failed, requests }) => failed / (requests || 1)],
-    ["p95", ({ p95 }) => p95 ?? -1],
+  const FIGURES = new Map<string, (load: Series) => number>([
+    ["requests", (load) => average(traffic!, load)],
+    ["failed", ({ total }) => total.failed / (total.requests || 1)],
+    ["p95", ({ total }) => total.p95 ?? -1],
   ]);
 
   const width = $derived(innerWidth.current ?? 0);
@@ -199,7 +199,7 @@
     const rows = found.filter(chosen[2]);
     if (!figure) return sorted === "-name" ? rows.reverse() : rows;
     const sign = sorted.startsWith("-") ? -1 : 1;
-    const valueOf = ({ id }: Row) => (loads.has(id) ? figure(loads.get(id)!.total) : -1);
+    const valueOf = ({ id }: Row) => (loads.has(id) ? figure(loads.get(id)!) : -1);
     return rows.sort((a, b) => sign * (valueOf(a) - valueOf(b)));
   });
   /** Sorted by a figure, services are in the order of their first routes. */

@@ -43,7 +43,12 @@
       {#if !interval}None
       {:else}
         <code>{active.type.startsWith("http") ? `GET ${active.http_path}` : active.type}</code>
-        {[`every ${interval} s`, thresholds(active)].filter(Boolean).join(" · ")}
+        {[
+          `every ${interval} s`,
+          active.healthy.interval ? thresholds(active) : "only unhealthy targets",
+        ]
+          .filter(Boolean)
+          .join(" · ")}
       {/if}
     </dd>
     <dt>Passive checks</dt>

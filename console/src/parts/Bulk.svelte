@@ -27,7 +27,7 @@
   const SHOWN = 20;
 
   let dialog: HTMLDialogElement;
-  let action: Action = $state("tag");
+  let action = $state<Action>("tag");
   let tags = $state("");
   let requests: BatchedRequest[] = $state.raw([]);
   let affected: Row[] = $state.raw([]);
@@ -44,7 +44,11 @@
   const selected = $derived(selection.all);
   const text = $derived(counted(selected.map(({ path }) => path)));
   const isTagging = $derived(action === "tag" || action === "untag");
-  const canSwitch = $derived(selected.some(({ row }) => typeof row.enabled === "boolean"));
+  const switchable = $derived(selected.filter(({ row }) => typeof row.enabled === "boolean"));
+  /** What the action applies to. Routes can't be disabled. */
+  const subject = $derived(
+    isTagging || action === "delete" ? text : counted(switchable.map(({ path }) => path)),
+  );
   const canHavePlugins = $derived(selected.every(({ path }) => SCOPES.includes(path)));
   const verb = $derived(VERBS[action][0]);
   const summary = $derived.by(() => {
@@ -141,7 +145,7 @@
         isReady = false;
       }
       const [, response] = await request("POST", "/batch", { requests, results: false });
-      const done = `${VERBS[action][1]} ${text}`;
+      const done = `${VERBS[action][1]} ${subject}`;
       dialog.close();
       selection.clear();
       await saySaved(done, affected[0].id, response);
@@ -169,7 +173,7 @@
           Add plugin
         </a>
       {/if}
-      {#if canSwitch}
+      {#if switchable.length}
         <button
           type="button"
           class="btn"
@@ -210,9 +214,9 @@
     </button>
   </div>
 {/if}
-<dialog class="bulk" bind:this={dialog} aria-label="{verb} {text}">
+<dialog class="bulk" bind:this={dialog} aria-label="{verb} {subject}">
   <form class="stack" onsubmit={run}>
-    <h2>{verb} {text}{action === "delete" ? "?" : ""}</h2>
+    <h2>{verb} {subject}{action === "delete" ? "?" : ""}</h2>
     {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
     {#if isTagging}
       <div class="row wrap">
@@ -267,7 +271,9 @@
     {/if}
     <div class="row">
       <button class={["btn", action === "delete" ? "risk" : "solid"]} disabled={!isReady || !total}>
-        {action === "delete" ? `Delete ${count(total, "entity", "entities")}` : `${verb} ${text}`}
+        {action === "delete"
+          ? `Delete ${count(total, "entity", "entities")}`
+          : `${verb} ${subject}`}
       </button>
       <button type="button" class="btn plain" onclick={() => dialog.close()}>Cancel</button>
     </div>

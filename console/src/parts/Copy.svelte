@@ -3,13 +3,15 @@
 
   /** A button that copies a text, which is only made when it is needed. */
   let { text, label }: { text: () => string; label: string } = $props();
-  let isCopied = $state(false);
+  let result = $state("");
 
   async function run() {
-    await copy(text());
-    isCopied = true;
-    setTimeout(() => (isCopied = false), 2000);
+    result = await copy(text()).then(
+      () => "Copied",
+      () => "Copy failed",
+    );
+    setTimeout(() => (result = ""), 2000);
   }
 </script>
 
-<button type="button" class="link small" onclick={run}>{isCopied ? "Copied" : label}</button>
+<button type="button" class="link small" onclick={run}>{result || label}</button>

@@ -1,6 +1,5 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
-  import { changeMembership } from "../confirm.svelte";
   import { DAY, elapsed, hoursAgo, masked, SOON } from "../format";
   import { keyOf, pageOf } from "../kinds";
   import { blocked, needs, restriction, seesPart } from "../roles";
@@ -9,6 +8,7 @@
   import Copy from "./Copy.svelte";
   import Delete from "./Delete.svelte";
   import Empty from "./Empty.svelte";
+  import { changeMembership } from "./membership";
   import Rotate from "./Rotate.svelte";
   import Waiting from "./Waiting.svelte";
 
@@ -123,9 +123,16 @@
       <tbody>
         {#each credentials as { path: kind, row } (row.id)}
           {const [text, isSecret] = $derived(value(row))}
+          {const label = $derived(
+            kind === "key-auth-enc"
+              ? `Hashed key ${row.id.slice(0, 8)}`
+              : isSecret
+                ? masked(text)
+                : text,
+          )}
           <tr>
             <td>{kind} <Waiting id={row.id} /></td>
-            <td class="flex"><code>{isSecret ? masked(text) : text}</code></td>
+            <td class="flex"><code>{label}</code></td>
             <td class="above-900 dim">{hoursAgo(row.last_used)}</td>
             <td class={["above-900", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON * DAY }]}>
               {row.ttl ? `in ${elapsed(row.ttl)}` : "Never"}
@@ -139,7 +146,7 @@
                       text={() => text}
                     />{/if}
                   {#if isSecret && "ttl" in row}
-                    <Rotate path="{path}/{kind}" {row} label={masked(text)} />
+                    <Rotate path="{path}/{kind}" {row} {label} />
                   {/if}
                   <a
                     class="link small"
@@ -152,7 +159,7 @@
                     isSmall
                     path="{path}/{kind}/{row.id}"
                     one="credential"
-                    row={{ id: row.id, name: isSecret ? masked(text) : text }}
+                    row={{ id: row.id, name: label }}
                     done={() => {}}
                   />
                 </span>

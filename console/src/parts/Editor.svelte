@@ -521,7 +521,11 @@
       ...doc,
       ...(parent && { [parent.path.slice(0, -1)]: await get(path.replace(/\/plugins.*/, "")) }),
     };
-    const isTwin = (row: Row) => SCOPE.every((name) => row[name]?.id === own[name]?.id);
+    const scopes: Row[] = targets.length
+      ? targets.map(({ path, row }) => ({ [path.slice(0, -1)]: row }))
+      : [own];
+    const isTwin = (row: Row) =>
+      scopes.some((scope) => SCOPE.every((name) => row[name]?.id === scope[name]?.id));
     holder = found.find((row) => row.name === plugin && isTwin(row)) ?? null;
     return !!holder;
   }

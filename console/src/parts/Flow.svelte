@@ -1,6 +1,7 @@
 <script lang="ts">
   import { allowed, apiPath, get, type Row } from "../api.svelte";
-  import { count, mostFrequent, number, percent, rate, targetHealth } from "../format";
+  import { count, mostFrequent, number, percent, rate, seconds, targetHealth } from "../format";
+  import { timeRange } from "../range";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
   import { average, type Traffic } from "../traffic";
@@ -36,7 +37,8 @@
   const COLUMN = 100;
 
   let plugins: Row[] = $state.raw([]);
-  let sample: Row[] = $state.raw([]);
+  let latest: Row[] = $state.raw([]);
+  const sample = $derived(latest.filter(({ at }) => seconds(at) >= traffic.from));
   /** The ID of each plugin in the sample, by name. */
   const ids: Record<string, string | undefined> = $state({});
   let upstream = $state.raw<Row | null>(null);
@@ -50,14 +52,17 @@
     if (scope === "route") plugins = await pluginsOf(row.id);
   }, 30);
   keepFresh(async () => {
-    const address = `/requests?${scope}=${row.id}&size=200&outcome=`;
+    const { until, isLive } = timeRange();
+    // an offset is a time in milliseconds and an ID
+    const offset = isLive ? "" : `&offset=${until * 1000}.0`;
+    const address = `/requests?${scope}=${row.id}${offset}&size=200&outcome=`;
     const [rejected, failed] = await Promise.all(
       ["rejected", "failed"].map((outcome) => allowed(get(address + outcome), { data: [] })),
     );
-    sample = [...rejected.data, ...failed.data];
+    latest = [...rejected.data, ...failed.data];
     if (scope === "route") return;
     // requests only name their plugin, so it is looked up on the route of the latest one
-    for (const [name, [{ route }]] of Map.groupBy(sample, ({ plugin }) => plugin)) {
+    for (const [name, [{ route }]] of Map.groupBy(latest, ({ plugin }) => plugin)) {
       if (name && route) ids[name] = (await pluginsOf(route.id)).find((p) => p.name === name)?.id;
     }
   }, 10);

@@ -18,6 +18,11 @@
     services: "service",
     consumers: "consumer",
   };
+  /** The fields that decide whether a route or service gets a request. */
+  const MATCHING: Record<string, string[]> = {
+    routes: ["protocols", "methods", "hosts", "paths", "headers", "snis", "expression"],
+    services: ["enabled"],
+  };
   const MEASURES = {
     failed: "Failures",
     unanswered: "Unanswered requests",
@@ -43,6 +48,14 @@
   const at = $derived(seconds(change.at));
   const problem = $derived(causedBy([change.id, change.group]));
 
+  /** Whether requests may now get a 401 or 404, which isn't counted for the entity. */
+  function losesRequests({ entity, before, after }: Row): boolean {
+    if (!before) return false;
+    if (!SCOPES[entity]) return /_(credentials|secrets)$/.test(entity);
+    const differs = (name: string) => JSON.stringify(before[name]) !== JSON.stringify(after[name]);
+    return !after || (MATCHING[entity] ?? []).some(differs);
+  }
+
   /** What was changed: an entity with requests of its own, or everything. */
   const subject: [of: string, id: string] = $derived.by(() => {
     const found = rows.map((row): [string, string] => {
@@ -52,7 +65,7 @@
       return scope ? [scope, version[scope].id] : ["all", ""];
     });
     const isOne = found.every(([, id]) => id === found[0][1]);
-    return found.length && isOne ? found[0] : ["all", ""];
+    return found.length && isOne && !rows.some(losesRequests) ? found[0] : ["all", ""];
   });
 
   function mean(points: Points): number | null {

@@ -134,6 +134,7 @@
             </span>
           {/if}
           <a class="dim" href={to("changes", change.id)}>
+            {#if reverted}The change:{/if}
             {author(change)} · <time title={utc(change.at)}>{timeOfDay(change.at)}</time>
           </a>
         </p>

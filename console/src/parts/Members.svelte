@@ -1,11 +1,11 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
-  import { changeMembership } from "../confirm.svelte";
   import { nameOf, number } from "../format";
   import { pageOf } from "../kinds";
   import { needs, none, seesPart } from "../roles";
   import { keepFresh, sayError } from "../state.svelte";
   import Empty from "./Empty.svelte";
+  import { changeMembership } from "./membership";
   import Reference from "./Reference.svelte";
 
   /** The consumers in a group. */

@@ -1,18 +1,19 @@
 <script lang="ts">
   import { connection } from "../api.svelte";
-  import { count, rate } from "../format";
+  import { count } from "../format";
   import { health } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
-  import { loadByNode } from "../traffic";
+  import { type Traffic, loadByNode, rateOfNode } from "../traffic";
   import Status from "./Status.svelte";
 
   /** The nodes of a cluster, with their load. */
-  let loads: Record<string, number | null> = $state.raw({});
+  let loads = $state.raw<Traffic | null>(null);
 
   keepFresh(async () => (loads = await loadByNode()), 5);
 
   const lost = $derived(health.nodes.filter((member) => !member.alive).length);
+  const unready = $derived(health.nodes.filter((member) => member.alive && member.ready === false));
   const draining = $derived(
     health.problems.filter(({ rule }) => rule === "draining").map(({ entity }) => entity),
   );
@@ -25,6 +26,7 @@
       {#if connection.lostAt}Unknown
       {:else if lost}{lost} of {count(health.nodes.length, "node")} unhealthy
       {:else if draining.length}{draining.length} draining
+      {:else if unready.length}{unready.length} not ready
       {:else}All healthy{/if}
     </span>
   </span>
@@ -32,12 +34,13 @@
     <span class="row small">
       {#if connection.lostAt}<Status is="off" label="unknown" />
       {:else if draining.includes(member.id)}<Status is="warn" label="draining" />
+      {:else if unready.includes(member)}<Status is="warn" label="not ready" />
       {:else}
         <Status is={member.alive ? "ok" : "bad"} label={member.alive ? "healthy" : "unhealthy"} />
       {/if}
       <span class="m">{member.name ?? member.id}</span>
       {#if !member.alive}<span class="bad">doesn't respond</span>
-      {:else}<span class="dim">{rate(loads[member.id] ?? 0)}/s</span>{/if}
+      {:else if loads}<span class="dim">{rateOfNode(member, loads)}/s</span>{/if}
     </span>
   {/each}
 </section>

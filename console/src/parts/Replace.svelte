@@ -52,16 +52,21 @@
   }
 
   /** The blocks of a PEM file: private keys, or everything else. */
-  function blocks(isKey: boolean): string {
-    const found = text.match(/-----BEGIN ([\w ]+)-----[^]*?-----END \1-----/g) ?? [];
+  function blocks(pem: string, isKey: boolean): string {
+    const found = pem.match(/-----BEGIN ([\w ]+)-----[^]*?-----END \1-----/g) ?? [];
     return found.filter((block) => /PRIVATE KEY/.test(block) === isKey).join("\n");
   }
 
-  const body = $derived({ cert: blocks(false), key: blocks(true) });
+  const body = $derived({ cert: blocks(text, false), key: blocks(text, true) });
 
   async function take(event: Event & { currentTarget: HTMLInputElement }) {
     const files = [...(event.currentTarget.files ?? [])];
-    text = (await Promise.all(files.map((file) => file.text()))).join("\n");
+    // otherwise, choosing the same file again does nothing
+    event.currentTarget.value = "";
+    const chosen = (await Promise.all(files.map((file) => file.text()))).join("\n");
+    const [cert, key] = [blocks(chosen, false), blocks(chosen, true)];
+    // the certificate and its key can be chosen one after the other
+    text = cert || key ? `${cert || body.cert}\n${key || body.key}` : chosen;
     await preview();
   }
 

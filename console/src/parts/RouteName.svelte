@@ -3,7 +3,7 @@
   import { nameOf } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
-  import type { Series } from "../traffic";
+  import { mostlyFails, type Series } from "../traffic";
   import Status from "./Status.svelte";
   import Waiting from "./Waiting.svelte";
 
@@ -22,7 +22,7 @@
 <span class="row">
   {#if isDisabled}<Status is="off" label="disabled" />
   {:else if problem}<Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
-  {:else if load && load.total.failed * 2 > load.total.requests}
+  {:else if load && mostlyFails(load)}
     <Status is="warn" label="most requests have failed" />
   {:else}<Status is="ok" label="enabled" />{/if}
   <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>

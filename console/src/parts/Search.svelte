@@ -47,6 +47,7 @@
   }));
 
   let dialog: HTMLDialogElement;
+  let input: HTMLInputElement;
   let q = $state("");
   let found: Hit[] = $state.raw([]);
   let available: Row[] = $state.raw([]);
@@ -55,6 +56,8 @@
   let similar = $state("");
   /** Says why a pasted text isn't in the search field. */
   let note = $state("");
+  /** That text, which may be a key. */
+  let withheld = $state("");
   let timer = 0;
   /** Whether the results are those of an earlier text. */
   let isOutdated = false;
@@ -116,7 +119,7 @@
   }
 
   export function open() {
-    [q, found, chosen, similar, note] = ["", [], 0, "", ""];
+    [q, found, chosen, similar, note, withheld] = ["", [], 0, "", "", ""];
     [isOutdated, entered] = [false, null];
     dialog.showModal();
     availablePlugins().then(
@@ -127,7 +130,7 @@
 
   function search() {
     clearTimeout(timer);
-    [chosen, note] = [0, ""];
+    [chosen, note, withheld] = [0, "", ""];
     const wanted = q.trim();
     if (isRequest) handedOver.request = wanted;
     [isOutdated, entered] = [isSearchable, null];
@@ -187,11 +190,10 @@
   }
 
   /** A pasted key opens its owner. It must not get into an address, as searches do. */
-  async function paste(event: ClipboardEvent & { currentTarget: HTMLInputElement }) {
+  async function paste(event: ClipboardEvent) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
     if (!text || /\s|^https?:|^\//.test(text)) return;
     event.preventDefault();
-    const input = event.currentTarget;
     isOutdated = true;
     let failure = "";
     const owner = await ownerOf(text).catch((error: Error) => void (failure = error.message));
@@ -207,14 +209,18 @@
     } else if (maybeSecret(text)) {
       if (failure) note = `The search has failed: ${failure}`;
       else note = mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.";
+      withheld = text;
       return;
-    } else {
-      input.setRangeText(text, input.selectionStart ?? 0, input.selectionEnd ?? 0, "end");
-      q = input.value;
-      search();
-    }
+    } else insert(text);
     if (isOutdated) entered = waiting;
     else if (dialog.open) waiting?.();
+  }
+
+  function insert(text: string) {
+    input.setRangeText(text, input.selectionStart ?? 0, input.selectionEnd ?? 0, "end");
+    input.focus();
+    q = input.value;
+    search();
   }
 
   /** The name, with the part that matches the search. */
@@ -270,6 +276,7 @@
       placeholder="Name, host, path, tag or URL"
       autocomplete="off"
       spellcheck="false"
+      bind:this={input}
       bind:value={q}
       oninput={search}
       onpaste={paste}
@@ -307,7 +314,15 @@
     {/each}
   </div>
   <div role="status">
-    {#if note}<p class="none">{note}</p>
+    {#if note}
+      <p class="none">
+        {note}
+        {#if withheld}
+          <button type="button" class="link" onclick={() => insert(withheld)}>
+            Search for it as a name
+          </button>
+        {/if}
+      </p>
     {:else if !hits.length}
       <p class="none dim">
         Nothing {seesPart() ? "that your role includes " : ""}matches “{q}”.

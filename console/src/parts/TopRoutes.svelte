@@ -5,7 +5,7 @@
   import { problemOf } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
-  import { average, loadTraffic, rates, type Series, type Traffic } from "../traffic";
+  import { average, loadTraffic, mostlyFails, rates, type Series, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
   import Spark from "./Spark.svelte";
   import Status from "./Status.svelte";
@@ -28,6 +28,12 @@
   /** Such a route is only listed if there is room after other failing ones. */
   function isUncertain({ total }: Series): boolean {
     return total.failed > 0 && total.requests < MIN_REQUESTS;
+  }
+
+  /** The status of a route without a current problem. */
+  function statusOf(route: Series): [is: "off" | "warn" | "ok", label: string] {
+    if (isUncertain(route)) return ["off", "too few requests to tell"];
+    return mostlyFails(route) ? ["warn", "most requests have failed"] : ["ok", "healthy"];
   }
 
   const loading = keepFresh(async () => {
@@ -68,13 +74,13 @@
         {#each routes as route (route.id)}
           {const problem = $derived(problemOf(route.id))}
           {const isBad = $derived(problem?.is === "bad")}
-          {const calm = $derived(isUncertain(route) ? "too few requests to tell" : "healthy")}
+          {const [is, label] = $derived(statusOf(route))}
           <tr data-row>
             <td>
               <span class="row">
                 <Status
-                  is={problem?.is ?? (isUncertain(route) ? "off" : "ok")}
-                  label={isBad ? "failing" : problem ? "warning" : calm}
+                  is={problem?.is ?? is}
+                  label={isBad ? "failing" : problem ? "warning" : label}
                 />
                 <a class="m cut" href={pageOf("routes", { id: route.id, name: route.name })}>
                   {route.name ?? route.id.slice(0, 8)}

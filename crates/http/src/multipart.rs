@@ -30,17 +30,43 @@ pub struct FormPart {
 impl FormPart {
     /// A field with this name. Quotes and line breaks in the name are encoded like in browsers.
     pub fn field(name: &str, value: &str) -> Self {
-        let quoted = name
-            .replace('"', "%22")
-            .replace('\r', "%0D")
-            .replace('\n', "%0A");
-        let head = format!("Content-Disposition: form-data; name=\"{quoted}\"");
+        let head = disposition(name, None);
         Self {
             name: name.to_owned(),
             head: head.into(),
             body: value.to_owned().into(),
         }
     }
+
+    /// Keeps the file name and the other headers.
+    pub fn rename(&mut self, name: &str) {
+        let head = String::from_utf8_lossy(&self.head);
+        let lines = head.split("\r\n").map(|line| match disposition_in(line) {
+            Some(old) => disposition(name, parameter(old, "filename").as_deref()),
+            None => line.to_owned(),
+        });
+        self.head = Vec::from_iter(lines).join("\r\n").into();
+        name.clone_into(&mut self.name);
+    }
+}
+
+/// The header line that names a part.
+fn disposition(name: &str, file: Option<&str>) -> String {
+    let quoted = |text: &str| {
+        let text = text.replace('"', "%22").replace('\\', "%5C");
+        text.replace('\r', "%0D").replace('\n', "%0A")
+    };
+    let file = file.map(|file| format!("; filename=\"{}\"", quoted(file)));
+    let (name, file) = (quoted(name), file.unwrap_or_default());
+    format!("Content-Disposition: form-data; name=\"{name}\"{file}")
+}
+
+/// The value of a header line, if it is `Content-Disposition`.
+fn disposition_in(line: &str) -> Option<&str> {
+    let (name, value) = line.split_once(':').unwrap_or((line, ""));
+    name.trim()
+        .eq_ignore_ascii_case("content-disposition")
+        .then_some(value)
 }
 
 impl Multipart {
@@ -131,9 +157,8 @@ fn field_name(head: &[u8]) -> Option<String> {
     let head = String::from_utf8_lossy(head);
     let mut found = None;
     for line in head.split("\r\n") {
-        let (name, value) = line.split_once(':').unwrap_or((line, ""));
-        let is_name = name.trim().eq_ignore_ascii_case("content-disposition");
-        if line.contains(['\r', '\n']) || is_name && found.replace(value).is_some() {
+        let is_repeated = disposition_in(line).is_some_and(|value| found.replace(value).is_some());
+        if line.contains(['\r', '\n']) || is_repeated {
             return None;
         }
     }
@@ -269,5 +294,21 @@ mod tests {
         ] {
             assert_eq!(fields(content_type, body), None, "{content_type} {body:?}");
         }
+    }
+
+    #[test]
+    fn a_renamed_file_is_still_a_file() {
+        let head = |name| {
+            format!(
+                "Content-Disposition: form-data; name=\"{name}\"; \
+            filename=\"a.png\"\r\nContent-Type: image/png"
+            )
+        };
+        let mut part = FormPart {
+            head: head("old").into(),
+            ..FormPart::field("old", "")
+        };
+        part.rename("new");
+        assert_eq!(part.head, head("new"));
     }
 }

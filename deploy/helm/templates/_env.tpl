@@ -73,13 +73,18 @@
 {{- $text := include (kindIs "slice" $value | ternary "kong.setting" "kong.text") $value -}}
 {{- $_ := set $env (upper $name) (include "kong.reference" $value | fromYaml | default $text) -}}
 {{- end -}}
+{{- $console := include "kong.listen" (list (omit $values.manager "addresses") (list "127.0.0.1")) -}}
+{{- if $values.manager.enabled -}}
+{{- $console = include "kong.listen" (list $values.manager (list "0.0.0.0")) -}}
+{{- end -}}
+{{- $isImageDefault := eq $console "0.0.0.0:8002, 0.0.0.0:8445 ssl" -}}
 {{- /* The console contains the Admin API, so it is off if that is off or always requires a client certificate. */}}
-{{- if not (or $values.manager.enabled (hasKey $env "KONG_ADMIN_GUI_LISTEN")) -}}
+{{- if not (or $isImageDefault (hasKey $env "KONG_ADMIN_GUI_LISTEN")) -}}
 {{- $verifies := ne (toString ($env.KONG_NGINX_ADMIN_SSL_VERIFY_CLIENT | default "off")) "off" -}}
 {{- $_ := set $env "KONG_ADMIN_GUI_LISTEN" "off" -}}
 {{- range $listener := splitList "," (ternary $env.KONG_ADMIN_LISTEN "off" (kindIs "string" $env.KONG_ADMIN_LISTEN)) -}}
 {{- if and (contains ":" $listener) (not (and $verifies (contains " ssl" $listener))) -}}
-{{- $_ := set $env "KONG_ADMIN_GUI_LISTEN" "127.0.0.1:8002, 127.0.0.1:8445 ssl" -}}
+{{- $_ := set $env "KONG_ADMIN_GUI_LISTEN" $console -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

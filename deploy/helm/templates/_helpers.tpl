@@ -42,7 +42,8 @@ labels:
 
 {{- define "kong.image" -}}
 {{- with .Values.image -}}
-{{- .unifiedRepoTag | default (printf "%s:%s" .repository (.tag | default $.Chart.AppVersion | include "kong.text")) -}}
+{{- $repository := list .registry .repository | compact | join "/" -}}
+{{- .unifiedRepoTag | default (printf "%s:%s" $repository (.tag | default $.Chart.AppVersion | include "kong.text")) -}}
 {{- end -}}
 {{- end -}}
 
@@ -77,7 +78,7 @@ labels:
 {{- define "kong.database" -}}
 {{- $database := .Values.env.database -}}
 {{- if kindIs "invalid" $database -}}
-{{- $declared := or .Values.dblessConfig.configMap .Values.dblessConfig.secret .Values.dblessConfig.config -}}
+{{- $declared := or .Values.dblessConfig.configMap .Values.dblessConfig.secret .Values.dblessConfig.config .Values.env.declarative_config .Values.env.declarative_config_string -}}
 {{- ternary "postgres" (ternary "off" "embedded" (not (empty $declared))) (or .Values.postgresql.enabled (not (empty .Values.env.pg_host))) -}}
 {{- else -}}
 {{- include "kong.setting" $database -}}
@@ -148,8 +149,16 @@ labels:
 {{- if and $values.postgresql.enabled (ne $database "postgres") -}}
 {{- $problems = append $problems "postgresql.enabled requires env.database=postgres" -}}
 {{- end -}}
-{{- if and (eq $database "postgres") (not $values.postgresql.enabled) (not $values.env.pg_host) -}}
+{{- $variables := keys ($values.customEnv | default dict) | join " " | upper -}}
+{{- $host := or $values.env.pg_host $values.envFrom (regexMatch "\\b(KONG|TROOP)_PG_HOST\\b" $variables) -}}
+{{- if and (eq $database "postgres") (not $values.postgresql.enabled) (not $host) -}}
 {{- $problems = append $problems "env.database=postgres requires env.pg_host or postgresql.enabled" -}}
+{{- end -}}
+{{- with $values.admin -}}
+{{- $listens := or .addresses $values.env.admin_listen (regexMatch "\\b(KONG|TROOP)_ADMIN_LISTEN\\b" $variables) -}}
+{{- if and (kindIs "invalid" .enabled) (not $listens) (or (.ingress).enabled (has .type (list "LoadBalancer" "NodePort"))) -}}
+{{- $problems = append $problems "admin.ingress.enabled and admin.type=LoadBalancer or NodePort require admin.enabled=true; also set env.password" -}}
+{{- end -}}
 {{- end -}}
 {{- if and (ne $database "off") (lt (int $values.persistence.replicaCount) 1) -}}
 {{- $problems = append $problems "persistence.replicaCount must be at least 1" -}}

@@ -10,8 +10,7 @@ metadata:
     {{- include "kong.selector" $ | nindent 4 }}
     app.kubernetes.io/version: {{ $.Chart.AppVersion | quote }}
     app.kubernetes.io/component: {{ ternary "store" "app" $keeps }}
-    app: {{ $.Release.Name }}
-    {{- range $name, $value := merge (dict) $values.podLabels $values.extraLabels }}
+    {{- range $name, $value := merge (dict) $values.podLabels $values.extraLabels (dict "app" $.Release.Name) }}
     {{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
     {{- end }}
   annotations:
@@ -37,7 +36,9 @@ spec:
   hostname: {{ . }}
   {{- end }}
   {{- /* Pods with a volume leave the host's ports to the others, which can run on the same machine. */}}
+  {{- $dnsPolicy := $values.dnsPolicy }}
   {{- if and $deployment.hostNetwork (not $keeps) }}
+  {{- $dnsPolicy = $dnsPolicy | default "ClusterFirstWithHostNet" }}
   hostNetwork: true
   {{- end }}
   {{- with $deployment.hostAliases }}
@@ -47,7 +48,7 @@ spec:
   {{- with $values.priorityClassName }}
   priorityClassName: {{ . }}
   {{- end }}
-  {{- with $values.dnsPolicy }}
+  {{- with $dnsPolicy }}
   dnsPolicy: {{ . }}
   {{- end }}
   {{- with $values.dnsConfig }}

@@ -10,7 +10,7 @@ use crate::actors::authority::{ChangeOrigin, validate_limited};
 use crate::actors::vaults::SecretCache;
 use crate::catalog::secret::concern_vaults;
 use crate::catalog::vault::process_variable;
-use crate::catalog::{Catalog, Change, Edit};
+use crate::catalog::{Catalog, Change, Edit, WriteError};
 
 impl Configuration {
     /// Sets where secrets come from. Only the first call has an effect.
@@ -33,11 +33,21 @@ impl Configuration {
             Ok([catalog, &plan.next].map(|catalog| catalog.remote_secrets(&process_variable)))
         });
         if let Ok([used, wanted]) = planned.await {
-            // only those in use are retried in the background
-            secrets.forget_failures(&(&wanted - &used));
+            // only those in use are refreshed in the background
+            secrets.forget_outdated(&(&wanted - &used));
             secrets.fetch_missing(wanted).await;
             self.refresh_secrets().await;
         }
+    }
+
+    /// Checks a change with its secrets, without making it.
+    pub async fn check(&self, change: Change, origin: &ChangeOrigin) -> Result<(), WriteError> {
+        self.learn_secrets(&change, origin).await;
+        let schemas = self.schemas().clone();
+        let planned = validate_limited(self.catalog(), self.schemas(), move |catalog, _| {
+            schemas.plan(catalog, change).map(drop)
+        });
+        planned.await
     }
 
     /// Puts the current secrets into effect.

@@ -8,8 +8,8 @@ use super::places::Places;
 use super::{read, shown};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::catalog::WriteError;
-use crate::catalog::history::{ChangeHistory, ChangedRow, PastChange, combined};
+use crate::catalog::history::{ChangeHistory, ChangedRow, PastChange, combined, equivalent};
+use crate::catalog::{Catalog, WriteError};
 
 /// Maximum size of a change or group, in bytes, as it is in memory as a whole.
 const MAX_BYTES: u64 = 128 << 20;
@@ -26,6 +26,8 @@ pub struct FoundChange {
     pub changes: Vec<PastChange>,
     /// The effect of all changes together.
     pub rows: Vec<ChangedRow>,
+    /// The rows of each change.
+    steps: Vec<Vec<ChangedRow>>,
     /// Whether this node may lack some of the rows.
     pub is_partial: bool,
 }
@@ -48,6 +50,19 @@ impl FoundChange {
             true => Ok(found),
             false => Err(unknown()),
         }
+    }
+
+    /// Like `rows`, without the last changes of a group if they have been undone.
+    pub fn rows_in_effect(&self, catalog: &Catalog) -> Vec<ChangedRow> {
+        let is_undone = |row: &ChangedRow| {
+            let present = catalog.get_including_expired(row.entity.name, &row.id);
+            equivalent(present.map(|row| &**row), row.before.as_deref())
+        };
+        let last = self
+            .steps
+            .iter()
+            .rposition(|rows| !rows.iter().all(is_undone));
+        combined(self.steps[..last.map_or(0, |last| last + 1)].concat())
     }
 }
 
@@ -93,9 +108,9 @@ fn load(
         let message = "the change is too large; GET /config?at=TIME has the earlier configuration";
         return Ok(Some(Err(AdminResponse::message(413, message))));
     }
-    let mut rows = Vec::new();
+    let mut steps = Vec::new();
     for change in &changes {
-        rows.extend(history.rows(change, usize::MAX)?);
+        steps.push(history.rows(change, usize::MAX)?);
     }
     if history.has_moved(&changes)? {
         return load(history, first, last);
@@ -105,7 +120,8 @@ fn load(
         id,
         is_partial: changes.iter().any(|change| change.may_be_partial(since)),
         changes,
-        rows: combined(rows),
+        rows: combined(steps.concat()),
+        steps,
     })))
 }
 

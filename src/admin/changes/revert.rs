@@ -23,7 +23,8 @@ use crate::model::{RbacRole, RbacUserRole};
 const MAX_NAMED: usize = 20;
 
 pub async fn revert(call: AdminRequest) -> AdminResult {
-    let found = FoundChange::of(&call).await?;
+    let mut found = FoundChange::of(&call).await?;
+    found.rows = found.rows_in_effect(&call.context.catalog.load());
     // before any validation, whose errors could contain their values
     let mut restored = found.rows.iter().filter(|row| row.before.is_some());
     if restored.any(|row| !call.may_read(row.entity.name)) {

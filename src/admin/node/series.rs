@@ -260,6 +260,12 @@ impl SeriesPeriod {
         RESOLUTIONS[self.resolution].step
     }
 
+    /// The end of what the last interval has counted, in milliseconds since the Unix epoch.
+    fn end(&self) -> u64 {
+        let end = (u64::from(self.last) + 1) * self.step();
+        end.min(traffic::now()) * 1000
+    }
+
     /// Its first and last second since the Unix epoch.
     pub(super) fn seconds(&self) -> RangeInclusive<u64> {
         u64::from(self.first) * self.step()..=self.until / 1000
@@ -381,7 +387,7 @@ fn response(
     AdminResponse::ok(&json!({
         "of": of,
         "from": times::format(u64::from(period.first) * period.step() * 1000),
-        "until": times::format(period.until),
+        "until": times::format(period.end()),
         "step": period.step(),
         "data": data.collect::<Vec<_>>(),
         "missing_nodes": coverage.missing,

@@ -14,7 +14,7 @@ use crate::cli::missing_plugins::LEAVE_OUT;
 use crate::cli::{fail, print_error};
 use crate::declarative::deck::{DeckDocument, FileTemplate};
 use crate::declarative::{
-    DeclarativeError, Document, load_onto, load_part, missing_plugins, read_value,
+    DeclarativeError, Document, IdSalt, load_onto, load_part, missing_plugins, read_value,
 };
 
 /// Files with the desired configuration.
@@ -88,17 +88,22 @@ impl StateDocument {
     }
 
     /// The rows of the files. Entities that are in `present` keep their IDs.
-    pub fn load(&self, present: &Catalog, schemas: &Schemas) -> anyhow::Result<StateFile> {
+    pub fn load(
+        &self,
+        present: &Catalog,
+        schemas: &Schemas,
+        salt: IdSalt,
+    ) -> anyhow::Result<StateFile> {
         self.load_with(schemas, |context| {
             let document = self.deck.document.clone().into();
-            load_onto(document, self.text.as_deref(), present, context)
+            load_onto(document, self.text.as_deref(), present, salt, context)
         })
     }
 
     /// The same without a node. With tags, the rows may refer to entities of other files.
     pub fn load_alone(&self, present: &Catalog, schemas: &Schemas) -> anyhow::Result<StateFile> {
         if self.deck.select_tags.is_empty() {
-            return self.load(present, schemas);
+            return self.load(present, schemas, IdSalt::default());
         }
         self.load_with(schemas, |context| {
             let document = self.deck.document.clone().into();

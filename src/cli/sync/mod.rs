@@ -27,7 +27,7 @@ use crate::declarative::diff::{
     taken_over,
 };
 use crate::declarative::dump::{DumpOptions, dump};
-use crate::declarative::{self, yaml};
+use crate::declarative::{self, IdSalt, yaml};
 use crate::lint::tied_routes;
 use crate::model::EXPRESSIONS;
 pub use files::StateDocument;
@@ -161,8 +161,14 @@ impl ConfiguredNode {
     /// The desired configuration.
     fn load(&self, document: &StateDocument, options: &SyncOptions) -> anyhow::Result<StateFile> {
         let schemas = options.left_out.added_to(&self.schemas);
-        let mut file = document.load(&self.catalog, &schemas).map_err(|error| {
-            let load = |schemas: &Schemas| drop(document.load(&self.catalog, schemas));
+        let salt = match self.dbless {
+            // each replica is synced by itself, and all need the same IDs
+            true => IdSalt::default(),
+            false => IdSalt::random(),
+        };
+        let load = |schemas: &Schemas| document.load(&self.catalog, schemas, salt);
+        let mut file = load(&schemas).map_err(|error| {
+            let load = |schemas: &Schemas| drop(load(schemas));
             lacking_files(&self.only_on_node, &schemas, load).map_or(error, anyhow::Error::msg)
         })?;
         file.ignore_unmanaged();

@@ -107,7 +107,7 @@ pub fn already_authenticated(
     if done {
         credential_locations
             .iter()
-            .for_each(|location| location.clear(x, false));
+            .for_each(|location| location.clear_unverified(x));
     }
     done
 }
@@ -167,9 +167,20 @@ pub fn finish_authentication(
     outcome: Result<AuthenticatedClient, AuthFailure>,
 ) -> PhaseResult {
     match &outcome {
-        Ok(_) => limit_guesses(x, services, true)?,
+        Ok(_) => {
+            // the plugin has removed or rejected what it hasn't verified
+            if credential_locations
+                .iter()
+                .any(|at| at.is_authorization() && at.is_used(x))
+            {
+                accept_authorization(x, services);
+            }
+            limit_guesses(x, services, true)?;
+        }
         Err(AuthFailure::Rejected(reply)) if reply.status == 401 => {
             limit_guesses(x, services, false)?;
+            x.authenticated.authorization_guesses +=
+                u8::from(has_only_authorization(x, credential_locations));
         }
         Err(_) => {}
     }
@@ -196,6 +207,27 @@ pub fn finish_authentication(
         .push(Arc::clone(credential_locations));
     x.request.headers.append("X-Anonymous-Consumer", "true");
     Ok(())
+}
+
+/// Whether `Authorization` is the only credential that a plugin can have read.
+fn has_only_authorization(x: &Exchange, locations: &[CredentialLocation]) -> bool {
+    let mut used = locations.iter().filter(|at| at.is_used(x)).peekable();
+    used.peek().is_some()
+        && used.all(CredentialLocation::is_authorization)
+        && !x.request.headers.contains("proxy-authorization")
+}
+
+/// Notes that `Authorization` is valid, so it wasn't a guess for the plugins that rejected it.
+fn accept_authorization(x: &mut Exchange, services: &Services) {
+    x.authenticated.has_valid_authorization = true;
+    let guesses = i64::from(std::mem::take(&mut x.authenticated.authorization_guesses));
+    let is_limited = services.auth_failure_limit.load(Ordering::Relaxed) > 0;
+    if guesses > 0 && is_limited && !x.authenticated.is_explained {
+        let now = x.timing.started_at.into();
+        services
+            .counters
+            .add_to(failures_of(x), Period::Minute, -guesses, now);
+    }
 }
 
 /// Counts wrong credentials per client address and minute (`auth_failure_limit`). Returns the error
@@ -243,7 +275,7 @@ pub fn authenticate(x: &mut Exchange, verified: AuthenticatedClient) {
     for credential_locations in std::mem::take(&mut x.authenticated.unverified) {
         credential_locations
             .iter()
-            .for_each(|location| location.clear(x, false));
+            .for_each(|location| location.clear_unverified(x));
     }
     set_consumer(x, verified.consumer);
     if !verified.identifier.is_empty() {

@@ -23,6 +23,20 @@ impl CredentialLocation {
         }
     }
 
+    /// Whether this is the header `Authorization`, of which a request has only one.
+    pub fn is_authorization(&self) -> bool {
+        matches!(self, Self::Header(name) | Self::Scheme(name, _)
+            if name.eq_ignore_ascii_case("authorization"))
+    }
+
+    /// Removes the credential for a plugin that hasn't verified it, unless another one has.
+    pub fn clear_unverified(&self, x: &mut Exchange) {
+        self.clear(
+            x,
+            x.authenticated.has_valid_authorization && self.is_authorization(),
+        );
+    }
+
     /// Removes the credential from the request, also under names that a service may confuse with
     /// this one, such as `X_Key` for `X-Key`. With `keep_verified`, only removes the others, as the
     /// plugin has verified the one with exactly this name.

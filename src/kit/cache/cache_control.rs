@@ -59,10 +59,12 @@ impl Directives {
     }
 
     /// How long a response is fresh, in seconds, from `s-maxage`, `max-age` or `Expires`, in this
-    /// order; 0 if there is none.
+    /// order; 0 if there is none. `Age` counts against the first two (RFC 9111, section 4.2).
     pub fn lifetime(&self, headers: &Headers, now: SystemTime) -> u64 {
+        let age = headers.get("age").map_or(0, seconds);
         self.s_maxage
             .or(self.max_age)
+            .map(|lifetime| lifetime.saturating_sub(age))
             .or_else(|| until_expires(headers, now))
             .unwrap_or(0)
     }
@@ -211,5 +213,15 @@ mod tests {
         for past in ["Sun, 06 Nov 1994 08:49:36 GMT", "0", "-1", ""] {
             assert_eq!(lifetime(&[("Expires", past)]), 0, "{past}");
         }
+    }
+
+    #[test]
+    fn time_in_other_caches_shortens_the_lifetime() {
+        for (age, expected) in [("50", 10), ("70", 0), ("x", 60)] {
+            let fields = [("Cache-Control", "max-age=60"), ("Age", age)];
+            assert_eq!(lifetime(&fields), expected, "{age}");
+        }
+        let expires = ("Expires", "Sun, 06 Nov 1994 08:50:07 GMT");
+        assert_eq!(lifetime(&[expires, ("Age", "20")]), 30);
     }
 }

@@ -62,8 +62,8 @@ pub struct CachePolicy {
     pub ignored: IgnoredHeaders,
     /// Whether requests are sent to the upstream if Redis doesn't respond. Otherwise they fail.
     pub bypass_on_error: bool,
-    /// Whether a response with this body can be cached. Called when the body is complete.
-    pub is_cacheable_body: fn(&[u8]) -> bool,
+    /// Whether a response with these headers and this complete body can be cached.
+    pub is_cacheable_body: fn(&Headers, &[u8]) -> bool,
     pub key: KeyOptions,
     pub shown: CacheHeaders,
 }
@@ -445,7 +445,7 @@ impl ResponseCaching {
             ttl,
         } = copy;
         let body = body.take();
-        if !(self.policy.is_cacheable_body)(&body) {
+        if !(self.policy.is_cacheable_body)(&headers, &body) {
             return guard.not_cacheable(now);
         }
         let announced = x.response.headers.get("content-length");

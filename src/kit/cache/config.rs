@@ -143,7 +143,7 @@ impl CacheConfig {
             cache_control: self.cache_control,
             ignored,
             bypass_on_error,
-            is_cacheable_body: |_| true,
+            is_cacheable_body: |_, _| true,
             key: KeyOptions {
                 ignore_uri_case: self.ignore_uri_case.unwrap_or_default(),
                 vary_query_params: self.vary_query_params.unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! Shared by rate-limiting plugins: identifiers of clients, keys of counters, and validation.
 
 pub mod advanced;
+pub mod headers;
 pub mod shared;
 #[cfg(test)]
 pub mod testing;

@@ -22,6 +22,9 @@ use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use crate::kit::cache::caching::CacheHit;
+use crate::plugin::Exchange;
+
 /// A format of tracing headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -67,6 +70,15 @@ impl TraceId {
     pub fn hex(self) -> IdText {
         IdText::hex(self.value, 32)
     }
+}
+
+/// Adds the trace's ID to the response. In a cache hit, it replaces the ID of the request that
+/// filled the cache.
+pub fn add_trace_id_header(x: &mut Exchange, name: &str, id: &[u8]) {
+    if x.find_shared::<CacheHit>().is_some() {
+        x.response.headers.remove(name);
+    }
+    x.response.headers.append(name, id);
 }
 
 /// The 16 hexadecimal digits of a span's ID, or of a short trace ID.

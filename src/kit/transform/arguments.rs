@@ -172,18 +172,13 @@ pub fn apply_to_multipart<N: AsRef<str>>(
 }
 
 fn rename_part(form: &mut Multipart, old: &str, new: &str) {
-    let Some(part) = form
-        .parts
-        .iter()
-        .find(|part| part.name == old && old != new)
-    else {
-        return;
-    };
-    let part = FormPart {
-        body: part.body.clone(),
-        ..FormPart::field(new, "")
-    };
-    form.parts
-        .retain(|part| part.name != old && part.name != new);
-    form.parts.push(part);
+    let mut renamed = Vec::from_iter(
+        form.parts
+            .extract_if(.., |part| part.name == old && old != new),
+    );
+    if !renamed.is_empty() {
+        renamed.iter_mut().for_each(|part| part.rename(new));
+        form.parts.retain(|part| part.name != new);
+        form.parts.extend(renamed);
+    }
 }

@@ -32,10 +32,29 @@ files.context(native, state, kong, common)
 local modules, requirer = files.modules(native, state, wait, ngx, kong)
 files.jwt(native, ngx, modules)
 local unavailable = files.unavailable(ngx, kong)
-local library = files.sandbox(native, state, yield, WAIT, ngx, kong, requirer)
+local library = files.sandbox(native, state, yield, WAIT, ngx, kong, modules, requirer)
 library.state, library.exit = state, files.exits(native, state, library.returned_function)
 local callouts = files.callouts(state)
 library.set_callout, library.callout = callouts.set_callout, callouts.callout
 library.describe, library.validate, library.handler =
   files.custom_plugins(native, kong, modules, library.unrestricted, library.view, unavailable)
+
+-- The fields of each table of the PDK, except those that make up their fields, such as `kong.ctx`.
+function library.pdk_fields()
+  local all = {}
+  local function add(path, fields)
+    local meta = getmetatable(fields)
+    if type(fields) ~= "table" or meta and meta.__index then
+      return
+    end
+    all[path] = {}
+    for name, value in pairs(fields) do
+      table.insert(all[path], name)
+      add(path .. "." .. name, value)
+    end
+  end
+  add("kong", kong)
+  return all
+end
+
 return library

@@ -357,7 +357,7 @@ log.inspect = setmetatable({
       parts[i] = shown((select(i, ...)), 0)
     end
     if inspects then
-      ngx.log(ngx.DEBUG, concat(parts, " "))
+      ngx.log(ngx.NOTICE, concat(parts, " "))
     end
   end,
 })

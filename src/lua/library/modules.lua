@@ -3,7 +3,7 @@
 local native, state, wait, ngx, kong = ...
 local concat = table.concat
 local error, ipairs, next, pairs, setmetatable = error, ipairs, next, pairs, setmetatable
-local tonumber, tostring, type, raw_load = tonumber, tostring, type, load
+local pcall, tonumber, tostring, type, raw_load = pcall, tonumber, tostring, type, load
 
 local modules = {
   bit = bit, coroutine = coroutine, io = io, math = math, os = os, string = string, table = table,
@@ -130,23 +130,23 @@ local function to_hex(text)
   return (text:gsub(".", function(c) return ("%02x"):format(c:byte()) end))
 end
 
--- Splits at a text, or at white space.
-local function split(text, separator)
-  local parts, at = {}, 1
-  if not separator then
-    for part in text:gmatch("%S+") do
-      parts[#parts + 1] = part
-    end
-    return parts
+-- Splits at a text, or at white space, into at most `limit` parts. The last one has the rest.
+local function split(text, separator, limit)
+  if separator == "" then
+    return { text }
   end
-  while true do
-    local from, to = text:find(separator, at, true)
-    parts[#parts + 1] = text:sub(at, (from or 0) - 1)
-    if not from or separator == "" then
-      return parts
+  local parts, at = {}, separator and 1 or text:find("%S") or #text + 1
+  while #parts + 1 ~= limit do
+    local from, to = text:find(separator or "%s+", at, separator ~= nil)
+    if not from then
+      break
     end
-    at = to + 1
+    parts[#parts + 1], at = text:sub(at, from - 1), to + 1
   end
+  if at <= #text or separator and text ~= "" then
+    parts[#parts + 1] = text:sub(at)
+  end
+  return parts
 end
 
 modules["kong.tools.string"] = {
@@ -305,45 +305,90 @@ local function parse(url)
   return parts
 end
 
-modules["socket.url"] = { parse = parse, escape = ngx.escape_uri, unescape = ngx.unescape_uri }
+modules["socket.url"] = {
+  parse = parse, escape = ngx.escape_uri,
+  -- Unlike in nginx, `+` is not a space.
+  unescape = function(text) return native.unescape((string.gsub(text, "%+", "%%2B"))) end,
+}
 
 -- Values that are kept until they expire or there are too many
 
 local store = {}
-store.__index = store
+local store_instance = { __index = store }
+
+-- Removes the entry of a key, and adds `new`, if any, as the most recently used one.
+local function replace(self, key, new)
+  if self.is_changing then
+    -- the time or memory limit interrupted a change, so the links may be broken
+    self:flush_all()
+  end
+  self.is_changing = true
+  local old, ring = self.entries[key], self.ring
+  if old then
+    old.newer.older, old.older.newer = old.older, old.newer
+    self.entries[key], self.length = nil, self.length - 1
+  end
+  if new then
+    new.newer, new.older = ring, ring.older
+    new.older.newer, ring.older = new, new
+    self.entries[key], self.length = new, self.length + 1
+  end
+  self.is_changing = false
+end
 
 function store:get(key)
-  local value, expires = self.values[key], self.expires[key]
-  if value ~= nil and expires and expires <= native.now() then
+  local entry = self.entries[key]
+  if not entry then
+    return nil
+  elseif entry.expires and entry.expires <= native.now() then
     self:delete(key)
-    return nil, value
+    return nil, entry.value
   end
-  return value
+  replace(self, key, entry)
+  return entry.value
 end
 
 function store:set(key, value, seconds)
-  if self.values[key] == nil then
-    if self.count >= self.size then
-      self:delete((next(self.values)))
-    end
-    self.count = self.count + 1
+  if key == nil then
+    error("the key is nil", 2)
   end
-  self.values[key] = value
-  self.expires[key] = seconds and seconds > 0 and native.now() + seconds or nil
-end
-
-function store:delete(key)
-  if self.values[key] ~= nil then
-    self.values[key], self.expires[key], self.count = nil, nil, self.count - 1
+  local expires = seconds and seconds > 0 and native.now() + seconds
+  replace(self, key, { key = key, value = value, expires = expires })
+  while self.length > self.size do
+    self:delete(self.ring.newer.key)
   end
 end
 
+function store:delete(key) replace(self, key, nil) end
+function store:count() return self.length end
+function store:capacity() return self.size end
+
+-- The most recently used keys first. A `limit` of 0 means all.
+function store:get_keys(limit, keys)
+  keys = keys or {}
+  local entry, n = self.ring.older, 0
+  while entry ~= self.ring and (not limit or limit == 0 or n < limit) do
+    n = n + 1
+    keys[n], entry = entry.key, entry.older
+  end
+  keys[n + 1] = nil
+  return keys
+end
+
+-- The entries form a ring: `ring.older` is the most recently used one, `ring.newer` the least.
 function store:flush_all()
-  self.values, self.expires, self.count = {}, {}, 0
+  local ring = {}
+  ring.newer, ring.older = ring, ring
+  self.is_changing = true
+  self.entries, self.ring, self.length = {}, ring, 0
+  self.is_changing = false
 end
 
 local function new_store(size)
-  local new = setmetatable({ size = size }, store)
+  if size < 1 then
+    return nil, "size too small"
+  end
+  local new = setmetatable({ size = size }, store_instance)
   new:flush_all()
   return new
 end
@@ -361,9 +406,13 @@ kong.cache = {
     if known or not load then
       return known and known[1], nil, 1
     end
-    local value, problem, seconds = load(...)
-    if problem then
+    local ok, value, problem, seconds = pcall(load, ...)
+    if not ok then
+      return nil, "callback threw an error: " .. tostring(value)
+    elseif problem then
       return nil, problem
+    elseif seconds and seconds < 0 then
+      return value, nil, 3
     end
     seconds = seconds or options and (value == nil and options.neg_ttl or options.ttl) or 0
     seconds = seconds > 0 and seconds < MAX_SECONDS and seconds or MAX_SECONDS
@@ -373,7 +422,7 @@ kong.cache = {
   probe = function(_, key)
     local known = cached:get(key)
     if known then
-      return cached.expires[key] - native.now(), nil, known[1]
+      return cached.entries[key].expires - native.now(), nil, known[1]
     end
   end,
   invalidate = function(_, key) cached:delete(key) end,

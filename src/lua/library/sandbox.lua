@@ -1,6 +1,6 @@
 -- Runs the code of plugins, and creates the environments in which it runs.
 
-local native, state, raw_yield, WAIT, ngx, kong, requirer = ...
+local native, state, raw_yield, WAIT, ngx, kong, modules, requirer = ...
 local globals = _G
 local concat, create = table.concat, coroutine.create
 local raw_resume, running = coroutine.resume, coroutine.running
@@ -218,9 +218,12 @@ local function view(original)
   local meta = getmetatable(original) or {}
   return setmetatable({}, {
     __index = function(self, name)
-      local value = rawget(original, name)
+      if rawget(original, name) == nil and type(meta.__index) == "function" then
+        return meta.__index(self, name)
+      end
+      local value = original[name]
       if value == nil then
-        return meta.__index and meta.__index(self, name)
+        return nil
       elseif value == native.array then
         value = { __array = true }
       elseif getmetatable(value) == native.array then
@@ -291,6 +294,11 @@ local function sandbox(options)
   for _, name in ipairs(options.requires) do
     allowed[name] = true
   end
+  -- by value, as a module in a file can return one of them
+  local built_in = { [kong] = true, [ngx] = true }
+  for _, module in pairs(modules) do
+    built_in[module] = type(module) == "table"
+  end
   local require = unrestricted(options.paths).require
   function env.require(name)
     if not allowed[name] then
@@ -300,10 +308,12 @@ local function sandbox(options)
     local module = require(name)
     if name == "io" or name == "os" then
       -- only the part that the sandbox has
-      module = env[name] or error("require '" .. name .. "' not allowed within sandbox; "
-        .. "the setting untrusted_lua_sandbox_environment allows it", 2)
+      return env[name] and view(env[name])
+        or error("require '" .. name .. "' not allowed within sandbox; "
+          .. "the setting untrusted_lua_sandbox_environment allows it", 2)
     end
-    return type(module) == "table" and view(module) or module
+    -- Modules in files are shared, as in Kong: to `pairs` and `#`, a view would look empty.
+    return built_in[module] and view(module) or module
   end
   env._G = nil
   sandboxes[key] = env

@@ -6,8 +6,10 @@ use mlua::{BString, Lua, LuaString, Table, Value, Variadic};
 
 use super::set;
 use crate::http::Headers;
+use crate::kit::auth::is_identity;
 use crate::lua::current::{CurrentRequest, LuaRequest, with};
 use crate::plugin::Exchange;
+use crate::plugin::forwarded::is_forwarded;
 
 /// Headers that describe the message's framing. Troop sets them.
 const PROTECTED: &[&[u8]] = &[b"content-length", b"transfer-encoding", b"connection"];
@@ -44,14 +46,26 @@ fn first_value(lua: &Lua, headers: &Headers, name: &LuaString) -> mlua::Result<O
     value.map(|value| lua.create_string(value)).transpose()
 }
 
-/// The value of a header, or a list if it has several. Underscores stand for hyphens, unless the
-/// response has a header with this exact name.
+/// The header that a name stands for: the one with hyphens instead of underscores, or else the one
+/// with this exact name. In this order, a client's `X_User` can't hide a trusted `X-User`.
+/// Identity and forwarding headers only count with hyphens.
+pub fn spelling(headers: &Headers, name: &str) -> String {
+    let usual = name.replace('_', "-");
+    let is_reserved = || is_identity(name.as_bytes()) || is_forwarded(name.as_bytes());
+    if !headers.contains(&usual) && headers.contains(name) && !is_reserved() {
+        return name.to_owned();
+    }
+    usual
+}
+
+/// The value of a header, or a list if it has several. In a response, the exact name takes
+/// precedence over its [`spelling`].
 fn header_values(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Value> {
     let mut name = name.to_string_lossy();
     with(|current| {
         let headers = chosen(current, of_response);
         if !of_response || !headers.contains(&name) {
-            name = name.replace('_', "-");
+            name = spelling(headers, &name);
         }
         let mut values = Vec::new();
         for value in headers.get_all(&name) {

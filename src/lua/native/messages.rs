@@ -249,15 +249,10 @@ fn set_method(_: &Lua, method: String) -> mlua::Result<()> {
 /// Sets the path for the upstream and keeps the query.
 fn set_path(_: &Lua, path: LuaString) -> mlua::Result<()> {
     with(|current| {
-        let x = &mut *current.x;
-        let target: &str = if x.upstream.target.is_empty() {
-            &x.request.target
-        } else {
-            &x.upstream.target
-        };
-        let query = target.find('?').map_or("", |at| &target[at..]);
-        x.upstream.target = format!("{}{query}", percent_encode(&path.as_bytes(), PATH)).into();
-        x.upstream.composed = true;
+        current
+            .x
+            .set_path(&percent_encode(&path.as_bytes(), PATH).to_string());
+        current.x.upstream.composed = true;
         Ok(())
     })
 }

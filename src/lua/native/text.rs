@@ -315,10 +315,14 @@ fn encode_form(_: &Lua, (content_type, fields): (String, Table)) -> mlua::Result
         has_outer_text: false,
     };
     let mut name = None;
-    for text in fields.sequence_values::<String>() {
+    for text in fields.sequence_values::<LuaString>() {
+        let text = text?;
         match name.take() {
-            None => name = Some(text?),
-            Some(name) => form.parts.push(FormPart::field(&name, &text?)),
+            None => name = Some(text.to_string_lossy()),
+            Some(name) => form.parts.push(FormPart {
+                body: text.as_bytes().to_vec().into(),
+                ..FormPart::field(&name, "")
+            }),
         }
     }
     Ok(form.into_bytes().map(|bytes| bytes.to_vec().into()))

@@ -10,7 +10,7 @@ use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 
-use super::headers::{chosen, of_service, one_or_list};
+use super::headers::{chosen, of_service, one_or_list, spelling};
 use super::messages::kept_body;
 use super::set;
 use crate::http::path::normalize;
@@ -197,11 +197,11 @@ fn prefixed<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>
         let value = headers.get(&format!("x-forwarded-{name}"))?;
         Some(value.to_vec().into())
     } else if let Some(name) = name.strip_prefix("http_") {
-        header(&x.request.headers, &name.replace('_', "-"))
+        header(&x.request.headers, name)
     } else if let Some(name) = name.strip_prefix("sent_http_") {
-        header(chosen(current, true), &name.replace('_', "-"))
+        header(chosen(current, true), name)
     } else if let Some(name) = name.strip_prefix("upstream_http_") {
-        header(of_service(x), &name.replace('_', "-"))
+        header(of_service(x), name)
     } else if let Some(name) = name.strip_prefix("arg_") {
         let found = raw_arguments(x.query()).find(|(found, _)| found.eq_ignore_ascii_case(name));
         text(found?.1?)
@@ -248,6 +248,7 @@ fn current_time<'x>(format: &[BorrowedFormatItem<'_>]) -> Option<Cow<'x, [u8]>> 
 
 /// A header, with all its values.
 fn header<'x>(headers: &'x Headers, name: &str) -> Option<Cow<'x, [u8]>> {
+    let name = spelling(headers, name);
     let mut values = headers
         .iter()
         .filter(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))

@@ -1,5 +1,6 @@
 mod context;
 mod messages;
+mod modules;
 
 use std::time::{Duration, Instant};
 

@@ -158,11 +158,11 @@ impl AcmeCertificates {
     }
 }
 
-/// Whether `/snis` has a certificate for this name.
+/// Whether `/snis` has a certificate for this name, other than the fallback `*`.
 pub fn is_configured(configuration: &Arc<dyn ConfigView>, name: &str) -> bool {
     let (first, rest) = name.split_once('.').unwrap_or((name, ""));
     let before = name.rsplit_once('.').map_or(first, |(before, _)| before);
-    let names = [name, &format!("*.{rest}"), &format!("{before}.*"), "*"];
+    let names = [name, &format!("*.{rest}"), &format!("{before}.*")];
     names
         .iter()
         .any(|name| configuration.find::<Sni>("name", name).is_some())
@@ -391,7 +391,7 @@ async fn save(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugin::testing::run;
+    use crate::plugin::testing::{TestConfig, run};
 
     #[test]
     fn clients_that_ask_for_names_do_not_delay_renewals() {
@@ -412,5 +412,14 @@ mod tests {
             certificates.renew_all();
             assert_eq!(certificates.next_task(later).await, AcmeTask::Renew);
         });
+    }
+
+    #[test]
+    fn the_fallback_certificate_does_not_prevent_orders() {
+        for (name, expected) in [("a.b.test", true), ("*.b.test", true), ("*", false)] {
+            let sni = json!({"name": name, "certificate": {"id": uuid::Uuid::new_v4()}});
+            let config = TestConfig::default().with::<Sni>(sni).configuration();
+            assert_eq!(is_configured(&config, "a.b.test"), expected, "{name}");
+        }
     }
 }

@@ -31,6 +31,9 @@
 //! | `GET /acme/certificates` | Lists the certificates; with `?invalid_only`, the invalid ones |
 //! | `GET /acme/certificates/{host}` | Shows the certificate for a name |
 //!
+//! Connections don't start an order if the name already has a certificate in `/snis`, including a
+//! wildcard such as `*.example.com`. The fallback SNI `*` doesn't count.
+//!
 //! The ACME server verifies that you own a name with a request to port 80 at this name, which must
 //! reach the gateway (challenge `http-01`). No route is needed for it.
 //!

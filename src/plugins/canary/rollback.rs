@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use serde_json::json;
@@ -86,13 +86,19 @@ impl CanaryRelease {
         Moment::from(started).0 >= self.rolled_back_at.load(Ordering::Relaxed)
     }
 
-    /// Counts a request of the new version.
-    pub fn count(&self, has_failed: bool, now: Moment) {
+    /// The window that ends at this time.
+    fn results_at(&self, now: Moment) -> MutexGuard<'_, ResultWindow> {
         let window = Duration::try_from_secs_f64(self.config.rollback_window);
         let window = window.map_or(MAX_WINDOW, |window| window.min(MAX_WINDOW));
         let part = (window.as_millis() as u64 / PARTS as u64).max(1);
         let mut results = self.results.lock();
         results.move_to(now, part);
+        results
+    }
+
+    /// Counts a request of the new version.
+    pub fn count(&self, has_failed: bool, now: Moment) {
+        let mut results = self.results_at(now);
         results.parts.add(1, u64::from(has_failed));
         let (requests, failures) = results.parts.totals();
         drop(results);
@@ -170,7 +176,11 @@ pub async fn list(request: EndpointRequest) -> EndpointResult {
     let now = SystemTime::now();
     let mut data = Vec::new();
     for release in CanaryReleases::of(&request.services).all() {
-        let (requests, failures) = release.results.lock().parts.totals();
+        let (requests, failures) = match release.is_rolled_back(now) {
+            // what led to the rollback
+            true => release.results.lock().parts.totals(),
+            false => release.results_at(now.into()).parts.totals(),
+        };
         data.push(json!({
             "plugin": {"id": release.plugin},
             "rolled_back": release.is_rolled_back(now),

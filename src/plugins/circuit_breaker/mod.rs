@@ -47,8 +47,9 @@
 //! can't count, or any client could open the circuit of a slow but healthy service.
 //!
 //! Each service has a circuit of its own, also if the plugin is global. So has each node of a
-//! cluster, and each host that plugins such as `canary` and `route-by-header` send requests to. To
-//! take single targets out of an upstream instead, use its health checks.
+//! cluster, and each host that plugins such as `canary` and `route-by-header` send requests to. A
+//! canary that only has another path shares the circuit of the old version. To take single targets
+//! out of an upstream instead, use its health checks.
 //!
 //! # Monitoring
 //! `GET /circuit-breakers` in the Admin API lists the circuits that have been used:

@@ -59,6 +59,12 @@
 //! service's own path. The first query after a start waits for the response, for at most 5 seconds.
 //! With `pass_all_downstream_headers`, Troop sends the client's headers too.
 //!
+//! If the service's host is an upstream, Troop asks its first target whose weight isn't 0, even if
+//! it is unhealthy, and sends the upstream's `host_header`. Of the service's TLS settings, only
+//! `tls_verify` applies, with the authorities in `lua_ssl_trusted_certificate`. Troop sends no
+//! client certificate and ignores `nginx_proxy_proxy_ssl_verify`. After a failure, it keeps the
+//! last schema and retries after 30 seconds.
+//!
 //! If the service doesn't allow introspection, a decoration of `Person.friends` applies to the
 //! field `friends` of all types. So queries can cost more than they should. Default values are
 //! unknown too, so a field isn't multiplied if its argument is missing or `null`: make such
@@ -240,12 +246,19 @@ impl Plugin for GraphqlRateLimitingAdvanced {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        let operations = operations::read(x, &self.documents).await?;
+        let operations = match operations::read(x, &self.documents).await {
+            Ok(operations) => operations,
+            // the client is asked for a persisted document, and its next request counts
+            Err(reply) if reply.status == 200 => return Err(reply),
+            Err(reply) => return Err(self.count_rejected(x, reply).await),
+        };
         let cost = match self.cost(x, operations).await {
             Ok(cost) => cost,
             Err(reply) => return Err(self.count_rejected(x, reply).await),
         };
-        let cost = (cost * self.config.score_factor.unwrap_or(1.0)).ceil();
+        let cost = cost * self.config.score_factor.unwrap_or(1.0);
+        // floating-point errors aren't rounded up: 100 × 1.1 is 110.00000000000001
+        let cost = (cost * (1.0 - 2.0 * f64::EPSILON)).ceil();
         let max_cost = self.config.max_cost.filter(|max| *max > 0.0);
         let max_cost = self.config.limit.iter().copied().chain(max_cost);
         let max_cost = max_cost.fold(f64::INFINITY, f64::min);
@@ -269,9 +282,8 @@ impl Plugin for GraphqlRateLimitingAdvanced {
 
     fn header_filter(&self, x: &mut Exchange) {
         if let Some(counted) = self.state.take(x) {
-            let headers = &mut x.response.headers;
-            self.limits.set_headers(&counted.usages, headers);
-            self.set_cost(counted.cost, headers);
+            self.limits.set_headers(&counted.usages, x);
+            self.set_cost(counted.cost, &mut x.response.headers);
         }
     }
 }

@@ -531,3 +531,20 @@ fn invalid_configurations() {
         json!({"config": {"sync_rate": "required field missing"}})
     );
 }
+
+#[test]
+fn unreadable_requests_count() {
+    let config = json!({"limit": [1], "window_size": [60], "sync_rate": -1});
+    let plugin: GraphqlRateLimitingAdvanced = plugin(config);
+    for status in [400, 429] {
+        assert_eq!(ask(&plugin, "{a}&query={b}").unwrap_err().status, status);
+    }
+}
+
+#[test]
+fn floating_point_errors_are_not_rounded_up() {
+    let config = json!({"limit": [200], "window_size": [60], "sync_rate": -1, "score_factor": 1.1});
+    let fields: String = (0..99).map(|n| format!("a{n},")).collect();
+    let headers = ask(&plugin(config), &format!("{{{fields}}}")).unwrap();
+    assert_eq!(values(&headers, "X-Gql-Query-Cost"), ["110"]);
+}

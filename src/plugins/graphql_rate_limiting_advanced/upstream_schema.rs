@@ -57,10 +57,12 @@ impl SchemaRequest {
         };
         let path = service.path.as_deref().unwrap_or("/");
         let host = format!("{}:{}", &*service.host, service.port);
-        let target = target(x, &service.host);
+        let upstream = x.configuration.find::<Upstream>("name", &service.host);
+        let upstream = upstream.as_deref();
+        let target = upstream.and_then(|upstream| target(x, upstream));
         let mut headers = vec![("Content-Type".to_owned(), "application/json".to_owned())];
-        if target.is_some() {
-            headers.push(("Host".to_owned(), host.clone()));
+        if let Some(name) = upstream.and_then(|upstream| upstream.host_header.as_deref()) {
+            headers.push(("Host".to_owned(), name.to_owned()));
         }
         if passes_headers {
             for (name, value) in x.request.headers.iter() {
@@ -81,9 +83,8 @@ impl SchemaRequest {
     }
 }
 
-/// The first target of an upstream, if the host is one.
-fn target(x: &Exchange, host: &str) -> Option<String> {
-    let upstream = x.configuration.find::<Upstream>("name", host)?;
+/// The first target of an upstream whose weight isn't 0.
+fn target(x: &Exchange, upstream: &Upstream) -> Option<String> {
     let targets = x.configuration.children::<Target>("upstream", upstream.id);
     let mut targets = targets.iter().filter(|target| target.weight != Some(0));
     targets.next().map(|target| target.target.clone())

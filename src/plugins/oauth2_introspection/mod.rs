@@ -192,7 +192,11 @@ impl Plugin for OAuth2Introspection {
             ))),
             Some(token) => {
                 auth::reject_if_blocked(x, &self.services)?;
-                self.claims(x, token).await.map_err(AuthFailure::Rejected)
+                match self.claims(x, token).await {
+                    // an outage must not make clients anonymous
+                    Err(reply) if reply.status >= 500 => return Err(reply),
+                    claims => claims.map_err(AuthFailure::Rejected),
+                }
             }
         };
         let is_valid = claims.is_ok();

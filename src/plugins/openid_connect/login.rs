@@ -278,9 +278,10 @@ impl OpenIdConnect {
         // used twice (RFC 6749, section 4.1.2).
         if let Some(sessions) = &self.sessions
             && let Ok(Some(session)) = sessions.open(x).await
-            // the age of an older session or its failed refresh may be the reason for this login
+            // an older session may have caused this login: rejected, too old or not refreshed
             && (session.times.created >= login.started
-                || self.config.access.max_age.is_none()
+                || self.config.access.unauthorized_destroy_session
+                    && self.config.access.max_age.is_none()
                     && !self.needs_refresh(x, &session.identity))
         {
             let location = self.absolute_url(x, &login.url);

@@ -80,7 +80,7 @@ use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
-use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceId};
+use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceId, add_trace_id_header};
 use crate::plugin::listing::Listing;
 use crate::plugin::timed::{PluginRun, PluginRuns};
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, RequestState, Services};
@@ -325,9 +325,7 @@ impl Plugin for OpenTelemetry {
             && self.exporter.traces.is_some()
         {
             let trace = self.take(x);
-            x.response
-                .headers
-                .append(&name.0, trace.id.hex().as_bytes());
+            add_trace_id_header(x, &name.0, trace.id.hex().as_bytes());
             self.trace.set(x, trace);
         }
     }

@@ -68,6 +68,9 @@
 //! Clients can then send `no-store`, `no-cache`, `max-age`, `max-stale`, `min-fresh` and
 //! `only-if-cached`, and requests with `Authorization` aren't cached.
 //!
+//! The upstream's `Age` is subtracted from `s-maxage` and `max-age`. The `Age` of a hit only counts
+//! the time in Troop's cache.
+//!
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are
 //! removed. To clear the cache, send `DELETE /proxy-cache` to the Admin API. To remove one

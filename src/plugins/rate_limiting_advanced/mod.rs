@@ -36,8 +36,7 @@
 //! without the header, path or consumer is counted by its credential or IP address.
 //!
 //! Plugins with the same `namespace` share their counters, wherever they are configured. Without
-//! one, each plugin gets a random one when it is created. In a declarative configuration, set it
-//! yourself, so that the counters survive reloads.
+//! one, each plugin gets its own, which stays the same after reloads.
 //!
 //! # Strategies
 //! | `strategy` | Counters |
@@ -219,7 +218,7 @@ impl Plugin for RateLimitingAdvanced {
 
     fn header_filter(&self, x: &mut Exchange) {
         if let Some(usages) = self.state.take(x) {
-            self.limits.set_headers(&usages, &mut x.response.headers);
+            self.limits.set_headers(&usages, x);
         }
     }
 }

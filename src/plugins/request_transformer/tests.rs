@@ -381,3 +381,16 @@ fn refuses_configurations_in_kongs_words() {
         json!({"body": [], "headers": [], "querystring": [], "uri": null})
     );
 }
+
+#[test]
+fn the_query_is_changed_on_routes_without_a_service() {
+    for (config, target) in [
+        (json!({"remove": {"querystring": ["admin"]}}), "/in"),
+        (json!({"replace": {"uri": "/out"}}), "/out?admin=1"),
+    ] {
+        let mut x = exchange("GET", "/in?admin=1", &[]);
+        x.upstream.target.clear();
+        transform(config, &mut x).unwrap();
+        assert_eq!(x.upstream.target, target);
+    }
+}

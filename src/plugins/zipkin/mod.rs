@@ -71,7 +71,9 @@ use crate::kit::logs::finished::RequestEncoder;
 use crate::kit::logs::queue::QueueConfig;
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
-use crate::kit::tracing::{IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, short_hex};
+use crate::kit::tracing::{
+    IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, add_trace_id_header, short_hex,
+};
 use crate::plugin::listing::Listing;
 use crate::plugin::{
     self, ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState,
@@ -269,7 +271,7 @@ impl Plugin for Zipkin {
         trace.header_filter = Some(plugin::now());
         if let Some(name) = &self.config.http_response_header_for_traceid {
             let id = trace.id;
-            x.response.headers.append(&name.0, id.as_bytes());
+            add_trace_id_header(x, &name.0, id.as_bytes());
         }
     }
 

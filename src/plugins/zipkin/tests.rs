@@ -2,6 +2,7 @@ use schema::{Value, json};
 
 use super::*;
 use crate::clock;
+use crate::kit::cache::caching::CacheHit;
 use crate::model::{Route, Service};
 use crate::plugin::exchange::{Attempt, Credential, EntityRef};
 use crate::plugin::testing::{self, exchange, plugin, rejected_config, run, via};
@@ -161,4 +162,15 @@ fn tags_have_unique_and_unreserved_names() {
     let errors = rejected_config::<Zipkin>(json!({"static_tags": [{"name": "lc", "value": "1"}]}));
     let error = errors["config"]["static_tags"][0]["name"].as_str();
     assert!(error.is_some_and(|error| error.starts_with("must not be one of: error")));
+}
+
+#[test]
+fn cache_hits_have_only_their_own_trace_id() {
+    let plugin = zipkin(json!({"http_response_header_for_traceid": "X-Trace"}));
+    let mut x = exchange("GET", "/", &[("traceparent", TRACEPARENT)]);
+    x.shared::<CacheHit>();
+    x.response.headers.append("X-Trace", "cached");
+    traced(&plugin, &mut x);
+    let ids = testing::values(&x.response.headers, "x-trace");
+    assert_eq!(ids, ["0af7651916cd43dd8448eb211c80319c"]);
 }

@@ -492,3 +492,19 @@ fn how_users_log_out() {
         assert!(value(form, "revoked").starts_with(start), "{form}");
     }
 }
+
+#[test]
+fn a_login_replaces_an_expired_session_that_was_kept() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let options = json!({"auth_methods": ["password", "authorization_code", "session"],
+        "refresh_tokens": false, "unauthorized_destroy_session": false});
+    let node = gateway(&provider, &upstream, config(options));
+    provider.state().lifetime = 0;
+    let cookie = log_in(&node);
+    let (name, value) = cookie.split_once('=').expect("a cookie");
+    let mut browser = Browser(vec![(name.to_owned(), value.to_owned())]);
+    provider.state().lifetime = 60;
+    let callback = browser.log_in(&node, "/");
+    assert_eq!(browser.get(&node.proxy, &callback).status, 200);
+    assert_eq!(browser.get(&node.proxy, "/").status, 200);
+}

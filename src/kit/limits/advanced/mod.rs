@@ -10,11 +10,11 @@ use schema::check::at;
 use schema::{Check, Object, Violations};
 use serde_json::Value;
 
-use crate::http::Headers;
+use crate::kit::limits::headers::LimitHeaderWriter;
 use crate::kit::redis_options::RedisOptions;
 use crate::model::grouped;
 use crate::plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
-use crate::plugin::{Env, Reply};
+use crate::plugin::{Env, Exchange, Reply};
 use crate::services::counters::{Moment, Period};
 use counting::LimitCounters;
 
@@ -147,50 +147,39 @@ impl AdvancedLimits {
 
     /// Adds the headers of all limits, and the general ones for the limit with the fewest requests
     /// left, unless they are hidden.
-    pub fn set_headers(&self, usages: &[LimitUsage], headers: &mut Headers) {
-        if !self.has_headers {
-            return;
+    pub fn set_headers(&self, usages: &[LimitUsage], x: &mut Exchange) {
+        let remaining = usages.iter().map(|usage| usage.remaining).reduce(f64::min);
+        if let Some(remaining) = remaining.filter(|_| self.has_headers) {
+            self.write_headers(usages, LimitHeaderWriter::for_response(x, remaining));
         }
+    }
+
+    fn write_headers(&self, usages: &[LimitUsage], mut headers: LimitHeaderWriter<'_>) {
         for (names, usage) in self.headers.iter().zip(usages) {
-            set_number(headers, &names.limit, usage.limit);
-            set_number(headers, &names.remaining, usage.remaining);
+            headers.set(&names.limit, usage.limit);
+            headers.set(&names.remaining, usage.remaining);
         }
         let tightest = usages.iter().min_by(|a, b| {
             let remaining = a.remaining.total_cmp(&b.remaining);
             remaining.then(b.reset.total_cmp(&a.reset))
         });
         if let Some(usage) = tightest {
-            set_number(headers, "RateLimit-Limit", usage.limit);
-            set_number(headers, "RateLimit-Remaining", usage.remaining);
-            set_number(headers, "RateLimit-Reset", usage.reset.ceil().max(1.0));
+            headers.set_general(usage.limit, usage.remaining, usage.reset.ceil().max(1.0));
         }
     }
 
     /// Adds the headers to a rejection. `Retry-After` is up to `jitter` seconds later than
     /// necessary, so that clients don't return at the same time.
     pub fn reject(&self, mut reply: Reply, usages: &[LimitUsage], jitter: Option<f64>) -> Reply {
-        self.set_headers(usages, &mut reply.headers);
         let exceeded = usages.iter().filter(|usage| usage.is_exceeded);
         let wait = exceeded.map(|usage| usage.reset).fold(0.0, f64::max);
         if self.has_headers {
+            self.write_headers(usages, LimitHeaderWriter::for_rejection(&mut reply.headers));
             let jitter = rand::rng().random_range(0.0..=jitter.unwrap_or(0.0).max(0.0));
             let retry_after = ((wait + jitter).ceil() as u64).max(1);
             reply.headers.set("Retry-After", retry_after.to_string());
         }
         reply
-    }
-}
-
-/// Sets a header to a number. Formatting integers is much faster than formatting floats.
-fn set_number(headers: &mut Headers, name: &str, number: f64) {
-    let whole = number as u64;
-    if whole as f64 == number {
-        headers.set_checked(
-            name.as_bytes(),
-            itoa::Buffer::new().format(whole).as_bytes(),
-        );
-    } else {
-        headers.set(name, number.to_string());
     }
 }
 

@@ -1,6 +1,7 @@
 //! Headers and bodies, across phases.
 
 use super::*;
+use crate::lua::template::Template;
 
 /// What a filter makes of each chunk.
 fn filtered<const N: usize>(x: &mut Exchange, source: &str, parts: [&str; N]) -> [Bytes; N] {
@@ -271,4 +272,36 @@ fn variables_ignore_case_and_join_cookies() {
     let mut x = exchange("GET", "/", &[("Cookie", "abc=0"), ("Cookie", "AB=1")]);
     let source = "kong.response.exit(200, ngx.var.cookie_ab .. ' ' .. ngx.var.HTTP_COOKIE)";
     assert_eq!(response(&mut x, source).1, "1 abc=0; AB=1");
+}
+
+#[test]
+fn headers_with_underscores_are_found_but_cannot_replace_others() {
+    let headers = [
+        ("client_id", "own"),
+        ("X_User", "forged"),
+        ("X-User", "anna"),
+        ("X_Consumer_ID", "forged"),
+        ("X_Real_IP", "forged"),
+    ];
+    for (name, expected) in [
+        ("client_id", "own"),
+        ("x_user", "anna"),
+        ("x_consumer_id", "none"),
+        ("x_real_ip", "none"),
+    ] {
+        let mut x = exchange("GET", "/", &headers);
+        let template = Template::new(&format!("$(headers.{name} or 'none')"));
+        let found = template.render(&mut x, &LuaOwner::new("test", &env()));
+        assert_eq!(found.as_deref(), Ok(expected));
+        let source = format!("kong.response.exit(200, ngx.var.http_{name} or 'none')");
+        assert_eq!(response(&mut x, &source).1, expected);
+    }
+}
+
+#[test]
+fn multipart_forms_can_have_binary_values() {
+    let source = r"kong.service.request.set_body({ file = '\255\0' }, 'multipart/form-data')
+        assert(kong.request.get_body().file == '\255\0')";
+    let mut x = exchange("POST", "/", &[]);
+    assert_eq!(response(&mut x, source), (0, String::new()));
 }

@@ -1,0 +1,82 @@
+//! The headers that tell clients their limits.
+
+use crate::http::Headers;
+use crate::plugin::Exchange;
+
+const REMAINING: &str = "RateLimit-Remaining";
+
+/// Sets the headers of one plugin. If several use the same names, the one with the fewest requests
+/// left wins.
+pub struct LimitHeaderWriter<'a> {
+    headers: &'a mut Headers,
+    is_tightest: bool,
+}
+
+impl<'a> LimitHeaderWriter<'a> {
+    /// For the plugin's own rejection.
+    pub fn for_rejection(headers: &'a mut Headers) -> Self {
+        Self {
+            headers,
+            is_tightest: true,
+        }
+    }
+
+    /// For a request that the plugin has allowed, with this many left.
+    #[inline]
+    pub fn for_response(x: &'a mut Exchange, remaining: f64) -> Self {
+        let headers = &mut x.response.headers;
+        let is_tightest = match x.remaining_requests {
+            Some(other) => remaining < other,
+            // unless a later plugin has rejected it
+            None => x.error.is_none() || !headers.contains(REMAINING),
+        };
+        if is_tightest {
+            x.remaining_requests = Some(remaining);
+        }
+        Self {
+            headers,
+            is_tightest,
+        }
+    }
+
+    /// Sets the headers without a period in their name.
+    #[inline]
+    pub fn set_general(&mut self, limit: f64, remaining: f64, reset: f64) {
+        self.set("RateLimit-Limit", limit);
+        self.set(REMAINING, remaining);
+        self.set("RateLimit-Reset", reset);
+    }
+
+    #[inline]
+    pub fn set(&mut self, name: &str, value: f64) {
+        if !self.is_tightest && self.headers.contains(name) {
+            return;
+        }
+        let (name, integer) = (name.as_bytes(), value as i64);
+        // nearly all limits are integers, which can be formatted faster
+        if integer as f64 == value {
+            let mut buffer = itoa::Buffer::new();
+            self.headers
+                .set_checked(name, buffer.format(integer).as_bytes());
+        } else {
+            self.headers.set_checked(name, value.to_string().as_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plugin::testing::exchange;
+
+    #[test]
+    fn the_tightest_limit_is_shown() {
+        let mut x = exchange("GET", "/", &[]);
+        // that of the service is replaced
+        x.response.headers.set(REMAINING, "1");
+        for (remaining, shown) in [(50.0, "50"), (5.0, "5"), (9_990.0, "5")] {
+            LimitHeaderWriter::for_response(&mut x, remaining).set_general(1e4, remaining, 1.0);
+            assert_eq!(x.response.headers.get_str(REMAINING), Some(shown));
+        }
+    }
+}
