@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use crate::admin::body::DecodedBody;
 use crate::admin::draft::{DraftNode, body_of};
+use crate::admin::node::workspaces;
 use crate::admin::query::QueryParams;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
-use crate::admin::{entities, overrides, usage};
 use crate::catalog::{Change, Schemas};
 
 /// Maximum number of requests.
@@ -29,11 +29,8 @@ const CLIENT_CLOSED: u16 = 499;
 /// The fields of a batch. A dry run can also have `assume`.
 const FIELDS: [&str; 3] = ["requests", "results", "transform"];
 
-pub fn endpoints(table: &mut EndpointTable) {
-    let mut available = EndpointTable::default();
-    entities::endpoints(&mut available);
-    overrides::endpoints(&mut available);
-    usage::endpoints(&mut available);
+/// A batch can use the transactional endpoints in `available`.
+pub fn endpoints(table: &mut EndpointTable, available: EndpointTable) {
     let available = Arc::new(available);
     table.set(
         "/batch",
@@ -149,10 +146,9 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
 /// Lets a dry run start with the configuration that the requests in `assume` lead to. Returns
 /// whether there are any.
 pub async fn assume(call: &mut AdminRequest, batch: &MethodHandler) -> Result<bool, AdminResponse> {
+    let is_batch = workspaces::without_prefix(&call.path).trim_matches('/') == "batch";
     let assumed = match &mut call.body {
-        DecodedBody::Json(Value::Object(body)) if call.path.trim_matches('/') == "batch" => {
-            body.remove("assume")
-        }
+        DecodedBody::Json(Value::Object(body)) if is_batch => body.remove("assume"),
         _ => None,
     };
     let Some(requests) = assumed else {
@@ -235,7 +231,7 @@ async fn respond(
     let method = Method::from_bytes(request.method.to_uppercase().as_bytes())
         .map_err(|_| AdminResponse::method_not_allowed())?;
     let (endpoint, params) = table
-        .find(path)
+        .find(workspaces::without_prefix(path))
         .filter(|(endpoint, _)| endpoint.is_transactional)
         .ok_or_else(|| {
             AdminResponse::not_found().hint("a batch can contain requests for entities only")

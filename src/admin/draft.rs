@@ -108,8 +108,10 @@ impl DraftNode {
         } else {
             Arc::clone(&authority) as Arc<_>
         };
+        let mut context = context.with_catalog(catalog, deciding);
+        context.schemas.transform = schemas.transform;
         Self {
-            context: Arc::new(context.with_catalog(catalog, deciding)),
+            context: Arc::new(context),
             authority,
         }
     }

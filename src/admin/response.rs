@@ -11,6 +11,7 @@ use crate::catalog::{WriteError, Written};
 
 /// The header with the version of a response.
 pub const ETAG: &str = "ETag";
+const CACHE_CONTROL: &str = "Cache-Control";
 
 /// A response of the Admin API. Errors are responses too: handlers return `Result<AdminResponse,
 /// AdminResponse>`, so that they can use `?`.
@@ -116,11 +117,23 @@ impl AdminResponse {
         }
     }
 
+    /// Marks a response that has more than its `ETag` covers, so the tag is only for `If-Match`.
+    pub fn uncacheable(self) -> Self {
+        self.header(CACHE_CONTROL, "no-store")
+    }
+
+    /// Replaces the body by one with additional fields, and keeps the `ETag`.
+    pub fn extended(mut self, body: &Value) -> Self {
+        self.body = ResponseBody::Json(body.to_string().into());
+        self.uncacheable()
+    }
+
     /// 304 instead of a response that the client has already.
     pub fn unless_cached(self, tags: &EntityTags) -> Self {
         let tag = self.headers.iter().find(|(name, _)| *name == ETAG);
+        let is_cacheable = self.headers.iter().all(|(name, _)| *name != CACHE_CONTROL);
         match tag {
-            Some((_, tag)) if self.status == 200 && tags.contains_weakly(tag) => {
+            Some((_, tag)) if is_cacheable && self.status == 200 && tags.contains_weakly(tag) => {
                 Self::empty(304).header(ETAG, tag.clone())
             }
             _ => self,

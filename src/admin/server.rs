@@ -72,18 +72,24 @@ pub fn status(
     serve(context, table, listeners, log, false, None)
 }
 
-/// All endpoints of the Admin API.
-pub fn admin_table(context: &AdminContext) -> EndpointTable {
+/// The endpoints of entities. Batches use them too.
+fn entity_table() -> EndpointTable {
     let mut table = EndpointTable::default();
     entities::endpoints(&mut table);
     overrides::endpoints(&mut table);
     usage::endpoints(&mut table);
     access::endpoints::endpoints(&mut table);
+    table
+}
+
+/// All endpoints of the Admin API.
+pub fn admin_table(context: &AdminContext) -> EndpointTable {
+    let mut table = entity_table();
     node::endpoints(&mut table, context);
     changes::endpoints(&mut table);
     alerts::endpoints(&mut table);
     events::endpoints(&mut table);
-    batch::endpoints(&mut table);
+    batch::endpoints(&mut table, entity_table());
     audit::endpoints::endpoints(&mut table);
     plugins::endpoints(&mut table, context);
     openapi::endpoints(&mut table, context);

@@ -129,7 +129,8 @@ async fn respond(
         return inner(call).await;
     }
     let context = Arc::clone(&call.context);
-    let mut body = body_of(&inner(call).await?);
+    let response = inner(call).await?;
+    let mut body = body_of(&response);
     let ids = details::entities(&mut body);
     let ids = ids
         .iter()
@@ -143,7 +144,7 @@ async fn respond(
     }
     body["usage_since"] = seconds(uses.since).into();
     body["missing_nodes"] = json!(uses.missing);
-    Ok(AdminResponse::ok(&body))
+    Ok(response.extended(&body))
 }
 
 /// Keeps the entities that are known not to have been used from this hour on. Returns the nodes

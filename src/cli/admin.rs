@@ -24,7 +24,11 @@ pub fn run(command: &AdminCommand, name: Program) -> CommandResult {
             days,
             location,
         } => create(user, role, *days, location, name),
-        AdminCommand::Token { user, location } => renew(user, location, name),
+        AdminCommand::Token {
+            user,
+            days,
+            location,
+        } => renew(user, *days, location, name),
         AdminCommand::List { location } => list(location, name),
         AdminCommand::Delete { user, location } => delete(user, location, name),
     }
@@ -62,6 +66,11 @@ fn path(user: &str) -> String {
     format!("/rbac/users/{}", escape(user))
 }
 
+/// The Unix time in so many days.
+fn expires_at(days: u32) -> u64 {
+    row::now() / 1000 + DAY * u64::from(days)
+}
+
 fn create(
     user: &str,
     roles: &[String],
@@ -69,8 +78,7 @@ fn create(
     location: &NodeLocation,
     name: Program,
 ) -> CommandResult {
-    let end = days.map(|days| row::now() / 1000 + DAY * u64::from(days));
-    let body = json!({"name": user, "roles": roles, "expires_at": end});
+    let body = json!({"name": user, "roles": roles, "expires_at": days.map(expires_at)});
     let response = call(location, name, "POST", "/rbac/users", &body.to_string())?;
     let created: Value = serde_json::from_str(&response.body)?;
     print_token(created["user_token"].as_str().unwrap_or_default());
@@ -83,12 +91,23 @@ fn print_token(token: &str) {
     print_line(token);
 }
 
-fn renew(user: &str, location: &NodeLocation, name: Program) -> CommandResult {
+fn renew(user: &str, days: Option<u32>, location: &NodeLocation, name: Program) -> CommandResult {
+    let response = call(location, name, "GET", &path(user), "")?;
+    let current: Value = serde_json::from_str(&response.body)?;
+    if days.is_none() && days_left(&current) == Some(0) {
+        return fail("the user has expired; add --days to say how long the new token is valid");
+    }
     let Ok(token) = random_token() else {
         return fail("cannot create a random token");
     };
-    let body = json!({"user_token": token});
+    let mut body = json!({"user_token": token});
+    if let Some(days) = days {
+        body["expires_at"] = expires_at(days).into();
+    }
     call(location, name, "PATCH", &path(user), &body.to_string())?;
+    if current["enabled"] == false {
+        print_error("warning: the user is disabled; the token only works once you enable the user");
+    }
     print_token(&token);
     Ok(ExitCode::SUCCESS)
 }

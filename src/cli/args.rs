@@ -711,6 +711,10 @@ pub enum AdminCommand {
     Token {
         /// Name of the user.
         user: String,
+        /// Number of days after which the token expires. By default, it expires when the old one
+        /// would have.
+        #[arg(short, long)]
+        days: Option<u32>,
         #[command(flatten)]
         location: NodeLocation,
     },

@@ -12,14 +12,12 @@ use super::{
 };
 use crate::catalog::{Catalog, row};
 use crate::lint::{FindingLevel, LintCoverage, lint};
-use crate::model::EXPRESSIONS;
-use crate::router::RouterFlavor;
 use crate::settings::value::UntrustedLua;
 use crate::snapshot::offline;
 
 pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     let mut lua_modules = None;
-    let (catalog, features, coverage) = if options.files.is_empty() {
+    let (catalog, flavor, coverage) = if options.files.is_empty() {
         let state = ConfiguredNode::read(&options.node, name)?;
         let coverage = LintCoverage {
             has_all_routes: !state.forbidden.contains(&"routes"),
@@ -28,7 +26,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             has_ids: true,
         };
         lua_modules = state.lua_modules;
-        (state.catalog, state.schemas.features, coverage)
+        (state.catalog, state.router_flavor, coverage)
     } else {
         let settings = running_settings(&options.node.location)?;
         let schemas = options.left_out.added_to(&all_schemas(&settings));
@@ -45,11 +43,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             has_all_entities: file.tags.is_empty(),
             has_ids: false,
         };
-        (Catalog::of(file.rows), schemas.features, coverage)
-    };
-    let flavor = match features.contains(&EXPRESSIONS) {
-        true => RouterFlavor::Expressions,
-        false => RouterFlavor::default(),
+        (Catalog::of(file.rows), settings.router_flavor, coverage)
     };
     let snapshot = offline::snapshot(catalog, flavor);
     let seconds = row::now() / 1000;

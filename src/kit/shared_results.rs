@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
@@ -75,6 +76,16 @@ impl<T: Clone> SharedResults<T> {
     {
         let task = tokio::task::spawn_local(resolve(self.pending(key), || request));
         task.await.ok()
+    }
+
+    /// The remembered result, or `Pending` while a caller is requesting it.
+    pub fn peek(&self, key: ResultKey) -> Option<Poll<T>> {
+        let mut results = self.0.lock();
+        let known = results.get(&key)?;
+        match known.get() {
+            Some((value, end)) => (Instant::now() < *end).then(|| Poll::Ready(value.clone())),
+            None => (Arc::strong_count(known) > 1).then_some(Poll::Pending),
+        }
     }
 
     fn pending(&self, key: ResultKey) -> PendingResult<T> {

@@ -12,8 +12,11 @@ use crate::catalog::Catalog;
 use crate::catalog::vault::is_reference;
 use crate::entities;
 use crate::model::PluginRow;
-use crate::plugin::{Descriptor, Purpose};
+use crate::plugin::{Descriptor, Phases, Purpose};
 use crate::plugins;
+use crate::snapshot::authentication::{
+    accepts_oauth2_tokens, anonymous_consumer, maps_consumers, provides_groups,
+};
 
 const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -205,7 +208,7 @@ impl Linter<'_> {
         };
         let routes = self.routes_where(|_, plugins| {
             let running = || plugins.descriptors().map(|(row, _)| row);
-            running().any(provides_consumer_and_groups)
+            running().any(|row| maps_consumers(row) && provides_groups(row))
                 && running().any(|row| row.name == "acl" && never_matches(row))
         });
         for row in routes {
@@ -288,6 +291,11 @@ impl Linter<'_> {
         if plans.is_empty() {
             return;
         }
+        // global plugins also run before routing, and log requests that match no route
+        for phase in [Phases::CERTIFICATE, Phases::REWRITE, Phases::LOG] {
+            let global = snapshot.global_plan().unscoped(phase);
+            running.extend(global.iter().map(|instance| instance.id));
+        }
         for row in snapshot.catalog.rows("plugins") {
             let Some(plugin) = row.typed::<PluginRow>() else {
                 continue;
@@ -323,30 +331,13 @@ fn calls_function(plugin: &Descriptor) -> bool {
 
 /// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.
 fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Catalog) -> bool {
-    let config = &row.config;
-    let has_anonymous = matches!(config["anonymous"].as_str(), Some(name) if !name.is_empty());
-    let identifies = match plugin.name {
-        "openid-connect" => {
-            let mut claims = ["consumer_claim", "authenticated_groups_claim"].into_iter();
-            let mut methods = config["auth_methods"].as_array().into_iter().flatten();
-            claims.any(|claim| config[claim].get(0).is_some())
-                || methods.any(|method| method == "kong_oauth2")
-                    && catalog.rows("oauth2_credentials").next().is_some()
-        }
-        _ => !plugin.entities.is_empty() || config.get("consumer_by").is_some(),
-    };
+    let has_anonymous = anonymous_consumer(row).is_some();
+    let identifies = !plugin.entities.is_empty()
+        || maps_consumers(row)
+        || provides_groups(row)
+        || accepts_oauth2_tokens(row) && catalog.rows("oauth2_credentials").next().is_some();
     let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
     plugin.may_identify || authenticates && (has_anonymous || identifies)
-}
-
-fn provides_consumer_and_groups(row: &PluginRow) -> bool {
-    match row.name.as_str() {
-        "ldap-auth-advanced" => row.config["consumer_optional"] != true,
-        "openid-connect" => ["consumer_claim", "authenticated_groups_claim"]
-            .into_iter()
-            .all(|claim| row.config[claim].get(0).is_some()),
-        _ => false,
-    }
 }
 
 /// Whether a name contains something like `[1]`.

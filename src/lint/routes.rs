@@ -275,12 +275,16 @@ impl Linter<'_> {
                             .any(|net| net == "0.0.0.0/0" || net == "::/0")
                 })
         });
+        let problem = match self.coverage.has_all_entities {
+            true => "is open to everybody, without a limit",
+            false => "is open to everybody, unless the rest of the configuration protects it",
+        };
         for row in open {
             self.add(
                 (FindingLevel::Warning, "open-route"),
                 row,
                 [
-                    "is open to everybody, without a limit",
+                    problem,
                     "a single client can use up the capacity of its service",
                     "add an authentication plugin such as key-auth, or rate-limiting",
                 ],

@@ -479,3 +479,18 @@ fn plugins_that_do_not_protect_a_route_are_found() {
         ["open-route route 'r'", "uncounted-function route 'r'"]
     );
 }
+
+#[test]
+fn replaced_global_plugins_still_run_without_a_route() {
+    for (name, config, is_unused) in [
+        ("pre-function", json!({"rewrite": ["return"]}), false),
+        ("udp-log", json!({"host": "a.test", "port": 9}), false),
+        ("key-auth", json!({}), true),
+    ] {
+        let plugins = json!([{"name": name, "config": config}]);
+        let route = json!({"paths": ["/a"], "plugins": plugins});
+        let found = linted(json!({"plugins": plugins, "routes": [route]}));
+        let unused = found.iter().any(|found| found.rule == "unused-plugin");
+        assert_eq!(unused, is_unused, "{name}");
+    }
+}

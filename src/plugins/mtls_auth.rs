@@ -44,7 +44,8 @@
 //! The plugin asks the certificate's OCSP server or, if this fails, reads its revocation list
 //! (CRL). With the `revocation_check_mode` `IGNORE_CA_ERROR`, certificates are accepted if neither
 //! works. With `STRICT`, they are rejected, also if they name neither an OCSP server nor a list.
-//! While a server fails, its last response is used until it expires.
+//! While a server fails, its last response is used until it expires. After the first failure, only
+//! the request that tries the server again waits for it.
 //!
 //! Intermediate CA certificates in the chain are checked in the same way, if they name an OCSP
 //! server or a list. The CA certificate at which the chain ends is not: a root or, with

@@ -8,10 +8,11 @@ use futures_util::FutureExt;
 use crate::http::Headers;
 use crate::model::{PluginRow, Route};
 use crate::plugin::{
-    AccessPreview, Descriptor, Exchange, Instance, Phases, Purpose, Reply, unusable,
+    AccessPreview, ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply, unusable,
 };
 use crate::router::RouterInput;
 use crate::router::comparison::{Mismatch, RouteComparison};
+use crate::snapshot::authentication::anonymous_consumer;
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// A route that doesn't get a request, and why.
@@ -57,6 +58,8 @@ pub struct PluginTrial {
 pub struct PluginReply {
     pub plugin: Box<str>,
     pub reply: Reply,
+    /// An authentication plugin that was not run, if only the anonymous consumer gets the response.
+    pub unless: Option<&'static str>,
 }
 
 impl Snapshot {
@@ -67,15 +70,20 @@ impl Snapshot {
     }
 
     /// Runs the access phase of a route's plugins that have no side effects, if `may_run` is true
-    /// for them. A client that already has a credential isn't authenticated again.
+    /// for them. A client that already has a credential isn't authenticated again. The client is
+    /// known to have none for the plugins in `missing_credentials`.
     pub fn try_plugins(
         &self,
         x: &mut Exchange,
         entry: &RouteEntry,
+        missing_credentials: &[&str],
         may_run: impl Fn(&Descriptor) -> bool,
     ) -> PluginTrial {
         let mut trial = PluginTrial::default();
         let (is_given, mut is_identified) = (x.authenticated.credential.is_some(), true);
+        let configuration: &dyn ConfigView = self;
+        // an alternative that was not run, as long as no other one has authenticated the client
+        let mut untried_login: Option<&'static str> = None;
         for planned in &entry.plan.plugins {
             let consumer = x
                 .authenticated
@@ -88,6 +96,7 @@ impl Snapshot {
                 trial.reply = Some(PluginReply {
                     plugin: problem.name.clone(),
                     reply: unusable::rejection(),
+                    unless: None,
                 });
                 break;
             }
@@ -102,14 +111,29 @@ impl Snapshot {
             }
             // the entities of these plugins are credentials and groups
             let is_about_client = !plugin.entities.is_empty();
-            let runs = (is_identified || !is_about_client) && may_run(plugin);
+            let is_client_known = is_identified && (authenticates || untried_login.is_none());
+            let lacks_groups = is_given && self.checks_external_groups(entry, plugin, true);
+            let runs = (is_client_known || !is_about_client) && !lacks_groups && may_run(plugin);
+            let row = configuration.get::<PluginRow>(instance.id);
+            let is_optional = row.is_some_and(|row| anonymous_consumer(&row).is_some());
+            let lacks_credential = missing_credentials.contains(&plugin.name);
             let done = match runs.then(|| self.preview(instance, x)).flatten() {
                 // a plugin that waits for something was not meant to run
                 Some(AccessPreview::Run) => instance.access(x).now_or_never(),
                 Some(AccessPreview::Done) => Some(Ok(())),
+                Some(AccessPreview::Unknown) if lacks_credential && !is_optional => {
+                    Some(Err(Reply::error(401, "the consumer has no credential")))
+                }
                 Some(AccessPreview::Unknown) | None => None,
             };
-            is_identified &= !authenticates || matches!(done, Some(Ok(())));
+            if authenticates {
+                is_identified &= done.as_ref().map_or(is_optional, Result::is_ok);
+                if x.authenticated.credential.is_some() {
+                    untried_login = None;
+                } else if done.is_none() && !lacks_credential {
+                    untried_login = Some(plugin.name);
+                }
+            }
             match done {
                 None if plugin.replaces_upstream => {
                     trial.responder = Some(plugin.name);
@@ -118,9 +142,13 @@ impl Snapshot {
                 None => trial.untried.push(plugin.name),
                 Some(Ok(())) => trial.headers.push((plugin.name, x.request.headers.clone())),
                 Some(Err(reply)) => {
+                    let is_for_all = planned
+                        .pick(None, &[])
+                        .is_some_and(|all| all.id == instance.id);
                     let reply = Some(PluginReply {
                         plugin: plugin.name.into(),
                         reply,
+                        unless: untried_login.filter(|_| !is_for_all),
                     });
                     if !authenticates {
                         trial.reply = reply;

@@ -4,6 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`authentication`] | what authentication plugins can find out about a client |
 //! | [`build`] | builds a snapshot from a catalog |
 //! | [`certificate_requests`] | which clients are asked for a certificate |
 //! | [`certificates`] | certificates for clients, by server name |
@@ -23,6 +24,7 @@
 //! | [`upstream_tls`] | TLS connections to upstreams |
 
 pub mod access_change;
+pub mod authentication;
 pub mod build;
 pub mod certificate_requests;
 pub mod certificates;

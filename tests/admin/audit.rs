@@ -131,6 +131,15 @@ fn a_large_batch_cannot_hide_a_read_of_secrets() {
 }
 
 #[test]
+fn batched_paths_with_the_workspace_have_their_endpoint() {
+    let node = Node::start(&[("audit_log", "on"), ("audit_log_ignore_methods", "GET")]);
+    let read = json!({"method": "GET", "path": "/default/key-auths"});
+    node.admin.post("/batch", json!({"requests": [read]}));
+    let text = entries(&node, "/audit/requests", 1)[0]["batch"].to_string();
+    assert!(text.contains("GET /key-auths"), "{text}");
+}
+
+#[test]
 fn clients_without_a_token_cannot_fill_the_log() {
     let node = Node::start(&[("audit_log", "on")]);
     let created = node.run(&["admin", "create", "root", "--role", "super-admin"]);

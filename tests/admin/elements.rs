@@ -547,3 +547,21 @@ fn acls_are_found_by_group_below_their_consumer() {
     assert_eq!(node.admin.get("/consumers/bob/acls/gold").status, 404);
     assert_eq!(node.admin.get("/acls/silver").expect(400)["code"], 1);
 }
+
+#[test]
+fn entities_with_additional_fields_have_a_version_but_are_not_cached() {
+    let node = InMemoryNode::start();
+    for (path, query) in [
+        ("/consumer_groups/a", "list_consumers"),
+        ("/consumers/a", "details"),
+        ("/consumers/b", "usage"),
+        ("/upstreams/a", "health"),
+    ] {
+        let written = node.admin.put(path, json!({"tags": ["a"]}));
+        let tag = written.header("ETag").expect("a version");
+        let path = format!("{path}?{query}=1");
+        let read = node.admin.send("GET", &path, &[("If-None-Match", tag)], "");
+        assert_eq!(read.status, 200, "{path}");
+        assert_eq!(read.header("ETag"), Some(tag), "{path}");
+    }
+}

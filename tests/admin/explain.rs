@@ -660,3 +660,65 @@ fn plugins_of_all_scopes_have_summaries() {
         assert_eq!(list["data"][0]["details"], details, "{path}");
     }
 }
+
+/// The explanation of Anna's request to a route with these plugins, and her access to it.
+fn for_anna(plugins: &[(&str, Value)]) -> (Value, Value) {
+    let node = Node::with_route_to(&Upstream::start("ok"), &[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    for (name, config) in plugins {
+        node.add_plugin(name, config.clone());
+    }
+    let request = json!({"url": "/", "consumer": "anna"});
+    let explained = node.admin.post("/explain", request).expect(200);
+    let access = node.admin.get("/consumers/anna/access").expect(200);
+    (explained, access["data"][0]["result"].clone())
+}
+
+#[test]
+fn claims_decide_about_the_consumer_and_its_groups() {
+    for (claim, always, seen, result, status) in [
+        (None, false, None, "conditional", None),
+        (Some(["sub"]), true, Some("anna"), "conditional", None),
+        (Some(["sub"]), false, Some("anna"), "denied", Some(403)),
+    ] {
+        let login = json!({"issuer": "https://i.test", "auth_methods": ["bearer"],
+            "consumer_claim": claim, "authenticated_groups_claim": ["groups"]});
+        let acl = json!({"allow": ["staff"], "always_use_authenticated_groups": always});
+        let (explained, access) = for_anna(&[("openid-connect", login), ("acl", acl)]);
+        assert_eq!(explained["request"]["consumer"]["username"], json!(seen));
+        assert_eq!(explained["response"]["status"], json!(status));
+        assert_eq!(access, result);
+    }
+}
+
+#[test]
+fn oauth2_rejects_a_consumer_without_a_credential() {
+    let (explained, access) = for_anna(&[("oauth2", json!({"enable_client_credentials": true}))]);
+    assert_eq!(explained["response"]["status"], 401);
+    assert_eq!(access, "denied");
+}
+
+#[test]
+fn an_untried_alternative_only_matters_without_a_valid_key() {
+    let node = Node::with_route_to(&Upstream::start("ok"), &[]);
+    let admin = &node.admin;
+    for name in ["anna", "guest"] {
+        admin.add("/consumers", json!({"username": name}));
+    }
+    admin.add("/consumers/anna/key-auth", json!({"key": "k"}));
+    let blocked = json!({"name": "request-termination", "config": {"status_code": 401}});
+    admin.add("/consumers/guest/plugins", blocked);
+    node.add_plugin("key-auth", json!({"anonymous": "guest"}));
+    let login = json!({"issuer": "https://i.test", "auth_methods": ["bearer"],
+        "anonymous": "guest"});
+    node.add_plugin("openid-connect", login);
+    node.add_plugin("acl", json!({"allow": ["staff"]}));
+    for (name, value, part) in [
+        ("apikey", "k", "acl responds with 403:"),
+        ("Authorization", "Bearer t", "401, unless openid-connect"),
+    ] {
+        let request = json!({"url": "/", "headers": {name: value}});
+        let summary = admin.post("/explain", request).expect(200)["summary"].to_string();
+        assert!(summary.contains(part), "{summary}");
+    }
+}

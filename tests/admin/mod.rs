@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod backups;
+mod batch;
 mod bodies;
 mod certificates;
 mod changes;

@@ -176,16 +176,23 @@ fn a_revert_that_fails_on_a_foreign_key_has_a_next_step() {
 #[test]
 fn undo_asks_on_a_terminal_before_it_reverts_several_changes() {
     let node = Node::start(&[]);
-    node.admin.add("/consumers", json!({"username": "anna"}));
-    node.admin.add("/consumers/anna/key-auth", json!({}));
+    let deck = [
+        ("User-Agent", "decK/1.50"),
+        ("Content-Type", "application/json"),
+    ];
+    for (path, body) in [
+        ("/consumers", r#"{"username": "anna"}"#),
+        ("/consumers/anna/key-auth", "{}"),
+    ] {
+        node.admin.send("POST", path, &deck, body).expect(201);
+    }
     let undo = format!("{} undo -p {}", program(), node.prefix_text());
     let asked = shell(&format!("echo n | script -qc '{undo}' /dev/null")).stdout;
     assert!(asked.contains("this reverts 2 changes"), "{asked}");
     let keys = || node.admin.get("/consumers/anna/key-auth").expect(200)["data"].take();
     assert_ne!(keys(), json!([]));
-    let (_, last) = asked.split_once("troop revert ").expect("a command");
-    assert!(node.run(&["revert", &last[..8]]).success);
-    assert_eq!(keys(), json!([]));
+    shell(&format!("echo y | script -qc '{undo}' /dev/null"));
+    node.admin.get("/consumers/anna").expect(404);
 }
 
 #[test]

@@ -195,3 +195,31 @@ fn lint_finds_missing_entities_and_code_that_never_runs() {
         assert_eq!(lint.stdout.matches(text).count(), count, "{lint:?}");
     }
 }
+
+#[test]
+fn lint_says_that_other_files_may_protect_a_route() {
+    let folder = Folder::create();
+    let document = json!({"_format_version": "3.0", "_info": {"select_tags": ["shop"]},
+        "services": [{"name": "s", "host": "s.test", "routes": [{"name": "r", "paths": ["/"]}]}]});
+    let file = folder.write("part.json", document.to_string());
+    let lint = troop(&["config", "lint", &file], &[]);
+    assert!(lint.stdout.contains("unless the rest"), "{lint:?}");
+}
+
+#[test]
+fn lint_uses_the_router_flavor() {
+    let folder = Folder::create();
+    // only with `traditional` does a wildcard host come before a path
+    let document = json!({"_format_version": "3.0", "routes": [
+        {"name": "host", "hosts": ["*.a.test"]},
+        {"name": "path", "paths": ["/"]}]});
+    let file = folder.write("kong.json", document.to_string());
+    for (flavor, expected) in [("traditional", false), ("traditional_compatible", true)] {
+        let lint = troop(&["config", "lint", &file], &[("router_flavor", flavor)]);
+        assert_eq!(
+            lint.stdout.contains("'host' never gets"),
+            expected,
+            "{lint:?}"
+        );
+    }
+}

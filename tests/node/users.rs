@@ -301,3 +301,25 @@ fn contains(file: &Path, text: &str) -> bool {
         .windows(text.len())
         .any(|part| part == text.as_bytes())
 }
+
+#[test]
+fn a_new_token_works_or_the_command_says_why_not() {
+    let node = Node::start(&[]);
+    node.run(&["admin", "create", "anna", "-r", "super-admin", "-d", "0"]);
+    let failed = node.run(&["admin", "token", "anna"]);
+    assert!(
+        !failed.success && failed.stderr.contains("--days"),
+        "{failed:?}"
+    );
+    let renewed = node.run(&["admin", "token", "anna", "--days", "1"]);
+    let headers = [
+        ("Kong-Admin-Token", renewed.stdout.trim()),
+        ("Content-Type", "application/json"),
+    ];
+    let bob = json!({"name": "bob", "enabled": false}).to_string();
+    node.admin
+        .send("POST", "/rbac/users", &headers, bob)
+        .expect(201);
+    let disabled = node.run(&["admin", "token", "bob"]);
+    assert!(disabled.stderr.contains("is disabled"), "{disabled:?}");
+}

@@ -126,6 +126,33 @@ fn secrets_follow_the_vault_and_survive_its_failure() {
 }
 
 #[test]
+fn a_new_wrapping_token_is_unwrapped() {
+    // the wrapping token becomes the secret ID, the client token and the secret
+    let vault = Upstream::respond(|request| {
+        let token = request.header("X-Vault-Token").unwrap_or_default();
+        let login = json!({"client_token": json(request)["secret_id"], "lease_duration": 2});
+        let data = json!({"secret_id": token, "header": format!("X-Secret:{token}")});
+        Response::ok(json!({"auth": login, "data": data}).to_string())
+    });
+    let (folder, upstream) = (Folder::create(), Upstream::start(""));
+    let file = folder.write("token", "one");
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "kv": "v1", "ttl": 1,
+        "auth_method": "approle", "approle_role_id": "r1", "approle_secret_id_file": file,
+        "approle_response_wrapping": true});
+    let entity = json!({"name": "hcv", "prefix": "my-vault", "config": config});
+    node.admin.add("/vaults", entity);
+    let headers = json!({"add": {"headers": ["{vault://my-vault/gateway/header}"]}});
+    node.add_plugin("request-transformer-advanced", headers);
+    for token in ["one", "two"] {
+        folder.write("token", token);
+        wait_for("the token is in use", || {
+            node.proxy.get("/").status == 200 && last(&upstream).as_deref() == Some(token)
+        });
+    }
+}
+
+#[test]
 fn lua_code_does_not_let_requests_through_without_its_secret() {
     let content = VaultContent::new(Mutex::new(json!({"key": "one"})));
     let (vault, upstream) = (hashicorp(&content), Upstream::start(""));
@@ -445,7 +472,7 @@ fn sync_and_reload_check_the_secrets_of_the_whole_change() {
         (&moved, "own", "t1"),
         (&moved, "renamed", "t1"),
     ] {
-        folder.write("kong.json", &with_global_plugin(vault, prefix, token));
+        folder.write("kong.json", with_global_plugin(vault, prefix, token));
         for done in [
             synced.run(&["config", "sync", &file]),
             declared.run(&["reload"]),

@@ -14,6 +14,8 @@ pub enum Check {
     OnlyOneOf(Vec<&'static str>),
     /// At most one of them can be set.
     MutuallyExclusive(Vec<&'static str>),
+    /// Only fields of one of the two sets can be set.
+    MutuallyExclusiveSets([Vec<&'static str>; 2]),
     /// Either all or none of them must be set.
     MutuallyRequired(Vec<&'static str>),
     /// These fields must have different values.
@@ -114,6 +116,7 @@ impl Check {
             | Self::Distinct(fields)
             | Self::Dynamic { fields, .. } => fields.clone(),
             Self::Custom { fields, .. } | Self::Contextual { fields, .. } => fields.to_vec(),
+            Self::MutuallyExclusiveSets(sets) => sets.concat(),
             Self::Conditional { when, then, .. } => vec![*then, *when],
             Self::ConditionalAtLeastOneOf { when, then, or, .. } => {
                 let others = or.iter().flat_map(|(_, fields, _)| fields);
@@ -207,6 +210,24 @@ fn count_set(record: &Map<String, Value>, fields: &[&str]) -> usize {
         .count()
 }
 
+fn check_exclusive_sets(
+    record: &Map<String, Value>,
+    sets: &[Vec<&str>; 2],
+    errors: &mut Violations,
+) {
+    let [first, second] = sets.clone().map(|mut fields| {
+        fields.retain(|field| is_set(at(record, field)));
+        fields
+    });
+    if !has_errors(errors, &sets.concat()) && !first.is_empty() && !second.is_empty() {
+        errors.push_entity(format!(
+            "these sets are mutually exclusive: ({}), ({})",
+            quoted(&first),
+            quoted(&second)
+        ));
+    }
+}
+
 impl Check {
     /// Runs the check and adds its errors. Ignores fields that are already invalid, except for "at
     /// least one of".
@@ -237,6 +258,7 @@ impl Check {
                     ));
                 }
             }
+            Self::MutuallyExclusiveSets(sets) => check_exclusive_sets(record, sets, errors),
             Self::MutuallyRequired(fields) => {
                 if !has_errors(errors, fields)
                     && (1..fields.len()).contains(&count_set(record, fields))

@@ -278,6 +278,9 @@ fn describe_check(check: &Check) -> Value {
         Check::AtLeastOneOf(fields) => json!({ "at_least_one_of": fields }),
         Check::OnlyOneOf(fields) => json!({ "only_one_of": fields }),
         Check::MutuallyExclusive(fields) => json!({ "mutually_exclusive": fields }),
+        Check::MutuallyExclusiveSets([first, second]) => {
+            json!({ "mutually_exclusive_sets": { "set1": first, "set2": second } })
+        }
         Check::MutuallyRequired(fields) => json!({ "mutually_required": fields }),
         Check::Distinct(fields) => json!({ "distinct": fields }),
         Check::Conditional {

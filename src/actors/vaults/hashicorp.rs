@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
-use tokio::sync::OnceCell;
+use tokio::sync::Mutex;
 
 use super::SecretSource;
 use super::request::{
@@ -15,8 +15,8 @@ pub struct HashicorpSecrets {
     config: HashicorpVault,
     http: HttpClient,
     logins: VaultLogins,
-    /// The secret ID, if it was wrapped: that can only be unwrapped once.
-    unwrapped: OnceCell<String>,
+    /// The last wrapping token and its secret ID. Each token can only be unwrapped once.
+    unwrapped: Mutex<Option<(String, String)>>,
 }
 
 impl HashicorpSecrets {
@@ -25,7 +25,7 @@ impl HashicorpSecrets {
             config,
             http,
             logins: VaultLogins::default(),
-            unwrapped: OnceCell::new(),
+            unwrapped: Mutex::default(),
         }
     }
 
@@ -93,13 +93,18 @@ impl HashicorpSecrets {
         if !config.approle_response_wrapping {
             return Ok(secret);
         }
-        let unwrapped = self.unwrapped.get_or_try_init(|| self.unwrap(secret));
-        unwrapped.await.cloned()
+        let mut unwrapped = self.unwrapped.lock().await;
+        if let Some((_, id)) = unwrapped.as_ref().filter(|(token, _)| *token == secret) {
+            return Ok(id.clone());
+        }
+        let id = self.unwrap(&secret).await?;
+        *unwrapped = Some((secret, id.clone()));
+        Ok(id)
     }
 
-    async fn unwrap(&self, token: String) -> Result<String, VaultFailure> {
+    async fn unwrap(&self, token: &str) -> Result<String, VaultFailure> {
         let path = "sys/wrapping/unwrap";
-        let response = self.call("POST", path, Some(&token), String::new()).await?;
+        let response = self.call("POST", path, Some(token), String::new()).await?;
         let secret = response["data"]["secret_id"].as_str();
         Ok(secret.ok_or("the secret ID is not wrapped")?.to_owned())
     }

@@ -85,8 +85,9 @@ async fn create_user(mut call: AdminRequest) -> AdminResult {
         }
     };
     let token = match input.get("user_token") {
-        None | Some(Value::Null) => Some(random_token()?),
-        Some(_) => None,
+        // a batch with `transform: false` wouldn't hash it
+        None | Some(Value::Null) if call.context.schemas.transform => Some(random_token()?),
+        _ => None,
     };
     if let Some(token) = &token {
         input.insert("user_token".to_owned(), token.clone().into());
@@ -321,8 +322,7 @@ fn permissions(call: &AdminRequest, roles: impl Iterator<Item = Uuid>) -> Value 
         for permission in all_endpoints(call, role) {
             let [workspace, endpoint] = ["workspace", "endpoint"]
                 .map(|field| permission[field].as_str().unwrap_or_default().to_owned());
-            shown["endpoints"][workspace][endpoint] =
-                json!({"actions": permission["actions"], "negative": permission["negative"]});
+            merge(&mut shown["endpoints"][workspace][endpoint], &permission);
         }
         for row in entities_of(&call.catalog, role) {
             let permission = Value::Object(row.object());
@@ -330,11 +330,28 @@ fn permissions(call: &AdminRequest, roles: impl Iterator<Item = Uuid>) -> Value 
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
-            shown["entities"][id] = json!({"actions": permission["actions"],
-                "entity_type": permission["entity_type"], "negative": permission["negative"]});
+            let entry = &mut shown["entities"][id];
+            merge(entry, &permission);
+            entry["entity_type"] = permission["entity_type"].clone();
         }
     }
     shown
+}
+
+/// Adds a permission to those of other roles for the same endpoint or entity. Negative ones win.
+fn merge(entry: &mut Value, permission: &Value) {
+    let (actions, negative) = (&permission["actions"], &permission["negative"]);
+    if entry["negative"] == *negative
+        && let Some(known) = entry["actions"].as_array_mut()
+    {
+        for action in actions.as_array().into_iter().flatten() {
+            if !known.contains(action) {
+                known.push(action.clone());
+            }
+        }
+    } else if entry["negative"] != true {
+        *entry = json!({"actions": actions, "negative": negative});
+    }
 }
 
 /// The endpoint permissions of a role, which can be built in.
@@ -494,4 +511,21 @@ async fn delete(call: AdminRequest, kind: PermissionKind) -> AdminResult {
     let id = permission(&call, kind)?.id;
     call.write(deletion(kind.entity(), id)).await?;
     Ok(AdminResponse::empty(204))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn permissions_of_several_roles_are_merged() {
+        let rule = |actions: &[&str], negative| json!({"actions": actions, "negative": negative});
+        let mut entry = Value::Null;
+        merge(&mut entry, &rule(&["read", "create"], false));
+        merge(&mut entry, &rule(&["read", "update"], false));
+        assert_eq!(entry, rule(&["read", "create", "update"], false));
+        merge(&mut entry, &rule(&["delete"], true));
+        merge(&mut entry, &rule(&["delete"], false));
+        assert_eq!(entry, rule(&["delete"], true));
+    }
 }

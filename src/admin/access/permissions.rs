@@ -190,12 +190,29 @@ impl AdminPermissions {
 
     /// What the most specific rule says. Of equally specific ones, negative rules win.
     fn verdict(&self, action: AdminAction, path: &[NamedSegment]) -> Option<bool> {
+        let rule = self.deciding_rule(action, path);
+        rule.map(|(_, negative)| !negative)
+    }
+
+    /// The precedence of the most specific rule, and whether it is negative.
+    fn deciding_rule(&self, action: AdminAction, path: &[NamedSegment]) -> Option<(usize, bool)> {
         let rules = self.endpoints.iter();
         let applying = rules.filter_map(|rule| {
             rule.precedence(action, path)
                 .map(|rank| (rank, rule.negative))
         });
-        applying.max().map(|(_, negative)| !negative)
+        applying.max()
+    }
+
+    /// Whether the most specific rule for all addresses of a new row is negative.
+    fn forbids_creating(&self, row: &Row, addresses: &[RowAddress]) -> bool {
+        // a user who can't create certificates may still add SNIs to existing ones
+        let own = addresses.iter().filter(|address| {
+            row.schema.name != "snis" || address.collection != fixed("certificates")
+        });
+        let paths = own.flat_map(|address| [&address.collection, &address.element]);
+        let rules = paths.filter_map(|path| self.deciding_rule(AdminAction::Create, path));
+        rules.max().is_some_and(|(_, negative)| negative)
     }
 
     /// Whether the user can see entities of this kind, also while their address is looked up.
@@ -346,10 +363,14 @@ impl AdminPermissions {
     ) -> bool {
         let mut permitted = false;
         let (names, parents) = names_and_parents(row, catalog);
+        let addresses = addresses(row.schema, &names, &parents);
+        if action == AdminAction::Create && self.forbids_creating(row, &addresses) {
+            return false;
+        }
         for RowAddress {
             collection,
             element,
-        } in addresses(row.schema, &names, &parents)
+        } in addresses
         {
             match self.verdict(action, &element) {
                 Some(false) => return false,

@@ -272,6 +272,20 @@ fn a_row_can_not_be_changed_through_another_address() {
 }
 
 #[test]
+fn a_forbidden_collection_gets_no_rows_through_another_address() {
+    let role = custom(&[
+        ("*", ALL, false),
+        ("/routes", &["create"], true),
+        ("/services/one/routes", &["create"], false),
+    ]);
+    for (service, allowed) in [(1, true), (3, false)] {
+        let route = json!({"paths": ["/x"], "service": {"id": id(service)}});
+        assert_eq!(may(&role, create("routes", route)), allowed, "{service}");
+    }
+    assert!(!may(&role, create("routes", json!({"paths": ["/x"]}))));
+}
+
+#[test]
 fn entity_permissions_limit_changes_to_a_tag() {
     let team = with_entity(custom(&[("*", ALL, false)]), "tags", "a");
     assert!(may(&team, update("services", 1, json!({"host": "x"}))));

@@ -158,7 +158,8 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
 
 /// The first SNI, service, upstream or plugin that uses a certificate.
 pub fn certificate_user(catalog: &Catalog, id: Uuid) -> Option<&Arc<Row>> {
-    let user = catalog.referring_to(Certificate::entity(), id).next();
+    let mut users = catalog.referring_to(Certificate::entity(), id);
+    let user = users.find(|row| is_enabled(catalog, row));
     user.or_else(|| mentioning(catalog, PluginRow::entity().name, id))
 }
 
@@ -168,10 +169,18 @@ fn authority_user(catalog: &Catalog, id: Uuid) -> Option<&Arc<Row>> {
     service.or_else(|| mentioning(catalog, PluginRow::entity().name, id))
 }
 
-/// The first row with this ID in it. Lists and configurations have no foreign keys.
+/// The first enabled row with this ID in it. Lists and configurations have no foreign keys.
 fn mentioning<'a>(catalog: &'a Catalog, entity: &'static str, id: Uuid) -> Option<&'a Arc<Row>> {
     let id = id.to_string();
-    catalog.rows(entity).find(|row| row.text().contains(&id))
+    let mut rows = catalog.rows(entity);
+    rows.find(|row| row.text().contains(&id) && is_enabled(catalog, row))
+}
+
+/// Whether neither a row nor its parent, such as a plugin's service, is disabled.
+fn is_enabled(catalog: &Catalog, row: &Row) -> bool {
+    let parents = row.parents().into_iter();
+    let mut parents = parents.filter_map(|(entity, id)| catalog.get(entity, &id));
+    !row.is_disabled() && !parents.any(|parent| parent.is_disabled())
 }
 
 /// The certificates and CA certificates in use.
@@ -283,6 +292,23 @@ mod tests {
         let catalog = Catalog::of([Arc::new(row_of("plugins", 3, &plugin))]);
         assert!(certificate_user(&catalog, used).is_some());
         assert!(certificate_user(&catalog, unused).is_none());
+    }
+
+    #[test]
+    fn disabled_entities_use_no_certificates() {
+        let id = Uuid::from_u128(1);
+        let service = json!({"enabled": false, "client_certificate": {"id": id}});
+        let disabled = json!({"name": "a", "enabled": false, "config": {"id": id}});
+        let below = json!({"name": "b", "service": {"id": Uuid::from_u128(2)},
+            "config": {"id": id}});
+        let rows = [
+            row_of("services", 2, &service),
+            row_of("plugins", 3, &disabled),
+            row_of("plugins", 4, &below),
+        ];
+        let catalog = Catalog::of(rows.map(Arc::new));
+        assert!(certificate_user(&catalog, id).is_none());
+        assert!(authority_user(&catalog, id).is_none());
     }
 
     #[test]

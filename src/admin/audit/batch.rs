@@ -9,6 +9,7 @@ use super::MAX_PAYLOAD;
 use super::entries::{shortened_target, shown_query};
 use crate::admin::access_log::logged_path;
 use crate::admin::body::DecodedBody;
+use crate::admin::node::workspaces;
 use crate::admin::table::EndpointTable;
 
 /// Maximum length of a path with its query, in bytes.
@@ -45,7 +46,7 @@ fn method_and_target(request: &Value) -> Option<(&str, &str)> {
 /// Such as `GET /key-auths`. `None` for methods and paths that the client has made up.
 fn endpoint_of(method: &str, target: &str, table: &EndpointTable) -> Option<String> {
     let method = Method::from_bytes(method.to_uppercase().as_bytes()).ok()?;
-    let (endpoint, _) = table.find(target.split('?').next()?)?;
+    let (endpoint, _) = table.find(workspaces::without_prefix(target.split('?').next()?))?;
     endpoint.handler(&method)?;
     Some(format!("{method} {}", endpoint.pattern))
 }

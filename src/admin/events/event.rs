@@ -26,6 +26,8 @@ pub struct NodeEvent {
 pub enum EventKind {
     /// `None` if the node keeps no history.
     Change(Option<Box<PastChange>>),
+    /// There were too many changes at once, so some have no event.
+    Missed,
     Health(HealthEvent),
     Node {
         node: NodeLabel,
@@ -50,11 +52,12 @@ pub struct HealthEvent {
 
 impl EventKind {
     /// All values of [`Self::name`].
-    pub const NAMES: [&str; 4] = ["change", "health", "node", "alert"];
+    pub const NAMES: [&str; 5] = ["change", "health", "node", "alert", "missed"];
 
     pub fn name(&self) -> &'static str {
         match self {
             Self::Change(_) => "change",
+            Self::Missed => "missed",
             Self::Health(_) => "health",
             Self::Node { .. } => "node",
             Self::Alert { .. } => "alert",
@@ -64,7 +67,7 @@ impl EventKind {
     /// The list that shows the same. Who may not read it doesn't get the event.
     fn endpoint(&self) -> [&'static str; 2] {
         match self {
-            Self::Change(_) => ["changes", ""],
+            Self::Change(_) | Self::Missed => ["changes", ""],
             Self::Health(_) => ["upstreams", ""],
             Self::Node { .. } => ["cluster", "status"],
             Self::Alert { .. } => ["alerts", ""],
@@ -81,6 +84,7 @@ impl NodeEvent {
         let mut shown = json!({"id": self.id, "at": times::format(self.at),
             "type": self.kind.name()});
         match &self.kind {
+            EventKind::Missed => {}
             EventKind::Change(None) => shown["change"] = Value::Null,
             EventKind::Change(Some(change)) => {
                 let may_read = |entity: &str| user.is_none_or(|user| user.may_read(entity));

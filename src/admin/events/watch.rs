@@ -17,12 +17,12 @@ use crate::admin::all_nodes::NodeLabel;
 use crate::admin::context::AdminContext;
 use crate::admin::events::event::{EventKind, HealthEvent};
 use crate::admin::health::TargetState;
-use crate::catalog::history::{COPIED, HistoryFilter, PastChange};
+use crate::catalog::history::{COPIED, HistoryFilter, HistoryPage, PastChange};
 use crate::catalog::{Catalog, row};
 use crate::model::{Target, Upstream};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How many changes are compared. If more are made within an interval, the oldest have no event.
+/// How many changes are compared. If more are made within an interval, `missed` replaces the rest.
 const MAX_CHANGES: usize = 100;
 /// How long after a change of the configuration to look for it in the history.
 const HISTORY_CHECKS: u32 = 4;
@@ -102,12 +102,16 @@ impl KnownState {
             .page(&HistoryFilter::default(), None, MAX_CHANGES);
         let Ok(page) = page else { return };
         let has_history = !page.changes.is_empty();
+        let has_gap = has_gap(&page, &self.changes);
         // a copied change becomes an event if its records arrive
         let mut new = page.changes;
         new.retain(|change| !change.origin.contains_key(COPIED));
         let ids: HashSet<Uuid> = new.iter().map(PastChange::id).collect();
         new.retain(|change| !self.changes.contains(&change.id()));
         if !is_first {
+            if has_gap {
+                context.events.add(row::now(), EventKind::Missed);
+            }
             for change in new.into_iter().rev() {
                 self.history_checks = 0;
                 let at = change.position.0;
@@ -207,6 +211,13 @@ impl KnownState {
     }
 }
 
+/// Whether the new changes may continue on the next page.
+fn has_gap(page: &HistoryPage, known: &HashSet<Uuid>) -> bool {
+    let mut changes = page.changes.iter();
+    let oldest = changes.rfind(|change| !change.origin.contains_key(COPIED));
+    page.next.is_some() && oldest.is_some_and(|oldest| !known.contains(&oldest.id()))
+}
+
 /// Name, and whether the node is alive and ready.
 fn states(overview: &Overview) -> BTreeMap<NodeId, (String, bool, bool)> {
     let status = &overview.status;
@@ -225,4 +236,29 @@ fn states(overview: &Overview) -> BTreeMap<NodeId, (String, bool, bool)> {
         (node, (name.unwrap_or_default(), alive, ready))
     });
     states.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_new_changes_than_a_page_are_a_gap() {
+        let position = (1, 1);
+        let change = PastChange {
+            position,
+            origin: schema::Object::new(),
+            rows: BTreeMap::new(),
+            bytes: 0,
+        };
+        let known = HashSet::from([change.id()]);
+        let mut page = HistoryPage {
+            changes: vec![change],
+            next: None,
+        };
+        assert!(!has_gap(&page, &HashSet::new()));
+        page.next = Some(position);
+        assert!(has_gap(&page, &HashSet::new()));
+        assert!(!has_gap(&page, &known));
+    }
 }

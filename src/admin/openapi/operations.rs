@@ -172,7 +172,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "string",
         "1: with what forms need",
     ),
-    ("/events", "type", "string", "change, health, node or alert"),
+    (
+        "/events",
+        "type",
+        "string",
+        "change, health, node, alert or missed",
+    ),
     ("/events", "size", "integer", "Maximum number of events"),
     ("/requests", "route", "string", "Name or ID of a route"),
     ("/requests", "service", "string", "Name or ID of a service"),

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::admin::entities::page;
 use crate::admin::request::{self, AdminRequest};
-use crate::admin::response::{AdminResponse, AdminResult};
+use crate::admin::response::{AdminResponse, AdminResult, ETAG};
 use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::{Change, Row, RowKey};
 use crate::model::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
@@ -140,7 +140,8 @@ async fn group(call: AdminRequest) -> AdminResult {
             .children(memberships().name, "consumer_group", row.id);
         body["consumers"] = others(&call, MembershipSide::Group, rows).into();
     }
-    Ok(AdminResponse::ok(&body))
+    let tag = call.catalog.entity_tag(row);
+    Ok(AdminResponse::ok(&body).header(ETAG, tag).uncacheable())
 }
 
 /// Returns the list both as a page and under the entity's name, for older and newer clients.

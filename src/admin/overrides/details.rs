@@ -79,7 +79,8 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
     let explains = explain::may_explain(&call).is_ok();
     let reads_routes = call.may_read(Route::entity().name);
     let catalog = Arc::clone(&call.catalog);
-    let mut body = body_of(&inner(call).await?);
+    let response = inner(call).await?;
+    let mut body = body_of(&response);
     let detailed = run_limited(&WORKERS, move || {
         match kind {
             DetailKind::Consumer => add_credentials(&catalog, &mut body),
@@ -98,7 +99,7 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
         body
     });
     let body = detailed.await.map_err(|_| AdminResponse::unexpected())?;
-    Ok(AdminResponse::ok(&body))
+    Ok(response.extended(&body))
 }
 
 /// The entities of a list, or the only one.

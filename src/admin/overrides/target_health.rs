@@ -16,7 +16,7 @@ use crate::admin::draft::body_of;
 use crate::admin::health::{AddressHealth, TargetHealth, TargetState, word};
 use crate::admin::overrides::details;
 use crate::admin::request::AdminRequest;
-use crate::admin::response::{AdminResponse, AdminResult};
+use crate::admin::response::AdminResult;
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
 use crate::catalog::Catalog;
 use crate::model::Target;
@@ -132,7 +132,8 @@ async fn respond(call: AdminRequest, inner: MethodHandler) -> AdminResult {
         return inner(call).await;
     }
     let (context, catalog) = (Arc::clone(&call.context), Arc::clone(&call.catalog));
-    let mut body = body_of(&inner(call).await?);
+    let response = inner(call).await?;
+    let mut body = body_of(&response);
     let is_list = body["data"].is_array();
     let upstreams = details::entities(&mut body);
     let query = TargetHealthQuery {
@@ -156,7 +157,7 @@ async fn respond(call: AdminRequest, inner: MethodHandler) -> AdminResult {
     if is_list {
         body["missing_nodes"] = json!(all.missing);
     }
-    Ok(AdminResponse::ok(&body))
+    Ok(response.extended(&body))
 }
 
 /// The health of an upstream on all nodes.

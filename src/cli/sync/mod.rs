@@ -30,6 +30,7 @@ use crate::declarative::dump::{DumpOptions, dump};
 use crate::declarative::{self, IdSalt, yaml};
 use crate::lint::tied_routes;
 use crate::model::EXPRESSIONS;
+use crate::router::RouterFlavor;
 pub use files::StateDocument;
 use files::StateFile;
 use progress::Progress;
@@ -45,6 +46,7 @@ const MAX_ATTEMPTS: u32 = 5;
 pub struct ConfiguredNode {
     connection: NodeConnection,
     pub schemas: Schemas,
+    pub router_flavor: RouterFlavor,
     /// The node's plugins that this machine doesn't have, and whose schemas it can't read.
     only_on_node: Vec<String>,
     /// Whether the node only accepts whole configurations.
@@ -83,7 +85,9 @@ impl ConfiguredNode {
         }
         let mut schemas = all_schemas(&settings);
         schemas.features.retain(|feature| *feature != EXPRESSIONS);
-        if configuration["router_flavor"] == "expressions" {
+        let flavor = configuration["router_flavor"].as_str().unwrap_or_default();
+        let router_flavor = flavor.parse::<RouterFlavor>().unwrap_or_default();
+        if router_flavor == RouterFlavor::Expressions {
             schemas.features.push(EXPRESSIONS);
         }
         if let Ok(names) =
@@ -138,6 +142,7 @@ impl ConfiguredNode {
                 setting => format!("the setting {setting}"),
             }),
             has_batch: is_troop,
+            router_flavor,
             schemas: accepting_kept(&schemas, &catalog, &root),
             only_on_node,
             catalog,

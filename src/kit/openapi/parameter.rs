@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::shape::{DeepObject, MISSPELLED, REPEATED, ScalarTypes, ValueShape};
+use super::shape::{self, DeepObject, MISSPELLED, REPEATED, ScalarTypes, ValueShape};
 use crate::http::query::{self, Argument};
 use crate::http::syntax::{same, same_variable};
 use crate::http::{cookie, percent};
@@ -50,6 +50,8 @@ pub struct ParameterValue {
     style: ParameterStyle,
     explode: bool,
     shape: ValueShape,
+    /// The fields of an exploded object that can be repeated: `sort=a&sort=b`.
+    list_fields: Vec<(String, ScalarTypes)>,
     deep_object: Option<Box<DeepObject>>,
     schema: Arc<JsonSchema>,
 }
@@ -400,6 +402,10 @@ impl ParameterValue {
             style,
             explode,
             shape,
+            list_fields: match (style, explode) {
+                (ParameterStyle::Form, true) => shape::list_fields(text),
+                _ => Vec::new(),
+            },
             deep_object: is_deep.then(|| Box::new(DeepObject(text.clone()))),
             schema,
         }
@@ -480,6 +486,11 @@ impl ParameterValue {
         let mut object = Map::new();
         for (name, value) in pairs {
             let name = name.as_ref().trim_matches(' ');
+            if let Some((_, types)) = self.list_fields.iter().find(|(field, _)| field == name) {
+                let list = object.entry(name).or_insert(Value::Null);
+                *shape::element(list, "")? = types.read(value.as_ref());
+                continue;
+            }
             let field = fields.iter().find(|(field, _)| field == name);
             let types = field.map_or(*others, |(_, types)| *types);
             let value = types.read(value.as_ref());

@@ -117,6 +117,10 @@ impl DeepObject {
                     false => (field(place, key)?, field_schema(&parts, key)?),
                 };
             }
+            // `filter[ids]=1` adds an element, like `filter[ids][]=1`
+            if let Some(items) = list_items(schema, &self.0) {
+                (place, schema) = (element(place, "")?, items);
+            }
             if !place.is_null() {
                 return Err(REPEATED);
             }
@@ -124,6 +128,24 @@ impl DeepObject {
         }
         Ok(object)
     }
+}
+
+/// The schema of the elements, if the schema expects a list and allows no single value.
+fn list_items<'s>(schema: &'s Value, root: &'s Value) -> Option<&'s Value> {
+    let parts = parts(schema, root);
+    let scalars = ["string", "number", "integer", "boolean"];
+    let is_list = has_type(&parts, "array") && !scalars.iter().any(|name| has_type(&parts, name));
+    is_list.then(|| inner(&parts, "items"))
+}
+
+/// The fields of an object that are lists, with the types of their elements.
+pub(super) fn list_fields(schema: &Value) -> Vec<(String, ScalarTypes)> {
+    let object = parts(schema, schema);
+    let lists = properties(&object).filter_map(|(name, field)| {
+        let items = parts(list_items(field, schema)?, schema);
+        Some((name.clone(), ScalarTypes::of(&items)))
+    });
+    lists.collect()
 }
 
 /// Sorts numbers by their value, and `[]` last.
@@ -136,7 +158,7 @@ fn is_index(key: &str, parts: &[&Value]) -> bool {
 }
 
 /// The element of a list, which is `null` if it is new. An empty index adds one.
-fn element<'v>(list: &'v mut Value, index: &str) -> Result<&'v mut Value, &'static str> {
+pub(super) fn element<'v>(list: &'v mut Value, index: &str) -> Result<&'v mut Value, &'static str> {
     if list.is_null() {
         *list = Value::Array(Vec::new());
     }

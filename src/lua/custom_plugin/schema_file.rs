@@ -57,6 +57,16 @@ impl ValueCheck for SchemaFunction {
     }
 }
 
+/// The `custom_validator` of the record `config`, as a check of the whole plugin.
+#[derive(Debug)]
+struct ConfigValidator(&'static dyn ValueCheck);
+
+impl ValueCheck for ConfigValidator {
+    fn check(&self, plugin: &Value) -> Result<(), String> {
+        self.0.check(&plugin["config"])
+    }
+}
+
 /// The pattern of `not_match`.
 #[derive(Debug)]
 struct ForbiddenPattern(&'static str);
@@ -95,6 +105,14 @@ impl SchemaReader {
             match (field.name, &field.kind) {
                 ("config", FieldKind::Record(record)) => {
                     read.config = record;
+                    for rule in &field.rules {
+                        if let Rule::Dynamic(validator) = rule {
+                            read.checks.push(Check::Dynamic {
+                                fields: vec!["config"],
+                                check: Box::leak(Box::new(ConfigValidator(*validator))),
+                            });
+                        }
+                    }
                     has_config = true;
                 }
                 ("consumer", _) => read.scopes.consumer = !is_null,
@@ -326,6 +344,9 @@ impl SchemaReader {
             "distinct" => Check::Distinct(names(value)?),
             "mutually_required" => Check::MutuallyRequired(names(value)?),
             "mutually_exclusive" => Check::MutuallyExclusive(names(value)?),
+            "mutually_exclusive_sets" => {
+                Check::MutuallyExclusiveSets([names(&value["set1"])?, names(&value["set2"])?])
+            }
             "conditional" => {
                 let when = string(&value["if_field"])?;
                 let error = value["then_err"].as_str();

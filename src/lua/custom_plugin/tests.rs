@@ -244,6 +244,29 @@ fn false_is_a_value_and_parts_of_typedefs_can_be_replaced() {
 }
 
 #[test]
+fn config_can_have_a_validator_and_exclusive_sets() {
+    let schema = r#"
+        local number = { type = "integer" }
+        return { fields = { { config = {
+          type = "record",
+          fields = { { a = number }, { b = number }, { c = number } },
+          custom_validator = function(config) return config.a ~= 0, "not zero" end,
+          entity_checks = { { mutually_exclusive_sets = { set1 = { "a", "b" }, set2 = { "c" } } } },
+        } } } }"#;
+    let plugin = loaded("sets", &[("handler.lua", HANDLER), ("schema.lua", schema)]);
+    let plugin = plugin.unwrap_or_else(|error| panic!("{error}"));
+    assert!(validated(plugin, json!({"a": 1, "b": 1})).is_ok());
+    assert_eq!(
+        validated(plugin, json!({"a": 0})),
+        Err(json!({"@entity": ["not zero"]}))
+    );
+    assert_eq!(
+        validated(plugin, json!({"a": 1, "c": 1})),
+        Err(json!({"config": {"@entity": ["these sets are mutually exclusive: ('a'), ('c')"]}}))
+    );
+}
+
+#[test]
 fn handlers_run_with_their_configuration() {
     let handler = r#"
         local own = require "kong.plugins.phases.own"

@@ -33,6 +33,9 @@ def tostream: path(def inner: (.[]? | inner), .; inner) as $path | getpath($path
   reduce path(.[]?) as $last ([$path, .]; [$path + $last]);
 def @base64d: tostring | (length % 4) as $rest | . + ["", "", "==", "="][$rest] | decode_base64;
 def transpose: . as $rows | [range([.[] | length] | max // 0) as $at | [$rows[][$at]]];
+def flatten($depth): if $depth < 0 then error("flatten depth must not be negative")
+  else [.[] | if isarray and $depth > 0 then flatten($depth - 1) | .[] end] end;
+def pick(f): reduce path_value(f) as [$path, $value] (null; setpath($path; $value));
 def in($object): . as $key | $object | has($key);
 def inside($other): . as $value | $other | contains($value);
 def index($part): indices($part) | .[0];

@@ -93,6 +93,13 @@ fn programs_work_like_in_jq() {
         ("5.5 % 2, -5.5 % 2, 5 % 2.9", "null", "1\n-1\n1"),
         ("infinite | isinfinite, . > 1e308", "null", "true\ntrue"),
         ("has(\"a\"), has(0), reverse", "null", "false\nfalse\n[]"),
+        ("flatten(1)", "[]", "[]"),
+        ("flatten(1), flatten(2)", "[[],[1,[2]]]", "[1,[2]]\n[1,2]"),
+        (
+            "pick(.items[0].id, .a.b)",
+            r#"{"items":[{"id":1,"x":2},3]}"#,
+            r#"{"items":[{"id":1}],"a":{"b":null}}"#,
+        ),
         ("reverse", "[1,2]", "[2,1]"),
         (
             "\"ab\" * 2, {a:{b:1}} * {a:{c:2}}",

@@ -59,6 +59,10 @@
 //! Parameters in the path, the query, headers and cookies are validated with their `style` and
 //! `explode`. `validate_request_header_params` also applies to cookies.
 //!
+//! An object in the query with `style: form` and `explode: true` only consists of the arguments
+//! that its `properties` name. Others aren't validated with `additionalProperties`, and don't count
+//! for `required`. Use `deepObject` for free-form objects.
+//!
 //! Bodies must have one of the operation's media types. Of these, JSON and forms are validated. If
 //! an operation has no `requestBody`, it accepts any body.
 //!

@@ -1,5 +1,6 @@
 //! `/openid-connect/issuers`: what this node knows about identity providers.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use schema::{Value, json};
@@ -21,10 +22,22 @@ fn id(provider: &Provider) -> Uuid {
     Uuid::new_v5(&Uuid::NAMESPACE_URL, provider.source.issuer.as_bytes())
 }
 
+/// The most recently fetched provider of each issuer. Plugins with different options, such as
+/// `timeout`, have their own.
+fn issuers(services: &Services) -> Vec<Arc<Provider>> {
+    let mut providers = Provider::all(services);
+    providers.sort_by_cached_key(|provider| {
+        let time = provider.known().map(|data| data.time());
+        (provider.source.issuer.clone(), Reverse(time))
+    });
+    providers.dedup_by(|a, b| a.source.issuer == b.source.issuer);
+    providers
+}
+
 /// The provider in the path of a request.
 fn find(request: &EndpointRequest) -> Result<Arc<Provider>, EndpointResponse> {
     let wanted = request.param("issuer_or_id");
-    let mut providers = Provider::all(&request.services).into_iter();
+    let mut providers = issuers(&request.services).into_iter();
     providers
         .find(|provider| provider.source.issuer == wanted || id(provider).to_string() == wanted)
         .ok_or_else(EndpointResponse::not_found)
@@ -42,7 +55,7 @@ fn shown(provider: &Provider) -> Option<Value> {
 }
 
 async fn list(request: EndpointRequest) -> EndpointResult {
-    let providers = Provider::all(&request.services);
+    let providers = issuers(&request.services);
     let data: Vec<Value> = providers
         .iter()
         .filter_map(|provider| shown(provider))

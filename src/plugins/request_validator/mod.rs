@@ -93,6 +93,10 @@
 //! | `path` | `simple`, `label`, `matrix` |
 //! | `header` | `simple` |
 //!
+//! An object in the query with `style: form` and `explode: true` only consists of the arguments
+//! that its `properties` name. Others aren't validated with `additionalProperties`, and don't count
+//! for `required`. Use `deepObject` for free-form objects.
+//!
 //! # Limits
 //! Validating a request with JSON Schema can take 50 ms of processor time, and 1 ms more for each
 //! KiB of its body. Ordinary requests need a small part of that. Patterns with look-around or

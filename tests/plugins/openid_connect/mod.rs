@@ -113,6 +113,24 @@ fn tokens_are_accepted_after_the_provider_has_changed_its_key() {
 }
 
 #[test]
+fn an_issuer_is_listed_once() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let node = gateway(&provider, &upstream, json!({"auth_methods": ["bearer"]}));
+    let token = provider.token(json!({}));
+    assert_eq!(status(&node, &token), 200);
+    let routes = node.admin.get("/routes").expect(200);
+    let plugins = node.admin.get("/plugins").expect(200);
+    let mut config = plugins["data"][0]["config"].clone();
+    config["timeout"] = json!(4321);
+    let route = json!({"id": routes["data"][0]["id"]});
+    let plugin = json!({"name": "openid-connect", "route": route, "config": config});
+    node.admin.post("/plugins", plugin).expect(201);
+    assert_eq!(status(&node, &token), 200);
+    let issuers = node.admin.get("/openid-connect/issuers").expect(200);
+    assert_eq!(issuers["data"].as_array().map(Vec::len), Some(1));
+}
+
+#[test]
 fn a_new_key_is_fetched_if_it_has_the_old_id_or_the_document_fails() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let node = gateway(&provider, &upstream, json!({"auth_methods": ["bearer"]}));

@@ -64,7 +64,8 @@ fn of_route(
         }
     }
     for (plugin, own) in entry.plan.admissions(seen, &snapshot.catalog) {
-        match may_run(plugin, user) {
+        let lacks_groups = snapshot.checks_external_groups(entry, plugin, seen.is_some());
+        match may_run(plugin, user) && !lacks_groups {
             true => restrict(plugin.name, own),
             false => restrict(plugin.name, ConsumerAdmission::Conditional),
         }

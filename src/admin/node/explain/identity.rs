@@ -6,6 +6,9 @@ use super::may_run;
 use crate::admin::access::AdminUser;
 use crate::model::{Consumer, PluginRow};
 use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Phases, Purpose};
+use crate::snapshot::authentication::{
+    accepts_oauth2_tokens, anonymous_consumer, maps_consumers, provides_groups,
+};
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// What the plugins of a route know about a consumer.
@@ -18,6 +21,8 @@ pub struct RouteIdentity {
     pub consumer: Option<Arc<Consumer>>,
     /// `None` if an authentication plugin can identify the consumer.
     pub assumption: Option<String>,
+    /// The authentication plugins for which the consumer has no credential.
+    pub missing_credentials: Vec<&'static str>,
 }
 
 impl RouteIdentity {
@@ -34,6 +39,7 @@ impl RouteIdentity {
         let running: Vec<_> = planned.filter_map(|each| each.pick(None, &[])).collect();
         let (mut required, mut best) = (ConsumerAdmission::Allowed, ConsumerAdmission::Denied);
         let (mut anonymous, mut has_other_login) = (None, false);
+        let mut missing_credentials = Vec::new();
         for instance in &running {
             let plugin = instance.descriptor;
             let row = configuration.get::<PluginRow>(instance.id);
@@ -43,8 +49,11 @@ impl RouteIdentity {
             let own = identifies(snapshot, &row, plugin, consumer, user);
             best = best.max(own.unwrap_or(ConsumerAdmission::Denied));
             has_other_login |= own.is_none();
-            match row.config["anonymous"].as_str() {
-                None | Some("") => {
+            if own == Some(ConsumerAdmission::Denied) {
+                missing_credentials.push(plugin.name);
+            }
+            match anonymous_consumer(&row) {
+                None => {
                     required = required.min(own.unwrap_or(ConsumerAdmission::Conditional));
                 }
                 Some(name) => anonymous = configuration.consumer(name),
@@ -55,7 +64,7 @@ impl RouteIdentity {
             let is_early = [Phases::REWRITE, Phases::ACCESS].map(|at| instance.phases.has(at));
             instance.descriptor.may_identify && is_early.contains(&true)
         });
-        if required == ConsumerAdmission::Denied {
+        let identity = if required == ConsumerAdmission::Denied {
             Self::unidentified(required, None)
         } else if best != ConsumerAdmission::Denied {
             Self::identified(required.min(best), consumer, None)
@@ -67,6 +76,10 @@ impl RouteIdentity {
             Self::unidentified(ConsumerAdmission::Conditional, None)
         } else {
             Self::unidentified(ConsumerAdmission::Denied, anonymous)
+        };
+        Self {
+            missing_credentials,
+            ..identity
         }
     }
 
@@ -80,6 +93,7 @@ impl RouteIdentity {
             is_identified: true,
             consumer: Some(Arc::clone(consumer)),
             assumption,
+            missing_credentials: Vec::new(),
         }
     }
 
@@ -94,6 +108,7 @@ impl RouteIdentity {
             is_identified: false,
             consumer: anonymous,
             assumption: Some(assumption),
+            missing_credentials: Vec::new(),
         }
     }
 }
@@ -107,18 +122,21 @@ fn identifies(
     consumer: &Consumer,
     user: Option<&AdminUser>,
 ) -> Option<ConsumerAdmission> {
-    let has_credential = plugin.entities.iter().any(|entity| {
-        let name = entity().name;
-        let mut own = snapshot.catalog.children(name, "consumer", consumer.id);
+    let has = |entity: &'static str| {
+        let mut own = snapshot.catalog.children(entity, "consumer", consumer.id);
         own.next().is_some()
-    });
+    };
+    let has_credential = plugin.entities.iter().any(|entity| has(entity().name));
+    let may_have_token = accepts_oauth2_tokens(row)
+        && (has("oauth2_credentials")
+            || user.is_some_and(|user| !user.may_read("oauth2_credentials")));
     if !may_run(plugin, user) {
         Some(ConsumerAdmission::Conditional)
     } else if has_credential {
         Some(ConsumerAdmission::Allowed)
-    } else if row.config.get("consumer_by").is_some() {
+    } else if maps_consumers(row) || may_have_token {
         Some(ConsumerAdmission::Conditional)
-    } else if plugin.entities.is_empty() {
+    } else if plugin.entities.is_empty() || provides_groups(row) {
         None
     } else {
         Some(ConsumerAdmission::Denied)

@@ -180,8 +180,10 @@ fn explanation(
     if sent.iter().any(|(name, _)| is_forwarded(name)) {
         assumptions.push("The client isn't one of the trusted_ips.".to_owned());
     }
+    let mut missing_credentials = Vec::new();
     if let (Some(entry), Some(consumer)) = (&entry, consumer) {
         let identity = RouteIdentity::of(snapshot, entry, consumer, user);
+        missing_credentials.clone_from(&identity.missing_credentials);
         assumptions.push(identify(x, identity));
     }
     let mut response = early_response(snapshot, x, entry.as_ref(), ambiguous_paths);
@@ -194,7 +196,9 @@ fn explanation(
         }
         if response.is_none() {
             let has_body = !matches!(x.request.body, Body::Empty);
-            trial = snapshot.try_plugins(x, entry, |plugin| may_run(plugin, user));
+            trial = snapshot.try_plugins(x, entry, &missing_credentials, |plugin| {
+                may_run(plugin, user)
+            });
             assumptions.extend(assumed(x, &trial, has_body));
         }
     }

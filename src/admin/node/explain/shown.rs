@@ -47,7 +47,11 @@ pub fn reply(found: &PluginReply) -> Value {
         }
         ReplyBody::Default | ReplyBody::Empty | ReplyBody::InPlace => Value::Null,
     };
-    json!({"status": found.reply.status, "reason": reason, "plugin": found.plugin})
+    let mut shown = json!({"status": found.reply.status, "reason": reason, "plugin": found.plugin});
+    if let Some(plugin) = found.unless {
+        shown["unless"] = plugin.into();
+    }
+    shown
 }
 
 /// An entity with its ID and name.
@@ -263,11 +267,14 @@ pub fn summary(explanation: &Value) -> String {
 /// Who responds, and how.
 fn responds(response: &Value) -> String {
     let status = &response["status"];
-    let text = match response["plugin"].as_str() {
+    let mut text = match response["plugin"].as_str() {
         Some(plugin) if status.is_null() => format!("The plugin {plugin} responds itself"),
         Some(plugin) => format!("The plugin {plugin} responds with {status}"),
         None => format!("The response is {status}"),
     };
+    if let Some(plugin) = response["unless"].as_str() {
+        text.push_str(&format!(", unless {plugin} authenticates the client"));
+    }
     match response["reason"].as_str() {
         Some(reason) => format!("{text}: {}.", reason.trim_end_matches('.')),
         None => format!("{text}."),

@@ -2,6 +2,7 @@
 //! common, and `webpki` can't read them.
 
 use std::collections::HashSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls_pki_types::CertificateRevocationListDer;
 use rustls_pki_types::pem::PemObject;
@@ -108,6 +109,12 @@ impl RevocationList {
             serials,
             scope,
         })
+    }
+
+    /// When the list expires. Without such a time, it counts as expired.
+    pub fn expires(&self) -> SystemTime {
+        let seconds = self.expires.map_or(0, |end| end.timestamp());
+        UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
     }
 
     /// Whether the certificate is revoked. `Err` is why the list doesn't tell.

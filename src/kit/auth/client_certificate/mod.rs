@@ -122,7 +122,7 @@ pub struct CertificateAuthOptions {
 pub struct CertificateAuth {
     options: CertificateAuthOptions,
     trust: ArcSwap<TrustStore>,
-    revocation: RevocationChecker,
+    revocation: Arc<RevocationChecker>,
     /// Results for the last chains, and until when they are valid.
     verified: Mutex<LruCache<ResultKey, (VerifiedChain, Instant), ahash::RandomState>>,
     services: Arc<Services>,
@@ -140,7 +140,7 @@ struct TrustedCertificate {
     authorities: Vec<Uuid>,
     /// For the intermediate CA certificates that can be revoked, from the root down, and then for
     /// this one. In this order, no server is asked that a revoked authority has named.
-    revocation: Vec<RevocationSources>,
+    revocation: Vec<Arc<RevocationSources>>,
     /// Whether the log says that it was accepted with an unknown status.
     is_reported: AtomicBool,
 }
@@ -158,7 +158,7 @@ impl TrustedCertificate {
             let (_, parsed) = parsed.map_err(|_| webpki::Error::BadDer)?;
             let sources = RevocationSources::of(&parsed, issued);
             if sources.has_any || issued.der == chain[0] {
-                revocation.push(sources);
+                revocation.push(Arc::new(sources));
             }
         }
         let parsed = parse_x509_certificate(&chain[0]);
@@ -185,7 +185,7 @@ impl CertificateAuth {
     ) -> Self {
         Self {
             trust: ArcSwap::from_pointee(TrustStore::new(Vec::new(), false)),
-            revocation: RevocationChecker::new(options.revocation.clone(), services),
+            revocation: Arc::new(RevocationChecker::new(options.revocation.clone(), services)),
             verified: Mutex::new(LruCache::with_hasher(CACHE, ahash::RandomState::new())),
             services: Arc::clone(services),
             credential_locations,

@@ -3,7 +3,8 @@
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::task::Poll;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use lru::LruCache;
@@ -146,8 +147,15 @@ pub struct RevocationChecker {
     options: RevocationOptions,
     /// For `http` and `https`.
     clients: [HttpClient; 2],
-    statuses: RefreshedValues<CertificateStatus>,
+    statuses: RefreshedValues<KnownStatus>,
     shared: Arc<SharedSources>,
+}
+
+#[derive(Clone, Copy)]
+struct KnownStatus {
+    status: CertificateStatus,
+    /// When the OCSP response or the list expires that the status is from.
+    source_expires: SystemTime,
 }
 
 /// What configurations share, by [`RevocationOptions::key`].
@@ -175,20 +183,51 @@ impl RevocationChecker {
     }
 
     /// Whether a certificate is revoked. `Err` is why this can't be found out.
-    pub async fn is_revoked(&self, sources: &RevocationSources) -> Result<bool, String> {
-        let status = self.statuses.get(sources.key, || async {
-            let status = self.status(sources).await?;
-            let rest = status.expires.duration_since(UNIX_EPOCH + unix_now());
-            Ok((status, rest.unwrap_or_default().min(self.options.refresh)))
-        });
-        let status = status.await?;
+    pub async fn is_revoked(
+        self: &Arc<Self>,
+        sources: &Arc<RevocationSources>,
+    ) -> Result<bool, String> {
+        let status = match self.statuses.current.peek(sources.key) {
+            Some(Poll::Ready(known)) => known?.status,
+            _ => {
+                // in a task, so that a client can't keep an old status in use by disconnecting
+                let (checker, sources) = (Arc::clone(self), Arc::clone(sources));
+                let task = tokio::task::spawn_local(async move { checker.refresh(&sources).await });
+                task.await.map_err(|error| error.to_string())??
+            }
+        };
         if status.expires < UNIX_EPOCH + unix_now() {
             return Err("the last known status has expired".to_owned());
         }
         Ok(status.revoked)
     }
 
-    async fn status(&self, sources: &RevocationSources) -> Result<CertificateStatus, String> {
+    fn has_failed(&self, url: &str) -> bool {
+        self.shared.failed.lock().contains(&self.options.key(url))
+    }
+
+    /// A new status, or the last one while another request tries a failed server again.
+    async fn refresh(&self, sources: &RevocationSources) -> Result<CertificateStatus, String> {
+        let mut urls = sources.servers.iter().chain(&sources.lists);
+        if urls.any(|url| self.has_failed(url))
+            && let Some(last) = self
+                .statuses
+                .during_refresh(sources.key, |last| last.source_expires)
+        {
+            return Ok(CertificateStatus {
+                revoked: last.status.revoked,
+                expires: last.source_expires,
+            });
+        }
+        let known = self.statuses.get(sources.key, || async {
+            let known = self.status(sources).await?;
+            let rest = known.status.expires.duration_since(UNIX_EPOCH + unix_now());
+            Ok((known, rest.unwrap_or_default().min(self.options.refresh)))
+        });
+        Ok(known.await?.status)
+    }
+
+    async fn status(&self, sources: &RevocationSources) -> Result<KnownStatus, String> {
         let mut error = "the certificate has no OCSP server and no revocation list".to_owned();
         for url in &sources.servers {
             let Some(subject) = &sources.subject else {
@@ -200,19 +239,28 @@ impl RevocationChecker {
                 status.map_err(|error| format!("{url}: {error}"))
             });
             match status {
-                Ok(status) => return Ok(status),
+                Ok(status) => {
+                    return Ok(KnownStatus {
+                        status,
+                        source_expires: status.expires,
+                    });
+                }
                 Err(reason) => error = reason,
             }
         }
         for url in &sources.lists {
             let list = self.list(url).await;
-            match list.and_then(|list| Ok(list.is_revoked(&sources.list_subject)?)) {
-                Ok(revoked) => {
+            match list.and_then(|list| Ok((list.is_revoked(&sources.list_subject)?, list))) {
+                Ok((revoked, list)) => {
                     // it is read again after `refresh`, but this request must still be able to use
                     // it
-                    return Ok(CertificateStatus {
+                    let status = CertificateStatus {
                         revoked,
                         expires: UNIX_EPOCH + unix_now() + self.options.refresh + PAUSE,
+                    };
+                    return Ok(KnownStatus {
+                        status,
+                        source_expires: list.expires(),
                     });
                 }
                 Err(reason) => error = format!("{url}: {reason}"),
@@ -222,7 +270,13 @@ impl RevocationChecker {
     }
 
     async fn list(&self, url: &str) -> Result<Arc<RevocationList>, String> {
-        let list = self.shared.lists.get(self.options.key(url), || async {
+        let key = self.options.key(url);
+        if self.has_failed(url)
+            && let Some(last) = self.shared.lists.during_refresh(key, |last| last.expires())
+        {
+            return Ok(last);
+        }
+        let list = self.shared.lists.get(key, || async {
             let bytes = self.fetch(url, None, MAX_LIST).await?;
             let parsed = tokio::task::spawn_blocking(move || RevocationList::parse(&bytes)).await;
             let list = parsed.map_err(|error| error.to_string())??;
@@ -308,6 +362,15 @@ impl<T: Clone> RefreshedValues<T> {
         }
     }
 
+    /// The last value, if it hasn't expired and another caller is requesting the next one.
+    fn during_refresh(&self, key: ResultKey, expires: fn(&T) -> SystemTime) -> Option<T> {
+        if self.current.peek(key)?.is_ready() {
+            return None;
+        }
+        let last = self.last.lock().get(&key).cloned();
+        last.filter(|last| UNIX_EPOCH + unix_now() < expires(last))
+    }
+
     /// The value of `request`, which also returns how long to use it before the next request.
     async fn get<F: Future<Output = Result<(T, Duration), String>>>(
         &self,
@@ -332,6 +395,8 @@ impl<T: Clone> RefreshedValues<T> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::plugin::testing::run;
 
@@ -346,6 +411,22 @@ mod tests {
             assert_eq!(values.get([0; 32], || async { value }).await, Ok(1));
             assert_eq!(values.get([0; 32], || async { failure }).await, Ok(1));
         });
+    }
+
+    #[test]
+    fn only_an_unexpired_value_is_used_during_a_refresh() {
+        let (key, later) = ([0; 32], UNIX_EPOCH + unix_now() + Duration::from_secs(3600));
+        for (expires, expected) in [(later, Some(later)), (UNIX_EPOCH, None)] {
+            let values = RefreshedValues::<SystemTime>::new(LISTS);
+            let first = values.get(key, || async { Ok((expires, Duration::ZERO)) });
+            assert_eq!(run(first), Ok(expires));
+            assert_eq!(values.during_refresh(key, |end| *end), None);
+            let mut hanging = Box::pin(values.get(key, std::future::pending));
+            assert_eq!(hanging.as_mut().now_or_never(), None);
+            assert_eq!(values.during_refresh(key, |end| *end), expected);
+            drop(hanging);
+            assert_eq!(values.during_refresh(key, |end| *end), None);
+        }
     }
 
     #[test]

@@ -166,6 +166,26 @@ fn deep_objects_are_nested_as_services_read_them() {
 }
 
 #[test]
+fn fields_that_are_lists_can_be_repeated() {
+    for (style, text, expected) in [
+        ("form", "id=1&ids=2", Some(json!({"id": 1, "ids": [2]}))),
+        ("form", "ids=2&ids=1", Some(json!({"ids": [2, 1]}))),
+        ("form", "id=1&id=2", None),
+        ("deepObject", "p[ids]=1", Some(json!({"ids": [1]}))),
+        (
+            "deepObject",
+            "p[ids]=2&p[ids]=1",
+            Some(json!({"ids": [2, 1]})),
+        ),
+        ("deepObject", "p[ids]=1&p[ids][0]=2", None),
+        ("deepObject", "p[id]=1&p[id]=2", None),
+    ] {
+        let found = read("query", style, true, "nested", text);
+        assert_eq!(found, expected, "{text}");
+    }
+}
+
+#[test]
 fn ambiguous_values_are_invalid() {
     for (schema, text) in [
         ("integer", "p=1&p=2"),

@@ -1,0 +1,57 @@
+//! What authentication plugins can find out about a client, judging by their configuration.
+
+use crate::model::PluginRow;
+use crate::plugin::{ConfigView, Descriptor};
+use crate::snapshot::{RouteEntry, Snapshot};
+
+/// The anonymous consumer. Plugins that have one are alternatives to each other.
+pub fn anonymous_consumer(row: &PluginRow) -> Option<&str> {
+    let name = row.config["anonymous"].as_str();
+    name.filter(|name| !name.is_empty())
+}
+
+/// Whether a plugin finds consumers by a name, so that they need no stored credential.
+pub fn maps_consumers(row: &PluginRow) -> bool {
+    let config = &row.config;
+    match row.name.as_str() {
+        "openid-connect" => config["consumer_claim"].get(0).is_some(),
+        "ldap-auth-advanced" => config["consumer_optional"] != true,
+        _ => config.get("consumer_by").is_some() && config["skip_consumer_lookup"] != true,
+    }
+}
+
+/// Whether a plugin also accepts the tokens that `oauth2` has issued to consumers.
+pub fn accepts_oauth2_tokens(row: &PluginRow) -> bool {
+    let mut methods = row.config["auth_methods"].as_array().into_iter().flatten();
+    methods.any(|method| method == "kong_oauth2")
+}
+
+/// Whether a plugin provides groups from a token, a directory or a certificate.
+pub fn provides_groups(row: &PluginRow) -> bool {
+    match row.name.as_str() {
+        "openid-connect" => row.config["authenticated_groups_claim"].get(0).is_some(),
+        "ldap-auth-advanced" => true,
+        _ => row.config["skip_consumer_lookup"] == true,
+    }
+}
+
+impl Snapshot {
+    /// Whether a plugin of a route may check the groups that an authentication plugin provides,
+    /// instead of a consumer's own.
+    pub fn checks_external_groups(
+        &self,
+        entry: &RouteEntry,
+        plugin: &Descriptor,
+        has_consumer: bool,
+    ) -> bool {
+        let configuration: &dyn ConfigView = self;
+        let running = || {
+            let planned = entry.plan.plugins.iter();
+            planned.filter_map(move |each| configuration.get::<PluginRow>(each.pick(None, &[])?.id))
+        };
+        plugin.name == "acl"
+            && running().any(|row| provides_groups(&row))
+            && (!has_consumer
+                || running().any(|row| row.config["always_use_authenticated_groups"] == true))
+    }
+}
