@@ -197,10 +197,14 @@ export interface Mark {
 
 const MAX_MARKS = 50;
 
-/** The changes in the time range: all, or those of an entity. */
-export async function loadMarks(row?: Row): Promise<Mark[]> {
+/** The filter for changes in the time range. */
+function inRange(): string {
   const { from, until, isLive } = timeRange();
-  const times = `&after=${Math.floor(from)}${isLive ? "" : `&before=${Math.ceil(until)}`}`;
+  return `&after=${Math.floor(from)}${isLive ? "" : `&before=${Math.ceil(until)}`}`;
+}
+
+/** The latest changes, by default in the time range: all, or those of an entity. */
+export async function loadMarks(row?: Row, times = inRange()): Promise<Mark[]> {
   const shared = row ? "&with_shared=1" : "";
   const marks = new Map<string, Mark>();
   for (const change of (await loadChanges(MAX_MARKS, row, times + shared)) ?? []) {

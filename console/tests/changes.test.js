@@ -204,3 +204,34 @@ test("joining a group can be undone", async (t) => {
   assert.deepEqual((await node.get("/consumers/anna/consumer_groups")).data, []);
   await close(page);
 });
+
+test("a problem shows a late edit of a list, and its revert in any time range", async (t) => {
+  const node = await gateway(t);
+  const long = "/a".repeat(40);
+  const route = await node.add("/routes", { name: "cart", paths: [long, "/old"] });
+  await node.send("PATCH", "/routes/cart", { paths: [long, "/new"] });
+  const [change] = (await node.get("/changes")).data;
+  await node.add(`/changes/${change.id}/revert`, {});
+  const now = Math.floor(Date.now() / 1000);
+  const alert = { rule: "failures", entity: { kind: "routes", ...route }, change };
+  const page = await openWithAlert(node, `/?range=${now - 900}-${now - 600}`, alert);
+  await page.locator(".alert.first li", { hasText: /old"] → ….*new"]/ }).waitFor();
+  await page.getByText(/^Reverted .* ago$/).waitFor();
+  await close(page);
+});
+
+test("an interrupted group takes one line, and its plugins have their place", async (t) => {
+  const node = await gateway(t);
+  const headers = { "X-Troop-Command": crypto.randomUUID() };
+  const add = (path, fields) =>
+    fetch(node.admin + path, { method: "POST", headers, body: new URLSearchParams(fields) });
+  await add("/services", { name: "pay", host: "a.test" });
+  await addAlone(node, "anna");
+  await add("/services/pay/plugins", { name: "cors" });
+  const page = await open(browser, node, "/changes");
+  await page.locator(".detail .head").getByText("on service pay").waitFor();
+  assert.equal(await page.locator(".master [data-row]").count(), 2);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByRole("dialog").getByText("Plugin cors on service pay").first().waitFor();
+  await close(page);
+});

@@ -100,6 +100,19 @@ test("selected services can be disabled, and deleted with their routes", async (
   await close(page);
 });
 
+test("a selected service is exported with its routes", async () => {
+  const page = await open(browser, node, "/services");
+  await select(page, ["payments"]);
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("group", { name: "Selected rows" }).getByText("Export YAML").click(),
+  ]);
+  const file = readFileSync(await download.path(), "utf8");
+  assert.match(file, /name: checkout/);
+  assert.doesNotMatch(file, /suggest/);
+  await close(page);
+});
+
 test("selected rows are exported as a file that can be imported", async () => {
   const page = await open(browser, node, "/services");
   await select(page, ["checkout"]);

@@ -18,7 +18,7 @@ use crate::actors::replication::Replication;
 use crate::admin::access::AdminUser;
 use crate::admin::access::reach::references;
 use crate::admin::batch;
-use crate::admin::changes::shown;
+use crate::admin::changes::places::Places;
 use crate::admin::context::AdminContext;
 use crate::admin::node::config;
 use crate::admin::request::AdminRequest;
@@ -152,6 +152,7 @@ impl DraftNode {
 /// what a deletion takes along. Without a database, it also has the configuration with the changes.
 pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminResult {
     let (is_file, includes_users) = (call.context.options.dbless, call.client.is_none());
+    let readable = Arc::clone(&call.catalog);
     let has_assumed = batch::assume(&mut call, handler).await?;
     let draft = DraftNode::editable(&call.context, &call.context.schemas);
     let is_cluster = call.context.cluster.is_some();
@@ -175,11 +176,9 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
                 .all(|(version, catalog)| user.may_read_row(version, catalog))
         });
     }
-    let shown = rows.iter().take(MAX_SHOWN).map(|row| {
-        let mut shown = shown::row(row, &draft.context.schemas, true);
-        shown::describe_certificates(&mut shown);
-        shown
-    });
+    let places = Places::new(&rows, &readable);
+    let shown = rows.iter().take(MAX_SHOWN);
+    let shown = shown.map(|row| places.shown(row, &draft.context.schemas, true));
     let mut tried = json!({
         "dry_run": true,
         "status": response.status,

@@ -105,8 +105,9 @@ impl Schemas {
             let before = catalog.get("plugins", &id);
             // a plugin that already can't be used doesn't prevent changes
             if before.is_none_or(|before| (self.check_plugin)(before, catalog).is_ok()) {
+                let name = row.name().unwrap_or_default();
                 let hint =
-                    format!("plugin {id} applies to all requests; this node would reject them");
+                    format!("{name} ({id}) applies to all requests; this node would reject them");
                 violations.1.push(("plugins".to_owned(), hint));
                 return Err(WriteError::schema_violation(violations));
             }

@@ -140,6 +140,8 @@ pub struct LuaRequest {
     pub body_ended_by: Vec<Uuid>,
     /// Whether code has failed.
     pub failed: bool,
+    /// Whether code has sent its own response.
+    pub exited: bool,
     /// The response of another server, or why there is none.
     pub received: Option<Result<HttpResponse, String>>,
 }

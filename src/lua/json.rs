@@ -22,6 +22,8 @@ const MAX_TABLES: usize = 100_000;
 pub const ARRAY: &str = "troop.array";
 /// The field of that metatable, and of the copies that sandboxes have.
 pub const ARRAY_FIELD: &str = "__array";
+/// Like [`ARRAY`], but it only affects empty tables. Also the name of that metatable's field.
+pub const EMPTY_ARRAY: &str = "__empty_array";
 
 /// Whether JSON's null becomes `ngx.null` or is left out.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,7 +129,11 @@ impl<'a> ValueBuilder<'a> {
                 }
                 if self.marks_all_arrays || list.is_empty() {
                     if self.array.is_none() {
-                        self.array = Some(self.lua.named_registry_value(ARRAY)?);
+                        let name = match self.marks_all_arrays {
+                            true => ARRAY,
+                            false => EMPTY_ARRAY,
+                        };
+                        self.array = Some(self.lua.named_registry_value(name)?);
                     }
                     table.set_metatable(self.array.clone())?;
                 }
@@ -194,8 +200,7 @@ fn convert(
             ));
         }
         Value::Table(table) => {
-            let is_array = |meta: Table| meta.raw_get(ARRAY_FIELD).unwrap_or(false);
-            if table.metatable().is_some_and(is_array) {
+            if is_marked(table, ARRAY_FIELD) {
                 let mut list = Vec::new();
                 for at in 1..=table.raw_len() {
                     let element = table.raw_get(at).map_err(|error| error.to_string())?;
@@ -210,7 +215,9 @@ fn convert(
             }
             match length(&fields)? {
                 Some(length) => list(fields, length),
-                None if empty_is_array && fields.is_empty() => Json::Array(Vec::new()),
+                None if fields.is_empty() && (empty_is_array || is_marked(table, EMPTY_ARRAY)) => {
+                    Json::Array(Vec::new())
+                }
                 None => object(fields)?,
             }
         }
@@ -221,6 +228,12 @@ fn convert(
             ));
         }
     })
+}
+
+/// Whether the table's metatable has this field.
+fn is_marked(table: &Table, field: &str) -> bool {
+    let has_field = |meta: Table| meta.raw_get(field).unwrap_or(false);
+    table.metatable().is_some_and(has_field)
 }
 
 /// A key as an index of an array, starting at 1.

@@ -137,6 +137,8 @@ pub struct ClientInfo {
     pub scheme: &'static str,
     /// Address and port of this end of the connection.
     pub local: IpAddr,
+    pub local_port: u16,
+    /// The port that clients use: `local_port`, unless `port_maps` maps it.
     pub port: u16,
     pub tls: Option<Arc<ClientTls>>,
 }
@@ -165,6 +167,7 @@ impl Default for ClientInfo {
             trusted: false,
             scheme: "http",
             local: ip,
+            local_port: 0,
             port: 0,
             tls: None,
         }
@@ -230,6 +233,14 @@ pub struct UpstreamRequest {
     pub inconclusive: bool,
     /// Whether the upstream aborted its response. Set before the log phase.
     pub has_aborted: bool,
+}
+
+/// A Host header: with the port, unless it is the scheme's default.
+pub fn host_with_port(host: &str, port: u16, scheme: &str) -> String {
+    match (scheme, port) {
+        ("http" | "grpc", 80) | ("https" | "grpcs", 443) => host.to_owned(),
+        _ => format!("{host}:{port}"),
+    }
 }
 
 /// Options that replace those of the service.

@@ -99,6 +99,7 @@ pub fn exchange(method: &str, target: &str, headers: &[(&str, &str)]) -> Exchang
         local: IpAddr::V4(Ipv4Addr::LOCALHOST),
         trusted: false,
         scheme: "http",
+        local_port: 8000,
         port: 8000,
         tls: None,
     };

@@ -12,6 +12,7 @@ use crate::catalog::vault::{Vaults, is_reference, process_variable};
 use crate::http::{LineText, percent};
 use crate::model::Service;
 use crate::plugin::Exchange;
+use crate::plugin::exchange::host_with_port;
 use crate::router::upstream_path;
 use crate::snapshot::target::{AddressPreview, Destination, SelectedAddress};
 use crate::snapshot::upstream_tls::{TlsConfigCache, UpstreamTls, UpstreamTlsOptions};
@@ -183,14 +184,6 @@ impl ServiceEntry {
 fn splits_segment(path: &str, length: usize) -> bool {
     let (start, rest) = path.as_bytes().split_at_checked(length).unwrap_or_default();
     !start.ends_with(b"/") && !matches!(rest, [] | [b'/', ..])
-}
-
-/// A Host header, with the port unless it is the scheme's default.
-fn host_with_port(host: &str, port: u16, scheme: &str) -> String {
-    match (scheme, port) {
-        ("http" | "grpc", 80) | ("https" | "grpcs", 443) => host.to_owned(),
-        _ => format!("{host}:{port}"),
-    }
 }
 
 fn upstream_tls(

@@ -626,7 +626,8 @@ fn changes_are_searched_without_their_secrets() {
     for (words, expected) in [
         ("SHOP-19", 2),
         ("shop-19+write_timeout", 1),
-        ("127.0.0.1+anna", 1),
+        ("127.0.0.1+consumers+anna", 1),
+        ("key-auths+of+consumer+anna", 2),
         ("key-auths", 2),
         ("s3cret", 0),
     ] {

@@ -78,6 +78,27 @@ fn code_sees_and_changes_requests_and_responses() {
 }
 
 #[test]
+fn upstream_variables_have_the_port_and_the_query_after_access() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let code = "ngx.header.x_host, ngx.header.x_uri = ngx.var.upstream_host, ngx.var.upstream_uri";
+    node.add_plugin("pre-function", json!({"header_filter": [code]}));
+    let response = node.proxy.get("/a?b=1");
+    let requests = upstream.requests();
+    assert_eq!(response.header("X-Host"), requests[0].header("Host"));
+    assert_eq!(response.header("X-Uri"), Some("/a?b=1"));
+}
+
+#[test]
+fn code_can_choose_the_format_of_an_error() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let code = "kong.response.error(403, 'no', { ['Content-Type'] = 'text/plain' })";
+    node.add_plugin("pre-function", json!({"access": [code]}));
+    assert!(node.proxy.get("/").text().starts_with("no\nrequest_id: "));
+}
+
+#[test]
 fn the_query_can_be_changed_before_there_is_a_route() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);

@@ -151,7 +151,7 @@
 
   /** One change for each line of the list, as those of a group share theirs. */
   function listed(some: Row[]): Row[] {
-    return some.filter(({ group }, at) => !group || group !== some[at - 1]?.group);
+    return [...Map.groupBy(some, ({ group, id }) => group ?? id).values()].map(([last]) => last);
   }
 
   const found = $derived(changes.filter(view[2]));
@@ -383,6 +383,7 @@
             {#if kindOf(row.entity) && row.action !== "deleted"}
               <a class="m cut" href={pageOf(row.entity, { id: row.id })}>{nameOfChanged(row)}</a>
             {:else}<b class="m cut">{nameOf(row)}</b>{/if}
+            {#if row.place}<span class="mid cut" title={row.place}>{row.place}</span>{/if}
             <span class="dim small end">{row.action}</span>
           </div>
           <Diff

@@ -74,7 +74,7 @@
   {/if}
 </div>
 {#if health.problems.length}
-  <div class={{ old: !isCurrent() }}><Problems {marks} /></div>
+  <div class={{ old: !isCurrent() }}><Problems /></div>
 {/if}
 {#if isCounted}
   <section class="region rule" aria-label="Traffic">

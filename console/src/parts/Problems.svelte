@@ -1,13 +1,17 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
   import { clock, health, isFailing, type Problem } from "../live.svelte";
-  import type { Mark } from "../traffic";
+  import { keepFresh } from "../state.svelte";
+  import { loadMarks, type Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
   import Status from "./Status.svelte";
 
-  /** All that is wrong, the worst first and with its details. */
-  let { marks }: { marks: Mark[] } = $props();
+  // All that is wrong, the worst first and with its details.
+
+  /** The latest changes, whatever time range the page shows. */
+  let marks: Mark[] = $state.raw([]);
+  keepFresh(async () => (marks = await loadMarks(undefined, "")), 15);
 
   /** With many problems, the others are shown on request. */
   const MAX = 8;

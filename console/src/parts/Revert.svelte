@@ -164,7 +164,7 @@
   {/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#each restored.slice(0, shown) as row (row.id)}
-    <p>{capitalized(noun(row.entity))} <b class="m">{nameOfChanged(row)}</b></p>
+    <p>{capitalized(noun(row.entity))} <b class="m">{nameOfChanged(row)}</b> {row.place}</p>
     <Diff
       before={readableVersion(row.before, restored)}
       after={readableVersion(row.after, restored)}

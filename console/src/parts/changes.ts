@@ -147,14 +147,24 @@ export interface Edit {
 const BY_ITSELF = ["created_at", "updated_at"];
 /** Longer values are cut. */
 const MAX_LENGTH = 48;
+/** How much of them is shown before their first difference. */
+const LEAD = 15;
 
-function short(value: unknown, field?: Field): string {
+function textOf(value: unknown, field?: Field): string {
   if (field && typeof value === "number") {
     // as in the gateway's summaries, which don't convert units
     return field.unit === "ms" ? `${grouped(value)} ms` : readable(field, value);
   }
   if (value === null || value === undefined) return "none";
-  const text = typeof value === "string" ? value : JSON.stringify(value);
+  return typeof value === "string" ? value : JSON.stringify(value);
+}
+
+/** Cuts a long text so that its first difference from another one stays visible. */
+function short(text: string, other: string): string {
+  let common = 0;
+  while (text[common] && text[common] === other[common]) common++;
+  const isLate = Math.max(text.length, other.length) > MAX_LENGTH && common > MAX_LENGTH - LEAD;
+  if (isLate) text = `…${text.slice(common - LEAD)}`;
   return text.length > MAX_LENGTH ? `${text.slice(0, MAX_LENGTH)}…` : text;
 }
 
@@ -174,7 +184,8 @@ export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit
     const [from, to] = [old, now].map((value) => withNames(field, value));
     if (isRecord(from) && isRecord(to)) return edits(known?.fields ?? [], from, to, `${field}.`);
     const hasOneUnit = known?.unit && typeof from === "number" && typeof to === "number";
-    const first = hasOneUnit ? grouped(from) : short(from, known);
-    return [{ field, before: first, after: short(to, known) }];
+    const first = hasOneUnit ? grouped(from) : textOf(from, known);
+    const second = textOf(to, known);
+    return [{ field, before: short(first, second), after: short(second, first) }];
   });
 }

@@ -95,6 +95,10 @@ export async function exportSelected(chosen: Selected[]): Promise<void> {
       const ids = new Set(rows.map((row) => row.service?.id ?? row.id));
       const services = (await all("/services")).filter((service) => ids.has(service.id));
       const routes = selected.filter((each) => each.path === "routes").map(({ row }) => row);
+      // a service without selected routes stands for all of them
+      for (const route of routes) ids.delete(route.service?.id ?? route.id);
+      const others = ids.size ? await allowed(all("/routes"), []) : [];
+      routes.push(...others.filter((route) => ids.has(route.service?.id)));
       return download("services.yaml", await exported(services, routes));
     }
     const fields = await schemaOf(kindOf(path)?.schema ?? path);

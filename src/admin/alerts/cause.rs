@@ -266,8 +266,16 @@ pub fn described(
     change
 }
 
-/// Whether more has changed than what describes an entity to people.
+/// Whether more has changed than what describes an entity to people, or a disabled plugin.
 fn affects_requests(changed: &ChangedRow) -> bool {
+    let is_plugin = changed.entity.name == PluginRow::entity().name;
+    let mut versions = changed.versions();
+    if is_plugin
+        && !changed.missed
+        && versions.all(|row| row.object().get("enabled") == Some(&Value::Bool(false)))
+    {
+        return false;
+    }
     let (Some(before), Some(after)) = (&changed.before, &changed.after) else {
         return true;
     };
@@ -353,10 +361,13 @@ impl RouteScope {
         // deleted upstreams aren't in the catalog
         let is_upstream = row.upstream.is_some() && row.upstream == self.host;
         let is_own = |id| self.ids.contains(id);
-        // other routes of the service have no effect, nor have their plugins
+        // plugins of the service's other routes have no effect, nor have those of other callers
         let is_part = row.owners.iter().any(|(_, id)| is_own(id))
-            && (row.owners.iter())
-                .all(|(entity, id)| *entity != Route::entity().name || is_own(id));
+            && row.owners.iter().all(|(entity, id)| match *entity {
+                "routes" => is_own(id),
+                "consumers" | "consumer_groups" => self.callers.affected.contains(id),
+                _ => true,
+            });
         row.is_global || is_upstream || is_part || is_caller || is_own(&row.id)
     }
 }
@@ -526,6 +537,8 @@ mod tests {
             ["plugins", {"consumer_group": gold}, true, true],
             ["plugins", {"consumer": other}, true, false],
             ["plugins", {"consumer": anna, "service": other}, true, false],
+            ["plugins", {"consumer": anna, "route": {"id": id(1)}}, true, true],
+            ["plugins", {"consumer": other, "route": {"id": id(1)}}, true, false],
             ["acls", {"consumer": anna}, false, true],
             ["consumer_group_consumers", {"consumer": anna, "consumer_group": other}, true, true],
             ["consumer_group_consumers", {"consumer": other, "consumer_group": gold}, true, false],
@@ -548,6 +561,18 @@ mod tests {
             };
             let is_found = scope.is_affected_by(&RowEffect::of(&row, &changed));
             assert_eq!(case[3], is_found, "{case}");
+        }
+    }
+
+    #[test]
+    fn plugins_that_stay_disabled_have_no_effect() {
+        for (was_on, is_on) in [(false, false), (true, false), (false, true)] {
+            let [before, after] = [(was_on, 1), (is_on, 2)].map(|(enabled, age)| {
+                let body = json!({"id": id(1), "enabled": enabled, "config": {"max_age": age}});
+                row(PluginRow::entity(), body)
+            });
+            let change = change(after, Some(before), &Catalog::default());
+            assert_eq!(affects_requests(&change.rows[0]), was_on || is_on);
         }
     }
 }

@@ -1,12 +1,13 @@
-//! `GET /changes?q=`: finds changes by their author, and by the names and changed fields of their
-//! entities. Secrets aren't searched, so that they can't be guessed. `?parent=` finds them by what
-//! their entities belong to.
+//! `GET /changes?q=`: finds changes by their author, and by the names, places and changed fields of
+//! their entities. Secrets aren't searched, so that they can't be guessed. `?parent=` finds them by
+//! what their entities belong to.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::places::Places;
 use super::summary;
 use crate::admin::access::AdminUser;
 use crate::admin::request::AdminRequest;
@@ -33,6 +34,8 @@ pub struct ChangeSearch {
     /// Whether global plugins and the parents themselves are found too.
     with_shared: bool,
     user: Option<Arc<AdminUser>>,
+    /// As far as the user may read it.
+    catalog: Arc<Catalog>,
     schemas: Schemas,
 }
 
@@ -59,6 +62,7 @@ impl ChangeSearch {
             parents,
             with_shared,
             user: call.user.clone(),
+            catalog: Arc::clone(&call.catalog),
             schemas: call.context.schemas.clone(),
         }))
     }
@@ -140,11 +144,13 @@ impl ChangeSearch {
         if missing.is_empty() {
             return Ok(true);
         }
-        for row in history.rows(change, MAX_ROWS)? {
-            *bytes += row.bytes();
-            if self.may_read(&row) {
-                remove_found(&mut missing, &summary::searched(&row, &self.schemas));
-            }
+        let mut rows = history.rows(change, MAX_ROWS)?;
+        *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
+        rows.retain(|row| self.may_read(row));
+        let places = Places::new(&rows, &self.catalog);
+        for row in &rows {
+            let text = summary::searched(row, &places, &self.schemas);
+            remove_found(&mut missing, &text);
             if missing.is_empty() {
                 break;
             }

@@ -107,7 +107,7 @@ pub fn hide_secrets(entity: &EntitySchema, body: &mut Object, context: &Validati
     secret_fields::hide(entity.record, config, body);
 }
 
-/// Marks hidden values that have changed.
+/// Marks values that have changed and are hidden, fully or in part.
 fn mark_changed(before: &Value, after: &Value, shown: &mut Value) {
     match (after, shown) {
         (Value::Object(after), Value::Object(shown)) => {
@@ -118,11 +118,18 @@ fn mark_changed(before: &Value, after: &Value, shown: &mut Value) {
             }
         }
         (Value::Array(after), Value::Array(shown)) => {
+            let before = before.as_array().map(Vec::as_slice).unwrap_or_default();
+            let is_resized = before.len() != after.len();
             for (at, (after, shown)) in after.iter().zip(shown).enumerate() {
-                mark_changed(before.get(at).unwrap_or(&Value::Null), after, shown);
+                // adding or removing an item moves the others, but doesn't change them
+                if !(is_resized && (*after == *shown || before.contains(after))) {
+                    mark_changed(before.get(at).unwrap_or(&Value::Null), after, shown);
+                }
             }
         }
-        (after, Value::String(shown)) if shown == HIDDEN && before != after => {
+        (Value::String(text), Value::String(shown))
+            if (shown == HIDDEN || *shown != *text) && before != after =>
+        {
             shown.push_str(" (changed)");
         }
         _ => {}
@@ -171,5 +178,18 @@ mod tests {
         assert_eq!(shown["before"]["key"], HIDDEN);
         assert_eq!(shown["after"]["key"], format!("{HIDDEN} (changed)"));
         assert_eq!(shown["action"], "updated");
+    }
+
+    #[test]
+    fn changes_of_partly_hidden_values_are_visible() {
+        let after = json!(["A:b", "Authorization:new"]);
+        for (before, mark) in [
+            (json!(["A:a", "Authorization:old"]), " (changed)"),
+            (json!(["Authorization:new"]), ""),
+        ] {
+            let mut shown = json!(["A:b", "Authorization:******"]);
+            mark_changed(&before, &after, &mut shown);
+            assert_eq!(shown, json!(["A:b", format!("Authorization:******{mark}")]));
+        }
     }
 }

@@ -19,6 +19,8 @@ const AUTOMATIC: [&str; 2] = ["created_at", "updated_at"];
 const MAX_FIELDS: usize = 2;
 /// Maximum length of a value, in bytes.
 const MAX_VALUE: usize = 40;
+/// How many bytes of long values are shown before their first difference.
+const LEAD: usize = 15;
 /// How many kinds of entities are named.
 const MAX_KINDS: usize = 3;
 /// The longest chain of owners: a plugin of a route of a service.
@@ -102,7 +104,7 @@ fn describe(
     let first = rows.first()?;
     let shown = shown::row(first, schemas, true);
     let id = first.id.to_string();
-    let sni = server_name(first, rows, places.catalog);
+    let sni = server_names(first, rows, places.catalog).into_iter().min();
     let name = shown["name"]
         .as_str()
         .or(sni.as_deref())
@@ -120,13 +122,10 @@ fn describe(
     };
     let mut text = match (shown["before"].as_object(), shown["after"].as_object()) {
         (Some(before), Some(after)) => {
-            let mut fields = Vec::new();
-            let subschema = validate::find_subschema(first.entity, after, &schemas.context());
-            let config = subschema.ok().flatten().and_then(|part| part.config);
-            let (record, names) = (Some(first.entity.record), Some(names));
-            compare([before, after], record, config, names, "", &mut fields);
+            let fields = changed_fields(first.entity, [before, after], names, schemas);
             let rest = fields.len().saturating_sub(MAX_FIELDS);
-            fields.truncate(MAX_FIELDS);
+            let fields = fields.into_iter().take(MAX_FIELDS);
+            let fields: Vec<String> = fields.map(|field| field.summary).collect();
             let more = match rest {
                 0 => String::new(),
                 1 => " and 1 more field".to_owned(),
@@ -171,37 +170,66 @@ pub fn main_row(row: &ChangedRow, find: impl Fn(&str, Uuid) -> Option<ChangedRow
     }
 }
 
-/// What a search looks at: the row's entity, ID and name, and what has happened to it.
-pub fn searched(row: &ChangedRow, schemas: &Schemas) -> String {
+/// What a search looks at: the row's entity, ID, names and place, and what has happened to it.
+/// `places` must only have what the user may read.
+pub(super) fn searched(row: &ChangedRow, places: &Places<'_>, schemas: &Schemas) -> String {
     let shown = shown::row(row, schemas, true);
     let texts = ["entity", "id", "name", "action"].map(|field| shown[field].as_str());
     let mut texts: Vec<String> = texts.into_iter().flatten().map(str::to_owned).collect();
     texts.push(row.entity.path().to_owned());
+    texts.extend(places.of(row));
+    // deleted SNIs are searched as rows of their own
+    texts.extend(server_names(row, &[], places.catalog));
     if let (Some(before), Some(after)) = (shown["before"].as_object(), shown["after"].as_object()) {
-        compare([before, after], None, None, None, "", &mut texts);
+        for field in changed_fields(row.entity, [before, after], places, schemas) {
+            texts.push(field.summary);
+            let values = field.values.into_iter().map(whole);
+            texts.extend(values.filter(|text| !is_unreadable(text)));
+        }
     }
     texts.join(" ")
 }
 
 /// Certificates are known by their SNIs. Those of a deleted one are in `rows`.
-fn server_name(row: &ChangedRow, rows: &[ChangedRow], catalog: &Catalog) -> Option<String> {
+fn server_names(row: &ChangedRow, rows: &[ChangedRow], catalog: &Catalog) -> Vec<String> {
     if row.entity.name != "certificates" {
-        return None;
+        return Vec::new();
     }
     let deleted = rows.iter().filter_map(|other| other.before.as_ref());
     let deleted = deleted.filter(|other| other.schema.name == "snis" && other.belongs_to(row.id));
     let snis = catalog.children("snis", "certificate", row.id);
-    snis.chain(deleted).filter_map(|sni| sni.name()).min()
+    snis.chain(deleted).filter_map(|sni| sni.name()).collect()
+}
+
+/// A field that differs between two versions of a row.
+struct ChangedField<'a> {
+    /// `retries 5 → 0`
+    summary: String,
+    /// Before and after.
+    values: [&'a Value; 2],
+}
+
+fn changed_fields<'a>(
+    entity: &EntitySchema,
+    versions: [&'a Object; 2],
+    names: &Places<'_>,
+    schemas: &Schemas,
+) -> Vec<ChangedField<'a>> {
+    let subschema = validate::find_subschema(entity, versions[1], &schemas.context());
+    let config = subschema.ok().flatten().and_then(|part| part.config);
+    let (record, mut fields) = (Some(entity.record), Vec::new());
+    compare(versions, record, config, names, "", &mut fields);
+    fields
 }
 
 /// Adds a description of each field that differs. `config` is the schema of a plugin's own fields.
-fn compare(
-    [before, after]: [&Object; 2],
+fn compare<'a>(
+    [before, after]: [&'a Object; 2],
     record: Option<&RecordSchema>,
     config: Option<&RecordSchema>,
-    names: Option<&Places<'_>>,
+    names: &Places<'_>,
     path: &str,
-    fields: &mut Vec<String>,
+    fields: &mut Vec<ChangedField<'a>>,
 ) {
     let removed = before.keys().filter(|name| !after.contains_key(*name));
     for name in after.keys().chain(removed) {
@@ -211,27 +239,29 @@ fn compare(
         }
         let field = format!("{path}{name}");
         let known = record.and_then(|record| record.get(name));
-        if let Some(FieldKind::Foreign { to, .. }) = known.map(|known| &known.kind)
-            && let Some(names) = names
-        {
-            let [old, new] = [old, new].map(|key| {
-                let id = key["id"].as_str().and_then(|id| id.parse().ok());
-                id.map_or_else(|| short(key), |id| names.name(to, id))
-            });
-            fields.push(format!("{field} {old} → {new}"));
-            continue;
-        }
-        match (old, new) {
-            (Value::Object(old), Value::Object(new)) => {
-                let inner: Option<&RecordSchema> = match known.map(|known| &known.kind) {
+        let difference = match (known.map(|known| &known.kind), old, new) {
+            (Some(FieldKind::Foreign { to, .. }), _, _) => {
+                let [old, new] = [old, new].map(|key| {
+                    let id = key["id"].as_str().and_then(|id| id.parse().ok());
+                    id.map_or_else(|| whole(key), |id| names.name(to, id))
+                });
+                format!("{old} → {new}")
+            }
+            (kind, Value::Object(old), Value::Object(new)) => {
+                let inner: Option<&RecordSchema> = match kind {
                     Some(FieldKind::Record(inner)) => Some(inner),
                     _ => config,
                 };
                 compare([old, new], inner, None, names, &format!("{field}."), fields);
+                continue;
             }
-            _ if new.as_str().is_some_and(is_unreadable) => fields.push(format!("{field} changed")),
-            _ => fields.push(format!("{field} {}", values(old, new, known))),
-        }
+            _ if new.as_str().is_some_and(is_unreadable) => "changed".to_owned(),
+            _ => values(old, new, known),
+        };
+        fields.push(ChangedField {
+            summary: format!("{field} {difference}"),
+            values: [old, new],
+        });
     }
 }
 
@@ -243,10 +273,10 @@ fn is_unreadable(text: &str) -> bool {
 /// `60,000 → 200 ms`
 fn values(old: &Value, new: &Value, field: Option<&Field>) -> String {
     let is_port = field.is_some_and(|field| field.name.ends_with("port"));
-    let [mut before, mut after] = [old, new].map(|value| match value {
+    let [mut before, mut after] = shortened([old, new].map(|value| match value {
         Value::Number(number) if !is_port => grouped(number),
-        value => short(value),
-    });
+        value => whole(value),
+    }));
     if let Some(unit) = field.and_then(form::unit) {
         let last = match new.is_null() {
             true => &mut before,
@@ -258,16 +288,30 @@ fn values(old: &Value, new: &Value, field: Option<&Field>) -> String {
     format!("{before} → {after}")
 }
 
-fn short(value: &Value) -> String {
-    let text = match value {
-        Value::Null => return "none".to_owned(),
+fn whole(value: &Value) -> String {
+    match value {
+        Value::Null => "none".to_owned(),
         Value::String(text) => text.clone(),
         value => value.to_string(),
-    };
-    if text.len() <= MAX_VALUE {
-        return text;
     }
-    format!("{}…", &text[..text.floor_char_boundary(MAX_VALUE)])
+}
+
+/// Cuts two long texts so that their first difference stays visible.
+fn shortened([old, new]: [String; 2]) -> [String; 2] {
+    let pairs = old.bytes().zip(new.bytes());
+    let common = pairs.take_while(|(old, new)| old == new).count();
+    let is_late = old.len().max(new.len()) > MAX_VALUE && common > MAX_VALUE - LEAD;
+    [old, new].map(|mut text| {
+        if is_late {
+            let start = text.floor_char_boundary(common - LEAD);
+            text.replace_range(..start, "…");
+        }
+        if text.len() > MAX_VALUE {
+            let end = text.floor_char_boundary(MAX_VALUE);
+            text.replace_range(end.., "…");
+        }
+        text
+    })
 }
 
 #[cfg(test)]
@@ -341,5 +385,43 @@ mod tests {
         let text = summary(old, service(json!({"name": "s", "path": path})), 1);
         assert!(text.len() < 80 && text.ends_with('…'), "{text}");
         assert!(is_unreadable("-----BEGIN CERTIFICATE-----\nMIIB"));
+    }
+
+    #[test]
+    fn late_differences_stay_visible() {
+        let [old, new] = ["old", "new"]
+            .map(|last| service(json!({"name": "s", "tags": ["ä".repeat(50), last]})));
+        let expected = r#"s tags …ääääää","old"] → …ääääää","new"]"#;
+        assert_eq!(summary(old, new, 1), expected);
+    }
+
+    #[test]
+    fn snis_and_whole_values_are_searched() {
+        let id = Uuid::from_u128(1);
+        let row = |entity: &str, body: Value| {
+            let entity = entities::entity(entity).expect("an entity");
+            Arc::new(Row::new(entity, id, body.as_object().expect("an object")))
+        };
+        let sni = json!({"name": "shop.test", "certificate": {"id": id}});
+        let catalog = Catalog::of([row("snis", sni)]);
+        let long = "/a".repeat(50);
+        for (entity, body, expected) in [
+            ("certificates", json!({"key": "s3cret"}), "shop.test"),
+            ("services", json!({"read_timeout": 8080}), "8080"),
+            ("services", json!({"path": long}), long.as_str()),
+        ] {
+            let after = row(entity, body);
+            let changed = ChangedRow {
+                entity: after.schema,
+                id,
+                before: Some(row(entity, json!({"id": id}))),
+                after: Some(after),
+                missed: false,
+            };
+            let places = Places::new([&changed], &catalog);
+            let text = searched(&changed, &places, &Schemas::bare());
+            assert!(text.contains(expected), "{text}");
+            assert!(!text.contains("s3cret"), "{text}");
+        }
     }
 }

@@ -103,7 +103,7 @@ function request.get_forwarded_port()
   during(ANY)
   local host = state.forwarded("host")
   return valid_port(state.forwarded("port")) or valid_port(host and host:match(":(%d+)$"))
-    or tonumber(native.variable("server_port"))
+    or native.external_port()
 end
 function request.get_forwarded_path()
   during(ANY)
@@ -425,15 +425,15 @@ kong.table = {
   end,
 }
 
--- `shared` is for all plugins of a request, `plugin` only for this one.
+-- `shared` is for all plugins of a request, `plugin` for all configurations of this one.
 kong.ctx = setmetatable({}, {
   __index = function(_, name)
     if name == "shared" then
       return state.shared()
     elseif name == "plugin" then
-      local plugins = state.request.plugins
-      plugins[state.plugin] = plugins[state.plugin] or {}
-      return plugins[state.plugin]
+      local plugins, plugin = state.request.plugins, native.plugin_name()
+      plugins[plugin] = plugins[plugin] or {}
+      return plugins[plugin]
     end
   end,
 })

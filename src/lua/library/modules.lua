@@ -18,7 +18,7 @@ local UNAVAILABLE_SETTINGS = {
 
 -- An instance of cjson with its own settings. A safe one returns errors instead of raising them.
 local function new_cjson(is_safe)
-  local cjson = { null = native.null, array_mt = native.array, empty_array_mt = native.array }
+  local cjson = { null = native.null, array_mt = native.array, empty_array_mt = native.empty_array }
   cjson.empty_array = setmetatable({}, native.array)
   -- `encode_keep_buffer` only decides when cjson frees memory, so results don't depend on it.
   local settings = {
@@ -261,20 +261,34 @@ modules["ngx.resp"] = ngx.resp
 modules["ngx.errlog"] = { raw_log = ngx.log }
 
 local re = setmetatable({}, { __index = ngx.re })
-function re.split(subject, regex, options, _, limit)
+function re.split(subject, regex, options, context, limit)
   subject = tostring(subject)
-  local parts, at = {}, 1
-  while not limit or limit < 1 or #parts + 1 < limit do
-    local from, to, problem = ngx.re.find(subject, regex, options, { pos = at })
+  local parts, start = {}, context and context.pos or 1
+  if start > #subject then
+    return parts
+  end
+  local is_limited = limit and limit > 0
+  local fields, search = 1, { pos = start }
+  while search.pos <= #subject and not (is_limited and fields >= limit) do
+    local separator, problem = ngx.re.match(subject, regex, options, search)
     if problem then
       return nil, problem
-    elseif not from or to < from then
+    elseif not separator then
       break
+    elseif search.pos == start then
+      -- an empty match at the start of a field separates nothing: skip one character
+      local is_utf8 = options and options:find("[uU]")
+      search.pos = is_utf8 and subject:match("^.[\128-\191]*()", start) or start + 1
+    else
+      parts[#parts + 1] = subject:sub(start, search.pos - #separator[0] - 1)
+      parts[#parts + 1] = separator[1] or nil
+      fields, start = fields + 1, search.pos
     end
-    parts[#parts + 1] = subject:sub(at, from - 1)
-    at = to + 1
   end
-  parts[#parts + 1] = subject:sub(at)
+  parts[#parts + 1] = subject:sub(start)
+  while not is_limited and parts[#parts] == "" do
+    parts[#parts] = nil
+  end
   return parts
 end
 modules["ngx.re"] = re

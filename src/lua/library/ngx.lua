@@ -303,7 +303,7 @@ ngx.config = { subsystem = "http", debug = false }
 
 local variables = {
   args = function(value) native.set_query(value or "") end,
-  upstream_host = function(value) native.set_header(REQUEST, "Host", value) end,
+  upstream_host = native.set_upstream_host,
   upstream_scheme = function(value)
     if value ~= "http" and value ~= "https" then
       error("unsupported scheme: " .. text(value), 3)
@@ -336,7 +336,6 @@ ngx.var = setmetatable({}, {
 ngx.header = setmetatable({}, {
   __index = function(_, name) return native.header_values(RESPONSE, name) end,
   __newindex = function(_, name, value)
-    name = name:gsub("_", "-")
     if value == nil then
       return native.clear_header(RESPONSE, name)
     end

@@ -226,6 +226,8 @@ local function view(original)
         return nil
       elseif value == native.array then
         value = { __array = true }
+      elseif value == native.empty_array then
+        value = { __empty_array = true }
       elseif getmetatable(value) == native.array then
         value = setmetatable({}, native.array)
       elseif type(value) == "table" then

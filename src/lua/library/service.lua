@@ -343,6 +343,7 @@ end
 local function header_list(headers)
   local list, has_type = {}, false
   for name, value in pairs(headers or {}) do
+    name = name:gsub("_", "-")
     has_type = has_type or lower(name) == "content-type"
     for _, one in ipairs({ state.header_values(value) }) do
       list[#list + 1], list[#list + 2] = name, one

@@ -56,9 +56,20 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "secret", secret)?;
     set(lua, native, "trusted", trusted)?;
     set(lua, native, "plugin_id", plugin_id)?;
+    set(lua, native, "plugin_name", plugin_name)?;
+    set(lua, native, "external_port", external_port)?;
     set(lua, native, "pid", |_, ()| Ok(std::process::id()))?;
     set(lua, native, "hostname", hostname)?;
     set(lua, native, "node_id", node_id)
+}
+
+fn plugin_name(_: &Lua, (): ()) -> mlua::Result<&'static str> {
+    with(|current| Ok(current.owner.plugin))
+}
+
+/// The port that clients use (`port_maps`).
+fn external_port(_: &Lua, (): ()) -> mlua::Result<u16> {
+    with(|current| Ok(current.x.client.port))
 }
 
 /// The `route`, `service` or `consumer` of the request.

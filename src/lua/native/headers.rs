@@ -1,13 +1,16 @@
 //! Request and response headers.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use mlua::{BString, Lua, LuaString, Table, Value, Variadic};
 
 use super::set;
 use crate::http::Headers;
+use crate::http::syntax::is_host;
 use crate::kit::auth::is_identity;
-use crate::lua::current::{CurrentRequest, LuaRequest, with};
+use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, with};
+use crate::lua::request_changes::in_a_header;
 use crate::plugin::Exchange;
 use crate::plugin::forwarded::is_forwarded;
 
@@ -23,26 +26,30 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "service_header", service_header)?;
     set(lua, native, "service_headers", service_headers)?;
     set(lua, native, "set_header", set_header)?;
+    set(lua, native, "set_upstream_host", set_upstream_host)?;
     set(lua, native, "add_header", add_header)?;
     set(lua, native, "clear_header", clear_header)
 }
 
 /// A header of the request, or of the response.
 fn header(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Option<LuaString>> {
-    with(|current| first_value(lua, chosen(current, of_response), &name))
+    with(|current| first_value(lua, chosen(current, of_response), of_response, &name))
 }
 
 /// A header as the upstream has sent it.
 fn service_header(lua: &Lua, name: LuaString) -> mlua::Result<Option<LuaString>> {
-    with(|current| first_value(lua, of_service(current.x), &name))
+    with(|current| first_value(lua, of_service(current.x), true, &name))
 }
 
 /// The first value of a header. Underscores also stand for hyphens.
-fn first_value(lua: &Lua, headers: &Headers, name: &LuaString) -> mlua::Result<Option<LuaString>> {
-    let name = name.to_string_lossy();
-    let value = headers
-        .get(&name)
-        .or_else(|| headers.get(&name.replace('_', "-")));
+fn first_value(
+    lua: &Lua,
+    headers: &Headers,
+    of_response: bool,
+    name: &LuaString,
+) -> mlua::Result<Option<LuaString>> {
+    let name = name_to_read(headers, of_response, name);
+    let value = headers.get(&name);
     value.map(|value| lua.create_string(value)).transpose()
 }
 
@@ -58,15 +65,29 @@ pub fn spelling(headers: &Headers, name: &str) -> String {
     usual
 }
 
-/// The value of a header, or a list if it has several. In a response, the exact name takes
-/// precedence over its [`spelling`].
+/// The [`spelling`] of a name. In a response, the exact name takes precedence.
+fn name_to_read(headers: &Headers, of_response: bool, name: &LuaString) -> String {
+    let name = name.to_string_lossy();
+    if !name.contains('_') || (of_response && headers.contains(&name)) {
+        return name;
+    }
+    spelling(headers, &name)
+}
+
+/// As in OpenResty, underscores in the names of response headers become hyphens.
+fn name_to_write(of_response: bool, name: &[u8]) -> Cow<'_, [u8]> {
+    if !of_response || !name.contains(&b'_') {
+        return Cow::Borrowed(name);
+    }
+    let hyphenated = |&byte: &u8| if byte == b'_' { b'-' } else { byte };
+    Cow::Owned(name.iter().map(hyphenated).collect())
+}
+
+/// The value of a header, or a list if it has several.
 fn header_values(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Value> {
-    let mut name = name.to_string_lossy();
     with(|current| {
         let headers = chosen(current, of_response);
-        if !of_response || !headers.contains(&name) {
-            name = spelling(headers, &name);
-        }
+        let name = name_to_read(headers, of_response, &name);
         let mut values = Vec::new();
         for value in headers.get_all(&name) {
             values.push(Value::String(lua.create_string(value)?));
@@ -157,6 +178,16 @@ fn set_header(_: &Lua, (of_response, name, first, more): HeaderArguments) -> mlu
     })
 }
 
+/// Sets the Host header for the upstream, without affecting routing.
+fn set_upstream_host(_: &Lua, host: Option<LuaString>) -> mlua::Result<()> {
+    with(|current| {
+        if let Some(host) = host {
+            current.x.upstream.set_host_header(&host.to_string_lossy());
+        }
+        Ok(())
+    })
+}
+
 /// Adds values to a header.
 fn add_header(_: &Lua, (of_response, name, first, more): HeaderArguments) -> mlua::Result<()> {
     with(|current| {
@@ -171,13 +202,13 @@ fn add_header(_: &Lua, (of_response, name, first, more): HeaderArguments) -> mlu
     })
 }
 
-fn clear_header(_: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<()> {
+fn clear_header(_: &Lua, (of_response, name): (bool, BString)) -> mlua::Result<()> {
     with(|current| {
-        let is_length = name.as_bytes().eq_ignore_ascii_case(b"content-length");
+        let is_length = name_to_write(of_response, &name).eq_ignore_ascii_case(b"content-length");
         if of_response && is_length && !current.phase.is_early() {
             current.x.response.body_will_change();
         }
-        change(current, of_response, &name.as_bytes(), [].iter(), true);
+        change(current, of_response, &name, [].iter(), true);
         Ok(())
     })
 }
@@ -189,6 +220,7 @@ fn change<'v>(
     mut values: impl Iterator<Item = &'v BString>,
     replaces: bool,
 ) {
+    let name = &*name_to_write(of_response, name);
     if PROTECTED.iter().any(|kept| name.eq_ignore_ascii_case(kept)) {
         return;
     }
@@ -197,6 +229,10 @@ fn change<'v>(
     if !of_response && name.eq_ignore_ascii_case(b"host") {
         if let Some(host) = values.next() {
             x.upstream.set_host_header(&String::from_utf8_lossy(host));
+            // the router reads this header
+            if current.phase == LuaPhase::Rewrite && is_host(host) {
+                x.request.headers.set("Host", host.as_slice());
+            }
         }
         return;
     }
@@ -223,7 +259,11 @@ fn change<'v>(
         });
     }
     for value in values {
-        headers.append(name, value.trim_ascii_start());
+        if !of_response && let Ok(text) = std::str::from_utf8(value) {
+            headers.append(name, in_a_header(text).trim_ascii_start());
+        } else {
+            headers.append(name, value.trim_ascii_start());
+        }
     }
 }
 

@@ -214,7 +214,13 @@ fn exit_with_error(
 /// Ends the request with this response, and with the headers that were set earlier.
 fn respond(status: u16, headers: Headers, body: ReplyBody) -> mlua::Result<()> {
     with(|current| {
-        let mut all = std::mem::take(&mut current.x.shared::<LuaRequest>().headers);
+        let request = current.x.shared::<LuaRequest>();
+        request.exited = true;
+        let mut all = std::mem::take(&mut request.headers);
+        if matches!(body, ReplyBody::Default | ReplyBody::Message(_)) {
+            // an earlier type doesn't choose the format of an error
+            all.remove("content-type");
+        }
         for (name, _) in headers.iter() {
             all.retain(|found, _| !found.eq_ignore_ascii_case(name));
         }
@@ -333,12 +339,15 @@ fn set_status(_: &Lua, status: u16) -> mlua::Result<()> {
 fn source(_: &Lua, (): ()) -> mlua::Result<&'static str> {
     with(|current| {
         let x = &current.x;
-        let has_failed = x.find_shared::<LuaRequest>().is_some_and(|lua| lua.failed);
-        Ok(if has_failed {
+        let request = x.find_shared::<LuaRequest>();
+        let is_invalid = x.route.is_none() && x.response.status != 404;
+        Ok(if request.is_some_and(|request| request.failed) {
             "error"
+        } else if request.is_some_and(|request| request.exited) {
+            "exit"
         } else if x.source == ResponseSource::Upstream {
             "service"
-        } else if x.route.is_none() || !x.attempts.is_empty() {
+        } else if is_invalid || !x.attempts.is_empty() {
             "error"
         } else {
             "exit"

@@ -26,7 +26,7 @@ mod variables;
 use mlua::{FromLuaMulti, IntoLuaMulti, Lua, Table, Value};
 
 use super::custom_plugin::typedefs::TYPEDEFS;
-use super::json::{ARRAY, ARRAY_FIELD};
+use super::json::{ARRAY, ARRAY_FIELD, EMPTY_ARRAY};
 use super::limits;
 
 pub use client::db_entity;
@@ -37,9 +37,12 @@ pub use modules::{any_file, changed_files, files, find as find_module};
 pub fn table(lua: &Lua) -> mlua::Result<Table> {
     let array = lua.create_table_from([(ARRAY_FIELD, true)])?;
     lua.set_named_registry_value(ARRAY, &array)?;
+    let empty_array = lua.create_table_from([(EMPTY_ARRAY, true)])?;
+    lua.set_named_registry_value(EMPTY_ARRAY, &empty_array)?;
     let native = lua.create_table()?;
     native.set("null", Value::NULL)?;
     native.set("array", array)?;
+    native.set("empty_array", empty_array)?;
     let typedefs = TYPEDEFS.iter().map(|(name, _)| *name);
     native.set("typedefs", lua.create_sequence_from(typedefs)?)?;
     set(lua, &native, "closest_typedef", closest_typedef)?;

@@ -23,6 +23,7 @@ use crate::kit::request_json;
 use crate::lua::current::{CurrentRequest, with};
 use crate::model::{WORKSPACE, WORKSPACE_ID};
 use crate::plugin::Exchange;
+use crate::plugin::exchange::host_with_port;
 use crate::plugin::forwarded::forwarded_headers;
 
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
@@ -135,7 +136,7 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
         "scheme" => text(client.scheme)?,
         "server_addr" => shown(client.local),
         "server_name" => text("kong")?,
-        "server_port" => shown(client.port),
+        "server_port" => shown(client.local_port),
         "server_protocol" => shown(format_args!("HTTP/{}", x.request.version.number())),
         "ssl_cipher" => text(&tls?.cipher)?,
         "ssl_protocol" => text(tls?.version)?,
@@ -161,17 +162,21 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
             shown(addresses.collect::<Vec<_>>().join(", "))
         }
         "upstream_header_time" => upstream_time(x, x.timing.upstream_headers)?,
-        "upstream_host" => text(
-            x.upstream
-                .host_header
-                .as_deref()
-                .unwrap_or(&x.upstream.host),
-        )?,
+        "upstream_host" => {
+            let to = &x.upstream;
+            match to.host_header.as_deref() {
+                Some(host) => text(host)?,
+                None if x.attempts.is_empty() => text(&to.host)?,
+                None => shown(host_with_port(&to.host, to.port, &to.scheme)),
+            }
+        }
         "upstream_prefix" => text(x.upstream.prefix.as_deref()?)?,
         "upstream_response_time" => upstream_time(x, x.timing.upstream_finished)?,
         "upstream_scheme" => text(&x.upstream.scheme)?,
         "upstream_status" => shown(record::upstream_status(&x.attempts)),
-        "upstream_uri" => text(x.upstream.target.split('?').next()?)?,
+        // Kong adds the query after the access phase
+        "upstream_uri" if x.attempts.is_empty() => text(x.upstream.target.split('?').next()?)?,
+        "upstream_uri" => text(&x.upstream.target)?,
         "workspace_id" => text(WORKSPACE_ID)?,
         "workspace_name" => text(WORKSPACE)?,
         _ => return prefixed(current, name),

@@ -633,6 +633,10 @@ fn values_are_kept_between_phases() {
     let later = "kong.response.set_header('X-N', kong.ctx.shared.n .. ngx.ctx.n .. \
         tostring(kong.ctx.plugin.n))";
     code(LuaPhase::HeaderFilter, later).header_filter(&mut x);
+    assert_eq!(values(&x.response.headers, "x-n"), ["123"]);
+    let mut other = code(LuaPhase::HeaderFilter, later);
+    other.owner.plugin = "post-function";
+    other.header_filter(&mut x);
     assert_eq!(values(&x.response.headers, "x-n"), ["12nil"]);
     assert_eq!(values(&x.response.headers, "x-early"), ["e"]);
 }

@@ -44,6 +44,9 @@
 //! | 401 | No valid access token |
 //! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
 //! | 500 | The server can't be asked, or the consumer in `anonymous` doesn't exist |
+//!
+//! With `anonymous`, clients are anonymous while the server fails, unless another plugin
+//! authenticates them.
 
 #[cfg(test)]
 mod tests;
@@ -192,11 +195,7 @@ impl Plugin for OAuth2Introspection {
             ))),
             Some(token) => {
                 auth::reject_if_blocked(x, &self.services)?;
-                match self.claims(x, token).await {
-                    // an outage must not make clients anonymous
-                    Err(reply) if reply.status >= 500 => return Err(reply),
-                    claims => claims.map_err(AuthFailure::Rejected),
-                }
+                self.claims(x, token).await.map_err(AuthFailure::Rejected)
             }
         };
         let is_valid = claims.is_ok();

@@ -131,7 +131,7 @@ impl ErrorFormat {
     }
 }
 
-/// Sets `response` to a response of the gateway.
+/// Sets `response` to a response of the gateway. The reply's Content-Type overrides `form`.
 pub fn render(
     reply: Reply,
     form: ErrorFormat,
@@ -157,6 +157,8 @@ pub fn render(
         ReplyBody::Message(message) => message,
         ReplyBody::Default | ReplyBody::Failure(_) => default_message(status),
     };
+    let content_type = headers.get_str("Content-Type");
+    let form = content_type.and_then(ErrorFormat::accepted).unwrap_or(form);
     response.headers.set("Content-Type", form.content_type());
     if form == ErrorFormat::Grpc {
         response.status = 200;

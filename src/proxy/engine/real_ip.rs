@@ -96,6 +96,7 @@ mod tests {
             peer,
             trusted: false,
             scheme: "http",
+            local_port: 80,
             port: 80,
             tls: None,
         };

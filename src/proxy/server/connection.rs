@@ -63,6 +63,7 @@ pub async fn serve<H: RequestHandler>(
         trusted: false,
         scheme: "http",
         local: local.ip(),
+        local_port: port.address.port(),
         port: port.external,
         tls: None,
     };

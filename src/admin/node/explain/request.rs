@@ -139,6 +139,7 @@ impl ExplainedRequest {
             ip,
             peer: (ip, 0).into(),
             scheme,
+            local_port: port,
             port,
             tls,
             ..ClientInfo::default()

@@ -295,6 +295,9 @@ fn headers_with_underscores_are_found_but_cannot_replace_others() {
         assert_eq!(found.as_deref(), Ok(expected));
         let source = format!("kong.response.exit(200, ngx.var.http_{name} or 'none')");
         assert_eq!(response(&mut x, &source).1, expected);
+        let call = format!("kong.request.get_header('{name}')");
+        let source = format!("kong.response.exit(200, {call} or 'none')");
+        assert_eq!(response(&mut x, &source).1, expected);
     }
 }
 
@@ -304,4 +307,51 @@ fn multipart_forms_can_have_binary_values() {
         assert(kong.request.get_body().file == '\255\0')";
     let mut x = exchange("POST", "/", &[]);
     assert_eq!(response(&mut x, source), (0, String::new()));
+}
+
+#[test]
+fn rewrite_can_change_the_host_for_routing() {
+    for (source, host) in [
+        ("kong.service.request.set_header('Host', 'b')", "b"),
+        ("kong.service.request.set_header('Host', 'b/c')", "a"),
+        ("ngx.var.upstream_host = 'b'", "a"),
+    ] {
+        let mut x = exchange("GET", "/", &[("Host", "a")]);
+        run(code(LuaPhase::Rewrite, source).run(&mut x, LuaPhase::Rewrite)).expect("no response");
+        assert_eq!(values(&x.request.headers, "host"), [host], "{source}");
+    }
+}
+
+#[test]
+fn only_the_forwarded_port_is_mapped() {
+    let mut x = exchange("GET", "/", &[]);
+    x.client.port = 80;
+    let source = "local request = kong.request \
+        kong.response.exit(200, request.get_port() .. ' ' .. request.get_forwarded_port())";
+    assert_eq!(response(&mut x, source).1, "8000 80");
+}
+
+#[test]
+fn headers_are_written_as_in_openresty() {
+    let mut x = exchange("GET", "/", &[]);
+    response(&mut x, r"kong.service.request.set_header('x_a', 'a\r\nb')");
+    assert_eq!(values(&x.request.headers, "x_a"), ["a%0D%0Ab"]);
+    x.response.headers.append("X-A", "a");
+    let source = "kong.response.clear_header('x_a') kong.response.set_header('x_b', 'b') \
+        kong.response.exit(200, '', { x_c = 'c' })";
+    code(LuaPhase::HeaderFilter, source).header_filter(&mut x);
+    let found = ["x-a", "x-b", "x-c"].map(|name| x.response.headers.get_str(name));
+    assert_eq!(found, [None, Some("b"), Some("c")]);
+}
+
+#[test]
+fn missing_routes_and_replaced_responses_are_exits() {
+    use crate::plugin::exchange::ResponseSource::{Gateway, Upstream};
+    for (source, filter) in [(Gateway, "return"), (Upstream, "kong.response.exit(200)")] {
+        let mut x = exchange("GET", "/", &[]);
+        (x.route, x.source, x.response.status) = (None, source, 404);
+        code(LuaPhase::HeaderFilter, filter).header_filter(&mut x);
+        let read = "ngx.arg[1] = kong.response.get_source()";
+        assert_eq!(filtered(&mut x, read, [""]), ["exit"], "{filter}");
+    }
 }

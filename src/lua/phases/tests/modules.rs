@@ -59,3 +59,29 @@ fn lrucache_evicts_the_least_recently_used_key() {
         return keys .. c:count() .. c:capacity() end)(require('resty.lrucache').new(2))";
     assert_eq!(with_modules(&["resty.lrucache"], expression), "ca12");
 }
+
+#[test]
+fn empty_arrays_can_get_fields() {
+    for table in ["c.decode('[]')", "setmetatable({}, c.empty_array_mt)"] {
+        let expression = format!(
+            "(function(c) local t = {table} local empty = c.encode(t) t.a = 1 \
+            return empty .. c.encode(t) end)(require('cjson'))"
+        );
+        assert_eq!(with_modules(&["cjson"], &expression), r#"[]{"a":1}"#);
+    }
+}
+
+#[test]
+fn split_behaves_as_in_openresty() {
+    for (arguments, expected) in [
+        ("',a,,b,,', ','", "|a||b"),
+        ("'a,b,', ',', nil, nil, 5", "a|b|"),
+        ("'a,b,c', '(,)', nil, nil, 2", "a|,|b,c"),
+        ("'a,b,c', ',', nil, { pos = 3 }", "b|c"),
+        ("'abc', ''", "a|b|c"),
+        ("'äö', '', 'u'", "ä|ö"),
+    ] {
+        let expression = format!("table.concat(require('ngx.re').split({arguments}), '|')");
+        assert_eq!(with_modules(&["ngx.re"], &expression), expected);
+    }
+}
