@@ -183,7 +183,9 @@ test("the impact of a deleted key is measured on all requests", async (t) => {
   const node = await gateway(t);
   await node.add("/consumers", { username: "anna" });
   const key = await node.add("/consumers/anna/key-auth", { key: "secret" });
-  await node.send("DELETE", `/consumers/anna/key-auth/${key.id}`);
+  // as another tool, so that it isn't grouped with the creation
+  const options = { method: "DELETE", headers: { "User-Agent": "decK/1" } };
+  await fetch(`${node.admin}/key-auths/${key.id}`, options);
   const page = await open(browser, node, "/consumers");
   const [request] = await Promise.all([
     page.waitForRequest(/series\?.*measure=failed%2Cunanswered%2Crejected/),
@@ -200,6 +202,7 @@ test("joining a group can be undone", async (t) => {
   const page = await open(browser, node, "/consumers/anna");
   await page.getByRole("combobox", { name: "Add to group" }).selectOption({ label: "gold" });
   await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByRole("button", { name: "Undo the change" }).click();
   await page.getByText("Reverted", { exact: true }).first().waitFor();
   assert.deepEqual((await node.get("/consumers/anna/consumer_groups")).data, []);
   await close(page);

@@ -361,6 +361,45 @@ test("a secret comes from a vault, and a nested record is filled in", async () =
 });
 
 // the last test, because the gateway needs a token afterwards
+test("Copy works in a dialog without the clipboard API", async () => {
+  await node.add("/consumers", { username: "copier" });
+  await node.add("/consumers/copier/key-auth", { key: "copier-key" });
+  const page = await open(browser, node, "/consumers/copier");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  const clipboard = await page.evaluateHandle(() => navigator.clipboard);
+  await page.evaluate(() => delete Navigator.prototype.clipboard);
+  await page.getByRole("button", { name: "Rotate" }).click();
+  const dialog = page.getByRole("dialog", { name: "Rotate key" });
+  await dialog.getByRole("button", { name: "Add new key" }).click();
+  await dialog.getByRole("button", { name: "Copy" }).click();
+  const key = await dialog.locator(".secret").innerText();
+  assert.equal(await clipboard.evaluate((own) => own.readText()), key);
+  await close(page);
+});
+
+test("a certificate and its key can be chosen one after the other", async () => {
+  const { id } = await node.add("/certificates", certificate(["files.test"], 2));
+  const page = await open(browser, node, `/certificates/${id}`);
+  await page.getByRole("button", { name: "Replace" }).click();
+  const input = page.getByLabel("Certificate and private key", { exact: true });
+  for (const [name, text] of Object.entries(certificate(["files.test"], 90))) {
+    await input.setInputFiles({ name, mimeType: "text/plain", buffer: Buffer.from(text) });
+  }
+  await page.getByRole("row", { name: "Names" }).waitFor();
+  assert.equal(await input.inputValue(), "");
+  await close(page);
+});
+
+test("a new route with a host warns of a longer path without one", async () => {
+  await node.add("/routes", { name: "parcels", paths: ["/depot/parcels"] });
+  const page = await open(browser, node, "/new");
+  await page.getByRole("textbox", { name: "Host", exact: true }).fill("depot.test");
+  await page.getByRole("textbox", { name: "Path" }).fill("/depot");
+  await page.getByText("May take requests from parcels").waitFor();
+  assert.equal(await page.getByText("Available").count(), 0);
+  await close(page);
+});
+
 test("a team sees what it may not set or read", async () => {
   const tags = ["team-a"];
   await node.add("/services", { name: "own", url: "http://own.test", tags });
@@ -437,44 +476,5 @@ test("a user's own plugin in Lua has a form", async (t) => {
   await page.keyboard.press("Control+Enter");
   await page.locator(".toast").waitFor();
   assert.equal((await own.get("/plugins")).data[0].config.text, "hello");
-  await close(page);
-});
-
-test("Copy works in a dialog without the clipboard API", async () => {
-  await node.add("/consumers", { username: "copier" });
-  await node.add("/consumers/copier/key-auth", { key: "copier-key" });
-  const page = await open(browser, node, "/consumers/copier");
-  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
-  const clipboard = await page.evaluateHandle(() => navigator.clipboard);
-  await page.evaluate(() => delete Navigator.prototype.clipboard);
-  await page.getByRole("button", { name: "Rotate" }).click();
-  const dialog = page.getByRole("dialog", { name: "Rotate key" });
-  await dialog.getByRole("button", { name: "Add new key" }).click();
-  await dialog.getByRole("button", { name: "Copy" }).click();
-  const key = await dialog.locator(".secret").innerText();
-  assert.equal(await clipboard.evaluate((own) => own.readText()), key);
-  await close(page);
-});
-
-test("a certificate and its key can be chosen one after the other", async () => {
-  const { id } = await node.add("/certificates", certificate(["files.test"], 2));
-  const page = await open(browser, node, `/certificates/${id}`);
-  await page.getByRole("button", { name: "Replace" }).click();
-  const input = page.getByLabel("Certificate and private key", { exact: true });
-  for (const [name, text] of Object.entries(certificate(["files.test"], 90))) {
-    await input.setInputFiles({ name, mimeType: "text/plain", buffer: Buffer.from(text) });
-  }
-  await page.getByRole("row", { name: "Names" }).waitFor();
-  assert.equal(await input.inputValue(), "");
-  await close(page);
-});
-
-test("a new route with a host warns of a longer path without one", async () => {
-  await node.add("/routes", { name: "parcels", paths: ["/depot/parcels"] });
-  const page = await open(browser, node, "/new");
-  await page.getByRole("textbox", { name: "Host", exact: true }).fill("depot.test");
-  await page.getByRole("textbox", { name: "Path" }).fill("/depot");
-  await page.getByText("May take requests from parcels").waitFor();
-  assert.equal(await page.getByText("Available").count(), 0);
   await close(page);
 });

@@ -46,8 +46,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(5);
 /// How often to look for secrets that are due for a refresh.
 const TICK: Duration = Duration::from_secs(1);
-/// How long a value that nothing uses is kept for a change that may be about to take effect.
-const FRESH_FOR: Duration = Duration::from_secs(10);
 /// Secrets are forgotten when nothing has referred to them for this long.
 const UNUSED_FOR: Duration = Duration::from_secs(300);
 /// Maximum number of requests to a vault at the same time.
@@ -169,19 +167,12 @@ impl SecretCache {
         Vaults::of(&catalog, &process_variable).resolve(reference)
     }
 
-    /// Forgets failures and old values of these secrets, so that their vaults are asked again.
-    pub fn forget_outdated(&self, secrets: &HashSet<RemoteSecret>) {
-        let mut entries = self.entries.lock();
+    /// Forgets that these secrets couldn't be fetched, so that their vaults are asked again.
+    pub fn forget_failures(&self, secrets: &HashSet<RemoteSecret>) {
+        let _entries = self.entries.lock();
         let known = self.known();
         let mut next = RemoteSecrets::clone(&known);
-        for secret in secrets {
-            if let Some(entry) = entries.get_mut(secret)
-                && entry.fetched.is_none_or(|at| at.elapsed() > FRESH_FOR)
-            {
-                entry.fetched = None;
-                next.remove(secret);
-            }
-        }
+        next.retain(|secret, value| value.is_ok() || !secrets.contains(secret));
         if next.len() < known.len() {
             self.known.store(Arc::new(next));
         }
@@ -341,13 +332,18 @@ impl SecretCache {
     }
 
     /// Fetches the secrets that are due for a refresh, and forgets those that are no longer needed.
-    fn refresh(self: &Arc<Self>, needed: &HashSet<RemoteSecret>) {
+    /// `before` are those that were needed the last time.
+    fn refresh(self: &Arc<Self>, needed: &HashSet<RemoteSecret>, before: &HashSet<RemoteSecret>) {
         let now = Instant::now();
         let (mut due, mut failing) = (Vec::new(), Vec::new());
         let mut entries = self.entries.lock();
         for secret in needed {
             let entry = entries.entry(secret.clone()).or_default();
             entry.used = Some(now);
+            if !before.contains(secret) && entry.fetched.is_some_and(|at| now - at > 2 * TICK) {
+                // it may have changed while nothing referred to it
+                entry.next = Some(now);
+            }
             let is_due = match entry.next {
                 Some(next) => next <= now,
                 None => entry.fetched.is_none(),
@@ -367,11 +363,11 @@ impl SecretCache {
             }));
         }
         FailingSecrets::of(&self.services).set(failing, &self.services.metrics);
-        let before = entries.len();
+        let count = entries.len();
         entries.retain(|_, entry| {
             entry.is_fetching || entry.used.is_some_and(|used| now - used < UNUSED_FOR)
         });
-        if entries.len() < before {
+        if entries.len() < count {
             let mut next = RemoteSecrets::clone(&self.known.load());
             next.retain(|secret, _| entries.contains_key(secret));
             self.known.store(Arc::new(next));
@@ -402,11 +398,13 @@ async fn keep_fresh(cache: Arc<SecretCache>, configuration: Configuration) {
     loop {
         ticks.tick().await;
         let catalog = configuration.catalog();
-        if !catalog.same_references(&last) {
-            needed = catalog.remote_secrets(&process_variable);
-            last = catalog;
+        if catalog.same_references(&last) {
+            cache.refresh(&needed, &needed);
+        } else {
+            let next = catalog.remote_secrets(&process_variable);
+            cache.refresh(&next, &needed);
+            (needed, last) = (next, catalog);
         }
-        cache.refresh(&needed);
         configuration.refresh_secrets().await;
     }
 }

@@ -15,9 +15,12 @@ const NAMESPACE: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
 pub struct IdSalt(u64);
 
 impl IdSalt {
-    pub fn random() -> Self {
+    /// The salt of the store with this name. It must be the same for each sync, so that two of them
+    /// can't create an entity twice.
+    pub fn of(store: &str) -> Self {
+        let (_, bits) = Uuid::new_v5(&NAMESPACE, store.as_bytes()).as_u64_pair();
         // without the two bits of the UUID's variant
-        Self(Uuid::new_v4().as_u64_pair().1 & (u64::MAX >> 2))
+        Self(bits & (u64::MAX >> 2))
     }
 
     /// Keeps the first half, as the order of IDs can decide between routes.

@@ -162,7 +162,12 @@ impl Acl {
     fn groups_of(&self, x: &mut Exchange) -> Result<(&'static str, Vec<String>), Reply> {
         let anonymous = x.authenticated.credential.is_none();
         let Some(consumer) = &x.authenticated.consumer else {
-            return match x.authenticated.external_groups.clone() {
+            let mut groups = x.authenticated.external_groups.clone();
+            // a token can name consumer groups without a consumer
+            for name in self.consumer_groups(&*x.configuration, &x.authenticated.groups) {
+                groups.get_or_insert_default().push(name);
+            }
+            return match groups {
                 Some(groups) => Ok(("X-Authenticated-Groups", groups)),
                 None if anonymous => Err(Reply::error(401, "Unauthorized")),
                 None => Err(Reply::error(403, "You cannot consume this service")),
@@ -185,12 +190,19 @@ impl Acl {
         memberships: &[Uuid],
     ) -> Vec<String> {
         let mut groups = AclGroup::names(configuration, consumer);
-        if self.include_consumer_groups {
-            let ids = memberships.iter();
-            let named = ids.filter_map(|id| configuration.get::<ConsumerGroup>(*id));
-            groups.extend(named.map(|group| group.name.to_string()));
-        }
+        groups.extend(self.consumer_groups(configuration, memberships));
         groups
+    }
+
+    /// The names of these consumer groups, if they count.
+    fn consumer_groups(
+        &self,
+        configuration: &(dyn ConfigView + 'static),
+        ids: &[Uuid],
+    ) -> Vec<String> {
+        let ids = ids.iter().filter(|_| self.include_consumer_groups);
+        let groups = ids.filter_map(|id| configuration.get::<ConsumerGroup>(*id));
+        groups.map(|group| group.name.to_string()).collect()
     }
 }
 

@@ -191,9 +191,10 @@ struct CsrfTokens {
 }
 
 impl CsrfTokens {
-    /// The ID of the consumer or credential. Empty without authentication.
+    /// The ID of the consumer or credential. Empty for anonymous clients.
     fn identity(x: &Exchange) -> String {
         match (&x.authenticated.consumer, &x.authenticated.credential) {
+            (_, None) if !x.authenticated.unverified.is_empty() => String::new(),
             (Some(consumer), _) => consumer.id.to_string(),
             (None, Some(credential)) => credential.id.clone(),
             (None, None) => String::new(),

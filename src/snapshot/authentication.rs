@@ -29,7 +29,10 @@ pub fn accepts_oauth2_tokens(row: &PluginRow) -> bool {
 /// Whether a plugin provides groups from a token, a directory or a certificate.
 pub fn provides_groups(row: &PluginRow) -> bool {
     match row.name.as_str() {
-        "openid-connect" => row.config["authenticated_groups_claim"].get(0).is_some(),
+        "openid-connect" => ["authenticated_groups_claim", "consumer_groups_claim"]
+            .iter()
+            .any(|claim| row.config[claim].get(0).is_some()),
+        "pre-function" => row.config.to_string().contains("authenticated_groups"),
         "ldap-auth-advanced" => true,
         _ => row.config["skip_consumer_lookup"] == true,
     }

@@ -756,7 +756,7 @@ fn passwords_that_stop_working_are_reported() {
 }
 
 #[test]
-fn only_gateways_without_a_database_derive_the_same_ids() {
+fn single_nodes_with_a_store_derive_their_own_ids() {
     let folder = Folder::create();
     let file = folder.write("shop.yml", SHOP);
     for (settings, are_same) in [(&[][..], false), (&[("database", "off")], true)] {
@@ -771,4 +771,17 @@ fn only_gateways_without_a_database_derive_the_same_ids() {
             assert_eq!(first == second, are_same, "{first} and {second}");
         }
     }
+}
+
+#[test]
+fn each_sync_to_a_node_derives_the_same_ids() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let file = folder.write("shop.yml", SHOP);
+    let [first, second] = [(); 2].map(|()| {
+        run(&["config", "sync", &file, "-p", node.prefix_text()]);
+        let route = node.admin.get("/routes/shop").expect(200);
+        assert_eq!(node.admin.delete("/routes/shop").status, 204);
+        route["id"].clone()
+    });
+    assert_eq!(first, second);
 }

@@ -158,7 +158,7 @@ fn field_name(head: &[u8]) -> Option<String> {
     let mut found = None;
     for line in head.split("\r\n") {
         let is_repeated = disposition_in(line).is_some_and(|value| found.replace(value).is_some());
-        if line.contains(['\r', '\n']) || is_repeated {
+        if line.contains(['\r', '\n']) || line.starts_with([' ', '\t']) || is_repeated {
             return None;
         }
     }
@@ -182,10 +182,11 @@ pub fn parameter(value: &str, name: &str) -> Option<String> {
                 (value.trim().to_owned(), after)
             }
         };
-        // `name*` is another encoding of `name`
-        let key = key.trim();
-        if key.trim_end_matches('*').eq_ignore_ascii_case(name) {
-            if found.is_some() || key.ends_with('*') {
+        // after any parameters without a value
+        let key = key.rsplit(';').next()?.trim();
+        // `name*` and `name*0` are other encodings of `name`
+        if key.split('*').next()?.eq_ignore_ascii_case(name) {
+            if found.is_some() || key.contains('*') {
                 return None;
             }
             found = Some(value);
@@ -310,5 +311,17 @@ mod tests {
         };
         part.rename("new");
         assert_eq!(part.head, head("new"));
+    }
+
+    #[test]
+    fn a_second_name_cannot_be_hidden() {
+        for rest in ["; a; name=admin", "; name*0=admin", "\r\n ; name=admin"] {
+            let head = format!("Content-Disposition: form-data; name=\"x\"{rest}");
+            assert_eq!(field_name(head.as_bytes()), None, "{rest}");
+        }
+        assert_eq!(
+            parameter("a/b; boundary=b; a; boundary=c", "boundary"),
+            None
+        );
     }
 }

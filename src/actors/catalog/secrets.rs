@@ -33,8 +33,8 @@ impl Configuration {
             Ok([catalog, &plan.next].map(|catalog| catalog.remote_secrets(&process_variable)))
         });
         if let Ok([used, wanted]) = planned.await {
-            // only those in use are refreshed in the background
-            secrets.forget_outdated(&(&wanted - &used));
+            // only those in use are retried in the background
+            secrets.forget_failures(&(&wanted - &used));
             secrets.fetch_missing(wanted).await;
             self.refresh_secrets().await;
         }

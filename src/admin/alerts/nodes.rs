@@ -142,7 +142,10 @@ pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Aler
         let (missing, failing) = (&report.missing_redis, &report.failing_redis);
         let mut problems = Vec::new();
         if !missing.is_empty() {
-            problems.push(format!("can't connect to Redis ({})", missing.join(", ")));
+            problems.push(format!(
+                "can't connect or log in to Redis ({}; see the node's log)",
+                missing.join(", ")
+            ));
         }
         for (server, reason) in failing {
             if !missing.contains(server) {

@@ -51,6 +51,7 @@ pub struct ConfiguredNode {
     only_on_node: Vec<String>,
     /// Whether the node only accepts whole configurations.
     dbless: bool,
+    salt: IdSalt,
     /// The `ETag` of the configuration before it was read, if a sync replaces it.
     tag: Option<String>,
     /// Whether the node can make several changes at once.
@@ -136,6 +137,7 @@ impl ConfiguredNode {
             lua_modules: (configuration["untrusted_lua"] == "sandbox")
                 .then(|| serde_json::from_value(modules).unwrap_or_default()),
             dbless,
+            salt: id_salt(&root),
             tag,
             declared: declared.map(|(setting, value)| match setting {
                 "declarative_config" => value.to_owned(),
@@ -166,12 +168,7 @@ impl ConfiguredNode {
     /// The desired configuration.
     fn load(&self, document: &StateDocument, options: &SyncOptions) -> anyhow::Result<StateFile> {
         let schemas = options.left_out.added_to(&self.schemas);
-        let salt = match self.dbless {
-            // each replica is synced by itself, and all need the same IDs
-            true => IdSalt::default(),
-            false => IdSalt::random(),
-        };
-        let load = |schemas: &Schemas| document.load(&self.catalog, schemas, salt);
+        let load = |schemas: &Schemas| document.load(&self.catalog, schemas, self.salt);
         let mut file = load(&schemas).map_err(|error| {
             let load = |schemas: &Schemas| drop(load(schemas));
             lacking_files(&self.only_on_node, &schemas, load).map_or(error, anyhow::Error::msg)
@@ -209,6 +206,20 @@ impl ConfiguredNode {
             attempt += 1;
         }
     }
+}
+
+/// The salt for the node that has sent this response to `GET /`.
+fn id_salt(root: &serde_json::Value) -> IdSalt {
+    let settings = &root["configuration"];
+    // such nodes can be synced without knowing of each other, and need the same IDs
+    if settings["database"] == "off" || settings["cluster"] == true {
+        return IdSalt::default();
+    }
+    if settings["troop_store"] == "embedded" {
+        return IdSalt::of(&root["node_id"].to_string());
+    }
+    let database = ["pg_host", "pg_port", "pg_database", "pg_schema"];
+    IdSalt::of(&database.map(|name| settings[name].to_string()).join(" "))
 }
 
 /// Whether the node's configuration is known to have changed since it had `tag`.

@@ -265,7 +265,8 @@ impl Plugin for ResponseTransformerAdvanced {
         let changes_json = self.functions.is_some()
             || self.allowed.is_some()
             || self.changes.iter().any(|changes| !changes.json.is_empty());
-        if changes_json {
+        // a range would have status 206, and reveal a body that is replaced for 200
+        if changes_json || self.body.is_some() {
             gzip::ask_for_readable(&mut x.request.headers);
         }
         Ok(())

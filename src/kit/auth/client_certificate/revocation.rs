@@ -147,7 +147,8 @@ pub struct RevocationChecker {
     options: RevocationOptions,
     /// For `http` and `https`.
     clients: [HttpClient; 2],
-    statuses: RefreshedValues<KnownStatus>,
+    /// Separates the statuses of configurations with other options.
+    options_key: ResultKey,
     shared: Arc<SharedSources>,
 }
 
@@ -160,6 +161,7 @@ struct KnownStatus {
 
 /// What configurations share, by [`RevocationOptions::key`].
 struct SharedSources {
+    statuses: RefreshedValues<KnownStatus>,
     lists: RefreshedValues<Arc<RevocationList>>,
     /// Servers that have failed, and when to ask them again.
     failed: Mutex<LruCache<ResultKey, Instant>>,
@@ -173,9 +175,10 @@ impl RevocationChecker {
                 Some(proxy) => services.http.through(proxy.clone()),
                 None => services.http.clone(),
             }),
+            options_key: options.key(""),
             options,
-            statuses: RefreshedValues::new(STATUSES),
             shared: services.shared.get(|| SharedSources {
+                statuses: RefreshedValues::new(STATUSES),
                 lists: RefreshedValues::new(LISTS),
                 failed: Mutex::new(LruCache::new(SERVERS)),
             }),
@@ -187,7 +190,7 @@ impl RevocationChecker {
         self: &Arc<Self>,
         sources: &Arc<RevocationSources>,
     ) -> Result<bool, String> {
-        let status = match self.statuses.current.peek(sources.key) {
+        let status = match self.shared.statuses.current.peek(self.status_key(sources)) {
             Some(Poll::Ready(known)) => known?.status,
             _ => {
                 // in a task, so that a client can't keep an old status in use by disconnecting
@@ -202,6 +205,10 @@ impl RevocationChecker {
         Ok(status.revoked)
     }
 
+    fn status_key(&self, sources: &RevocationSources) -> ResultKey {
+        std::array::from_fn(|at| sources.key[at] ^ self.options_key[at])
+    }
+
     fn has_failed(&self, url: &str) -> bool {
         self.shared.failed.lock().contains(&self.options.key(url))
     }
@@ -211,19 +218,23 @@ impl RevocationChecker {
         let mut urls = sources.servers.iter().chain(&sources.lists);
         if urls.any(|url| self.has_failed(url))
             && let Some(last) = self
+                .shared
                 .statuses
-                .during_refresh(sources.key, |last| last.source_expires)
+                .during_refresh(self.status_key(sources), |last| last.source_expires)
         {
             return Ok(CertificateStatus {
                 revoked: last.status.revoked,
                 expires: last.source_expires,
             });
         }
-        let known = self.statuses.get(sources.key, || async {
-            let known = self.status(sources).await?;
-            let rest = known.status.expires.duration_since(UNIX_EPOCH + unix_now());
-            Ok((known, rest.unwrap_or_default().min(self.options.refresh)))
-        });
+        let known = self
+            .shared
+            .statuses
+            .get(self.status_key(sources), || async {
+                let known = self.status(sources).await?;
+                let rest = known.status.expires.duration_since(UNIX_EPOCH + unix_now());
+                Ok((known, rest.unwrap_or_default().min(self.options.refresh)))
+            });
         Ok(known.await?.status)
     }
 
@@ -432,6 +443,7 @@ mod tests {
     #[test]
     fn one_request_tries_a_failed_server_again() {
         let shared = SharedSources {
+            statuses: RefreshedValues::new(STATUSES),
             lists: RefreshedValues::new(LISTS),
             failed: Mutex::new(LruCache::new(SERVERS)),
         };
