@@ -250,6 +250,17 @@ mod tests {
     }
 
     #[test]
+    fn consumer_groups_count_without_a_consumer() {
+        for (list, is_allowed) in [("allow", true), ("deny", false)] {
+            let mut x = request(&[]);
+            x.authenticated.consumer = None;
+            x.authenticated.external_groups = Some(vec!["other".to_owned()]);
+            let config = json!({list: ["staff"], "include_consumer_groups": true});
+            assert_eq!(outcome(config, &mut x).is_ok(), is_allowed, "{list}");
+        }
+    }
+
+    #[test]
     fn groups_of_the_consumer() {
         assert_eq!(
             outcome(json!({"allow": ["gold"]}), &mut request(&["gold", "x"])),

@@ -212,7 +212,7 @@ fn quoted_text(text: &str) -> Option<(String, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{FormPart, Multipart};
+    use super::{FormPart, Multipart, field_name, parameter};
 
     /// Names and values.
     fn fields(content_type: &str, body: &str) -> Option<Vec<(String, String)>> {
