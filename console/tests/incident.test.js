@@ -192,7 +192,7 @@ function shareConsolePort(page, other) {
 
 test("a killed node is named within 5 seconds, and nothing old is shown as current", async (t) => {
   const nodes = await Promise.all((await cluster(t, 3)).map((begin) => begin()));
-  await Promise.all(nodes.map(ready));
+  await Promise.all(nodes.map((node) => ready(node)));
   const page = await open(browser, nodes[0], "/");
   await shareConsolePort(page, nodes[1]);
   await page.reload();
@@ -254,7 +254,7 @@ test("nodes with the same name are told apart, and each has its address", async 
   const nodes = await Promise.all(
     (await cluster(t, 2, { KONG_NODE_NAME: "vm" })).map((begin) => begin()),
   );
-  await Promise.all(nodes.map(ready));
+  await Promise.all(nodes.map((node) => ready(node)));
   const [own, other] = await Promise.all(
     nodes.map(async (node) => `vm (${(await node.get("/")).node_id.slice(0, 8)})`),
   );
@@ -276,8 +276,14 @@ test("nodes with the same name are told apart, and each has its address", async 
   await close(page);
 });
 
-async function ready(node) {
-  while (!(await fetch(`${node.admin}/status/ready`)).ok) await pause(100);
+async function ready(node, headers = {}) {
+  const deadline = Date.now() + 60_000;
+  for (;;) {
+    const response = await fetch(`${node.admin}/status/ready`, { headers });
+    if (response.ok) return;
+    assert.ok(Date.now() < deadline, `the node isn't ready: ${await response.text()}`);
+    await pause(100);
+  }
 }
 
 test("the console waits for a node to join, and resolves a conflict", async (t) => {
@@ -318,7 +324,7 @@ test("the console waits for a node to join, and resolves a conflict", async (t) 
 
 test("one node shows the load and the targets of another, and drains it", async (t) => {
   const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
-  await Promise.all(nodes.map(ready));
+  await Promise.all(nodes.map((node) => ready(node)));
   const healthchecks = {
     active: {
       healthy: { interval: 0.5, successes: 1 },
@@ -364,7 +370,7 @@ test("one node shows the load and the targets of another, and drains it", async 
 
 test("the cluster page has the propagation time and the shared rate limits", async (t) => {
   const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
-  await Promise.all(nodes.map(ready));
+  await Promise.all(nodes.map((node) => ready(node)));
   const page = await open(browser, nodes[0], "/cluster");
   await page.getByText("All 2 nodes in sync").waitFor();
   await page.getByText("No change was measured in this time").waitFor();
@@ -389,9 +395,7 @@ test("signing out ends a copy of the session on another node", async (t) => {
   const settings = { KONG_PASSWORD: "a-token-for-tests" };
   const nodes = await Promise.all((await cluster(t, 2, settings)).map((begin) => begin()));
   const headers = { "Kong-Admin-Token": settings.KONG_PASSWORD };
-  for (const { admin } of nodes) {
-    while (!(await fetch(`${admin}/status/ready`, { headers })).ok) await pause(100);
-  }
+  for (const node of nodes) await ready(node, headers);
   const pages = await Promise.all(nodes.map((node) => open(browser, node, "/cluster")));
   const [own, other] = pages;
   await own.getByLabel("Token").fill(settings.KONG_PASSWORD);

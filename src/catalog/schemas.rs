@@ -69,7 +69,7 @@ impl Schemas {
         Ok(plan)
     }
 
-    /// The same if vaults on other servers haven't been asked: assumes that they have all secrets.
+    /// Like [`Self::plan`], but assumes that remote vaults have all secrets.
     pub fn plan_offline(&self, catalog: &Catalog, change: Change) -> Result<Plan, WriteError> {
         let plan = catalog.plan(change, &self.context())?;
         let is_local = |row: &Row| !plan.next.needs_remote_secret(row, &process_variable);

@@ -227,7 +227,7 @@ impl CsrfTokens {
         let (payload, signatures) = token.split_at_checked(RANDOM + EXPIRY)?;
         let (own, public) = signatures.split_at_checked(SIGNATURE)?;
         let expiry = u64::from_be_bytes(payload[RANDOM..].try_into().ok()?);
-        if expiry <= now(x) {
+        if expiry <= now(x) || ![0, SIGNATURE].contains(&public.len()) {
             return None;
         }
         let expected = self.sign(payload, &Self::identity(x));

@@ -11,6 +11,7 @@ use crate::model::PluginRow;
 use crate::plugin::listing::Listing;
 use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
+use crate::snapshot::authentication::anonymous_consumer;
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
 
 /// How many configurations for other consumers are listed for each plugin.
@@ -164,13 +165,13 @@ impl RouteAccess {
             let Purpose::Authentication(credential) = descriptor.purpose else {
                 continue;
             };
-            match row.config.get("anonymous").and_then(Value::as_str) {
-                Some(anonymous) if !anonymous.is_empty() => {
+            match anonymous_consumer(row) {
+                Some(anonymous) => {
                     optional.push(credential);
                     // each plugin replaces the anonymous consumer of the one before
                     rejects_others = terminates(anonymous);
                 }
-                _ => required.push(credential),
+                None => required.push(credential),
             }
         }
         if needs_consumer && required.is_empty() && optional.is_empty() {

@@ -266,14 +266,11 @@ pub fn described(
     change
 }
 
-/// Whether more has changed than what describes an entity to people, or a disabled plugin.
+/// Whether a change can affect requests. Labels such as tags can't, nor can disabled plugins.
 fn affects_requests(changed: &ChangedRow) -> bool {
     let is_plugin = changed.entity.name == PluginRow::entity().name;
     let mut versions = changed.versions();
-    if is_plugin
-        && !changed.missed
-        && versions.all(|row| row.object().get("enabled") == Some(&Value::Bool(false)))
-    {
+    if is_plugin && !changed.missed && versions.all(|row| row.is_disabled()) {
         return false;
     }
     let (Some(before), Some(after)) = (&changed.before, &changed.after) else {

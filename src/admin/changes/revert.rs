@@ -23,15 +23,16 @@ use crate::model::{RbacRole, RbacUserRole};
 const MAX_NAMED: usize = 20;
 
 pub async fn revert(call: AdminRequest) -> AdminResult {
-    let mut found = FoundChange::of(&call).await?;
-    found.rows = found.rows_in_effect(&call.context.catalog.load());
+    let found = FoundChange::of(&call).await?;
+    let in_effect = found.rows_in_effect(&call.context.catalog.load());
+    let all = || found.rows.iter().chain(&in_effect);
     // before any validation, whose errors could contain their values
-    let mut restored = found.rows.iter().filter(|row| row.before.is_some());
+    let mut restored = all().filter(|row| row.before.is_some());
     if restored.any(|row| !call.may_read(row.entity.name)) {
         let message = "this would restore entities that your role doesn't include";
         return Err(AdminResponse::message(403, message));
     }
-    if found.rows.iter().any(|row| row.missed) {
+    if all().any(|row| row.missed) {
         return Err(AdminResponse::message(
             409,
             "this node has missed an earlier change of these entities and doesn't know what they \
@@ -43,7 +44,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         let hint = "to revert the part that it knows, add ?force=1 (--force)";
         return Err(AdminResponse::message(409, PARTIAL).hint(hint));
     }
-    let mut rows: Vec<ChangedRow> = found.rows.iter().cloned().map(reversed).collect();
+    let mut rows: Vec<ChangedRow> = in_effect.into_iter().map(reversed).collect();
     // deleted rows that have expired since
     rows.retain(|row| row.before.is_some() || row.after.is_some());
     let restored = call.context.validate(|_, context| {

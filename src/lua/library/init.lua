@@ -39,7 +39,7 @@ library.set_callout, library.callout = callouts.set_callout, callouts.callout
 library.describe, library.validate, library.handler =
   files.custom_plugins(native, kong, modules, library.unrestricted, library.view, unavailable)
 
--- The fields of each table of the PDK, except those that make up their fields, such as `kong.ctx`.
+-- The fields of each table of the PDK, except those with dynamic fields, such as `kong.ctx`.
 function library.pdk_fields()
   local all = {}
   local function add(path, fields)

@@ -266,7 +266,11 @@ impl Plugin for ResponseTransformerAdvanced {
             || self.allowed.is_some()
             || self.changes.iter().any(|changes| !changes.json.is_empty());
         // a range would have status 206, and reveal a body that is replaced for 200
-        if changes_json || self.body.is_some() {
+        let replaces_body = self
+            .body
+            .as_ref()
+            .is_some_and(|(statuses, _)| statuses.include(200));
+        if changes_json || replaces_body {
             gzip::ask_for_readable(&mut x.request.headers);
         }
         Ok(())

@@ -155,7 +155,7 @@ pub struct RevocationChecker {
 #[derive(Clone, Copy)]
 struct KnownStatus {
     status: CertificateStatus,
-    /// When the OCSP response or the list expires that the status is from.
+    /// When its OCSP response or revocation list expires.
     source_expires: SystemTime,
 }
 
