@@ -547,20 +547,15 @@ fn shipped_configuration_files_are_valid() {
     assert!(checked > 3, "the shipped configuration is in config/");
 }
 
-/// Checks a systemd unit: it uses existing settings, and starts and reloads the gateway.
+/// Checks a systemd unit: the default prefix is its state directory, it overrides nothing in the
+/// settings file, and it starts and reloads the gateway.
 fn unit(text: &str) {
-    let given = text
+    let variables: Vec<&str> = text
         .lines()
-        .filter_map(|line| line.strip_prefix("Environment=TROOP_"))
-        .filter_map(|line| line.split_once('='));
-    let given: Vec<String> = given.map(|(name, _)| name.to_lowercase()).collect();
-    assert!(
-        given.contains(&"prefix".to_owned())
-            && given
-                .iter()
-                .all(|name| TABLE.iter().any(|s| s.name == *name)),
-        "{given:?}"
-    );
+        .filter_map(|line| line.strip_prefix("Environment="))
+        .collect();
+    assert_eq!(variables, ["XDG_DATA_HOME=/var/lib"]);
+    assert!(text.contains("\nStateDirectory=troop\n"));
     assert!(
         text.contains("\nExecStart=")
             && text.contains(" start\n")

@@ -39,7 +39,7 @@ function bypassed({ bypassed: pairs }: Row): string {
 function madeClosed({ made_closed: names = [] }: Row): string {
   if (!names.length) return "";
   const routes = `${count(names.length, "route")}: ${listed(names)}`;
-  return `Without an authentication plugin, acl rejects all requests to ${routes}`;
+  return `Without a plugin that identifies consumers, acl rejects all requests to ${routes}`;
 }
 
 /** Whether the row of a dry run is deleted or disabled. */
@@ -90,39 +90,6 @@ function brokenReferences({ broken_references: found = [] }: Row): string[] {
   });
 }
 
-/** A list in the Admin API, and whether one of its entities uses a name. */
-type Use = [path: string, uses: (row: Row, name: string) => boolean];
-
-function listsGroup({ name, config }: Row, group: string): boolean {
-  if (name !== "acl" || !config.include_consumer_groups) return false;
-  return [config.allow, config.deny].flat().includes(group);
-}
-
-/** The uses of names that aren't in `broken_references` of a dry run. */
-const NAME_USES: { entity: string; field: string; result: string; uses: Use[] }[] = [
-  {
-    entity: "upstreams",
-    field: "name",
-    result: "Their requests will fail with 503, unless DNS knows the name.",
-    uses: [["/services", ({ host }, name) => host === name]],
-  },
-  {
-    entity: "consumer_groups",
-    field: "name",
-    result: "Their rules for this group will no longer apply.",
-    uses: [["/plugins?where=name=acl", listsGroup]],
-  },
-  {
-    entity: "vaults",
-    field: "prefix",
-    result: "They will no longer get their secrets.",
-    uses: ["/plugins", "/certificates", "/keys", "/vaults"].map((path) => [
-      path,
-      (row, prefix) => JSON.stringify(row).includes(`{vault://${prefix}/`),
-    ]),
-  },
-];
-
 /** The names that no entity of a kind has after a dry run. */
 function lostNames(rows: Row[], entity: string, field: string): string[] {
   const own = rows.filter((row) => row.entity === entity);
@@ -132,7 +99,7 @@ function lostNames(rows: Row[], entity: string, field: string): string[] {
 
 /** The entities of a list as they are after a dry run. */
 async function afterwards(rows: Row[], path: string): Promise<Row[]> {
-  const own = rows.filter(({ entity }) => path.split("?")[0] === `/${entity}`);
+  const own = rows.filter(({ entity }) => path === `/${entity}`);
   const current: Row[] = await allowed(all(path), []);
   return [
     ...current.filter(({ id }) => !own.some((row) => row.id === id)),
@@ -141,26 +108,12 @@ async function afterwards(rows: Row[], path: string): Promise<Row[]> {
 }
 
 /** Says which entities still use a name that disappears. */
-async function dangling(rows: Row[]): Promise<string[]> {
-  const texts = NAME_USES.map(async ({ entity, field, result, uses }) => {
-    const names = lostNames(rows, entity, field);
-    if (!names.length) return "";
-    const found = uses.map(async ([path, usesName]) => {
-      const kind = noun(path.slice(1).split("?")[0]);
-      return (await afterwards(rows, path))
-        .filter((row) => row.enabled !== false)
-        .flatMap((row) =>
-          names
-            .filter((name) => usesName(row, name))
-            .map((name) => ({ name, user: `${kind} ${nameOf(row)}` })),
-        );
-    });
-    const used = (await Promise.all(found)).flat();
-    if (!used.length) return "";
-    const what = `${noun(entity)} ${field} ${listed(used.map(({ name }) => name))}`;
-    return `Others still use the ${what}: ${listed(used.map(({ user }) => user))}. ${result}`;
+function dangling({ names_in_use: found = [] }: Row): string[] {
+  return found.map(({ entity, field, used_by: rows, effect }: Row) => {
+    const names = listed(rows.map(({ value }: Row) => value));
+    const users = listed(rows.map((row: Row) => `${noun(row.entity)} ${nameOf(row)}`));
+    return `Others still use the ${noun(entity)} ${field} ${names}: ${users}. ${effect}`;
   });
-  return Promise.all(texts);
 }
 
 /** Says which services leave their upstream for a host that isn't one, as with a typo. */
@@ -268,7 +221,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
     stopped(rows.filter((row: Row) => row.entity !== "routes" || !moved.has(row.name ?? row.id))),
     drained(rows),
     brokenReferences(tried),
-    dangling(rows),
+    dangling(tried),
     unbalanced(rows),
     unsupported(rows),
     uncertified(rows),

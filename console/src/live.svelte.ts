@@ -205,7 +205,7 @@ export function otherConsole(): { name: string; address: string } | undefined {
 
 /** Whether the problem is that a route's requests get no proper response. */
 export function isFailing({ rule }: Problem): boolean {
-  return ["failures", "unanswered", "lost_requests"].includes(rule);
+  return ["failures", "unanswered", "lost_requests", "client_errors"].includes(rule);
 }
 
 /** The worst problem of an entity that hasn't ended. */

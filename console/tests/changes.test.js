@@ -188,7 +188,7 @@ test("the impact of a deleted key is measured on all requests", async (t) => {
   await fetch(`${node.admin}/key-auths/${key.id}`, options);
   const page = await open(browser, node, "/consumers");
   const [request] = await Promise.all([
-    page.waitForRequest(/series\?.*measure=failed%2Cunanswered%2Crejected/),
+    page.waitForRequest(/series\?.*measure=rejected/),
     page.goto(`${node.console}/changes`),
   ]);
   assert.match(request.url(), /of=all/);

@@ -348,6 +348,23 @@ test("a large change is summarised by kind, or by the entity of the page", async
   await close(page);
 });
 
+test("a plugin's response says which login could prevent it", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  await own.add("/routes", { paths: ["/"] });
+  await own.add("/consumers", { username: "guest" });
+  await own.add("/consumers/guest/plugins", { name: "request-termination" });
+  await own.add("/plugins", { name: "key-auth", config: { anonymous: "guest" } });
+  const config = { issuer: "https://i.test", auth_methods: ["bearer"], anonymous: "guest" };
+  await own.add("/plugins", { name: "openid-connect", config });
+  const page = await open(browser, own, "/explain");
+  const input = page.getByRole("textbox", { name: "URL or curl command" });
+  await input.fill("curl http://localhost/ -H 'Authorization: Bearer t'");
+  await page.keyboard.press("Enter");
+  await page.getByRole("cell", { name: "unless openid-connect authenticates" }).waitFor();
+  await close(page);
+});
+
 test("keys in requests stay out of the address", async () => {
   const page = await open(browser, node, "/explain");
   const visited = [];

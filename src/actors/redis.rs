@@ -24,7 +24,7 @@ mod queue;
 mod sentinel;
 mod slots;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -201,10 +201,13 @@ impl RedisClients for RedisConnections {
         servers
     }
 
-    fn unavailable(&self) -> BTreeSet<String> {
+    fn unavailable(&self) -> BTreeMap<String, String> {
         let connections = in_use(&self.shared.connections).into_iter();
-        let failed = connections.filter(|connection| connection.has_failed());
-        failed.map(|failed| failed.address().to_string()).collect()
+        let failed = connections.filter_map(|connection| {
+            let reason = failures::connect_reason(&connection.connect_error()?);
+            Some((connection.address().to_string(), reason.to_owned()))
+        });
+        failed.collect()
     }
 
     fn failing(&self) -> BTreeMap<String, String> {

@@ -25,7 +25,7 @@ mod migrate;
 mod orphans;
 mod quarantine;
 mod quota;
-mod records;
+pub(crate) mod records;
 mod scrub;
 mod send;
 mod storage;

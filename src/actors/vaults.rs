@@ -437,3 +437,31 @@ impl Authority for SecretAuthority {
         self.authority.catch_up().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::secret::SecretLifetimes;
+
+    #[test]
+    fn a_secret_that_comes_back_into_use_is_refreshed() {
+        let secret = RemoteSecret {
+            vault: "team".into(),
+            kind: VaultKind::Hashicorp,
+            config: "{}".into(),
+            resource: "key".into(),
+            version: None,
+            lifetimes: SecretLifetimes::take(&mut schema::Object::new()),
+        };
+        let (used, unused) = (HashSet::from([secret.clone()]), HashSet::new());
+        for (before, is_refreshed) in [(&used, false), (&unused, true)] {
+            let cache = SecretCache::new(Arc::default());
+            cache.put(&secret, Ok("old".to_owned()));
+            let earlier = Instant::now().checked_sub(3 * TICK);
+            cache.entries.lock().get_mut(&secret).expect("set").fetched = earlier;
+            cache.refresh(&used, before);
+            assert_eq!(cache.entries.lock()[&secret].is_fetching, is_refreshed);
+            assert!(cache.knows(&secret), "the old value stays until then");
+        }
+    }
+}

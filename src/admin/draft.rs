@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use schema::EntitySchema;
+use schema::{EntitySchema, Object};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -16,10 +16,10 @@ use crate::actors::authority::{
 };
 use crate::actors::replication::Replication;
 use crate::admin::access::AdminUser;
-use crate::admin::access::reach::references;
 use crate::admin::batch;
 use crate::admin::changes::places::Places;
 use crate::admin::context::AdminContext;
+use crate::admin::lost_names::LostNames;
 use crate::admin::node::config;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
@@ -191,9 +191,8 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         }
     }
     if rows.iter().any(may_lose_name) {
-        let broken = broken_references(&draft, user.clone()).await?;
-        if !broken.is_empty() {
-            tried["broken_references"] = broken.into();
+        for (field, list) in uses_of_lost_names(&draft, user.clone()).await? {
+            tried[field] = list;
         }
     }
     if response.body.len() <= MAX_RESPONSE {
@@ -307,27 +306,20 @@ fn may_lose_name(row: &ChangedRow) -> bool {
     }
 }
 
-/// The fields of enabled plugins that name an entity which the draft deletes or renames.
-async fn broken_references(
+/// What still uses an entity that the draft deletes or renames, as fields of the response.
+async fn uses_of_lost_names(
     draft: &DraftNode,
     user: Option<Arc<AdminUser>>,
-) -> Result<Vec<Value>, AdminResponse> {
+) -> Result<Object, AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
     let found = actix_web::rt::task::spawn_blocking(move || {
-        let plugins = after.rows("plugins");
-        plugins
-            .flat_map(|plugin| references(plugin).map(move |reference| (plugin, reference)))
-            .filter(|(_, reference)| reference.exists_in(&before) && !reference.exists_in(&after))
-            .filter(|(plugin, _)| !plugin.is_disabled())
-            .filter(|(plugin, _)| user.iter().all(|user| user.may_read_row(plugin, &after)))
-            .take(MAX_SHOWN)
-            .map(|(plugin, reference)| {
-                let mut shown = json!(reference);
-                shown["plugin"] = json!({"id": plugin.id, "name": plugin.name()});
-                shown
-            })
-            .collect()
+        let lost = LostNames {
+            before: &before,
+            after: &after,
+            user: user.as_deref(),
+        };
+        lost.uses()
     });
     found.await.map_err(|_| AdminResponse::unexpected())
 }

@@ -32,6 +32,7 @@
 //! | [`batch`] | several requests at once |
 //! | [`import`] | imports a document, for commands |
 //! | [`draft`] | tries requests without changing anything |
+//! | [`lost_names`] | finds what still uses a deleted or renamed entity |
 //! | [`context`] | the node, as endpoints see it |
 //! | [`events`] | what has happened, as a list or stream |
 //! | [`usage`] | when credentials, consumers and routes were last used |
@@ -59,6 +60,7 @@ pub mod entities;
 pub mod events;
 pub mod health;
 pub mod import;
+pub mod lost_names;
 mod minute_limit;
 pub mod node;
 mod not_found;

@@ -1,5 +1,6 @@
 //! The history of changes: lists, shows and reverts them.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -279,7 +280,7 @@ fn revert_in(
 }
 
 /// What the change of a dry run means for requests.
-fn warnings_of(tried: &Value) -> Vec<String> {
+pub fn warnings_of(tried: &Value) -> Vec<String> {
     let texts = [
         ("made_public", "this makes these routes public"),
         (
@@ -310,7 +311,27 @@ fn warnings_of(tried: &Value) -> Vec<String> {
         let [plugin, field, value] = parts.map(|part| part.as_str().unwrap_or_default());
         format!("{plugin} still has '{value}' in {field}, so requests that need it will fail")
     });
-    lists.chain(bypassed).chain(broken).collect()
+    let used = tried["names_in_use"].as_array().into_iter().flatten();
+    let used = used.map(still_used);
+    let warnings = lists.chain(bypassed).chain(broken).chain(used);
+    warnings.map(|warning| one_line(&warning)).collect()
+}
+
+/// The warning for an item of `names_in_use`.
+fn still_used(found: &Value) -> String {
+    let (mut names, mut users) = (BTreeSet::new(), BTreeSet::new());
+    for row in found["used_by"].as_array().into_iter().flatten() {
+        let [entity, id, value] =
+            ["entity", "id", "value"].map(|at| row[at].as_str().unwrap_or_default());
+        let name = row["name"].as_str().unwrap_or(id);
+        names.insert(value.to_owned());
+        users.insert(format!("{} {name}", noun(entity, 1)));
+    }
+    let [names, users] = [names, users].map(|set| Vec::from_iter(set).join(", "));
+    let [entity, field, effect] =
+        ["entity", "field", "effect"].map(|at| found[at].as_str().unwrap_or_default());
+    let kind = noun(entity, 1);
+    format!("others still use the {kind} {field} {names}: {users}. {effect}")
 }
 
 fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value> {

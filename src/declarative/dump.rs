@@ -47,6 +47,7 @@ pub fn dump(
     let writer = DumpWriter {
         catalog,
         included,
+        used_ids: ids_in_plugins(catalog),
         options,
         context,
     };
@@ -75,6 +76,21 @@ pub fn dump(
     document
 }
 
+/// The IDs anywhere in the configuration of plugins, such as in `anonymous` or in Lua code.
+fn ids_in_plugins(catalog: &Catalog) -> HashSet<Uuid> {
+    let mut ids = HashSet::new();
+    for plugin in catalog.rows("plugins") {
+        let config = plugin
+            .object()
+            .remove("config")
+            .unwrap_or_default()
+            .to_string();
+        let words = config.split(|c: char| !c.is_ascii_hexdigit() && c != '-');
+        ids.extend(words.filter_map(|word| Uuid::try_parse(word).ok()));
+    }
+    ids
+}
+
 /// By name, and then by content, so that gateways with the same configuration have the same dump.
 fn sorted(schema: &EntitySchema, mut list: Vec<Value>) -> Value {
     list.sort_by_cached_key(|entity| {
@@ -90,6 +106,7 @@ fn sorted(schema: &EntitySchema, mut list: Vec<Value>) -> Value {
 struct DumpWriter<'a> {
     catalog: &'a Catalog,
     included: HashSet<(&'static str, Uuid)>,
+    used_ids: HashSet<Uuid>,
     options: DumpOptions<'a>,
     context: &'a ValidationContext<'a>,
 }
@@ -140,7 +157,8 @@ impl DumpWriter<'_> {
                 }
             }
         }
-        if is_unique && !is_ambiguous && !self.options.ids && !self.has_passwords(row) {
+        let needs_id = is_ambiguous || self.used_ids.contains(&row.id) || self.has_passwords(row);
+        if is_unique && !needs_id && !self.options.ids {
             body.remove("id");
         }
         body.extend(always);
@@ -356,5 +374,23 @@ mod tests {
             &context,
         );
         assert_eq!(Value::Object(dumped), document(["a", "b", "c", "d"]));
+    }
+
+    #[test]
+    fn ids_that_plugins_use_are_kept() {
+        let id = "11111111-1111-4111-8111-111111111111";
+        let written = json!({"_format_version": "3.0",
+            "consumers": [{"username": "anna"}, {"id": id, "username": "guest"}],
+            "plugins": [{"name": "key-auth", "config": {"anonymous": id}}],
+        });
+        let find = |_: &str, name: &str| Some(plugin(name)?.subschema());
+        let context = ValidationContext {
+            find_subschema: &find,
+            ..ValidationContext::bare()
+        };
+        let rows = parse(&written.to_string(), &context).unwrap().rows;
+        let catalog = Catalog::of(rows.clone());
+        let dumped = dump(&catalog, &rows, DumpOptions::default(), &context);
+        assert_eq!(Value::Object(dumped), written);
     }
 }

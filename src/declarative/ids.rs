@@ -23,7 +23,8 @@ impl IdSalt {
         Self(bits & (u64::MAX >> 2))
     }
 
-    /// Keeps the first half, as the order of IDs can decide between routes.
+    /// Keeps the first half, as the order of IDs can decide between routes. Applying the salt again
+    /// removes it.
     pub(super) fn apply(self, id: Uuid) -> Uuid {
         let (first, second) = id.as_u64_pair();
         Uuid::from_u64_pair(first, second ^ self.0)
@@ -105,7 +106,10 @@ fn name_of(entity: &EntitySchema, input: &Object, parent: Option<(&str, Uuid)>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::Catalog;
+    use crate::declarative::load_onto;
     use crate::entities::entity;
+    use schema::ValidationContext;
     use serde_json::json;
 
     fn id(kind: &str, input: Value, parent: Option<(&str, &str)>) -> Option<String> {
@@ -197,5 +201,25 @@ mod tests {
             None
         );
         assert_eq!(id("consumers", json!({"custom_id": "c"}), None), None);
+    }
+
+    #[test]
+    fn the_order_of_routes_does_not_depend_on_the_salt() {
+        let document = json!({"_format_version": "3.0",
+            "services": [{"name": "a", "host": "a.test", "routes": [{"paths": ["/a"]}]}]});
+        let [staging, production] = ["staging", "production"].map(|store| {
+            let (present, context) = (Catalog::default(), ValidationContext::bare());
+            let loaded = load_onto(
+                document.clone(),
+                None,
+                &present,
+                IdSalt::of(store),
+                &context,
+            );
+            let loaded = Catalog::of(loaded.unwrap().rows);
+            loaded.rows("routes").next().unwrap().id.as_u64_pair()
+        });
+        assert_eq!(staging.0, production.0);
+        assert_ne!(staging.1, production.1);
     }
 }

@@ -25,7 +25,8 @@ pub fn change(
         Ok((Change::Import(document.rows), conflicts))
     } else {
         Err(format!(
-            "{}\nTo replace an entity, give it the ID from the store in the file",
+            "{}\nTo replace an entity, give it the ID from the store in the file, or use \
+             'troop config sync'",
             conflicts.join("\n")
         ))
     }

@@ -171,13 +171,12 @@ impl DocumentIds {
         // an entity may have got its ID when it had the name or the content of another one
         let written = written_ids(items);
         let mut same_content = HashMap::new();
+        // for the IDs of nested entities, whose order must not depend on the salt
+        let mut unsalted = Vec::new();
         for (at, item) in items.iter().enumerate() {
-            let parent = item
-                .parent
-                .map(|(parent, field)| (field, names.ids[parent]));
-            let derived = id_of(item.entity, &item.input, parent)
-                .map(|id| salt.apply(id))
-                .filter(|id| !written.contains(&(item.entity.name, *id)));
+            let parent = item.parent.map(|(parent, field)| (field, unsalted[parent]));
+            let by_name = id_of(item.entity, &item.input, parent).map(|id| salt.apply(id));
+            let derived = by_name.filter(|id| !written.contains(&(item.entity.name, *id)));
             let id = written_id(item).or(derived);
             let id_or_other = id.unwrap_or_else(|| {
                 loop {
@@ -188,6 +187,8 @@ impl DocumentIds {
                     }
                 }
             });
+            let chosen = written_id(item).filter(|id| Some(*id) != by_name);
+            unsalted.push(chosen.unwrap_or(salt.apply(id_or_other)));
             names.ids.push(id_or_other);
             names.known.push(id.is_some());
             names

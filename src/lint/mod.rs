@@ -115,6 +115,7 @@ pub fn lint(
     }
     linter.code_that_never_runs();
     linter.paths_taken_as_names();
+    linter.origins_with_slash();
     linter.misspelled_keywords();
     linter.unavailable_functions();
     if let Some(allowed) = lua_modules {

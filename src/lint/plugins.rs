@@ -8,15 +8,12 @@ use schema::Reach;
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
-use crate::catalog::Catalog;
 use crate::catalog::vault::is_reference;
 use crate::entities;
 use crate::model::PluginRow;
-use crate::plugin::{Descriptor, Phases, Purpose};
+use crate::plugin::{Descriptor, Phases};
 use crate::plugins;
-use crate::snapshot::authentication::{
-    accepts_oauth2_tokens, anonymous_consumer, maps_consumers, provides_groups,
-};
+use crate::snapshot::authentication::{maps_consumers, provides_groups};
 
 const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -169,12 +166,8 @@ impl Linter<'_> {
 
     /// `acl` on routes where no plugin provides a consumer or groups.
     pub(super) fn acls_without_authentication(&mut self) {
-        let closed = self.routes_where(|_, plugins| {
-            let mut running = plugins.descriptors();
-            plugins.descriptors().any(|(row, _)| row.name == "acl")
-                && !running
-                    .any(|(row, plugin)| may_satisfy_acl(row, plugin, &self.snapshot.catalog))
-        });
+        let closed = self
+            .routes_where(|entry, plugins| self.snapshot.access(Some(entry), plugins).is_closed);
         for row in closed {
             self.add(
                 (FindingLevel::Warning, "acl-without-authentication"),
@@ -277,6 +270,24 @@ impl Linter<'_> {
         }
     }
 
+    /// Origins of `cors` that end with a slash.
+    pub(super) fn origins_with_slash(&mut self) {
+        let plugins = self.enabled_plugins();
+        for (row, plugin) in plugins.filter(|(_, plugin)| plugin.name == "cors") {
+            let origins = plugin.config["origins"].as_array().into_iter().flatten();
+            let origins = origins.filter_map(|origin| origin.as_str());
+            for origin in origins.filter(|origin| origin.ends_with('/')) {
+                let problem = format!("has '{origin}' in config.origins, which never matches");
+                let reason = "browsers send origins without a path or a trailing slash";
+                self.add(
+                    (FindingLevel::Warning, "origin-with-slash"),
+                    row,
+                    [&problem, reason, "keep only the scheme, host and port"],
+                );
+            }
+        }
+    }
+
     pub(super) fn plugins_that_never_run(&mut self) {
         let snapshot = self.snapshot;
         let (mut plans, mut running) = (HashSet::new(), HashSet::<Uuid>::new());
@@ -327,17 +338,6 @@ impl Linter<'_> {
 
 fn calls_function(plugin: &Descriptor) -> bool {
     matches!(plugin.name, "aws-lambda" | "azure-functions")
-}
-
-/// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.
-fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Catalog) -> bool {
-    let has_anonymous = anonymous_consumer(row).is_some();
-    let identifies = !plugin.entities.is_empty()
-        || maps_consumers(row)
-        || provides_groups(row)
-        || accepts_oauth2_tokens(row) && catalog.rows("oauth2_credentials").next().is_some();
-    let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
-    plugin.may_identify || authenticates && (has_anonymous || identifies)
 }
 
 /// Whether a name contains something like `[1]`.

@@ -335,6 +335,15 @@ fn paths_need_dots_in_keys_to_be_off() {
 }
 
 #[test]
+fn origins_with_a_trailing_slash_are_found() {
+    for (origin, count) in [("https://a.test/", 1), ("https://a.test", 0), (".*/?", 0)] {
+        let found = linted(json!({"plugins": [{"name": "cors", "config": {"origins": [origin]}}]}));
+        let found = found.iter().filter(|each| each.rule == "origin-with-slash");
+        assert_eq!(found.count(), count, "{origin}");
+    }
+}
+
+#[test]
 fn unavailable_lua_functions_are_found() {
     let code = "ngx.req.set_uri('/a') ngx.req.get_method() -- ngx.exec()";
     let found =

@@ -57,6 +57,7 @@ use schema::types::Host;
 use schema::{Field, Record, Value, Violations, json};
 use serde::Deserialize;
 
+use crate::kit::logs::check_server;
 use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::logs::record::Latencies;
@@ -184,6 +185,7 @@ impl Plugin for Datadog {
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        check_server("host", config.host.as_deref(), schema::types::host)?;
         let (host, port) = config.agent(|variable| std::env::var(variable).ok());
         let server = StatsdServer::udp(&env.services.network, &host, port, 0);
         let server = Arc::new(server);

@@ -48,10 +48,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use schema::types::{HeaderName, HttpUrl};
+use schema::types::{HeaderName, HttpUrl, http_url};
 use schema::{Check, Field, FieldType, Object, Record, Violations};
 use serde::Deserialize;
 
+use crate::kit::logs::check_server;
 use crate::kit::logs::http::{BatchSender, ServerUrl};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::logs::shorten::shorten;
@@ -138,6 +139,7 @@ impl Plugin for HttpLog {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        check_server("http_endpoint", Some(&*config.http_endpoint), http_url)?;
         let recorder = Recorder::new(Self::NAME, config.custom_fields_by_lua.as_ref(), env);
         let old = OldQueueSettings {
             queue_size: config.queue_size,

@@ -4,7 +4,7 @@
 //! [`RedisClient::execute`] waits for a response, [`RedisClient::enqueue`] does not, and
 //! [`SyncedCounters`] synchronizes counters periodically. `actors::redis` manages the connections.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -262,8 +262,9 @@ pub trait RedisClients: Send + Sync {
     /// The servers that are in use, and whether there is a connection.
     fn connected(&self) -> BTreeMap<String, bool>;
 
-    /// The servers in use to which the last attempt to connect has failed.
-    fn unavailable(&self) -> BTreeSet<String>;
+    /// The servers in use to which the last attempt to connect has failed, each with a reason that
+    /// contains no secrets.
+    fn unavailable(&self) -> BTreeMap<String, String>;
 
     /// The servers and clusters in use whose commands keep failing despite a connection, each with
     /// a reason that contains no secrets.
@@ -290,8 +291,8 @@ impl RedisClients for NoRedis {
         BTreeMap::new()
     }
 
-    fn unavailable(&self) -> BTreeSet<String> {
-        BTreeSet::new()
+    fn unavailable(&self) -> BTreeMap<String, String> {
+        BTreeMap::new()
     }
 
     fn failing(&self) -> BTreeMap<String, String> {

@@ -232,9 +232,8 @@ impl<'a> AccessPlugins<'a> {
         );
         let authenticates =
             kinds.any(|(_, plugin)| matches!(plugin.purpose, Purpose::Authentication(_)));
-        let terminates = |anonymous: &str| plan.terminates(anonymous, self.catalog);
         RouteGuards {
-            access: RouteAccess::of(rows, terminates),
+            access: RouteAccess::of(rows, &plan, self.catalog),
             restrictions: running
                 .filter(|(_, plugin)| plugin.restricts_access())
                 .cloned()

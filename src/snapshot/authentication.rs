@@ -1,7 +1,8 @@
 //! What authentication plugins can find out about a client, judging by their configuration.
 
+use crate::catalog::Catalog;
 use crate::model::PluginRow;
-use crate::plugin::{ConfigView, Descriptor};
+use crate::plugin::{ConfigView, Descriptor, Purpose};
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// The anonymous consumer. Plugins that have one are alternatives to each other.
@@ -38,6 +39,17 @@ pub fn provides_groups(row: &PluginRow) -> bool {
     }
 }
 
+/// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.
+pub(super) fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Catalog) -> bool {
+    let has_anonymous = anonymous_consumer(row).is_some();
+    let identifies = !plugin.entities.is_empty()
+        || maps_consumers(row)
+        || provides_groups(row)
+        || accepts_oauth2_tokens(row) && catalog.rows("oauth2_credentials").next().is_some();
+    let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
+    plugin.may_identify || authenticates && (has_anonymous || identifies)
+}
+
 impl Snapshot {
     /// Whether a plugin of a route may check the groups that an authentication plugin provides,
     /// instead of a consumer's own.
@@ -52,9 +64,15 @@ impl Snapshot {
             let planned = entry.plan.plugins.iter();
             planned.filter_map(move |each| configuration.get::<PluginRow>(each.pick(None, &[])?.id))
         };
+        // without an authentication plugin, the consumer is only an assumption
+        let planned = entry.plan.plugins.iter();
+        let authenticates = planned
+            .filter_map(|each| each.pick(None, &[]))
+            .any(|each| matches!(each.descriptor.purpose, Purpose::Authentication(_)));
         plugin.name == "acl"
             && running().any(|row| provides_groups(&row))
             && (!has_consumer
+                || !authenticates
                 || running().any(|row| row.config["always_use_authenticated_groups"] == true))
     }
 }

@@ -11,7 +11,7 @@ use crate::model::PluginRow;
 use crate::plugin::listing::Listing;
 use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
-use crate::snapshot::authentication::anonymous_consumer;
+use crate::snapshot::authentication::{anonymous_consumer, may_satisfy_acl};
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
 
 /// How many configurations for other consumers are listed for each plugin.
@@ -39,7 +39,7 @@ pub struct EffectivePlugin {
 pub struct RouteAccess {
     /// Whether clients need no credential, unless Lua code asks for one.
     pub is_public: bool,
-    /// Whether all requests are rejected, because `acl` needs a consumer and nothing provides one.
+    /// Whether all requests are rejected, because `acl` gets neither a consumer nor groups.
     pub is_closed: bool,
     /// `API key`, `public`
     pub summary: String,
@@ -120,12 +120,12 @@ impl Snapshot {
 
     /// Who can call a route with these plugins.
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
-        let terminates = |anonymous: &str| self.plan_of(entry).terminates(anonymous, &self.catalog);
-        let mut access = RouteAccess::of(plugins.descriptors(), terminates);
+        let plan = self.plan_of(entry);
+        let mut access = RouteAccess::of(plugins.descriptors(), plan, &self.catalog);
         let authenticates = plugins.authenticating().next().is_some();
         let for_options = plugins.descriptors();
         let for_options = for_options.filter(|(row, _)| row.config["run_on_preflight"] != false);
-        if !access.is_public && RouteAccess::of(for_options, terminates).is_public {
+        if !access.is_public && RouteAccess::of(for_options, plan, &self.catalog).is_public {
             access.summary.push_str(", except for OPTIONS");
         }
         let code: Vec<&str> = plugins.deciding_code().collect();
@@ -148,20 +148,20 @@ impl Snapshot {
 }
 
 impl RouteAccess {
-    /// The credentials that these plugins ask for. `terminates` says whether requests without one
-    /// are rejected if they belong to this anonymous consumer: the usual way to accept one of
-    /// several credentials.
+    /// The credentials that these plugins of a plan ask for. Stopping the anonymous consumer is the
+    /// usual way to accept one of several credentials.
     pub(super) fn of<'a>(
         plugins: impl Iterator<Item = (&'a PluginRow, &'static Descriptor)>,
-        terminates: impl Fn(&str) -> bool,
+        plan: &PluginPlan,
+        catalog: &Catalog,
     ) -> Self {
         let (mut required, mut optional, mut rejects_others) = (Vec::new(), Vec::new(), false);
-        let (mut needs_consumer, mut may_identify) = (false, false);
+        let (mut needs_consumer, mut may_satisfy) = (false, false);
         for (row, descriptor) in plugins.take_while(|(_, plugin)| !plugin.replaces_upstream) {
             // `acl` restricts access by consumer
             needs_consumer |=
                 descriptor.purpose == Purpose::Restriction && descriptor.admission.is_some();
-            may_identify |= descriptor.may_identify;
+            may_satisfy |= may_satisfy_acl(row, descriptor, catalog);
             let Purpose::Authentication(credential) = descriptor.purpose else {
                 continue;
             };
@@ -169,20 +169,22 @@ impl RouteAccess {
                 Some(anonymous) => {
                     optional.push(credential);
                     // each plugin replaces the anonymous consumer of the one before
-                    rejects_others = terminates(anonymous);
+                    rejects_others = plan.terminates(anonymous, catalog);
                 }
                 None => required.push(credential),
             }
         }
+        let is_closed = needs_consumer && !may_satisfy;
         if needs_consumer && required.is_empty() && optional.is_empty() {
             return Self {
                 is_public: false,
-                is_closed: !may_identify,
+                is_closed,
                 summary: "closed, no authentication plugin".to_owned(),
             };
         }
         let is_public = required.is_empty() && !rejects_others;
         let summary = match (required.is_empty(), rejects_others, optional.is_empty()) {
+            _ if is_closed => "closed, no plugin provides a consumer or groups".to_owned(),
             (false, ..) => required.join(" and "),
             (true, true, _) => optional.join(" or "),
             (true, false, false) => format!("public, {} optional", optional.join(" or ")),
@@ -190,7 +192,7 @@ impl RouteAccess {
         };
         Self {
             is_public,
-            is_closed: false,
+            is_closed,
             summary,
         }
     }
@@ -198,7 +200,7 @@ impl RouteAccess {
 
 impl PluginPlan {
     /// Whether plugins stop all requests of the consumer with this ID or username.
-    pub(super) fn terminates(&self, anonymous: &str, catalog: &Catalog) -> bool {
+    fn terminates(&self, anonymous: &str, catalog: &Catalog) -> bool {
         let configuration: &dyn ConfigView = catalog;
         let Some(consumer) = configuration.consumer(anonymous) else {
             // they fail with 500

@@ -82,6 +82,9 @@ impl Snapshot {
         let mut trial = PluginTrial::default();
         let (is_given, mut is_identified) = (x.authenticated.credential.is_some(), true);
         let configuration: &dyn ConfigView = self;
+        // whether a plugin that was not run could have provided groups
+        let mut rewriters = self.rewriters().iter();
+        let mut may_have_groups = is_given || rewriters.any(|each| each.descriptor.may_identify);
         // an alternative that was not run, as long as no other one has authenticated the client
         let mut untried_login: Option<&'static str> = None;
         for planned in &entry.plan.plugins {
@@ -112,7 +115,9 @@ impl Snapshot {
             // the entities of these plugins are credentials and groups
             let is_about_client = !plugin.entities.is_empty();
             let is_client_known = is_identified && (authenticates || untried_login.is_none());
-            let lacks_groups = is_given && self.checks_external_groups(entry, plugin, true);
+            let has_credential = x.authenticated.credential.is_some();
+            let lacks_groups =
+                may_have_groups && self.checks_external_groups(entry, plugin, has_credential);
             let runs = (is_client_known || !is_about_client) && !lacks_groups && may_run(plugin);
             let row = configuration.get::<PluginRow>(instance.id);
             let is_optional = row.is_some_and(|row| anonymous_consumer(&row).is_some());
@@ -134,6 +139,7 @@ impl Snapshot {
                     untried_login = Some(plugin.name);
                 }
             }
+            may_have_groups |= done.is_none() && plugin.may_identify;
             match done {
                 None if plugin.replaces_upstream => {
                     trial.responder = Some(plugin.name);

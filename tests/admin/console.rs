@@ -265,6 +265,22 @@ fn an_acl_without_authentication_closes_a_route() {
 }
 
 #[test]
+fn an_acl_closes_a_route_whose_login_provides_no_consumer() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/routes", json!({"name": "r", "paths": ["/"]}));
+    let login = json!({"issuer": "https://i.test", "auth_methods": ["bearer"]});
+    node.add_plugin("openid-connect", login);
+    let acl = json!({"name": "acl", "config": {"allow": ["gold"]}});
+    let tried = admin.post("/plugins?dry_run=1", acl.clone()).expect(200);
+    assert_eq!(tried["made_closed"], json!(["r"]));
+    admin.add("/plugins", acl);
+    let access = details(admin, "/routes/r?details=1")["access"].clone();
+    let summary = "closed, no plugin provides a consumer or groups; allow: gold";
+    assert_eq!(access["summary"], summary);
+}
+
+#[test]
 fn a_dry_run_says_if_a_public_route_takes_over_from_a_protected_one() {
     let (node, _) = node(&[]);
     let admin = &node.admin;

@@ -692,6 +692,25 @@ fn claims_decide_about_the_consumer_and_its_groups() {
 }
 
 #[test]
+fn acl_is_not_tried_with_groups_from_lua() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let code = "kong.ctx.shared.authenticated_groups = { 'staff' }";
+    node.add_plugin("pre-function", json!({"access": [code]}));
+    node.add_plugin("acl", json!({"allow": ["staff"]}));
+    assert_eq!(node.proxy.get("/").status, 200);
+    for request in [json!({"url": "/"}), json!({"url": "/", "consumer": "anna"})] {
+        let explained = node.admin.post("/explain", request).expect(200);
+        assert_eq!(explained["response"], Value::Null, "{explained}");
+        let assumptions = explained["assumptions"].to_string();
+        assert!(assumptions.contains("pre-function, acl"), "{assumptions}");
+    }
+    let access = node.admin.get("/consumers/anna/access").expect(200);
+    assert_eq!(access["data"][0]["result"], "conditional");
+}
+
+#[test]
 fn oauth2_rejects_a_consumer_without_a_credential() {
     let (explained, access) = for_anna(&[("oauth2", json!({"enable_client_credentials": true}))]);
     assert_eq!(explained["response"]["status"], 401);

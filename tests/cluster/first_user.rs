@@ -60,3 +60,19 @@ fn a_deletion_wins_against_a_user_that_is_created_again() {
         &["admin", "delete", "kong_admin"],
     ]);
 }
+
+#[test]
+fn a_joining_node_does_not_take_the_password_for_a_guess() {
+    let [listen, seed] = free_ports().map(|address| address.to_string());
+    let node = Node::start(&[
+        ("cluster", "on"),
+        ("cluster_insecure", "on"),
+        ("cluster_listen", &listen),
+        ("cluster_seeds", &seed),
+        ("cluster_size_hint", "2"),
+        ("password", PASSWORD),
+    ]);
+    let headers = [("Kong-Admin-Token", PASSWORD)];
+    let response = node.admin.send("GET", "/status/ready", &headers, "");
+    assert_eq!(response.status, 503);
+}

@@ -33,6 +33,7 @@ mod traffic;
 mod unusable_plugins;
 mod users;
 mod vaults;
+mod warnings;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -105,3 +105,29 @@ fn a_change_that_would_make_the_node_reject_all_requests_is_rejected() {
     assert_eq!(node.admin.delete("/vaults/team").status, 400);
     assert_eq!(node.proxy.get("/").status, 200);
 }
+
+#[test]
+fn a_secret_in_place_of_a_log_server_is_not_shown() {
+    let folder = Folder::create();
+    let prefix = PathBuf::from(folder.path("prefix"));
+    let node = Node::start_in(prefix, &[], &[("WRONG", "hunter2/!")]);
+    let wrong = "{vault://env/wrong}";
+    let metrics = json!({"endpoint": wrong, "enable_request_metrics": true});
+    for (name, config) in [
+        ("http-log", json!({"http_endpoint": wrong})),
+        ("datadog", json!({"host": wrong})),
+        ("opentelemetry", json!({"traces_endpoint": wrong})),
+        ("opentelemetry", json!({"logs_endpoint": wrong})),
+        ("opentelemetry", json!({"metrics": metrics})),
+    ] {
+        let route = node.admin.add("/routes", json!({"paths": ["/"]}));
+        let plugin = json!({"name": name, "config": config, "route": {"id": route["id"]}});
+        node.admin.add("/plugins", plugin);
+    }
+    let status = node.admin.get("/status").expect(200);
+    // not opentelemetry, which would then reject requests
+    assert_eq!(status["unusable_plugins"].as_array().map(Vec::len), Some(2));
+    let metrics = node.status.get("/metrics");
+    let shown = format!("{status} {} {}", metrics.text(), node.log());
+    assert!(!shown.contains("hunter2"), "{shown}");
+}

@@ -255,7 +255,7 @@ fn start_ocsp_server(authority: &Authority, server: SocketAddr) -> Process {
 }
 
 #[test]
-fn a_longer_chain_does_not_hide_that_a_certificate_is_revoked() {
+fn a_longer_chain_or_a_plugin_edit_does_not_hide_that_a_certificate_is_revoked() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);
     let [server] = free_ports();
@@ -264,12 +264,23 @@ fn a_longer_chain_does_not_hide_that_a_certificate_is_revoked() {
         params.serial_number = Some(SerialNumber::from(2));
         add_ocsp_server(params, &format!("http://{server}"));
     });
-    authority.protect(&node, "", json!({"skip_consumer_lookup": true}));
+    let plugin = authority.protect(&node, "", json!({"skip_consumer_lookup": true}));
     assert!(get(&node, "a.test", &texts(&revoked)).ends_with(" 401"));
     drop(process);
     let own = std::fs::read_to_string(&revoked[1]).expect("a certificate");
     std::fs::write(&revoked[1], own + &authority.issuer.pem()).expect("written");
     assert!(get(&node, "a.test", &texts(&revoked)).ends_with(" 401"));
+    let path = format!("/plugins/{}", plugin["id"].as_str().expect("an ID"));
+    for (config, status) in [
+        (json!({"authenticated_group_by": "DN"}), " 401"),
+        (json!({"http_timeout": 1234}), " 401"),
+        (json!({"revocation_check_mode": "SKIP"}), " 200"),
+    ] {
+        let edit = json!({"config": config});
+        node.admin.patch(&path, edit).expect(200);
+        let response = get(&node, "a.test", &texts(&revoked));
+        assert!(response.ends_with(status), "{config}: {response}");
+    }
 }
 
 #[test]

@@ -101,6 +101,10 @@ fn costs_are_not_lower_if_the_server_hides_its_types() {
 #[test]
 fn nodes_share_costs_in_redis() {
     let (server, upstream) = (RedisServer::start(), Upstream::respond(respond));
+    let has_total = |total: u32| {
+        let mut keys = server.keys().into_iter();
+        keys.any(|key| key.contains("graphql") && server.run::<u32>("GET", key) == total)
+    };
     for sync_rate in [0.0, 0.05] {
         server.run::<()>("FLUSHALL", None::<&str>);
         let nodes = [(); 2].map(|()| Node::with_route_to(&upstream, &[]));
@@ -114,12 +118,12 @@ fn nodes_share_costs_in_redis() {
             );
         }
         assert_eq!(ask(&nodes[0], "{a{b{c}}}").0, 200);
-        wait_for("the cost is in Redis", || {
-            let mut keys = server.keys().into_iter();
-            keys.any(|key| key.contains("graphql") && server.run::<u32>("GET", key) == 4)
-        });
+        wait_for("the cost is in Redis", || has_total(4));
         assert_eq!(ask(&nodes[1], "{a{b{c{d{e{f{g}}}}}}}").0, 429);
+        // a rejected query is counted first, and refunded in the background
+        wait_for("the rejected query is refunded", || has_total(4));
         assert_eq!(ask(&nodes[1], "{a{b{c{d{e}}}}}").0, 200);
+        wait_for("both costs are in Redis", || has_total(10));
         wait_for("both know all costs", || {
             nodes.iter().all(|node| ask(node, "{a}").0 == 429)
         });

@@ -33,6 +33,22 @@ fn csrf() {
 }
 
 #[test]
+fn csrf_treats_the_anonymous_consumer_as_no_consumer() {
+    let (node, _upstream) = node_with("csrf", json!({"key": "a secret of the tests"}));
+    let response = node.proxy.get("/");
+    let cookie = response.header("Set-Cookie").expect("a cookie");
+    let (cookie, _) = cookie.split_once(';').expect("attributes");
+    let token = cookie.split_once('=').expect("a token");
+    node.admin.add("/consumers", json!({"username": "guest"}));
+    let key = json!({"key": "k1"});
+    node.admin.add("/consumers/guest/key-auth", key);
+    node.add_plugin("key-auth", json!({"anonymous": "guest"}));
+    let headers = [("Cookie", cookie), token, ("apikey", "k1")];
+    assert_eq!(post(&node, &headers[..2], ""), 200);
+    assert_eq!(post(&node, &headers, ""), 403);
+}
+
+#[test]
 fn injection_protection() {
     let (node, _) = node_with(
         "injection-protection",

@@ -311,7 +311,11 @@
                       ]}
                     >
                       {#if !plugin.problem && plugin.name === responder}
-                        <b>{status ?? "Responds"}</b> {found.response.reason ?? ""}
+                        <b>{status ?? "Responds"}</b>
+                        {found.response.reason ?? ""}
+                        {#if found.response.unless}
+                          (unless {found.response.unless} authenticates the client)
+                        {/if}
                       {:else}{plugin.problem ?? effect(plugin)}{/if}
                     </td>
                   </tr>

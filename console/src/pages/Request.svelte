@@ -30,7 +30,7 @@
           url: `${request.scheme ?? "http"}://${request.host}${request.path}`,
           method: request.method,
           ...(request.client_ip && { client_ip: request.client_ip }),
-          ...(request.consumer && { consumer: request.consumer.id }),
+          ...(request.consumer?.name && { consumer: request.consumer.id }),
         })}`
       : "",
   );

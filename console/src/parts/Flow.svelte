@@ -51,10 +51,10 @@
   keepFresh(async () => {
     if (scope === "route") plugins = await pluginsOf(row.id);
   }, 30);
+  const end = $derived(timeRange().isLive ? 0 : traffic.until);
   keepFresh(async () => {
-    const { until, isLive } = timeRange();
     // an offset is a time in milliseconds and an ID
-    const offset = isLive ? "" : `&offset=${until * 1000}.0`;
+    const offset = end ? `&offset=${end * 1000}.0` : "";
     const address = `/requests?${scope}=${row.id}${offset}&size=200&outcome=`;
     const [rejected, failed] = await Promise.all(
       ["rejected", "failed"].map((outcome) => allowed(get(address + outcome), { data: [] })),

@@ -27,6 +27,8 @@
     failed: "Failures",
     unanswered: "Unanswered requests",
     rejected: "Rejections",
+    // last, as it includes the previous two
+    client_errors: "4xx responses",
   };
   /** Smaller differences, in requests per second, are noise. */
   const NOISE = 0.1;
@@ -41,6 +43,7 @@
     before: number;
     after: number;
     drawing: Drawing;
+    isOverall: boolean;
   }
 
   let effect = $state.raw<Effect | null>(null);
@@ -65,15 +68,24 @@
       return scope ? [scope, version[scope].id] : ["all", ""];
     });
     const isOne = found.every(([, id]) => id === found[0][1]);
-    return found.length && isOne && !rows.some(losesRequests) ? found[0] : ["all", ""];
+    return found.length && isOne ? found[0] : ["all", ""];
   });
+
+  function labelOf(measure: Effect["measure"]): string {
+    return measure === "client_errors" ? "4xx" : capitalized(measure);
+  }
 
   function mean(points: Points): number | null {
     const known = points.filter((value) => value !== null);
     return known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null;
   }
 
-  function compared(measure: Effect["measure"], traffic: Traffic, time: number): Effect {
+  function compared(
+    measure: Effect["measure"],
+    traffic: Traffic,
+    time: number,
+    isOverall: boolean,
+  ): Effect {
     const counted = rates(traffic, traffic.data[0]?.points[measure]);
     const times = ends(traffic, counted.length);
     const points = counted.map((value, at) =>
@@ -91,14 +103,14 @@
     else if (isMore(after, before)) trend = "rose";
     else if (isMore(before, after)) trend = "fell";
     const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
-    const lines = [{ label: capitalized(measure), values: points, color }];
+    const lines = [{ label: labelOf(measure), values: points, color }];
     const drawing: Drawing = { times, lines, unit: "/s", height: 110, parts: 1, hasTimes: true };
-    return { measure, trend, before, after: after ?? 0, drawing };
+    return { measure, trend, before, after: after ?? 0, drawing, isOverall };
   }
 
   keepFresh(async () => {
     const [of, id] = subject;
-    const time = at;
+    const [time, mayLose] = [at, rows.some(losesRequests)];
     const now = gatewayTime();
     // older requests are only known by the hour
     const around = now - time < HOUR ? HOUR / 4 : now - time < DAY ? 1.5 * HOUR : DAY / 2;
@@ -114,7 +126,11 @@
     };
     const measures = Object.keys(MEASURES) as Effect["measure"][];
     const traffic = await loadSeries(of, { measure: measures.join(), ...(id && { id }) }, range);
-    const effects = measures.map((measure) => compared(measure, traffic, time));
+    const effects = measures.map((measure) => compared(measure, traffic, time, !id));
+    if (id && mayLose) {
+      const overall = await loadSeries("all", { measure: "rejected" }, range);
+      effects.push(compared("rejected", overall, time, true));
+    }
     const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
     // the others only matter if they have clearly changed
     effect = having("rose") ?? having("fell") ?? effects[0];
@@ -122,7 +138,7 @@
 </script>
 
 {#if effect && effect.drawing.times.length > 2}
-  {const { measure, trend, before, after, drawing } = $derived(effect)}
+  {const { measure, trend, before, after, drawing, isOverall } = $derived(effect)}
   <section class="region">
     <div class="head"><h2>Impact</h2></div>
     <p>
@@ -134,7 +150,9 @@
       {/if}
       {#if trend === "rose" || trend === "fell"}
         {MEASURES[measure]}
-        {trend} from {number(before)}/s to {number(after)}/s.
+        {trend} from {number(before)}/s to {number(after)}/s{isOverall
+          ? " on the whole gateway"
+          : ""}.
       {:else if trend === "peak"}More requests failed for a short time around this change.
       {:else if trend === "unknown"}
         The requests before this change are unknown, as a node started shortly before it, or since.
@@ -145,7 +163,7 @@
       {/if}
     </p>
     <div class="marked">
-      <Chart label="{capitalized(measure)} requests before and after the change" {drawing} />
+      <Chart label="{labelOf(measure)} requests before and after the change" {drawing} />
       <Marks
         marks={[{ ...markOf(change), text: "Changed" }]}
         from={drawing.times[0]}

@@ -114,7 +114,8 @@ fn utf8_name(value: &Value) -> Result<(), String> {
     })
 }
 
-fn host(value: &Value) -> Result<(), String> {
+/// The rule of [`Host`].
+pub fn host(value: &Value) -> Result<(), String> {
     let host = of(value);
     match HostPort::parse(host) {
         Ok(HostPort { port: None, .. }) => Ok(()),

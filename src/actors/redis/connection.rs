@@ -259,8 +259,14 @@ impl ServerConnection {
         matches!(&*self.state.borrow(), RedisConnectionState::Open(_))
     }
 
-    pub fn has_failed(&self) -> bool {
-        matches!(&*self.state.borrow(), RedisConnectionState::Failed(_))
+    /// Why the last attempt to connect has failed, if it has.
+    pub fn connect_error(&self) -> Option<RedisError> {
+        match &*self.state.borrow() {
+            RedisConnectionState::Failed(failed) => {
+                Some(RedisError::Unavailable(failed.reason.clone()))
+            }
+            _ => None,
+        }
     }
 
     /// Sends commands and returns the responses in order, which can be errors of the server.

@@ -18,6 +18,20 @@ const MIN_DURATION: Duration = Duration::from_secs(5);
 /// that rejects writes still allows reads.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
+/// A part of a connection error in lower case, and the reason that alerts give.
+const CONNECT_REASONS: [(&str, &str); 10] = [
+    ("connection refused", "connection refused"),
+    ("dns ", "name resolution failed"),
+    ("timed out", "timeout"),
+    ("no response within", "timeout"),
+    ("unreachable", "host unreachable"),
+    ("no route to host", "host unreachable"),
+    ("certificate", "TLS handshake failed"),
+    (" tls ", "TLS handshake failed"),
+    ("switch database", "database can't be selected"),
+    ("closed by the server", "connection closed"),
+];
+
 /// The failures of a connection or a cluster.
 pub struct FailureLog {
     /// Names the servers in the log.
@@ -135,6 +149,18 @@ impl FailureLog {
     }
 }
 
+/// Why there is no connection. Only fixed texts, as a server's message can quote the password.
+pub fn connect_reason(error: &RedisError) -> &'static str {
+    if error.is_login() {
+        return "wrong username or password";
+    }
+    let text = error.to_string().to_lowercase();
+    let found = CONNECT_REASONS
+        .into_iter()
+        .find(|(part, _)| text.contains(*part));
+    found.map_or("see the node's log", |(_, reason)| reason)
+}
+
 /// The code of a server's error message. The rest can quote keys and values, which may be secret.
 fn error_code(message: &str) -> &str {
     code_in_script(message).unwrap_or_else(|| message.split(' ').next().unwrap_or_default())
@@ -143,6 +169,19 @@ fn error_code(message: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_connection_has_a_reason_without_secrets() {
+        for (text, expected) in [
+            ("WRONGPASS secret", "wrong username or password"),
+            ("Connection refused (os error 111)", "connection refused"),
+            ("connection timed out after 5 ms", "timeout"),
+            ("ERR secret", "see the node's log"),
+        ] {
+            let error = RedisError::Unavailable(text.into());
+            assert_eq!(connect_reason(&error), expected);
+        }
+    }
 
     #[test]
     fn commands_that_keep_failing_have_a_reason_without_secrets() {

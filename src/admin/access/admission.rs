@@ -11,7 +11,7 @@ use actix_web::HttpRequest;
 use actix_web::http::Method;
 use schema::EntityType;
 
-use super::{AccessControl, AdminUser, has_same_access, now};
+use super::{AccessControl, AdminUser, has_same_access, is_set_up, now};
 use crate::actors::authority::ChangeGuard;
 use crate::admin::context::AdminContext;
 use crate::admin::response::AdminResponse;
@@ -41,8 +41,9 @@ pub async fn require_current_users(
             break;
         };
         let is_off = context.options.access.options.enforcement == Some(RbacEnforcement::Off);
-        // without its first user, the node would reject the right token
-        let can_authenticate = readiness != Readiness::NoFirstUser;
+        // without users, the node would reject the right token and count it as a guess
+        let catalog = context.catalog.load_full();
+        let can_authenticate = is_set_up(&catalog) || !context.options.access.is_enforced(&catalog);
         if is_off || reads && can_authenticate && is_about_status(request, context) {
             break;
         }

@@ -23,15 +23,15 @@ use crate::services::traffic;
 use crate::services::traffic::series::RESOLUTIONS;
 
 /// Length of a step, in seconds.
-const STEP: u64 = RESOLUTIONS[0].step;
+pub const STEP: u64 = RESOLUTIONS[0].step;
 /// Minimum number of requests needed to judge, both before and after a change.
-const MIN_REQUESTS: f64 = 10.0;
+pub const MIN_REQUESTS: f64 = 10.0;
 /// Minimum number of steps before a change in which the route served requests.
 const MIN_STEPS: usize = 3;
 /// For how many seconds requests must have been counted after the step of a change.
-const MIN_SECONDS: f64 = 5.0;
+pub const MIN_SECONDS: f64 = 5.0;
 /// Maximum number of alerts, and of probes for changed routes and for others.
-const MAX_ROUTES: usize = 50;
+pub const MAX_ROUTES: usize = 50;
 
 /// State for deciding whether an alert continues after the change and earlier counts age out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -254,17 +254,17 @@ impl RouteLoss {
     }
 }
 
-fn step(seconds: u64) -> u32 {
+pub fn step(seconds: u64) -> u32 {
     (seconds / STEP) as u32
 }
 
 /// The seconds from the start of a step until a time.
-fn seconds(step: u32, until: u64) -> f64 {
+pub fn seconds(step: u32, until: u64) -> f64 {
     until.saturating_sub(u64::from(step) * STEP) as f64
 }
 
 /// The first step of the last `length` seconds that is after a change.
-fn first_step(changed: u64, length: u64, now: u64) -> u32 {
+pub fn first_step(changed: u64, length: u64, now: u64) -> u32 {
     step(now.saturating_sub(length)).max(step(changed / 1000).saturating_add(1))
 }
 

@@ -9,6 +9,7 @@
 //! | [`report`] | what each node knows |
 //! | [`requests`] | routes with too many failed, unanswered or rejected requests |
 //! | [`lost`] | routes that have lost their requests in a change |
+//! | [`client_errors`] | routes whose upstream has returned 4xx since a change |
 //! | [`routing`] | the changes that affect which requests a route matches |
 //! | [`strays`] | where the requests of a route get errors now |
 //! | [`silence`] | keeps alerts open while a node doesn't report |
@@ -23,6 +24,7 @@
 
 pub mod callers;
 mod cause;
+mod client_errors;
 mod dependents;
 mod expiry;
 mod lost;
@@ -88,6 +90,8 @@ pub enum AlertRule {
     Unanswered,
     /// Since a change, the requests of a route get errors from another route, or match none.
     LostRequests,
+    /// Since a change, the upstream of a route returns 4xx for nearly all requests.
+    ClientErrors,
     /// The gateway rejects more requests to a route than usual.
     Rejections,
     /// A canary release was rolled back.
@@ -118,6 +122,7 @@ impl AlertRule {
             Self::Failures => "failures",
             Self::Unanswered => "unanswered",
             Self::LostRequests => "lost_requests",
+            Self::ClientErrors => "client_errors",
             Self::Rejections => "rejections",
             Self::Canary => "canary",
             Self::Targets => "targets",
@@ -423,6 +428,7 @@ async fn evaluate(
     let all = all_nodes::ask(context, ReportQuery).await;
     let catalog = context.catalog.load_full();
     let mut alerts = requests::alerts(context, &catalog, &all.responses, known).await;
+    alerts.extend(client_errors::alerts(context, &catalog, known).await);
     let (lost, probed) = lost::alerts(context, &catalog, &all.responses, known).await;
     alerts.extend(lost);
     // a node can stall between the two queries

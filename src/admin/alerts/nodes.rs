@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster::engine::RecordStatus;
 use cluster::id::NodeId;
 use schema::EntityType;
 use serde_json::json;
@@ -10,12 +11,13 @@ use uuid::Uuid;
 use super::expiry::certificate_user;
 use super::report::{NodeReport, UnhealthyUpstream};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
-use crate::actors::replication::is_command;
+use crate::actors::replication::{is_command, records};
 use crate::actors::vaults::FailingSecret;
 use crate::admin::all_nodes::{self, NodeLabel};
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
-use crate::catalog::{Catalog, row};
+use crate::admin::node::cluster::history::field_name;
+use crate::catalog::{Catalog, Row, row};
 use crate::declarative::present::label;
 use crate::entities;
 use crate::model::{Certificate, Upstream};
@@ -142,10 +144,12 @@ pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Aler
         let (missing, failing) = (&report.missing_redis, &report.failing_redis);
         let mut problems = Vec::new();
         if !missing.is_empty() {
-            problems.push(format!(
-                "can't connect or log in to Redis ({}; see the node's log)",
-                missing.join(", ")
-            ));
+            let servers = missing.iter().map(|server| match failing.get(server) {
+                Some(reason) => format!("{server}: {reason}"),
+                None => server.clone(),
+            });
+            let servers = Vec::from_iter(servers).join(", ");
+            problems.push(format!("can't connect to Redis ({servers})"));
         }
         for (server, reason) in failing {
             if !missing.contains(server) {
@@ -431,8 +435,11 @@ pub async fn conflicts(context: &AdminContext, known: &AlertList) -> Vec<Alert> 
         let Some(schema) = entities::entity(&key.kind) else {
             continue;
         };
-        let id = key.id.parse::<Uuid>().ok();
-        let entity = match id.and_then(|id| catalog.get(schema.name, &id)) {
+        // the catalog lacks an entity that has lost a unique value, or has it without its name
+        let earlier = status.lost_versions.iter().map(|(lost, _)| &lost.record);
+        let mut versions = status.record.iter().chain(earlier.rev());
+        let row = versions.find_map(|record| records::row(record, &[]).ok());
+        let entity = match &row {
             Some(row) => AlertEntity::of(row),
             None => AlertEntity {
                 kind: schema.path().to_owned(),
@@ -452,17 +459,28 @@ pub async fn conflicts(context: &AdminContext, known: &AlertList) -> Vec<Alert> 
             .min()
             .or(record.map(|record| record.version.stamp.millis()));
         alert.since = at.unwrap_or(alert.since);
-        alert.message = format!("{} has conflicting versions", alert.entity.label());
+        alert.message = conflict_message(status, row.as_ref(), &catalog);
         alert.detail = Some("changed on several nodes at the same time".to_owned());
         alerts.push(alert);
     }
     alerts
 }
 
+/// Names the entity and the unique field, but not its value, which can be secret.
+fn conflict_message(status: &RecordStatus, row: Option<&Row>, catalog: &Catalog) -> String {
+    let entity = match row {
+        Some(row) => label(row, catalog),
+        None => format!("{}/{}", status.key.kind, status.key.id),
+    };
+    match status.lost.first() {
+        Some((field, _)) => format!("{entity} has the same {} as another one", field_name(field)),
+        None => format!("{entity} has conflicting versions"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Row;
 
     fn node(id: &str) -> NodeLabel {
         NodeLabel {
@@ -549,6 +567,56 @@ mod tests {
         let alerts = redis(&reports, &AlertList::default());
         let messages = Vec::from_iter(alerts.iter().map(|alert| alert.message.as_str()));
         assert_eq!(messages, ["gw-a gets errors from Redis (db:6379: OOM)"]);
+    }
+
+    #[test]
+    fn a_missing_redis_is_named_with_the_reason() {
+        let report = NodeReport {
+            missing_redis: vec!["db:1".to_owned()],
+            failing_redis: [("db:1".to_owned(), "timeout".to_owned())].into(),
+            ..NodeReport::default()
+        };
+        let alerts = redis(&[(node("a"), report)], &AlertList::default());
+        assert_eq!(
+            alerts[0].message,
+            "gw-a can't connect to Redis (db:1: timeout)"
+        );
+    }
+
+    #[test]
+    fn a_conflict_names_the_entity_but_no_secret() {
+        let id = Uuid::from_u128(1);
+        for (kind, field, value, name) in [
+            ("services", "name", "shop", "service 'shop'".to_owned()),
+            (
+                "keyauth_credentials",
+                "key",
+                "secret",
+                format!("API key {id}"),
+            ),
+        ] {
+            let (schema, body) = (
+                entities::entity(kind).expect("a kind"),
+                json!({field: value}),
+            );
+            let row = Row::new(schema, id, body.as_object().expect("an object"));
+            let key = cluster::id::RecordKey::new(kind, id.to_string());
+            let status = RecordStatus {
+                lost: vec![(format!("{kind}.{field}").into(), key.clone())],
+                key,
+                record: None,
+                effective: false,
+                missing: Vec::new(),
+                quarantined: false,
+                unusable: None,
+                lost_versions: Vec::new(),
+            };
+            let message = conflict_message(&status, Some(&row), &Catalog::default());
+            assert_eq!(
+                message,
+                format!("{name} has the same {field} as another one")
+            );
+        }
     }
 
     #[test]

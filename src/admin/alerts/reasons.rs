@@ -4,7 +4,7 @@ use schema::EntityType;
 use serde_json::Value;
 
 use crate::catalog::history::ChangedRow;
-use crate::model::{Service, Target};
+use crate::model::{Route, Service, Target};
 
 /// The fields of a service that say where and how it is contacted. Targets count as its host.
 const CONNECTION: &[&str] = &[
@@ -16,6 +16,17 @@ const CONNECTION: &[&str] = &[
     "tls_sans",
     "ca_certificates",
     "client_certificate",
+];
+/// The fields of a service or route that decide which URL is requested from the upstream.
+pub const UPSTREAM_URL: &[&str] = &[
+    "host",
+    "port",
+    "path",
+    "paths",
+    "strip_path",
+    "path_handling",
+    "preserve_host",
+    "service",
 ];
 /// A part of a reason, and the fields of a service that can cause it.
 const FIELDS: [(&str, &[&str]); 9] = [
@@ -39,7 +50,8 @@ pub fn fields(reasons: &[String]) -> &'static [&'static str] {
     found.map(|(_, fields)| fields).unwrap_or_default()
 }
 
-/// Whether one of these fields of a service has changed. A timeout only counts if it was lowered.
+/// Whether one of these fields of a service or route has changed. A timeout only counts if it was
+/// lowered.
 pub fn is_changed(fields: &[&str], row: &ChangedRow) -> bool {
     if row.entity.name == Target::entity().name {
         return fields.contains(&"host");
@@ -49,7 +61,8 @@ pub fn is_changed(fields: &[&str], row: &ChangedRow) -> bool {
     };
     let (before, after) = (before.object(), after.object());
     let differs = |field: &&str| is_suspect(field, before.get(*field), after.get(*field));
-    row.entity.name == Service::entity().name && fields.iter().any(differs)
+    [Service::entity().name, Route::entity().name].contains(&row.entity.name)
+        && fields.iter().any(differs)
 }
 
 fn is_suspect(field: &str, before: Option<&Value>, after: Option<&Value>) -> bool {

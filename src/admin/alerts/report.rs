@@ -56,7 +56,7 @@ pub struct NodeReport {
     /// Redis servers that the node can't connect to.
     #[serde(default)]
     pub missing_redis: Vec<String>,
-    /// Redis servers whose commands keep failing, and why.
+    /// Redis servers that are missing or whose commands keep failing, and why.
     #[serde(default)]
     pub failing_redis: BTreeMap<String, String>,
     #[serde(default)]
@@ -148,12 +148,15 @@ fn is_outdated(context: &AdminContext) -> bool {
 
 fn failing_redis(context: &AdminContext) -> BTreeMap<String, String> {
     let clients = context.services.redis.iter();
-    clients.flat_map(|clients| clients.failing()).collect()
+    let all = clients.flat_map(|clients| [clients.failing(), clients.unavailable()]);
+    all.flatten().collect()
 }
 
 fn missing_redis(context: &AdminContext) -> Vec<String> {
     let clients = context.services.redis.iter();
-    clients.flat_map(|clients| clients.unavailable()).collect()
+    clients
+        .flat_map(|clients| clients.unavailable().into_keys())
+        .collect()
 }
 
 fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {

@@ -33,7 +33,7 @@ const MAX_QUERIES: usize = 16;
 /// How many of the last changes that affect a route are considered.
 const MAX_CANDIDATES: usize = 100;
 /// How many changes an alert names besides the likeliest one.
-const MAX_OTHER_CHANGES: usize = 3;
+pub const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
 const MIN_SHARE: f64 = 0.01;
 /// The same for unanswered requests, which any client can cause on a slow route.
@@ -575,7 +575,7 @@ fn statuses(counts: &TrafficCounts) -> Vec<u16> {
 }
 
 /// Small numbers keep two decimals, others one.
-fn percent(share: f64) -> f64 {
+pub fn percent(share: f64) -> f64 {
     let decimals = if share < 0.01 { 100.0 } else { 10.0 };
     (share * 100.0 * decimals).round() / decimals
 }

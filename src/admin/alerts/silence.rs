@@ -43,6 +43,7 @@ impl ReportTimes {
                 AlertRule::Failures
                     | AlertRule::Unanswered
                     | AlertRule::LostRequests
+                    | AlertRule::ClientErrors
                     | AlertRule::Rejections
             );
             let is_incomplete = self.0.values().any(|node| {

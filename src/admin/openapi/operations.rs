@@ -127,6 +127,13 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
 /// Query parameters: path, name, type, and what they are for.
 pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
     (
+        "/batch",
+        "dry_run",
+        "boolean",
+        "Change nothing, and list the affected entities in `rows`. `broken_references` and \
+         `names_in_use` list what still uses a deleted or renamed entity.",
+    ),
+    (
         "/series",
         "of",
         "string",

@@ -6,6 +6,7 @@ mod parts;
 mod progress;
 mod report;
 mod requests;
+mod warnings;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -153,6 +154,13 @@ impl ConfiguredNode {
         })
     }
 
+    fn print_differences(&self, found: &[RowDifference], file: &StateFile) {
+        report::print(found, &self.catalog, &self.schemas);
+        file.print_warnings();
+        warnings::print_lost_names(found, &self.catalog);
+        warnings::print_deleted_tokens(found, self);
+    }
+
     fn has_same_rows(&self, other: &Self) -> bool {
         let is_in = |one: &Catalog, other: &Catalog| {
             let entities = crate::entities::ENTITIES.iter();
@@ -249,8 +257,7 @@ fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<Vec<RowDiff
     let document = StateDocument::read(&options.files, &options.select_tags)?;
     let file = state.load(&document, options)?;
     let found = compare(&file, &state)?;
-    report::print(&found, &state.catalog, &state.schemas);
-    file.print_warnings();
+    state.print_differences(&found, &file);
     Ok(found)
 }
 
@@ -269,6 +276,7 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<
     let found = differences(&before, &file.rows, owned, &schemas.context());
     report::print(&found, &before, &schemas);
     file.print_warnings();
+    warnings::print_lost_names(&found, &before);
     Ok(found)
 }
 
@@ -278,8 +286,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
     let document = StateDocument::read(&options.files, &options.select_tags)?;
     for attempt in 1.. {
         let (file, found) = state.compare_or_reread(&document, options, name)?;
-        report::print(&found, &state.catalog, &state.schemas);
-        file.print_warnings();
+        state.print_differences(&found, &file);
         if found.is_empty() {
             return Ok(ExitCode::SUCCESS);
         }

@@ -1,6 +1,6 @@
 //! Prints differences, with colors in a terminal. Secrets are hidden.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io::IsTerminal;
 use std::sync::Arc;
 
@@ -28,9 +28,22 @@ pub fn print(found: &[RowDifference], catalog: &Catalog, schemas: &Schemas) {
         _ => None,
     });
     let names = catalog.edited(&created.collect::<Vec<_>>());
+    let deleted = found.iter().filter_map(|difference| match difference {
+        RowDifference::Deleted(row) => Some((row.schema.name, row.id)),
+        _ => None,
+    });
+    let deleted: HashSet<_> = deleted.collect();
     let mut counts = BTreeMap::new();
     for difference in found {
-        let (color, title, lines) = described(difference, schemas, &names);
+        let (color, title, mut lines) = described(difference, schemas, &names);
+        if let RowDifference::Created(row) = difference {
+            let mut replaced = catalog.all_conflicting(row).into_iter();
+            if let Some(old) = replaced.find(|old| deleted.contains(&(old.schema.name, old.id))) {
+                let (name, from, to) = (label(&old, catalog), old.id, row.id);
+                let note = format!("    (replaces {name}, as the ID differs: {from} -> {to})");
+                lines.insert(0, note);
+            }
+        }
         *counts.entry(title).or_insert(0) += 1;
         let name = label(difference.row(), &names);
         for line in std::iter::once(format!("{} {name}", mark(title))).chain(lines) {

@@ -58,7 +58,11 @@ fn first_value(
 /// Identity and forwarding headers only count with hyphens.
 pub fn spelling(headers: &Headers, name: &str) -> String {
     let usual = name.replace('_', "-");
-    let is_reserved = || is_identity(name.as_bytes()) || is_forwarded(name.as_bytes());
+    let is_reserved = || {
+        is_identity(name.as_bytes())
+            || is_forwarded(name.as_bytes())
+            || usual.to_ascii_lowercase().starts_with("x-forwarded-")
+    };
     if !headers.contains(&usual) && headers.contains(name) && !is_reserved() {
         return name.to_owned();
     }
@@ -216,11 +220,11 @@ fn clear_header(_: &Lua, (of_response, name): (bool, BString)) -> mlua::Result<(
 fn change<'v>(
     current: &mut CurrentRequest,
     of_response: bool,
-    name: &[u8],
+    given: &[u8],
     mut values: impl Iterator<Item = &'v BString>,
     replaces: bool,
 ) {
-    let name = &*name_to_write(of_response, name);
+    let name = &*name_to_write(of_response, given);
     if PROTECTED.iter().any(|kept| name.eq_ignore_ascii_case(kept)) {
         return;
     }
@@ -251,7 +255,8 @@ fn change<'v>(
         (false, _) => &mut x.request.headers,
     };
     if of_response {
-        headers.retain(|found, _| !replaces || !found.eq_ignore_ascii_case(name));
+        let is_named = |found: &[u8]| [name, given].iter().any(|n| found.eq_ignore_ascii_case(n));
+        headers.retain(|found, _| !replaces || !is_named(found));
     } else {
         // a service may confuse the client's `X_User` with this `X-User`
         headers.retain_alike(name, |found, _| {

@@ -76,6 +76,7 @@ use schema::{Check, Field, FieldType, Object, Record, Value, Violations, json};
 use serde::Deserialize;
 
 use crate::kit::llm::usage::LlmUsage;
+use crate::kit::logs::check_server;
 use crate::kit::logs::finished::{FinishedRequest, RequestEncoder};
 use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::tracing::collector::Collector;
@@ -207,6 +208,15 @@ fn has_endpoint(config: &Object) -> Result<(), Violations> {
     )))
 }
 
+/// Skips an invalid URL from a vault. If the plugin failed instead, requests would be rejected.
+fn usable_endpoint<'a>(field: &str, url: Option<&'a str>) -> Option<&'a str> {
+    if let Err(error) = check_server(field, url, http_url) {
+        tracing::error!(plugin = OpenTelemetry::NAME, %error, "cannot use an endpoint");
+        return None;
+    }
+    url
+}
+
 fn check_endpoint(url: &Value) -> Result<(), String> {
     if url.as_str().is_some_and(|url| url.starts_with("grpc")) {
         let advice = "use the collector's URL for OTLP/HTTP, usually with port 4318";
@@ -257,8 +267,8 @@ impl Plugin for OpenTelemetry {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
-        let traces = config.traces_endpoint.as_deref();
-        let logs = config.logs_endpoint.as_deref();
+        let traces = usable_endpoint("traces_endpoint", config.traces_endpoint.as_deref());
+        let logs = usable_endpoint("logs_endpoint", config.logs_endpoint.as_deref());
         let tracing = env.services.tracing.clone();
         if traces.is_some() && !tracing.is_enabled() {
             tracing::warn!(
@@ -271,7 +281,8 @@ impl Plugin for OpenTelemetry {
         let sampling_rate = config.sampling_rate.unwrap_or(tracing.sampling_rate);
         let metrics = config.metrics.as_ref().and_then(|metrics| {
             let resource = Some(resource.without_templates());
-            let outbox = config.outbox(metrics.endpoint.as_deref()?, resource, env);
+            let url = usable_endpoint("metrics.endpoint", metrics.endpoint.as_deref())?;
+            let outbox = config.outbox(url, resource, env);
             Some(MetricsExporter::start(metrics.clone(), outbox, env))
         });
         let exporter = OtlpExporter {

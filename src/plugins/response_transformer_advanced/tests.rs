@@ -190,3 +190,18 @@ fn invalid_configurations_are_rejected() {
         );
     }
 }
+
+#[test]
+fn range_is_only_removed_if_the_body_is_replaced_for_200() {
+    for (statuses, is_kept) in [
+        (json!([]), false),
+        (json!(["200"]), false),
+        (json!(["500-599"]), true),
+    ] {
+        let config = json!({"replace": {"body": "hidden", "if_status": statuses}});
+        let plugin: ResponseTransformerAdvanced = plugin(config);
+        let mut x = exchange("GET", "/", &[("Range", "bytes=0-")]);
+        assert!(run(plugin.access(&mut x)).is_ok());
+        assert_eq!(x.request.headers.contains("range"), is_kept, "{statuses}");
+    }
+}

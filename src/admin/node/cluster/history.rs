@@ -187,6 +187,11 @@ fn path(key: &RecordKey) -> String {
     format!("{}/{}", kind(key), key.id)
 }
 
+/// The name of a unique field, without the kind that the cluster puts before it.
+pub fn field_name(field: &str) -> &str {
+    field.split_once('.').map_or(field, |(_, name)| name)
+}
+
 /// What a record lost because of conflicts. Does not contain values, as they may be secret.
 fn lost_values(status: &RecordStatus) -> Vec<String> {
     let missing = status
@@ -194,7 +199,7 @@ fn lost_values(status: &RecordStatus) -> Vec<String> {
         .iter()
         .map(|parent| format!("it references {}, which is not in effect", path(parent)));
     let values = status.lost.iter().map(|(field, owner)| {
-        let field = field.split_once('.').map_or(&**field, |(_, field)| field);
+        let field = field_name(field);
         let owner = path(owner);
         match status.effective {
             true => format!("in effect without its {field}, which {owner} has used for longer"),

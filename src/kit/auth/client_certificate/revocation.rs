@@ -163,6 +163,9 @@ struct KnownStatus {
 struct SharedSources {
     statuses: RefreshedValues<KnownStatus>,
     lists: RefreshedValues<Arc<RevocationList>>,
+    /// Revoked certificates, and when that status expires. Shared whatever the options, so that
+    /// changing them while a server fails doesn't let these certificates in.
+    revoked: Mutex<LruCache<ResultKey, SystemTime>>,
     /// Servers that have failed, and when to ask them again.
     failed: Mutex<LruCache<ResultKey, Instant>>,
 }
@@ -180,6 +183,7 @@ impl RevocationChecker {
             shared: services.shared.get(|| SharedSources {
                 statuses: RefreshedValues::new(STATUSES),
                 lists: RefreshedValues::new(LISTS),
+                revoked: Mutex::new(LruCache::new(STATUSES)),
                 failed: Mutex::new(LruCache::new(SERVERS)),
             }),
         }
@@ -190,6 +194,17 @@ impl RevocationChecker {
         self: &Arc<Self>,
         sources: &Arc<RevocationSources>,
     ) -> Result<bool, String> {
+        self.check(sources).await.or_else(|error| {
+            let expires = self.shared.revoked.lock().get(&sources.key).copied();
+            match expires {
+                Some(expires) if UNIX_EPOCH + unix_now() < expires => Ok(true),
+                _ => Err(error),
+            }
+        })
+    }
+
+    /// The same, but only from responses to configurations with these options.
+    async fn check(self: &Arc<Self>, sources: &Arc<RevocationSources>) -> Result<bool, String> {
         let status = match self.shared.statuses.current.peek(self.status_key(sources)) {
             Some(Poll::Ready(known)) => known?.status,
             _ => {
@@ -232,6 +247,7 @@ impl RevocationChecker {
             .statuses
             .get(self.status_key(sources), || async {
                 let known = self.status(sources).await?;
+                self.shared.record_status(sources.key, known);
                 let rest = known.status.expires.duration_since(UNIX_EPOCH + unix_now());
                 Ok((known, rest.unwrap_or_default().min(self.options.refresh)))
             });
@@ -349,6 +365,15 @@ impl SharedSources {
         }
     }
 
+    fn record_status(&self, certificate: ResultKey, known: KnownStatus) {
+        let mut revoked = self.revoked.lock();
+        if known.status.revoked {
+            revoked.put(certificate, known.source_expires);
+        } else {
+            revoked.pop(&certificate);
+        }
+    }
+
     fn record(&self, key: ResultKey, success: bool) {
         let mut failed = self.failed.lock();
         if success {
@@ -445,6 +470,7 @@ mod tests {
         let shared = SharedSources {
             statuses: RefreshedValues::new(STATUSES),
             lists: RefreshedValues::new(LISTS),
+            revoked: Mutex::new(LruCache::new(STATUSES)),
             failed: Mutex::new(LruCache::new(SERVERS)),
         };
         let (key, timeout) = ([0; 32], Duration::from_secs(30));

@@ -282,12 +282,14 @@ fn headers_with_underscores_are_found_but_cannot_replace_others() {
         ("X-User", "anna"),
         ("X_Consumer_ID", "forged"),
         ("X_Real_IP", "forged"),
+        ("X_Forwarded_User", "forged"),
     ];
     for (name, expected) in [
         ("client_id", "own"),
         ("x_user", "anna"),
         ("x_consumer_id", "none"),
         ("x_real_ip", "none"),
+        ("x_forwarded_user", "none"),
     ] {
         let mut x = exchange("GET", "/", &headers);
         let template = Template::new(&format!("$(headers.{name} or 'none')"));
@@ -337,11 +339,12 @@ fn headers_are_written_as_in_openresty() {
     response(&mut x, r"kong.service.request.set_header('x_a', 'a\r\nb')");
     assert_eq!(values(&x.request.headers, "x_a"), ["a%0D%0Ab"]);
     x.response.headers.append("X-A", "a");
+    x.response.headers.append("X_A", "a");
     let source = "kong.response.clear_header('x_a') kong.response.set_header('x_b', 'b') \
         kong.response.exit(200, '', { x_c = 'c' })";
     code(LuaPhase::HeaderFilter, source).header_filter(&mut x);
-    let found = ["x-a", "x-b", "x-c"].map(|name| x.response.headers.get_str(name));
-    assert_eq!(found, [None, Some("b"), Some("c")]);
+    let found = ["x_a", "x-a", "x-b", "x-c"].map(|name| x.response.headers.get_str(name));
+    assert_eq!(found, [None, None, Some("b"), Some("c")]);
 }
 
 #[test]

@@ -1,0 +1,234 @@
+//! Finds routes that worked until a change, and whose upstream has returned 4xx since then.
+//!
+//! Clients cause most 4xx responses, so there is no alert without a change.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::RangeBounds;
+use std::sync::Arc;
+
+use schema::EntityType;
+use serde_json::json;
+
+use super::cause::{self, RouteScope};
+use super::lost::{MAX_ROUTES, MIN_REQUESTS, MIN_SECONDS, STEP, first_step, seconds, step};
+use super::report::WINDOW;
+use super::requests::{MAX_OTHER_CHANGES, percent};
+use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, reasons};
+use crate::admin::context::AdminContext;
+use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
+use crate::admin::request::uuid;
+use crate::catalog::Catalog;
+use crate::model::{Route, grouped};
+use crate::services::traffic;
+use crate::services::traffic::counts::TrafficCounts;
+
+/// Maximum share of errors before a change, and minimum share after it.
+const MAX_SHARE_BEFORE: f64 = 0.25;
+const MIN_SHARE_AFTER: f64 = 0.9;
+
+/// Numbers of requests, without those that other rules are about.
+#[derive(Default)]
+struct ResponseCounts {
+    served: f64,
+    errors: f64,
+}
+
+impl ResponseCounts {
+    fn of<'a>(steps: impl IntoIterator<Item = &'a TrafficCounts>) -> Self {
+        let mut sum = Self::default();
+        for counts in steps {
+            sum.add(counts);
+        }
+        sum
+    }
+
+    fn add(&mut self, counts: &TrafficCounts) {
+        let unserved = counts.client_errors.saturating_add(counts.failed);
+        let others = counts.rejected.saturating_add(counts.unanswered);
+        self.served += counts.requests.saturating_sub(unserved) as f64;
+        self.errors += counts.client_errors.saturating_sub(others) as f64;
+    }
+
+    fn total(&self) -> f64 {
+        self.served + self.errors
+    }
+
+    fn share(&self) -> f64 {
+        self.errors / self.total().max(1.0)
+    }
+
+    fn are_mostly_errors(&self) -> bool {
+        self.errors > self.served
+    }
+}
+
+pub async fn alerts(
+    context: &Arc<AdminContext>,
+    catalog: &Catalog,
+    known: &AlertList,
+) -> Vec<Alert> {
+    let now = traffic::now();
+    let suspects = suspects(context, known, now).await;
+    if suspects.is_empty() {
+        return Vec::new();
+    }
+    let from = (now * 1000).saturating_sub(cause::MAX_DISTANCE);
+    let changes = cause::changes(context, from, u64::MAX).await;
+    let alerts = suspects.iter().filter_map(|(id, series)| {
+        let route = catalog.get(Route::entity().name, &uuid(id)?)?;
+        let mut alert = Alert::new(AlertRule::ClientErrors, AlertEntity::of(route), known);
+        if known.find(&alert.id).is_none() {
+            let mut scope = RouteScope::of(route, catalog);
+            scope.callers.suspect_fields = reasons::UPSTREAM_URL;
+            let mut causes = Vec::from_iter(&changes);
+            causes.retain(|change| began_at(series, change.at(), now));
+            causes.sort_by_cached_key(|change| !change.fits_reasons(&scope));
+            let mut causes = causes.into_iter().filter_map(|change| {
+                let shown = change.affecting(&scope, catalog, &context.schemas)?;
+                Some((change.at(), shown))
+            });
+            let (at, change) = causes.next()?;
+            alert.since = at;
+            alert.change = Some(change);
+            let others = causes.filter(|(other, _)| *other <= at);
+            let others = others.map(|(_, shown)| shown);
+            alert.other_changes = others.take(MAX_OTHER_CHANGES).collect();
+        }
+        let first = first_step(alert.since, WINDOW, now);
+        let counts = ResponseCounts::of(steps(series, first..));
+        continues(series, first).then(|| describe(alert, &counts))
+    });
+    alerts.collect()
+}
+
+/// The series of routes with an open alert and, after a change, of those with many new errors.
+async fn suspects(
+    context: &Arc<AdminContext>,
+    known: &AlertList,
+    now: u64,
+) -> HashMap<String, FoundSeries> {
+    let query = |ids, first, steps_before| TrafficQuery {
+        of: TrafficSubject::Route,
+        ids,
+        upstream: None,
+        resolution: 0,
+        first,
+        last: u32::MAX,
+        steps_before,
+    };
+    let open = (known.alerts.iter()).filter(|alert| alert.rule == AlertRule::ClientErrors);
+    let mut ids: BTreeSet<String> = open.map(|alert| alert.entity.id.clone()).collect();
+    if cause::has_recent_change(context).await {
+        let first = step(now).saturating_sub(1);
+        let (mut latest, _) = series::collect(context, query(None, first, 0)).await;
+        latest.retain(|id, found| {
+            !ids.contains(id) && ResponseCounts::of([&found.total]).are_mostly_errors()
+        });
+        // the order is random, so the other routes get their turn in later rounds
+        ids.extend(latest.into_keys().take(MAX_ROUTES));
+    }
+    if ids.is_empty() {
+        return HashMap::new();
+    }
+    let (found, _) = series::collect(context, query(Some(ids), 0, u32::MAX)).await;
+    found
+}
+
+fn steps(
+    series: &FoundSeries,
+    range: impl RangeBounds<u32>,
+) -> impl DoubleEndedIterator<Item = &TrafficCounts> {
+    series.steps.range(range).map(|(_, counts)| counts)
+}
+
+/// Whether errors replaced the successful responses at a time. `at` is in milliseconds since the
+/// Unix epoch, `now` in seconds.
+fn began_at(series: &FoundSeries, at: u64, now: u64) -> bool {
+    // the step of the change has requests of both kinds
+    let changed = step(at / 1000);
+    let earliest = step((at / 1000).saturating_sub(WINDOW));
+    let Some((first, _)) = series.steps.range(earliest..changed).next() else {
+        return false;
+    };
+    let earlier = || steps(series, earliest..changed);
+    let later = || steps(series, changed + 1..);
+    let (before, after) = (ResponseCounts::of(earlier()), ResponseCounts::of(later()));
+    let served_rate = before.served / seconds(*first, u64::from(changed) * STEP);
+    let seconds_after = seconds(changed + 1, now);
+    let had_worked = before.served >= MIN_REQUESTS
+        && before.share() <= MAX_SHARE_BEFORE
+        && !ResponseCounts::of(earlier().next_back()).are_mostly_errors();
+    let is_broken = after.errors >= MIN_REQUESTS
+        && after.share() >= MIN_SHARE_AFTER
+        && ResponseCounts::of(later().next()).are_mostly_errors();
+    // a scanner adds errors, but other clients are still served
+    let serves_less = after.served <= served_rate * seconds_after / 4.0;
+    had_worked && is_broken && serves_less && seconds_after >= MIN_SECONDS
+}
+
+/// Whether most of the last requests got errors. Steps before `first` are ignored.
+fn continues(series: &FoundSeries, first: u32) -> bool {
+    let mut last = ResponseCounts::default();
+    for counts in steps(series, first..).rev() {
+        last.add(counts);
+        if last.total() >= MIN_REQUESTS {
+            break;
+        }
+    }
+    last.are_mostly_errors()
+}
+
+fn describe(mut alert: Alert, counts: &ResponseCounts) -> Alert {
+    let (name, percent) = (alert.entity.label(), percent(counts.share()));
+    alert.message = format!("{name} is returning 4xx for {percent}% of requests");
+    alert.severity = AlertSeverity::Failing;
+    let (errors, requests) = (counts.errors as u64, counts.total() as u64);
+    alert.extent = json!({"client_errors": errors, "requests": requests, "percent": percent});
+    let [errors, requests] = [errors, requests].map(grouped);
+    alert.detail = Some(format!(
+        "{errors} of the last {requests} requests to the upstream got 4xx; most succeeded before"
+    ));
+    alert
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Successes and 404s in each step before step 100, and from then until step 111.
+    fn history(before: [usize; 2], after: [usize; 2], by_gateway: bool) -> FoundSeries {
+        let mut found = FoundSeries::default();
+        for step in 80..112 {
+            let [served, errors] = if step < 100 { before } else { after };
+            let counts = found.steps.entry(step).or_default();
+            for status in [vec![200; served], vec![404; errors]].concat() {
+                counts.count(status, by_gateway);
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn a_change_is_blamed_if_upstream_errors_replace_successes() {
+        for (before, after, by_gateway, at, expected, case) in [
+            ([20, 1], [0, 21], false, 1_000, true, "a wrong path"),
+            ([9, 9], [0, 18], false, 1_000, false, "always many"),
+            ([0, 0], [0, 20], false, 1_000, false, "an unused route"),
+            ([20, 0], [20, 900], false, 1_000, false, "a scanner"),
+            ([20, 0], [0, 20], true, 1_000, false, "rejections"),
+            ([20, 0], [0, 20], false, 985, false, "an earlier change"),
+            ([20, 0], [0, 20], false, 1_015, false, "a later change"),
+        ] {
+            let found = history(before, after, by_gateway);
+            assert_eq!(began_at(&found, at * 1000, 1_120), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn client_errors_end_when_requests_succeed_or_stop() {
+        let broken = history([20, 0], [0, 20], false);
+        assert!(continues(&broken, 101));
+        assert!(!continues(&broken, 112));
+        assert!(!continues(&history([0, 20], [20, 0], false), 80));
+    }
+}

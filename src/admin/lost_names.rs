@@ -1,0 +1,146 @@
+//! Finds what still uses the name of a deleted or renamed entity. Unlike foreign keys, such uses
+//! don't prevent the change, so dry runs and `config diff` warn about them.
+
+use std::collections::HashSet;
+
+use schema::Object;
+use serde_json::{Value, json};
+
+use crate::admin::access::AdminUser;
+use crate::admin::access::reach::references;
+use crate::catalog::{Catalog, Row};
+
+/// Maximum length of each list.
+const MAX_LISTED: usize = 1_000;
+
+/// A use of names that the fields of plugins don't declare.
+struct NameUse {
+    entity: &'static str,
+    /// The unique field that contains the name.
+    field: &'static str,
+    used_by: &'static [&'static str],
+    /// The names that a row of `used_by` uses.
+    names: fn(&Row) -> Vec<String>,
+    /// What happens to these rows without the entity.
+    effect: &'static str,
+}
+
+const NAME_USES: &[NameUse] = &[
+    NameUse {
+        entity: "upstreams",
+        field: "name",
+        used_by: &["services"],
+        names: |service| Vec::from_iter(string_field(service, "host")),
+        effect: "Their requests will fail with 503, unless DNS knows the name.",
+    },
+    NameUse {
+        entity: "consumer_groups",
+        field: "name",
+        used_by: &["plugins"],
+        names: acl_consumer_groups,
+        effect: "Their rules for this group will no longer apply.",
+    },
+    NameUse {
+        entity: "vaults",
+        field: "prefix",
+        used_by: &["plugins", "certificates", "keys", "vaults"],
+        names: vault_prefixes,
+        effect: "They will no longer get their secrets.",
+    },
+];
+
+fn string_field(row: &Row, field: &str) -> Option<String> {
+    row.object().get(field)?.as_str().map(str::to_owned)
+}
+
+fn acl_consumer_groups(plugin: &Row) -> Vec<String> {
+    let plugin = Value::Object(plugin.object());
+    let config = &plugin["config"];
+    if plugin["name"] != "acl" || config["include_consumer_groups"] != true {
+        return Vec::new();
+    }
+    let lists = [&config["allow"], &config["deny"]].into_iter();
+    let groups = lists.filter_map(Value::as_array).flatten();
+    Vec::from_iter(groups.filter_map(Value::as_str).map(str::to_owned))
+}
+
+/// Includes references in the middle of a text, as in Lua code.
+fn vault_prefixes(row: &Row) -> Vec<String> {
+    let parts = row.text().split("{vault://").skip(1);
+    Vec::from_iter(parts.filter_map(|part| Some(part.split_once('/')?.0.to_owned())))
+}
+
+/// Compares the names in two configurations.
+pub struct LostNames<'a> {
+    pub before: &'a Catalog,
+    pub after: &'a Catalog,
+    /// Limits the result to what this user may read.
+    pub user: Option<&'a AdminUser>,
+}
+
+impl LostNames<'_> {
+    /// The remaining uses, as fields of the response to a dry run. Empty lists are left out.
+    pub fn uses(&self) -> Object {
+        let used = NAME_USES.iter().filter_map(|kind| self.still_used(kind));
+        let lists: [(&str, Vec<Value>); 2] = [
+            ("broken_references", self.broken_references()),
+            ("names_in_use", used.collect()),
+        ];
+        let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
+        lists
+            .map(|(field, list)| (field.to_owned(), Value::Array(list)))
+            .collect()
+    }
+
+    fn may_read(&self, row: &Row, catalog: &Catalog) -> bool {
+        self.user.is_none_or(|user| user.may_read_row(row, catalog))
+    }
+
+    fn is_reported(&self, row: &Row) -> bool {
+        !row.is_disabled() && self.may_read(row, self.after)
+    }
+
+    /// The fields of enabled plugins that name a deleted or renamed entity.
+    fn broken_references(&self) -> Vec<Value> {
+        let plugins = self.after.rows("plugins");
+        plugins
+            .flat_map(|plugin| references(plugin).map(move |reference| (plugin, reference)))
+            .filter(|(_, found)| found.exists_in(self.before) && !found.exists_in(self.after))
+            .filter(|(plugin, _)| self.is_reported(plugin))
+            .take(MAX_LISTED)
+            .map(|(plugin, reference)| {
+                let mut shown = json!(reference);
+                shown["plugin"] = json!({"id": plugin.id, "name": plugin.name()});
+                shown
+            })
+            .collect()
+    }
+
+    /// An item of `names_in_use`, if enabled entities use a lost name of this kind.
+    fn still_used(&self, kind: &NameUse) -> Option<Value> {
+        let (entity, field) = (kind.entity, kind.field);
+        let former = self.before.rows(entity);
+        let lost: HashSet<String> = former
+            .filter(|row| self.may_read(row, self.before))
+            .filter_map(|row| string_field(row, field))
+            .filter(|name| self.after.find(entity, field, name).is_none())
+            .collect();
+        if lost.is_empty() {
+            return None;
+        }
+        let rows = kind.used_by.iter().flat_map(|name| self.after.rows(name));
+        let mut used_by: Vec<Value> = rows
+            .flat_map(|row| (kind.names)(row).into_iter().map(move |name| (row, name)))
+            .filter(|(row, name)| lost.contains(name) && self.is_reported(row))
+            .take(MAX_LISTED)
+            .map(|(row, name)| {
+                json!({"entity": row.schema.name, "id": row.id, "name": row.name(), "value": name})
+            })
+            .collect();
+        used_by.dedup();
+        if used_by.is_empty() {
+            return None;
+        }
+        Some(json!({"entity": entity, "field": field, "used_by": used_by, "effect": kind.effect}))
+    }
+}

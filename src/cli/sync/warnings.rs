@@ -1,0 +1,71 @@
+//! Warns about effects of a sync that its differences don't show.
+
+use std::sync::Arc;
+
+use schema::{EntitySchema, Value};
+
+use super::{ConfiguredNode, labels};
+use crate::admin::lost_names::LostNames;
+use crate::catalog::{Catalog, Edit, Row};
+use crate::cli::changes::warnings_of;
+use crate::cli::print_error;
+use crate::declarative::diff::RowDifference;
+use crate::entities::ENTITIES;
+
+/// Warns about uses of deleted or renamed entities. This doesn't ask the node for a dry run, which
+/// needs permission to write and isn't possible with Kong or between two files.
+pub fn print_lost_names(found: &[RowDifference], before: &Catalog) {
+    let edits = found.iter().map(|difference| match difference {
+        RowDifference::Deleted(row) => Edit::Remove(row.schema, row.id),
+        other => Edit::Put(Arc::clone(other.row())),
+    });
+    let after = before.edited(&edits.collect::<Vec<_>>());
+    let lost = LostNames {
+        before,
+        after: &after,
+        user: None,
+    };
+    for warning in warnings_of(&Value::Object(lost.uses())) {
+        print_error(&format!("warning: {warning}"));
+    }
+}
+
+/// Warns about tokens that are deleted with their client or service. Files don't contain them.
+pub fn print_deleted_tokens(found: &[RowDifference], state: &ConfiguredNode) {
+    let issued = ENTITIES.iter().filter(|entity| entity.issued);
+    for entity in issued.filter(|entity| entity.admin_api) {
+        let mut parents = deleted_parents(found, entity);
+        if parents.is_empty() || !has_rows(state, entity.path()) {
+            continue;
+        }
+        parents.retain(|row| {
+            let path = format!("{}/{}/{}", row.schema.path(), row.id, entity.nested_path());
+            has_rows(state, &path)
+        });
+        if !parents.is_empty() {
+            let (kind, names) = (entity.singular(), labels(&parents, &state.catalog));
+            print_error(&format!(
+                "warning: this also deletes each {kind} of {names}"
+            ));
+        }
+    }
+}
+
+/// The deleted rows that rows of `entity` can belong to.
+fn deleted_parents<'a>(found: &'a [RowDifference], entity: &EntitySchema) -> Vec<&'a Arc<Row>> {
+    let kinds = Vec::from_iter(entity.record.foreign_keys().map(|(_, to)| to));
+    let parents = found.iter().filter_map(|difference| match difference {
+        RowDifference::Deleted(row) if kinds.contains(&row.schema.name) => Some(row),
+        _ => None,
+    });
+    parents.collect()
+}
+
+/// Whether a list of the Admin API can be read and isn't empty.
+fn has_rows(state: &ConfiguredNode, path: &str) -> bool {
+    let response = state.connection.call("GET", &format!("/{path}?size=1"), "");
+    response.is_ok_and(|response| {
+        let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
+        body["data"][0].is_object()
+    })
+}

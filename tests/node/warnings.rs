@@ -1,0 +1,66 @@
+//! What `config diff`, `sync` and `undo` say about the side effects of a change.
+
+use serde_json::json;
+
+use crate::support::{Folder, Node, troop};
+
+const USES: &str = "\
+_format_version: '3.0'
+services: [{name: pay, host: pool}]
+plugins:
+- {name: key-auth, config: {anonymous: guest}}
+- {name: acl, config: {deny: [gold], include_consumer_groups: true}}
+- {name: rate-limiting, config: {minute: 1, redis: {password: '{vault://team/redis}'}}}
+";
+const USED: &str = "\
+upstreams: [{name: pool}]
+consumers: [{username: guest}]
+consumer_groups: [{name: gold}]
+vaults: [{name: env, prefix: team}]
+";
+
+#[test]
+fn a_diff_warns_about_names_that_are_still_used() {
+    let folder = Folder::create();
+    let old = folder.write("old.yml", format!("{USES}{USED}"));
+    let new = folder.write("new.yml", USES);
+    let text = troop(&["config", "diff", &new, "--against", &old], &[]).stderr;
+    for part in [
+        "key-auth still has 'guest' in config.anonymous",
+        "upstream name pool: service pay.",
+        "group name gold: plugin acl.",
+        "vault prefix team: plugin rate-limiting.",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[test]
+fn undo_warns_about_an_upstream_that_is_still_used() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "pay", "host": "pool"}));
+    admin.add("/services", json!({"host": "pool", "enabled": false}));
+    admin.add("/upstreams", json!({"name": "pool"}));
+    let text = troop(&["undo", "-p", node.prefix_text()], &[]).stderr;
+    assert!(text.contains("upstream name pool: service pay."), "{text}");
+}
+
+#[test]
+fn a_sync_reports_another_id_and_deleted_tokens() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let admin = &node.admin;
+    admin.add("/consumers", json!({"username": "anna"}));
+    admin.add("/consumers/anna/oauth2", json!({"name": "idle"}));
+    let client = admin.add("/consumers/anna/oauth2", json!({"name": "app"}));
+    let token = json!({"credential": {"id": client["id"]}, "expires_in": 0});
+    admin.add("/oauth2_tokens", token);
+    let id = "11111111-1111-4111-8111-111111111111";
+    let file = json!({"_format_version": "3.0", "consumers": [{"username": "anna", "id": id}]});
+    let file = folder.write("anna.json", file.to_string());
+    let done = troop(&["config", "sync", &file, "-p", node.prefix_text()], &[]);
+    let (text, warnings) = (done.stdout, done.stderr);
+    assert!(text.contains("'anna', as the ID differs"), "{text}");
+    assert!(warnings.contains("deletes each oauth2 token"), "{warnings}");
+    assert!(!warnings.contains("idle"), "{warnings}");
+}
