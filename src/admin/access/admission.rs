@@ -42,8 +42,8 @@ pub async fn require_current_users(
         };
         let is_off = context.options.access.options.enforcement == Some(RbacEnforcement::Off);
         // without users, the node would reject the right token and count it as a guess
-        let catalog = context.catalog.load_full();
-        let can_authenticate = is_set_up(&catalog) || !context.options.access.is_enforced(&catalog);
+        let can_authenticate =
+            readiness != Readiness::NoFirstUser && !has_unverifiable_token(request, context);
         if is_off || reads && can_authenticate && is_about_status(request, context) {
             break;
         }
@@ -57,6 +57,13 @@ pub async fn require_current_users(
         tokio::time::sleep(JOIN_CHECK_INTERVAL).await;
     }
     Ok(())
+}
+
+fn has_unverifiable_token(request: &HttpRequest, context: &AdminContext) -> bool {
+    let (access, catalog) = (&context.options.access, context.catalog.load());
+    request.headers().contains_key(&access.options.header)
+        && access.is_enforced(&catalog)
+        && !is_set_up(&catalog)
 }
 
 fn is_about_status(request: &HttpRequest, context: &AdminContext) -> bool {
