@@ -1,9 +1,9 @@
 // Changes in a real browser: their list, their export, and what the overview says about them.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { close, downloaded, launch, open, settle, start, upstream } from "./support.js";
+import { close, downloaded, launch, open, settle, start, test, upstream } from "./support.js";
 
 let browser;
 before(async () => (browser = await launch()));

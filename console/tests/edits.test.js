@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { load } from "js-yaml";
-import { close, downloaded, launch, open, settle, start } from "./support.js";
+import { close, downloaded, launch, open, settle, start, test } from "./support.js";
 
 let browser;
 let node;

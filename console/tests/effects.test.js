@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { load } from "js-yaml";
-import { close, launch, open, problems, settle, start, upstream } from "./support.js";
+import { close, launch, open, problems, settle, start, test, upstream } from "./support.js";
 
 let browser;
 let service;

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import {
   certificate,
@@ -12,6 +12,7 @@ import {
   open,
   problems,
   start,
+  test,
   upstream,
 } from "./support.js";
 

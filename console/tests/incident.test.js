@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { createServer } from "node:http";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { close, freePort, launch, open, problems, start } from "./support.js";
+import { close, freePort, launch, open, problems, start, test } from "./support.js";
 
 /** How long the service takes, in milliseconds, and a timeout that is too short for it. */
 const [LATENCY, TIMEOUT] = [400, 100];
@@ -396,8 +396,8 @@ test("signing out ends a copy of the session on another node", async (t) => {
   const nodes = await Promise.all((await cluster(t, 2, settings)).map((begin) => begin()));
   const headers = { "Kong-Admin-Token": settings.KONG_PASSWORD };
   for (const node of nodes) await ready(node, headers);
-  const pages = await Promise.all(nodes.map((node) => open(browser, node, "/cluster")));
-  const [own, other] = pages;
+  const own = await open(browser, nodes[0], "/cluster");
+  const other = await open(browser, nodes[1], "/cluster");
   await own.getByLabel("Token").fill(settings.KONG_PASSWORD);
   await own.keyboard.press("Enter");
   await own.getByText("All 2 nodes in sync").waitFor();
@@ -409,7 +409,8 @@ test("signing out ends a copy of the session on another node", async (t) => {
 
   await own.getByRole("button", { name: "Sign out" }).click();
   await other.getByText("Your session has ended.").waitFor();
-  await Promise.all(pages.map(close));
+  await close(own);
+  await close(other);
 });
 
 test("the chart of an alert doesn't highlight the change of another alert", async (t) => {

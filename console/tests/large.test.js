@@ -3,9 +3,19 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { promisify } from "node:util";
-import { close, isSlow, launch, open, settle, start, stopwatch, upstream } from "./support.js";
+import {
+  close,
+  isSlow,
+  launch,
+  open,
+  settle,
+  start,
+  stopwatch,
+  test,
+  upstream,
+} from "./support.js";
 
 const ROUTES = 500;
 const CONSUMERS = 10_000;

@@ -1,8 +1,8 @@
 // An address can't make a page send something else than it shows.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { close, launch, open, settle, start } from "./support.js";
+import { after, before } from "node:test";
+import { close, launch, open, settle, start, test } from "./support.js";
 
 let browser;
 let node;

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { after, before, test } from "node:test";
-import { close, downloaded, launch, open, problems, start } from "./support.js";
+import { after, before } from "node:test";
+import { close, downloaded, launch, open, problems, start, test } from "./support.js";
 
 let browser;
 let node;

@@ -1,9 +1,9 @@
 // What keeps people from saving something else than they meant, and from believing what isn't so.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { close, launch, open, problems, start, upstream } from "./support.js";
+import { close, launch, open, problems, start, test, upstream } from "./support.js";
 
 let browser;
 let node;

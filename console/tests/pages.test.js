@@ -1,9 +1,9 @@
 // The console in a real browser with a real gateway: what people do with it, by mouse and keyboard.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { gzipSync } from "node:zlib";
-import { certificate, close, launch, open as openAt } from "./support.js";
+import { certificate, close, launch, open as openAt, test } from "./support.js";
 import { problems, scrollsSideways, start, upstream } from "./support.js";
 
 const CONSUMERS = 1_500;

@@ -1,8 +1,8 @@
 // A node without a database, whose changes wait in the browser.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { close, downloaded, launch, open, problems, settle, start } from "./support.js";
+import { after, before } from "node:test";
+import { close, downloaded, launch, open, problems, settle, start, test } from "./support.js";
 
 const FILE = `_format_version: '3.0'
 services:

@@ -1,8 +1,8 @@
 // Everything can be reached: by keyboard, with a finger, and by a link.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { close, downloaded, launch, open, settle, start } from "./support.js";
+import { after, before } from "node:test";
+import { close, downloaded, launch, open, settle, start, test } from "./support.js";
 
 let browser;
 let node;

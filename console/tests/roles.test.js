@@ -1,8 +1,8 @@
 // What a role may not read is called hidden, never absent.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { close, downloaded, launch, open, problems, start } from "./support.js";
+import { after, before } from "node:test";
+import { close, downloaded, launch, open, problems, start, test } from "./support.js";
 
 let browser;
 let node;

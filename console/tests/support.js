@@ -9,12 +9,18 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { test as unlimited } from "node:test";
 import { chromium } from "playwright-core";
 
 const program = process.env.TROOP ?? new URL("../../target/debug/troop", import.meta.url).pathname;
 /** Whether the program is a debug build. */
 export const isSlow = program.includes("/debug/") || !!process.env.SLOW;
 const axe = readFileSync(new URL("../node_modules/axe-core/axe.min.js", import.meta.url), "utf8");
+
+/** A test with a time limit, as some calls to the browser have none. */
+export function test(name, run) {
+  return unlimited(name, { timeout: 360_000 }, run);
+}
 
 export function launch(args = []) {
   return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
