@@ -84,7 +84,7 @@ function unrestricted({ lifted_restrictions: names = [] }: Row): string {
 function brokenReferences({ broken_references: found = [] }: Row): string[] {
   const kinds = Map.groupBy(found as Row[], ({ entity }) => noun(entity));
   return [...kinds].map(([kind, own]) => {
-    const fields = listed(own.map(({ plugin, field }) => `${field} of ${plugin.name}`));
+    const fields = listed(own.map(({ label, field }) => `${field} of ${label}`));
     const names = listed(own.map(({ value }) => value));
     return `Plugins still use the ${kind} ${names}: ${fields}. Requests that need it will fail.`;
   });

@@ -1,7 +1,7 @@
 // Requests over time, and the changes that were made meanwhile.
 
 import { get, type Row } from "./api.svelte";
-import { rate, seconds } from "./format";
+import { capitalized, rate, seconds } from "./format";
 import { author, loadChanges, summary } from "./parts/changes";
 import { timeRange, type TimeRange } from "./range";
 import { to } from "./router.svelte";
@@ -243,4 +243,9 @@ export function split(times: number[], values: Points, since: number): [Points, 
     values.map((value, at) => (times[at] <= since ? value : null)),
     values.map((value, at) => ((times[at + 1] ?? Infinity) > since ? value : null)),
   ];
+}
+
+/** What the requests of a measure are called in a chart. */
+export function labelOf(measure: string): string {
+  return measure === "client_errors" ? "4xx" : capitalized(measure);
 }

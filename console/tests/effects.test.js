@@ -391,7 +391,8 @@ test("disabling a restriction asks first, and so does deleting an anonymous cons
 
   await page.goto(`${node.console}/consumers/${guest.id}`);
   await page.getByRole("button", { name: "Delete", exact: true }).click();
-  const warning = "Plugins still use the consumer guest: config.anonymous of basic-auth.";
+  const warning =
+    "Plugins still use the consumer guest: config.anonymous of plugin 'basic-auth' of route 'checkout'.";
   await page.getByText(warning).waitFor();
   await close(page);
 });

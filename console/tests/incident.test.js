@@ -409,6 +409,8 @@ test("signing out ends a copy of the session on another node", async (t) => {
 
   await own.getByRole("button", { name: "Sign out" }).click();
   await other.getByText("Your session has ended.").waitFor();
+  // the browser can hang if a page is closed while it reloads
+  await own.getByLabel("Token").waitFor();
   await close(own);
   await close(other);
 });

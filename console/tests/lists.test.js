@@ -287,3 +287,16 @@ test("disabling a selection doesn't name its routes", async () => {
   await page.getByText(/Disabled 1 service(?! and)/).waitFor();
   await close(page);
 });
+
+test("an exported consumer keeps the ID that a plugin uses", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  const guest = await own.add("/consumers", { username: "guest" });
+  const anna = await own.add("/consumers", { username: "anna" });
+  await own.add("/plugins", { name: "key-auth", config: { anonymous: guest.id } });
+  const page = await open(browser, own, "/consumers");
+  await select(page, ["anna", "guest"]);
+  const file = await downloaded(page, "Export YAML");
+  assert.ok(file.includes(guest.id) && !file.includes(anna.id), file);
+  await close(page);
+});

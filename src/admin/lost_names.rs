@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::admin::access::AdminUser;
 use crate::admin::access::reach::references;
 use crate::catalog::{Catalog, Row};
+use crate::declarative::present::label;
 
 /// Maximum length of each list.
 const MAX_LISTED: usize = 1_000;
@@ -100,6 +101,17 @@ impl LostNames<'_> {
         !row.is_disabled() && self.may_read(row, self.after)
     }
 
+    /// Names the row's parents too, if the user may read them.
+    fn label(&self, row: &Row) -> String {
+        let parents = row.parents().into_iter();
+        let mut parents = parents.filter_map(|(entity, id)| self.after.get(entity, &id));
+        if parents.all(|parent| self.may_read(parent, self.after)) {
+            label(row, self.after)
+        } else {
+            label(row, &Catalog::default())
+        }
+    }
+
     /// The fields of enabled plugins that name a deleted or renamed entity.
     fn broken_references(&self) -> Vec<Value> {
         let plugins = self.after.rows("plugins");
@@ -111,6 +123,7 @@ impl LostNames<'_> {
             .map(|(plugin, reference)| {
                 let mut shown = json!(reference);
                 shown["plugin"] = json!({"id": plugin.id, "name": plugin.name()});
+                shown["label"] = self.label(plugin).into();
                 shown
             })
             .collect()
@@ -134,7 +147,8 @@ impl LostNames<'_> {
             .filter(|(row, name)| lost.contains(name) && self.is_reported(row))
             .take(MAX_LISTED)
             .map(|(row, name)| {
-                json!({"entity": row.schema.name, "id": row.id, "name": row.name(), "value": name})
+                json!({"entity": row.schema.name, "id": row.id, "name": row.name(),
+                    "label": self.label(row), "value": name})
             })
             .collect();
         used_by.dedup();

@@ -307,7 +307,7 @@ pub fn warnings_of(tried: &Value) -> Vec<String> {
         });
     let broken = tried["broken_references"].as_array().into_iter().flatten();
     let broken = broken.map(|found| {
-        let parts = [&found["plugin"]["name"], &found["field"], &found["value"]];
+        let parts = [&found["label"], &found["field"], &found["value"]];
         let [plugin, field, value] = parts.map(|part| part.as_str().unwrap_or_default());
         format!("{plugin} still has '{value}' in {field}, so requests that need it will fail")
     });
@@ -321,11 +321,8 @@ pub fn warnings_of(tried: &Value) -> Vec<String> {
 fn still_used(found: &Value) -> String {
     let (mut names, mut users) = (BTreeSet::new(), BTreeSet::new());
     for row in found["used_by"].as_array().into_iter().flatten() {
-        let [entity, id, value] =
-            ["entity", "id", "value"].map(|at| row[at].as_str().unwrap_or_default());
-        let name = row["name"].as_str().unwrap_or(id);
-        names.insert(value.to_owned());
-        users.insert(format!("{} {name}", noun(entity, 1)));
+        names.extend(row["value"].as_str());
+        users.extend(row["label"].as_str());
     }
     let [names, users] = [names, users].map(|set| Vec::from_iter(set).join(", "));
     let [entity, field, effect] =

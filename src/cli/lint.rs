@@ -16,7 +16,7 @@ use crate::settings::value::UntrustedLua;
 use crate::snapshot::offline;
 
 pub fn run(options: &LintOptions, name: Program) -> CommandResult {
-    let mut lua_modules = None;
+    let (mut lua_modules, mut findings) = (None, Vec::new());
     let (catalog, flavor, coverage) = if options.files.is_empty() {
         let state = ConfiguredNode::read(&options.node, name)?;
         let coverage = LintCoverage {
@@ -34,8 +34,11 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             lua_modules = Some(settings.untrusted_lua_sandbox_requires.clone());
         }
         // unknown fields and other errors end here, all of them with their lines
-        let document = StateDocument::read(&options.files, &[])?;
-        let file = document.load_alone(&Catalog::default(), &schemas)?;
+        let document = StateDocument::read_quietly(&options.files, &[])?;
+        let file = document
+            .load_alone(&Catalog::default(), &schemas)
+            .inspect_err(|_| document.print_findings())?;
+        findings = document.findings;
         file.print_warnings();
         let coverage = LintCoverage {
             has_all_routes: file.tags.is_empty(),
@@ -47,12 +50,12 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     };
     let snapshot = offline::snapshot(catalog, flavor);
     let seconds = row::now() / 1000;
-    let findings = lint(
+    findings.extend(lint(
         &snapshot,
         coverage,
         lua_modules.as_deref(),
         i64::try_from(seconds).unwrap_or(i64::MAX),
-    );
+    ));
     if options.json {
         let list = findings.iter().map(|finding| {
             json!({

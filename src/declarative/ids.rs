@@ -23,11 +23,14 @@ impl IdSalt {
         Self(bits & (u64::MAX >> 2))
     }
 
-    /// Keeps the first half, as the order of IDs can decide between routes. Applying the salt again
-    /// removes it.
+    /// Keeps the first half, as the order of IDs can decide between routes.
     pub(super) fn apply(self, id: Uuid) -> Uuid {
         let (first, second) = id.as_u64_pair();
         Uuid::from_u64_pair(first, second ^ self.0)
+    }
+
+    pub(super) fn remove(self, id: Uuid) -> Uuid {
+        self.apply(id)
     }
 }
 

@@ -188,7 +188,7 @@ impl DocumentIds {
                 }
             });
             let chosen = written_id(item).filter(|id| Some(*id) != by_name);
-            unsalted.push(chosen.unwrap_or(salt.apply(id_or_other)));
+            unsalted.push(chosen.unwrap_or(salt.remove(id_or_other)));
             names.ids.push(id_or_other);
             names.known.push(id.is_some());
             names

@@ -103,7 +103,7 @@ impl FormBody {
             return Err(Reply::error(415, ENCODED));
         }
         if has_other_charset(headers) {
-            return Err(Reply::error(415, "Request body must be in UTF-8"));
+            return Err(Reply::error(415, NOT_UTF8));
         }
         let Some(bytes) = bytes(x, MAX_BODY, Need::Required).await? else {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
@@ -251,6 +251,20 @@ impl Form<'_> {
 
 /// The message for bodies that can't be read because of their `Content-Encoding`.
 pub const ENCODED: &str = "Request body must be sent without Content-Encoding";
+
+/// The message for bodies in a charset such as UTF-7.
+pub const NOT_UTF8: &str = "Request body must be in UTF-8";
+
+/// Fails if an upstream would decode the body to another text than a plugin reads.
+pub fn require_plain_text(headers: &Headers) -> Result<(), &'static str> {
+    if is_encoded(headers) {
+        Err(ENCODED)
+    } else if has_other_charset(headers) {
+        Err(NOT_UTF8)
+    } else {
+        Ok(())
+    }
+}
 
 /// Whether the body is compressed.
 pub fn is_encoded(headers: &Headers) -> bool {

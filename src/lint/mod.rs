@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`certificates`] | certificates that expire |
+//! | [`files`] | duplicate keys and shell variables |
 //! | [`generated`] | values that differ between nodes that load the same file |
 //! | [`json_schema`] | typos in JSON Schemas |
 //! | [`lua`] | modules that Lua code may not load |
@@ -13,6 +14,7 @@
 //! | [`vaults`] | references to vaults that don't work |
 
 mod certificates;
+mod files;
 mod generated;
 mod json_schema;
 mod lua;
@@ -31,6 +33,7 @@ use crate::model::PluginRow;
 use crate::services::printable::one_line;
 use crate::snapshot::effective::{ClientScope, EffectivePlugins};
 use crate::snapshot::{RouteEntry, Snapshot};
+pub use files::lint_file;
 pub use routes::tied_routes;
 
 /// How bad a mistake is.
@@ -115,7 +118,7 @@ pub fn lint(
     }
     linter.code_that_never_runs();
     linter.paths_taken_as_names();
-    linter.origins_with_slash();
+    linter.unmatched_origins();
     linter.misspelled_keywords();
     linter.unavailable_functions();
     if let Some(allowed) = lua_modules {

@@ -270,19 +270,33 @@ impl Linter<'_> {
         }
     }
 
-    /// Origins of `cors` that end with a slash.
-    pub(super) fn origins_with_slash(&mut self) {
+    /// Origins of `cors` that no browser sends.
+    pub(super) fn unmatched_origins(&mut self) {
         let plugins = self.enabled_plugins();
         for (row, plugin) in plugins.filter(|(_, plugin)| plugin.name == "cors") {
             let origins = plugin.config["origins"].as_array().into_iter().flatten();
             let origins = origins.filter_map(|origin| origin.as_str());
-            for origin in origins.filter(|origin| origin.ends_with('/')) {
-                let problem = format!("has '{origin}' in config.origins, which never matches");
-                let reason = "browsers send origins without a path or a trailing slash";
+            for origin in origins {
+                let host = origin.split_once("://").map_or(origin, |(_, host)| host);
+                let has_path = host.contains('/') && !host.contains(['[', '(', '?', '*', '|']);
+                let [reason, fix] = if host.starts_with("*.") {
+                    [
+                        "origins are regular expressions, without wildcards",
+                        r"write it like https://.*\.example\.com",
+                    ]
+                } else if has_path || host.ends_with('/') {
+                    [
+                        "browsers send origins without a path or a trailing slash",
+                        "keep only the scheme, host and port",
+                    ]
+                } else {
+                    continue;
+                };
+                let problem = format!("has '{origin}' in config.origins, which doesn't match");
                 self.add(
-                    (FindingLevel::Warning, "origin-with-slash"),
+                    (FindingLevel::Warning, "unmatched-origin"),
                     row,
-                    [&problem, reason, "keep only the scheme, host and port"],
+                    [&problem, reason, fix],
                 );
             }
         }

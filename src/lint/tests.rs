@@ -335,10 +335,17 @@ fn paths_need_dots_in_keys_to_be_off() {
 }
 
 #[test]
-fn origins_with_a_trailing_slash_are_found() {
-    for (origin, count) in [("https://a.test/", 1), ("https://a.test", 0), (".*/?", 0)] {
+fn origins_that_no_browser_sends_are_found() {
+    for (origin, count) in [
+        ("https://a.test/", 1),
+        ("https://a.test", 0),
+        (".*/?", 0),
+        ("https://a.test/app", 1),
+        ("https://*.a.test", 1),
+        ("https://[^/]+", 0),
+    ] {
         let found = linted(json!({"plugins": [{"name": "cors", "config": {"origins": [origin]}}]}));
-        let found = found.iter().filter(|each| each.rule == "origin-with-slash");
+        let found = found.iter().filter(|each| each.rule == "unmatched-origin");
         assert_eq!(found.count(), count, "{origin}");
     }
 }

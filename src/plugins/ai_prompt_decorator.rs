@@ -39,7 +39,7 @@
 //! |---|---|
 //! | 400 | The request is no JSON, or has no `messages` |
 //! | 413 | The body is larger than `max_request_body_size` |
-//! | 415 | The body is compressed |
+//! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
 
 use schema::{Check, Record, Value, Violations, json};
 use serde::{Deserialize, Serialize};

@@ -35,7 +35,7 @@
 //! |---|---|
 //! | 400 | The prompt isn't allowed, or the request has none |
 //! | 413 | The body is larger than `max_request_body_size` |
-//! | 415 | The body is compressed |
+//! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
 
 use std::sync::Arc;
 
@@ -343,5 +343,13 @@ mod tests {
         config["llm_format"] = "gemini".into();
         let error = rejected_config::<AiPromptGuard>(config);
         assert_eq!(error["config"]["llm_format"], "only 'openai' is supported");
+    }
+
+    #[test]
+    fn a_prompt_in_utf7_is_rejected() {
+        let headers = [("Content-Type", "application/json; charset=utf-7")];
+        let mut x = exchange_with_body("POST", "/", &headers, r#"{"prompt":"+AHA-assword"}"#);
+        let guard = plugin::<AiPromptGuard>(json!({"deny_patterns": ["password"]}));
+        assert_eq!(run(guard.access(&mut x)).unwrap_err().status, 415);
     }
 }

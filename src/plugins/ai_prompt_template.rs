@@ -40,7 +40,7 @@
 //! |---|---|
 //! | 400 | The request is no JSON, its template doesn't exist, or a property is missing |
 //! | 413 | The body is larger than `max_request_body_size` |
-//! | 415 | The body is compressed |
+//! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
 
 use std::sync::LazyLock;
 

@@ -43,7 +43,7 @@
 //! | 400 | The model doesn't respond, or its answer doesn't match the pattern |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 413 | The body is larger than `max_request_body_size` |
-//! | 415 | The body is compressed |
+//! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
 
 use schema::{Check, Violations};
 
@@ -90,9 +90,7 @@ impl Plugin for AiRequestTransformer {
             return Ok(());
         }
         functions::authorize(x, false)?;
-        if form::is_encoded(&x.request.headers) {
-            return Err(llm::error(415, form::ENCODED));
-        }
+        form::require_plain_text(&x.request.headers).map_err(|text| llm::error(415, text))?;
         let text = String::from_utf8_lossy(&body);
         let changed = self.client.transform(&text, x).await;
         let changed = changed.map_err(|error| llm::error(400, &error))?;

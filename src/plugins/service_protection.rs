@@ -49,7 +49,7 @@ use crate::plugin::{
 #[expect(dead_code, reason = "dictionaries have no effect")]
 #[record(important(&["limit", "window_size", "window_type", "strategy", "sync_rate"]))]
 pub struct Config {
-    /// Lengths of the windows, in seconds. At most 6.
+    /// Lengths of up to 6 windows, in seconds.
     window_size: Vec<f64>,
     /// `sliding` windows cover the last seconds, `fixed` ones start again.
     #[field(default = "sliding", one_of(&["fixed", "sliding"]))]

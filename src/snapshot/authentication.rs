@@ -42,6 +42,7 @@ pub fn provides_groups(row: &PluginRow) -> bool {
 /// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.
 pub(super) fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Catalog) -> bool {
     let has_anonymous = anonymous_consumer(row).is_some();
+    // the entities of authentication plugins are credentials, which belong to consumers
     let identifies = !plugin.entities.is_empty()
         || maps_consumers(row)
         || provides_groups(row)

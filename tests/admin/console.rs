@@ -413,7 +413,7 @@ fn a_dry_run_lists_the_references_that_it_breaks() {
     );
     let renamed = admin.patch("/upstreams/pool?dry_run=1", json!({"name": "other"}));
     let expected = json!([{"plugin": {"id": plugin["id"], "name": name}, "field": "config.host",
-        "entity": "upstreams", "value": "pool"}]);
+        "entity": "upstreams", "value": "pool", "label": format!("plugin '{name}'")}]);
     assert_eq!(renamed.expect(200)["broken_references"], expected);
 
     let guest = admin.add("/consumers", json!({"username": "guest"}));

@@ -1,4 +1,4 @@
-//! What `config diff`, `sync` and `undo` say about the side effects of a change.
+//! Warnings of `config lint`, `diff`, `sync` and `undo`.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ const USES: &str = "\
 _format_version: '3.0'
 services: [{name: pay, host: pool}]
 plugins:
-- {name: key-auth, config: {anonymous: guest}}
+- {name: key-auth, service: pay, config: {anonymous: guest}}
 - {name: acl, config: {deny: [gold], include_consumer_groups: true}}
 - {name: rate-limiting, config: {minute: 1, redis: {password: '{vault://team/redis}'}}}
 ";
@@ -26,10 +26,10 @@ fn a_diff_warns_about_names_that_are_still_used() {
     let new = folder.write("new.yml", USES);
     let text = troop(&["config", "diff", &new, "--against", &old], &[]).stderr;
     for part in [
-        "key-auth still has 'guest' in config.anonymous",
-        "upstream name pool: service pay.",
-        "group name gold: plugin acl.",
-        "vault prefix team: plugin rate-limiting.",
+        "plugin 'key-auth' of service 'pay' still has 'guest' in config.anonymous",
+        "upstream name pool: service 'pay'.",
+        "group name gold: plugin 'acl'.",
+        "vault prefix team: plugin 'rate-limiting'.",
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
@@ -43,7 +43,10 @@ fn undo_warns_about_an_upstream_that_is_still_used() {
     admin.add("/services", json!({"host": "pool", "enabled": false}));
     admin.add("/upstreams", json!({"name": "pool"}));
     let text = troop(&["undo", "-p", node.prefix_text()], &[]).stderr;
-    assert!(text.contains("upstream name pool: service pay."), "{text}");
+    assert!(
+        text.contains("upstream name pool: service 'pay'."),
+        "{text}"
+    );
 }
 
 #[test]
@@ -63,4 +66,29 @@ fn a_sync_reports_another_id_and_deleted_tokens() {
     assert!(text.contains("'anna', as the ID differs"), "{text}");
     assert!(warnings.contains("deletes each oauth2 token"), "{warnings}");
     assert!(!warnings.contains("idle"), "{warnings}");
+}
+
+#[test]
+fn a_sync_warns_about_a_new_reference_to_nothing() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let file = json!({"_format_version": "3.0", "consumers": [{"username": "guest"}],
+        "plugins": [{"name": "key-auth", "config": {"anonymous": "gest"}},
+            {"name": "jwt", "config": {"anonymous": "guest"}}]});
+    let file = folder.write("kong.json", file.to_string());
+    let text = node.run(&["config", "sync", &file]).stderr;
+    assert!(text.contains("'gest' in config.anonymous"), "{text}");
+    assert!(!text.contains("jwt"), "{text}");
+}
+
+#[test]
+fn lint_fails_for_a_forgotten_dash_and_for_a_shell_variable() {
+    let folder = Folder::create();
+    for (text, rule) in [
+        ("consumers:\n- username: a\n  username: b", "duplicate-key"),
+        ("consumers: [{username: $USER_NAME}]", "shell-variable"),
+    ] {
+        let file = folder.write("kong.yml", format!("_format_version: '3.0'\n{text}"));
+        let done = troop(&["config", "lint", &file, "--fail-on", "warning"], &[]);
+        assert!(!done.success && done.stdout.contains(rule), "{done:?}");
+    }
 }

@@ -1,10 +1,10 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { DAY, capitalized, elapsed, number, seconds } from "../format";
+  import { DAY, elapsed, number, seconds } from "../format";
   import { causedBy, gatewayTime, isFailing } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
-  import { ends, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
+  import { ends, labelOf, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
   import Status from "./Status.svelte";
@@ -70,10 +70,6 @@
     const isOne = found.every(([, id]) => id === found[0][1]);
     return found.length && isOne ? found[0] : ["all", ""];
   });
-
-  function labelOf(measure: Effect["measure"]): string {
-    return measure === "client_errors" ? "4xx" : capitalized(measure);
-  }
 
   function mean(points: Points): number | null {
     const known = points.filter((value) => value !== null);

@@ -7,7 +7,16 @@
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
   import { keepFresh } from "../state.svelte";
-  import { ends, latest, loadSeries, rates, split, withCause, type Mark } from "../traffic";
+  import {
+    ends,
+    latest,
+    loadSeries,
+    rates,
+    split,
+    withCause,
+    type Mark,
+    labelOf,
+  } from "../traffic";
   import { author, edits, summary } from "./changes";
   import Chart from "./Chart.svelte";
   import Icon from "./Icon.svelte";
@@ -26,10 +35,11 @@
   /** After how many seconds without failures a revert seems to have helped. */
   const QUIET = 5;
   /** For each rule, what its requests are called in `/series`, in `/requests` and in a sentence. */
-  const MEASURES: Record<string, { name: string; outcome: string; done: string }> = {
+  const MEASURES: Record<string, { name: string; outcome?: string; done?: string }> = {
     failures: { name: "failed", outcome: "failed", done: "failed" },
     unanswered: { name: "unanswered", outcome: "canceled", done: "been canceled" },
     rejections: { name: "rejected", outcome: "rejected", done: "been rejected" },
+    client_errors: { name: "client_errors" },
   };
 
   const change = $derived(problem.change);
@@ -45,7 +55,7 @@
   /** For how many seconds there has been no such request. */
   let quiet = $state(0);
   keepFresh(async () => {
-    if (!measure) return;
+    if (!measure?.outcome) return;
     const address = `/requests?route=${problem.entity}&outcome=${measure.outcome}&size=20`;
     const found = await allowed(get(address), { data: [] });
     reason = mostFrequent(found.data, "reason")[0]?.reason ?? "";
@@ -67,7 +77,7 @@
     const points = rates(traffic, traffic.data[0]?.points[wanted]);
     const times = ends(traffic, points.length);
     const [before, after] = split(times, points, since);
-    const label = capitalized(wanted);
+    const label = labelOf(wanted);
     drawing = {
       times,
       lines: [
@@ -153,7 +163,7 @@
         {:else}<p class="m">{summary(change)}</p>{/if}
         {#if reverted}
           <p class="dim">
-            {#if measure && quiet >= QUIET}
+            {#if measure?.done && quiet >= QUIET}
               No request has {measure.done} for
               {elapsed(quiet)}. This goes away if it stays that way.
             {:else}This stays here until requests no longer fail.{/if}

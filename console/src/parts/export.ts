@@ -25,6 +25,13 @@ export function entryOf(path: string, fields: Field[], row: Row): Row {
   return { ...(needsId(path, row) && { id: row.id }), ...forDeck(path, compact(fields, row)) };
 }
 
+/** Returns whether the configuration of a plugin has the ID of a row, as `anonymous` can. */
+async function idsInPlugins(): Promise<(row: Row) => boolean> {
+  const configs = (await allowed(all("/plugins"), [])).map(({ config }) => config);
+  const ids = new Set(JSON.stringify(configs).match(/[\da-f-]{36}/g));
+  return ({ id }) => ids.has(id);
+}
+
 /** Services with their routes and plugins. `masks` hides secrets, for a file that is only shown. */
 export async function exported(services: Row[], routes: Row[], masks = false): Promise<string> {
   const [forServices, forRoutes, found] = await Promise.all([
@@ -102,8 +109,10 @@ export async function exportSelected(chosen: Selected[]): Promise<void> {
       return download("services.yaml", await exported(services, routes));
     }
     const fields = await schemaOf(kindOf(path)?.schema ?? path);
+    const isUsed = await idsInPlugins();
     const list = await Promise.all(
       rows.map(async (row) => ({
+        ...(isUsed(row) && { id: row.id }),
         ...entryOf(path, fields, row),
         ...(path === "upstreams" && { targets: await targetsOf(row) }),
       })),

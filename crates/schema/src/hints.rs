@@ -73,7 +73,8 @@ fn walk(
                 }
                 (host_field, Some(host))
                     if (host_field == "host" || host_field.ends_with("_host"))
-                        && host.contains("://") =>
+                        && host.contains("://")
+                        && !host.starts_with('{') =>
                 {
                     Some(match has_url {
                         true => "write the name alone, or the whole URL as 'url'".to_owned(),

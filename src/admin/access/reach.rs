@@ -130,9 +130,9 @@ pub fn named_entities(plugin: &Row) -> Vec<(&'static str, String)> {
 /// A field of a plugin that names another entity. Unlike a foreign key, it isn't enforced.
 #[derive(Serialize)]
 pub struct NameReference {
-    field: String,
-    entity: &'static str,
-    value: String,
+    pub field: String,
+    pub entity: &'static str,
+    pub value: String,
 }
 
 impl NameReference {

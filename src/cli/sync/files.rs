@@ -16,6 +16,7 @@ use crate::declarative::deck::{DeckDocument, FileTemplate};
 use crate::declarative::{
     DeclarativeError, Document, IdSalt, load_onto, load_part, missing_plugins, read_value,
 };
+use crate::lint::{Finding, lint_file};
 
 /// Files with the desired configuration.
 pub struct StateDocument {
@@ -24,6 +25,7 @@ pub struct StateDocument {
     names: String,
     /// The text of a single file, for the lines in errors.
     text: Option<String>,
+    pub findings: Vec<Finding>,
 }
 
 /// The desired configuration.
@@ -42,6 +44,20 @@ pub struct StateFile {
 impl StateDocument {
     /// Reads files and folders. `tags` replace those in the files.
     pub fn read(paths: &[PathBuf], tags: &[String]) -> anyhow::Result<Self> {
+        Self::read_quietly(paths, tags).inspect(Self::print_findings)
+    }
+
+    pub fn print_findings(&self) {
+        for Finding {
+            entity, problem, ..
+        } in &self.findings
+        {
+            print_error(&format!("{entity} {problem}"));
+        }
+    }
+
+    /// Like [`StateDocument::read`], but doesn't print the findings.
+    pub fn read_quietly(paths: &[PathBuf], tags: &[String]) -> anyhow::Result<Self> {
         let mut files = Vec::new();
         for path in paths {
             collect(path, &mut files)?;
@@ -53,7 +69,7 @@ impl StateDocument {
         if !tags.is_empty() {
             deck.select_tags = tags.to_vec();
         }
-        let mut only_text = None;
+        let (mut only_text, mut findings) = (None, Vec::new());
         for file in &files {
             let text = text(file)?;
             let named = file.display();
@@ -68,9 +84,7 @@ impl StateDocument {
                 FileTemplate::new(&text, &variable).map_err(|error| anyhow!("{named}: {error}"))?;
             let (value, warnings) = read_value(&template.text)
                 .map_err(|error| anyhow!("{named}:\n{}", error.listing()))?;
-            for warning in warnings {
-                print_error(&format!("{named}: {warning}"));
-            }
+            findings.extend(lint_file(&named.to_string(), &value, warnings));
             deck.add(template.fill(value))
                 .map_err(|error| anyhow!("{named}: {error}"))?;
             only_text = (files.len() == 1).then_some(template.text);
@@ -84,6 +98,7 @@ impl StateDocument {
             deck,
             names: names.join(", "),
             text: only_text,
+            findings,
         })
     }
 

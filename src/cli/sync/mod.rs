@@ -158,6 +158,7 @@ impl ConfiguredNode {
         report::print(found, &self.catalog, &self.schemas);
         file.print_warnings();
         warnings::print_lost_names(found, &self.catalog);
+        warnings::print_unknown_names(found, &self.catalog);
         warnings::print_deleted_tokens(found, self);
     }
 

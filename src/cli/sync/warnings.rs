@@ -5,21 +5,21 @@ use std::sync::Arc;
 use schema::{EntitySchema, Value};
 
 use super::{ConfiguredNode, labels};
+use crate::admin::access::reach::{NameReference, references};
 use crate::admin::lost_names::LostNames;
+use crate::catalog::vault::is_reference;
 use crate::catalog::{Catalog, Edit, Row};
 use crate::cli::changes::warnings_of;
 use crate::cli::print_error;
 use crate::declarative::diff::RowDifference;
+use crate::declarative::present::label;
 use crate::entities::ENTITIES;
+use crate::services::printable::one_line;
 
 /// Warns about uses of deleted or renamed entities. This doesn't ask the node for a dry run, which
 /// needs permission to write and isn't possible with Kong or between two files.
 pub fn print_lost_names(found: &[RowDifference], before: &Catalog) {
-    let edits = found.iter().map(|difference| match difference {
-        RowDifference::Deleted(row) => Edit::Remove(row.schema, row.id),
-        other => Edit::Put(Arc::clone(other.row())),
-    });
-    let after = before.edited(&edits.collect::<Vec<_>>());
+    let after = applied(found, before);
     let lost = LostNames {
         before,
         after: &after,
@@ -28,6 +28,39 @@ pub fn print_lost_names(found: &[RowDifference], before: &Catalog) {
     for warning in warnings_of(&Value::Object(lost.uses())) {
         print_error(&format!("warning: {warning}"));
     }
+}
+
+/// Warns about new and changed plugins that name an entity which neither the node nor the file has.
+pub fn print_unknown_names(found: &[RowDifference], before: &Catalog) {
+    let after = applied(found, before);
+    let plugins = found
+        .iter()
+        .filter_map(|each| after.get("plugins", &each.row().id));
+    for plugin in plugins.filter(|plugin| !plugin.is_disabled()) {
+        // the name of an upstream can also be one in DNS
+        let unknown = references(plugin)
+            .filter(|name| name.entity != "upstreams" && !is_reference(&name.value))
+            .filter(|name| !name.exists_in(before) && !name.exists_in(&after));
+        for NameReference {
+            field,
+            entity,
+            value,
+        } in unknown
+        {
+            let plugin = label(plugin, &after);
+            print_error(&one_line(&format!(
+                "warning: {plugin} has '{value}' in {field}, which was not found among the {entity}"
+            )));
+        }
+    }
+}
+
+fn applied(found: &[RowDifference], before: &Catalog) -> Catalog {
+    let edits = found.iter().map(|difference| match difference {
+        RowDifference::Deleted(row) => Edit::Remove(row.schema, row.id),
+        other => Edit::Put(Arc::clone(other.row())),
+    });
+    before.edited(&edits.collect::<Vec<_>>())
 }
 
 /// Warns about tokens that are deleted with their client or service. Files don't contain them.

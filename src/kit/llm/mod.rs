@@ -50,9 +50,7 @@ pub async fn read(
         let text = format!("the request body is larger than {max_size} bytes");
         return Err(error(413, &text));
     };
-    if form::is_encoded(&x.request.headers) {
-        return Err(error(415, form::ENCODED));
-    }
+    form::require_plain_text(&x.request.headers).map_err(|text| error(415, text))?;
     let request = unique_json::parse_object(&body).ok_or_else(|| error(400, not_json))?;
     if is_ambiguous(&request) {
         return Err(error(400, "names of fields must be in lower case"));

@@ -86,7 +86,7 @@
 //! | 400 | The request is no JSON, has no prompt, or asks for another model or a stream |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 413 | The body is larger than `max_request_body_size`, which is only 8 KiB by default |
-//! | 415 | The body is compressed |
+//! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
 
 #[cfg(test)]
 mod tests;

@@ -145,7 +145,7 @@ pub struct Config {
     /// Whose queries share a limit.
     #[field(default = "consumer", one_of(&["ip", "credential", "consumer"]))]
     identifier: String,
-    /// Lengths of the windows, in seconds. At most 6.
+    /// Lengths of up to 6 windows, in seconds.
     window_size: Vec<f64>,
     /// `sliding` windows cover the last seconds, `fixed` ones start again.
     #[field(default = "sliding", one_of(&["fixed", "sliding"]))]

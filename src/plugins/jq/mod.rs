@@ -54,7 +54,7 @@
 //! |---|---|
 //! | 400 | The request's body is not valid JSON |
 //! | 413 | The request's body is larger than 1 MiB |
-//! | 415 | The request's body is compressed in another way than gzip |
+//! | 415 | The request's body is compressed in another way than gzip, or in a charset such as UTF-7 |
 //! | 500 | A program has failed |
 //! | 502 | The service's response is not valid JSON, or larger than 1 MiB |
 //! | 503 | Too many programs are running |
@@ -82,7 +82,7 @@ use tokio::sync::Semaphore;
 use crate::http::{Body, Headers, Need};
 use crate::kit::form;
 use crate::kit::gzip::{self, BodyCoding};
-use crate::kit::media_type::{self, MediaType};
+use crate::kit::media_type::{self, MediaType, has_other_charset};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use program::{JqOptions, JqProgram, ProgramError};
@@ -179,6 +179,9 @@ impl Plugin for Jq {
         let coding = BodyCoding::of(&x.request.headers);
         if coding == BodyCoding::Other {
             return Err(Reply::error(415, form::ENCODED));
+        }
+        if has_other_charset(&x.request.headers) {
+            return Err(Reply::error(415, form::NOT_UTF8));
         }
         match program.run(x, body, coding).await? {
             Ok(output) => {

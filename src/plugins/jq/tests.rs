@@ -276,7 +276,12 @@ fn requests_are_transformed() {
             (&[JSON][..], "{", 400),
             (&[text[0], JSON], "{", 400),
             (&[("Content-Type", "application/json;")], "{", 400),
-            (&[("Content-Type", "application/json; charset")], "{", 400),
+            (&[("Content-Type", "application/json; charset")], "{", 415),
+            (
+                &[("Content-Type", "application/json; charset=utf-7")],
+                "{}",
+                415,
+            ),
             (&[JSON], "[]", 500),
             (&[JSON, ("Content-Encoding", "br")], "{}", 415),
             (&[JSON, ("Content-Encoding", "gzip")], "{}", 400),

@@ -65,7 +65,7 @@ pub struct Config {
     pub identifier: IdentifierKind,
     /// Counts requests by the combination of these. Replaces `identifier`.
     pub compound_identifier: Option<Vec<IdentifierKind>>,
-    /// Lengths of the windows, in seconds. At most 6.
+    /// Lengths of up to 6 windows, in seconds.
     pub window_size: Vec<f64>,
     /// `sliding` windows cover the last seconds, `fixed` ones start again.
     #[field(default = "sliding", one_of(&["fixed", "sliding"]))]

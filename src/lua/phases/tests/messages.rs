@@ -358,3 +358,14 @@ fn missing_routes_and_replaced_responses_are_exits() {
         assert_eq!(filtered(&mut x, read, [""]), ["exit"], "{filter}");
     }
 }
+
+#[test]
+fn a_body_in_utf7_is_not_parsed() {
+    let source = "assert(select(2, kong.request.get_body()) == 'unsupported charset')";
+    let mut x = exchange(
+        "POST",
+        "/",
+        &[("Content-Type", "application/json; charset=UTF-7")],
+    );
+    assert_eq!(response(&mut x, source), (0, String::new()));
+}
