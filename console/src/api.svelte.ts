@@ -18,7 +18,7 @@ const POLL_TIMEOUT = 7_000;
  * A frozen node keeps its connections open. It is asked for a sign of life after the first number
  * of ticks without any response, and has the second one to give it.
  */
-const [TICK, QUIET_TICKS, PATIENT_TICKS] = [250, 5, 11];
+const [TICK, QUIET_TICKS, PATIENT_TICKS] = [450, 4, 5];
 /** How a node says that its Admin API is closed, and what it responds to even then. */
 const OUTDATED = "the node may not have the current configuration: ";
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;

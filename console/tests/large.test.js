@@ -106,7 +106,7 @@ test("any row is found within 5 seconds", async () => {
   await close(page);
 });
 
-test("long lists scroll smoothly", async () => {
+test("long lists scroll smoothly", async (t) => {
   const page = await open(browser, node, "/consumers");
   await page.getByText("10,000 consumers").first().waitFor();
   await settle(page);
@@ -118,6 +118,7 @@ test("long lists scroll smoothly", async () => {
     }
   }, frames);
   const perFrame = (await worked()) / frames;
+  t.diagnostic(`${perFrame.toFixed(1)} ms per frame`);
   assert.ok(perFrame < 16, `${perFrame} ms per frame`);
   assert.ok((await page.locator("[data-row]").count()) < 100, "only the visible rows exist");
   await close(page);

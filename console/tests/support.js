@@ -214,7 +214,7 @@ export function scrollsSideways(page) {
 
 /**
  * Returns a function that says how long the page has worked since, in milliseconds of processor time.
- * This doesn't depend on what else the machine does.
+ * This depends less on what else the machine does than the time on the clock.
  */
 export async function stopwatch(page) {
   const debugging = await page.context().newCDPSession(page);

@@ -14,7 +14,7 @@ use super::{Edit, Row, WriteError};
 impl CatalogDraft<'_> {
     /// Replaces each row by its version after the change. Fails if one of them has neither that
     /// version nor the one before, or if this would delete others. With `force`, overwrites and
-    /// deletes them.
+    /// deletes them. Issued rows, such as tokens, are always deleted with their parent.
     pub fn exact(&mut self, mut rows: Vec<ChangedRow>, force: bool) -> Result<(), WriteError> {
         rows.retain(|row| !same(self.present(row), row.after.as_deref()));
         let changed: Vec<_> = rows
@@ -83,8 +83,10 @@ impl CatalogDraft<'_> {
             );
             return Err(error);
         }
-        if !force {
-            return Err(WriteError::changed(&referring));
+        let configured = referring.iter().filter(|(child, _)| !child.issued);
+        let configured: Vec<_> = configured.copied().collect();
+        if !force && !configured.is_empty() {
+            return Err(WriteError::changed(&configured));
         }
         for (child, id) in referring {
             if self

@@ -23,6 +23,11 @@ impl IdSalt {
         Self(bits & (u64::MAX >> 2))
     }
 
+    /// Whether there is a single store. Otherwise, nodes have to derive the same IDs.
+    pub(super) fn is_set(self) -> bool {
+        self.0 != 0
+    }
+
     /// Keeps the first half, as the order of IDs can decide between routes.
     pub(super) fn apply(self, id: Uuid) -> Uuid {
         let (first, second) = id.as_u64_pair();

@@ -161,7 +161,8 @@ struct DocumentIds {
 }
 
 impl DocumentIds {
-    fn of(Tree { items, salt, .. }: &Tree) -> Self {
+    fn of(tree: &Tree) -> Self {
+        let Tree { items, salt, .. } = tree;
         let mut names = Self {
             ids: Vec::new(),
             known: Vec::new(),
@@ -169,20 +170,21 @@ impl DocumentIds {
             by_key: HashMap::new(),
         };
         // an entity may have got its ID when it had the name or the content of another one
-        let written = written_ids(items);
+        let mut taken = written_ids(items);
+        taken.extend(&tree.reserved);
         let mut same_content = HashMap::new();
         // for the IDs of nested entities, whose order must not depend on the salt
         let mut unsalted = Vec::new();
         for (at, item) in items.iter().enumerate() {
             let parent = item.parent.map(|(parent, field)| (field, unsalted[parent]));
             let by_name = id_of(item.entity, &item.input, parent).map(|id| salt.apply(id));
-            let derived = by_name.filter(|id| !written.contains(&(item.entity.name, *id)));
+            let derived = by_name.filter(|id| !taken.contains(&(item.entity.name, *id)));
             let id = written_id(item).or(derived);
             let id_or_other = id.unwrap_or_else(|| {
                 loop {
                     let id = id_of_content(item.entity, &item.input, parent, &mut same_content);
                     let id = salt.apply(id);
-                    if !written.contains(&(item.entity.name, id)) {
+                    if !taken.contains(&(item.entity.name, id)) {
                         break id;
                     }
                 }

@@ -82,6 +82,10 @@ fn load_tree_onto(
                 .for_each(|secret| *secret = Value::Null);
         }
     }
+    tree.reserved = ids_with_names(present);
+    if tree.salt.is_set() {
+        give_consumers_random_ids(&mut tree.items);
+    }
     let referenced = known.add_referenced(&mut tree.items);
     let entities = tree.items.iter().map(|item| item.entity.name);
     let secrets = entities.zip(ids(&tree)).zip(secrets);
@@ -99,6 +103,38 @@ fn load_tree_onto(
         .retain(|row| !referenced.contains(&(row.schema.name, row.id)));
     document.secrets = secrets;
     Ok(document)
+}
+
+/// The rows with a name. A new entity must not get the ID of one, as it would inherit what belongs
+/// to it, such as the tokens of a replaced OAuth 2.0 client.
+fn ids_with_names(present: &Catalog) -> HashSet<(&'static str, Uuid)> {
+    let mut ids = HashSet::new();
+    for entity in ENTITIES.iter() {
+        let key = entity.endpoint_key.and_then(|key| entity.record.get(key));
+        if let Some(key) = key.filter(|key| key.unique && !key.encrypted) {
+            let has_name =
+                |row: &&Arc<Row>| row.indexed().get(key.name).is_some_and(Value::is_string);
+            ids.extend(
+                present
+                    .rows(entity.name)
+                    .filter(has_name)
+                    .map(|row| (entity.name, row.id)),
+            );
+        }
+    }
+    ids
+}
+
+/// Session cookies of a deleted consumer must not be valid for a new one with the same name.
+fn give_consumers_random_ids(items: &mut [DocumentEntity]) {
+    for item in items
+        .iter_mut()
+        .filter(|item| item.entity.name == "consumers")
+    {
+        item.input
+            .entry("id")
+            .or_insert_with(|| json!(Uuid::new_v4()));
+    }
 }
 
 /// The fields of an entity that are stored as hashes.

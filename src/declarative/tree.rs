@@ -1,8 +1,11 @@
 //! Finds the entities in a document, including nested ones.
 
+use std::collections::HashSet;
+
 use schema::validate::report_unknown;
 use schema::{EntitySchema, Object, Value};
 use serde_json::json;
+use uuid::Uuid;
 
 use super::ids::IdSalt;
 use crate::entities::ENTITIES;
@@ -56,6 +59,8 @@ pub struct Tree {
     pub is_part: bool,
     /// For the IDs of entities that have none.
     pub salt: IdSalt,
+    /// IDs that such entities must not get.
+    pub reserved: HashSet<(&'static str, Uuid)>,
 }
 
 /// Lists and indexes, starting at 0, from the outermost to the innermost.
@@ -87,6 +92,7 @@ impl Tree {
             is_edited: false,
             is_part: false,
             salt: IdSalt::default(),
+            reserved: HashSet::new(),
         };
         tree.read_meta(&mut document);
         for entity in ENTITIES.iter() {

@@ -11,6 +11,7 @@ use nix::unistd::geteuid;
 use parking_lot::Mutex;
 use schema::validate::UnknownName;
 use tokio::sync::mpsc;
+use uuid::Uuid;
 
 use crate::actors::authority::{Authority, Dbless};
 use crate::actors::catalog::{Configuration, PublishSnapshot, load};
@@ -24,6 +25,7 @@ use crate::actors::upstreams::Upstreams;
 use crate::actors::vaults::{SecretAuthority, SecretCache};
 use crate::admin::access_log::AccessLog;
 use crate::admin::alerts;
+use crate::admin::alerts::saved::AlertCipher;
 use crate::admin::all_nodes;
 use crate::admin::audit::AuditLog;
 use crate::admin::audit::options::AuditOptions;
@@ -68,12 +70,22 @@ use crate::settings::value::Database;
 use crate::snapshot::instance::check_global;
 use crate::snapshot::{ServiceDefaults, SnapshotBuilder};
 use crate::store::postgres::PostgresStore;
-use crate::store::{Embedded, Store};
+use crate::store::{Embedded, Encryption, Store};
 
 /// Upper bounds of the histogram of configuration changes, in seconds.
 const APPLY_BUCKETS: &[f64] = &[
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 ];
+
+impl AlertCipher for Encryption {
+    fn encrypt(&self, text: &str) -> String {
+        self.seal_text("alerts", Uuid::nil(), text).into_owned()
+    }
+
+    fn decrypt(&self, sealed: &str) -> Option<String> {
+        Some(self.open("alerts", Uuid::nil(), sealed).ok()?.into_owned())
+    }
+}
 
 /// A running node.
 pub struct Node {
@@ -142,7 +154,8 @@ impl Node {
         let encryption = options::encryption(&settings)?;
         let keys = encryption.describe();
         let first_copy = FirstCopy::pending();
-        let mut store = Embedded::open(&store_directory(&settings))?.encrypted_with(encryption);
+        let mut store =
+            Embedded::open(&store_directory(&settings))?.encrypted_with(encryption.clone());
         store.limit_history(options::history_limits(&settings));
         if membership.is_none() {
             store = store.not_clustered()?;
@@ -403,7 +416,7 @@ impl Node {
         if let Some(table) = command_table {
             table.follow(Arc::new(database_commands::receiver(&context)));
         }
-        alerts::start(&context);
+        alerts::start(&context, encryption).await;
         events::start(&context);
         history_gaps::start(&context, &encrypted, first_copy.clone());
         expiry::start(&encrypted, postgres.as_deref(), &settings);

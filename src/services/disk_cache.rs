@@ -1,5 +1,5 @@
 //! Keeps what plugins have fetched from other servers, in case these are unavailable after a
-//! restart. Each node has its own files. They aren't encrypted: don't use them for secrets.
+//! restart, and open alerts. Each node has its own files. Callers must encrypt any secrets.
 
 use std::io;
 use std::path::PathBuf;

@@ -24,6 +24,7 @@ mod node_endpoints;
 mod openapi;
 mod plugin_endpoints;
 mod requests;
+mod reverted_tokens;
 mod rows_and_schemas;
 mod running;
 mod search;

@@ -28,6 +28,7 @@ mod shared_files;
 mod signals;
 mod start;
 mod sync;
+mod sync_ids;
 mod tls;
 mod traffic;
 mod unusable_plugins;

@@ -369,3 +369,59 @@ fn counting_can_be_turned_off() {
     let response = node.admin.get("/series?of=all").expect(404);
     assert_eq!(response["message"], "no requests are counted");
 }
+
+#[test]
+fn an_open_alert_survives_a_restart_and_ends_after_the_fix() {
+    let upstream = Upstream::respond(|request| {
+        let mut response = Response::ok("");
+        if request.path.starts_with("/wrong") {
+            response.status = 404;
+        }
+        response
+    });
+    let node = Node::start(&[]);
+    let service = json!({"name": "pay", "url": upstream.url()});
+    node.admin.add("/services", service);
+    let route = json!({"name": "all", "paths": ["/"]});
+    node.admin.add("/services/pay/routes", route);
+    let set_path = |node: &Node, path: &str| {
+        let path = json!({"path": path});
+        node.admin.patch("/services/pay", path).expect(200);
+    };
+    let alert = |node: &Node| node.admin.get("/alerts").expect(200)["data"][0].clone();
+    let after_request = |node: &Node| {
+        node.proxy.get("/");
+        alert(node)
+    };
+    wait_for("a finished step has enough requests", || {
+        node.proxy.get("/");
+        let path = "/series?of=route&id=all&measure=requests&from=4m";
+        let series = node.admin.get(path).expect(200);
+        let points = series["data"][0]["points"]["requests"].as_array();
+        let mut finished = points.into_iter().flatten().rev().skip(1);
+        finished.any(|count| count.as_u64() >= Some(10))
+    });
+    set_path(&node, "/wrong");
+    wait_for("there is an alert", || {
+        after_request(&node)["rule"] == "client_errors"
+    });
+    wait_for("it is saved", || {
+        let files = std::fs::read_dir(node.prefix().join("cache"));
+        let mut files = files.into_iter().flatten().flatten();
+        files.any(|file| file.path().extension().is_some_and(|end| end == "json"))
+    });
+    let before = alert(&node);
+
+    let node = node.restart();
+    let restored = alert(&node);
+    for field in ["id", "since", "change"] {
+        assert_eq!(restored[field], before[field], "{restored}");
+    }
+    wait_for("it has new counts", || {
+        let current = after_request(&node);
+        assert_eq!(current["since"], before["since"], "{current}");
+        current["extent"] != restored["extent"]
+    });
+    set_path(&node, "/");
+    wait_for("it ends", || after_request(&node).is_null());
+}

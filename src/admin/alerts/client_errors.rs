@@ -3,7 +3,7 @@
 //! Clients cause most 4xx responses, so there is no alert without a change.
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
 use schema::EntityType;
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::cause::{self, RouteScope};
 use super::lost::{MAX_ROUTES, MIN_REQUESTS, MIN_SECONDS, STEP, first_step, seconds, step};
 use super::report::WINDOW;
-use super::requests::{MAX_OTHER_CHANGES, percent};
+use super::requests::{MAX_OTHER_CHANGES, USUAL_PERCENT, percent};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, reasons};
 use crate::admin::context::AdminContext;
 use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
@@ -25,6 +25,10 @@ use crate::services::traffic::counts::TrafficCounts;
 /// Maximum share of errors before a change, and minimum share after it.
 const MAX_SHARE_BEFORE: f64 = 0.25;
 const MIN_SHARE_AFTER: f64 = 0.9;
+/// An alert ends when the share of errors is at most this much above the one before the change.
+const END_MARGIN: f64 = 0.05;
+/// How many of the last requests decide that. Fewer would often succeed by chance.
+const END_REQUESTS: f64 = 30.0;
 
 /// Numbers of requests, without those that other rules are about.
 #[derive(Default)]
@@ -77,7 +81,9 @@ pub async fn alerts(
     let alerts = suspects.iter().filter_map(|(id, series)| {
         let route = catalog.get(Route::entity().name, &uuid(id)?)?;
         let mut alert = Alert::new(AlertRule::ClientErrors, AlertEntity::of(route), known);
-        if known.find(&alert.id).is_none() {
+        let usual = if let Some(open) = known.find(&alert.id) {
+            open.extent[USUAL_PERCENT].as_f64().unwrap_or(0.0) / 100.0
+        } else {
             let mut scope = RouteScope::of(route, catalog);
             scope.callers.suspect_fields = reasons::UPSTREAM_URL;
             let mut causes = Vec::from_iter(&changes);
@@ -93,10 +99,11 @@ pub async fn alerts(
             let others = causes.filter(|(other, _)| *other <= at);
             let others = others.map(|(_, shown)| shown);
             alert.other_changes = others.take(MAX_OTHER_CHANGES).collect();
-        }
+            ResponseCounts::of(steps(series, window_before(at))).share()
+        };
         let first = first_step(alert.since, WINDOW, now);
         let counts = ResponseCounts::of(steps(series, first..));
-        continues(series, first).then(|| describe(alert, &counts))
+        continues(series, first, usual).then(|| describe(alert, &counts, usual))
     });
     alerts.collect()
 }
@@ -141,16 +148,20 @@ fn steps(
     series.steps.range(range).map(|(_, counts)| counts)
 }
 
+/// The steps of the window before a time, which is in milliseconds since the Unix epoch.
+fn window_before(at: u64) -> Range<u32> {
+    step((at / 1000).saturating_sub(WINDOW))..step(at / 1000)
+}
+
 /// Whether errors replaced the successful responses at a time. `at` is in milliseconds since the
 /// Unix epoch, `now` in seconds.
 fn began_at(series: &FoundSeries, at: u64, now: u64) -> bool {
     // the step of the change has requests of both kinds
     let changed = step(at / 1000);
-    let earliest = step((at / 1000).saturating_sub(WINDOW));
-    let Some((first, _)) = series.steps.range(earliest..changed).next() else {
+    let Some((first, _)) = series.steps.range(window_before(at)).next() else {
         return false;
     };
-    let earlier = || steps(series, earliest..changed);
+    let earlier = || steps(series, window_before(at));
     let later = || steps(series, changed + 1..);
     let (before, after) = (ResponseCounts::of(earlier()), ResponseCounts::of(later()));
     let served_rate = before.served / seconds(*first, u64::from(changed) * STEP);
@@ -166,24 +177,25 @@ fn began_at(series: &FoundSeries, at: u64, now: u64) -> bool {
     had_worked && is_broken && serves_less && seconds_after >= MIN_SECONDS
 }
 
-/// Whether most of the last requests got errors. Steps before `first` are ignored.
-fn continues(series: &FoundSeries, first: u32) -> bool {
+/// Whether the last requests got more errors than usual. Steps before `first` are ignored.
+fn continues(series: &FoundSeries, first: u32, usual: f64) -> bool {
     let mut last = ResponseCounts::default();
     for counts in steps(series, first..).rev() {
         last.add(counts);
-        if last.total() >= MIN_REQUESTS {
+        if last.total() >= END_REQUESTS {
             break;
         }
     }
-    last.are_mostly_errors()
+    last.share() > usual + END_MARGIN
 }
 
-fn describe(mut alert: Alert, counts: &ResponseCounts) -> Alert {
+fn describe(mut alert: Alert, counts: &ResponseCounts, usual: f64) -> Alert {
     let (name, percent) = (alert.entity.label(), percent(counts.share()));
     alert.message = format!("{name} is returning 4xx for {percent}% of requests");
     alert.severity = AlertSeverity::Failing;
     let (errors, requests) = (counts.errors as u64, counts.total() as u64);
     alert.extent = json!({"client_errors": errors, "requests": requests, "percent": percent});
+    alert.extent[USUAL_PERCENT] = self::percent(usual).into();
     let [errors, requests] = [errors, requests].map(grouped);
     alert.detail = Some(format!(
         "{errors} of the last {requests} requests to the upstream got 4xx; most succeeded before"
@@ -227,8 +239,14 @@ mod tests {
     #[test]
     fn client_errors_end_when_requests_succeed_or_stop() {
         let broken = history([20, 0], [0, 20], false);
-        assert!(continues(&broken, 101));
-        assert!(!continues(&broken, 112));
-        assert!(!continues(&history([0, 20], [20, 0], false), 80));
+        assert!(continues(&broken, 101, 0.0));
+        assert!(!continues(&broken, 112, 0.0));
+        assert!(!continues(&history([0, 20], [20, 0], false), 80, 0.0));
+    }
+
+    #[test]
+    fn client_errors_continue_until_their_share_is_as_before() {
+        assert!(continues(&history([0, 20], [10, 10], false), 80, 0.0));
+        assert!(!continues(&history([0, 20], [16, 4], false), 80, 0.2));
     }
 }

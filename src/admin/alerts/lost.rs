@@ -78,8 +78,10 @@ pub async fn alerts(
     let now = traffic::now();
     let mut alerts = Vec::new();
     for ((alert, loss), found) in open.into_iter().zip(of_open) {
-        if loss.continues(found, alert.since, now) {
-            alerts.push(describe(alert.clone(), loss.clone(), found, catalog, now));
+        let from = alert.since.max(known.restored_at);
+        if loss.continues(found, from, now) {
+            let (alert, loss) = (alert.clone(), loss.clone());
+            alerts.push(describe(alert, loss, found, catalog, from, now));
         }
     }
     for (suspect, found) in suspects.iter().zip(of_suspects) {
@@ -94,9 +96,10 @@ pub async fn alerts(
         };
         let mut alert = Alert::new(AlertRule::LostRequests, AlertEntity::of(suspect.row), known);
         if alerts.len() < MAX_ROUTES && alerts.iter().all(|other| other.id != alert.id) {
-            alert.since = change.position.0;
+            let from = change.position.0;
+            alert.since = from;
             alert.change = Some(cause::described(change, row, catalog, &context.schemas));
-            alerts.push(describe(alert, loss, found, catalog, now));
+            alerts.push(describe(alert, loss, found, catalog, from, now));
         }
     }
     (alerts, Some(probed))
@@ -268,18 +271,20 @@ pub fn first_step(changed: u64, length: u64, now: u64) -> u32 {
     step(now.saturating_sub(length)).max(step(changed / 1000).saturating_add(1))
 }
 
+/// Requests count after `from`, in milliseconds since the Unix epoch.
 fn describe(
     mut alert: Alert,
     loss: RouteLoss,
     found: &ProbedRequests,
     catalog: &Catalog,
+    from: u64,
     now: u64,
 ) -> Alert {
     let route = catalog.get(Route::entity().name, &loss.probe.id);
     if let Some(route) = route {
         alert.entity = AlertEntity::of(route);
     }
-    let first = first_step(alert.since, WINDOW, now);
+    let first = first_step(from, WINDOW, now);
     let size = |group: &StrayGroup| group.count(first..u32::MAX);
     let groups = found.strays.iter().filter(|group| loss.includes(group));
     let most = groups.max_by(|a, b| size(a).total_cmp(&size(b)));

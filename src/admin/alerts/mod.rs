@@ -13,6 +13,7 @@
 //! | [`routing`] | the changes that affect which requests a route matches |
 //! | [`strays`] | where the requests of a route get errors now |
 //! | [`silence`] | keeps alerts open while a node doesn't report |
+//! | [`saved`] | keeps alerts open across a restart |
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
 //! | [`callers`] | the consumers that a problem is about |
@@ -35,6 +36,7 @@ mod reasons;
 pub mod report;
 mod requests;
 mod routing;
+pub mod saved;
 mod silence;
 pub mod strays;
 
@@ -57,6 +59,7 @@ use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::{Row, row};
 use crate::entities;
 use report::ReportQuery;
+use saved::{AlertCipher, SavedAlerts};
 
 /// How often problems are looked for.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -284,6 +287,9 @@ pub struct AlertList {
     /// Only for the next coordinator, not for clients.
     #[serde(default)]
     report_times: silence::ReportTimes,
+    /// When alerts were restored from disk, or 0. There are no counts from before.
+    #[serde(default)]
+    restored_at: u64,
 }
 
 impl AlertList {
@@ -316,6 +322,8 @@ pub struct Alerts {
 
 #[derive(Default)]
 struct AlertMemory {
+    /// The alerts from before the node's start, until the first round.
+    restored: Option<Vec<Alert>>,
     lost_logs: nodes::LostLogs,
     unreachable: nodes::UnreachableNodes,
     expiry: expiry::ExpiryCache,
@@ -371,18 +379,24 @@ fn labels(alert: &Alert) -> [&str; 4] {
 }
 
 /// Looks for problems until the node stops.
-pub fn start(context: &Arc<AdminContext>) {
+pub async fn start(context: &Arc<AdminContext>, cipher: impl AlertCipher + 'static) {
+    let mut saved = SavedAlerts::new(context.services.disk_cache.clone(), cipher);
+    let restored = saved.load(row::now()).await;
+    context.alerts.memory.lock().await.restored = restored;
     let weak = Arc::downgrade(context);
-    actix_web::rt::spawn(watch(weak));
+    actix_web::rt::spawn(watch(weak, saved));
 }
 
-async fn watch(context: Weak<AdminContext>) {
+async fn watch(context: Weak<AdminContext>, mut saved: SavedAlerts) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(context) = context.upgrade() else {
             return;
         };
-        refresh(&context).await;
+        let list = refresh(&context).await;
+        if let Err(error) = saved.save(&list).await {
+            tracing::warn!(%error, "cannot save the open alerts");
+        }
     }
 }
 
@@ -412,8 +426,13 @@ async fn refresh(context: &Arc<AdminContext>) -> Arc<AlertList> {
         // another node may have been the coordinator until now
         let all = all_nodes::ask(context, AlertQuery).await;
         let lists = all.responses.into_iter().map(|(_, list)| list);
-        let newest = lists.max_by_key(|list| list.at);
-        known = alerts.set(newest.unwrap_or_default().adopted_by(&own), None);
+        let mut newest = lists.max_by_key(|list| list.at).unwrap_or_default();
+        if let Some(restored) = memory.restored.take()
+            && newest.at == 0
+        {
+            (newest.alerts, newest.restored_at) = (restored, row::now());
+        }
+        known = alerts.set(newest.adopted_by(&own), None);
     }
     let list = evaluate(context, &known, &mut memory).await;
     alerts.set(list, Some(&gauge))
@@ -437,6 +456,7 @@ async fn evaluate(
     let (senders, now) = (senders.map(|node| node.id.as_str()), row::now());
     let report_times = known.report_times.after(senders, now);
     report_times.keep_open(&mut alerts, known, now);
+    saved::keep_open(&mut alerts, known, &all.responses, now);
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::canaries(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
@@ -466,6 +486,7 @@ async fn evaluate(
         alerts,
         missing_nodes,
         report_times,
+        restored_at: known.restored_at,
     }
 }
 

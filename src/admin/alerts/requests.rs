@@ -47,7 +47,7 @@ const CLOCK_TOLERANCE: u64 = 100;
 /// Between how many of the last changes of a route pauses are looked for.
 const MAX_PAUSES: usize = 4;
 /// The field of an alert's extent with the usual part. It is read again while the alert is open.
-const USUAL_PERCENT: &str = "usual_percent";
+pub const USUAL_PERCENT: &str = "usual_percent";
 
 /// A route whose requests are failing or rejected more often than usual.
 struct UnusualRoute<'a> {
@@ -181,9 +181,9 @@ fn end_limit(rule: AlertRule, usual: f64) -> f64 {
 fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: bool) -> bool {
     let (window, tail) = (&traffic.window, &traffic.tail);
     let count = counted(rule, window);
-    let is_enough = match rule {
-        AlertRule::Rejections => count >= MIN_REJECTED && traffic.usual.requests >= MIN_USUAL,
-        _ => count >= MIN_FAILED,
+    let is_enough = match rule == AlertRule::Rejections && !is_known {
+        true => count >= MIN_REJECTED && traffic.usual.requests >= MIN_USUAL,
+        false => count >= MIN_FAILED,
     };
     let limit = limit(rule, usual);
     // it may be over already, but must not come and go all the time
@@ -722,6 +722,9 @@ mod tests {
         let rule = AlertRule::Rejections;
         assert!(finds(rule, (1000, 60), (250, 15), false));
         assert!(!finds(rule, (1000, 49), (250, 15), false));
+        let mut restarted = RouteTraffic::default();
+        restarted.window.add(totals(rule, (20, 20)));
+        assert!(is_unusual(rule, &restarted, 0.0, true));
         assert_eq!(limit(rule, 0.1), 0.2);
         assert_eq!(limit(rule, 0.5), 0.75);
     }

@@ -52,6 +52,13 @@ impl FoundChange {
         }
     }
 
+    /// Leaves some rows out, as if the changes didn't have them.
+    pub fn ignore(&mut self, is_ignored: impl Fn(&ChangedRow) -> bool) {
+        for rows in self.steps.iter_mut().chain([&mut self.rows]) {
+            rows.retain(|row| !is_ignored(row));
+        }
+    }
+
     /// Like `rows`, without the last changes of a group if they have been undone.
     pub fn rows_in_effect(&self, catalog: &Catalog) -> Vec<ChangedRow> {
         let is_undone = |row: &ChangedRow| {

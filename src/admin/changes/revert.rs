@@ -23,7 +23,9 @@ use crate::model::{RbacRole, RbacUserRole};
 const MAX_NAMED: usize = 20;
 
 pub async fn revert(call: AdminRequest) -> AdminResult {
-    let found = FoundChange::of(&call).await?;
+    let mut found = FoundChange::of(&call).await?;
+    // tokens that the user may not read stay deleted, as clients can get new ones
+    found.ignore(|row| row.entity.issued && row.after.is_none() && !call.may_read(row.entity.name));
     let in_effect = found.rows_in_effect(&call.context.catalog.load());
     let all = || found.rows.iter().chain(&in_effect);
     // before any validation, whose errors could contain their values

@@ -47,7 +47,7 @@ pub fn by_kind(counts: &[(&str, [u32; 3])], first: Option<&ChangedRow>) -> Optio
     if is_about_first {
         return None;
     }
-    kinds.sort_by_key(|(_, _, size)| Reverse(*size));
+    kinds.sort_by_key(|(entity, _, size)| (entity.issued, Reverse(*size)));
     let named = kinds.iter().take(MAX_KINDS).map(|(entity, action, size)| {
         let noun = entity.singular();
         let noun = match noun.strip_suffix("ty") {
@@ -356,6 +356,13 @@ mod tests {
         counts.extend([("consumers", [0, 0, 4]), ("upstreams", [0, 0, 1])]);
         let expected = "9 routes deleted, 4 consumers deleted, 1 service deleted; 1 more";
         assert_eq!(by_kind(&counts, Some(&first)).as_deref(), Some(expected));
+    }
+
+    #[test]
+    fn issued_rows_are_named_last() {
+        let counts = [("oauth2_tokens", [0, 0, 9]), ("services", [0, 0, 1])];
+        let expected = "1 service deleted, 9 oauth2 tokens deleted";
+        assert_eq!(by_kind(&counts, None).as_deref(), Some(expected));
     }
 
     #[test]

@@ -54,7 +54,7 @@
 //! |---|---|
 //! | 400 | The request's body is not valid JSON |
 //! | 413 | The request's body is larger than 1 MiB |
-//! | 415 | The request's body is compressed in another way than gzip, or in a charset such as UTF-7 |
+//! | 415 | The request's body is compressed, but not with gzip, or in a charset such as UTF-7 |
 //! | 500 | A program has failed |
 //! | 502 | The service's response is not valid JSON, or larger than 1 MiB |
 //! | 503 | Too many programs are running |

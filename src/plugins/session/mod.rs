@@ -59,7 +59,8 @@
 //! somebody else has renewed a copy of it.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
-//! the consumer.
+//! the consumer. They are valid again for a consumer with the same ID. In a cluster, with
+//! `database = off` and with `db_import`, files derive that from the name, so set another `id`.
 //!
 //! # Scope
 //! Global, service or route.

@@ -1,0 +1,123 @@
+//! Keeps alerts across a restart if they can't be found again without the earlier counts.
+
+use super::lost::MIN_REQUESTS;
+use super::report::{self, NodeReport, WINDOW};
+use super::{Alert, AlertList, AlertRule};
+use crate::admin::all_nodes::NodeLabel;
+use crate::admin::request::uuid;
+use crate::services::disk_cache::DiskCache;
+
+const KEY: &str = "alerts";
+/// An older copy is ignored. In milliseconds.
+const MAX_AGE: u64 = 24 * 3_600_000;
+/// For how many milliseconds requests are counted before a restored alert can end.
+const WARM_UP: u64 = 20_000;
+
+/// Encrypts and decrypts the copy.
+pub trait AlertCipher: Send + Sync {
+    fn encrypt(&self, text: &str) -> String;
+    fn decrypt(&self, sealed: &str) -> Option<String>;
+}
+
+/// The copy on disk. It is encrypted like the store, as alerts contain parts of the configuration.
+pub struct SavedAlerts {
+    disk: DiskCache,
+    cipher: Box<dyn AlertCipher>,
+    /// The ID and start of each alert in the copy, sorted. `None` if it must be replaced.
+    written: Option<Vec<(String, u64)>>,
+}
+
+impl SavedAlerts {
+    pub fn new(disk: DiskCache, cipher: impl AlertCipher + 'static) -> Self {
+        Self {
+            disk,
+            cipher: Box::new(cipher),
+            written: Some(Vec::new()),
+        }
+    }
+
+    /// `None` if the copy is missing, unreadable or too old.
+    pub async fn load(&mut self, now: u64) -> Option<Vec<Alert>> {
+        let sealed: String = self.disk.load(KEY).await?;
+        // the keys may have changed
+        self.written = None;
+        let text = self.cipher.decrypt(&sealed)?;
+        let list: AlertList = serde_json::from_str(&text).ok()?;
+        (now.abs_diff(list.at) < MAX_AGE).then_some(list.alerts)
+    }
+
+    /// Replaces the copy if alerts have begun or ended.
+    pub async fn save(&mut self, list: &AlertList) -> std::io::Result<()> {
+        let open = || list.alerts.iter().filter(|alert| is_saved(alert));
+        let mut ids = Vec::from_iter(open().map(|alert| (alert.id.clone(), alert.since)));
+        ids.sort_unstable();
+        if self.written.as_ref() == Some(&ids) {
+            return Ok(());
+        }
+        let text = serde_json::to_string(&AlertList {
+            at: list.at,
+            alerts: open().cloned().collect(),
+            ..AlertList::default()
+        })?;
+        let sealed = self.cipher.encrypt(&text);
+        self.disk.save(KEY, &sealed).await?;
+        self.written = Some(ids);
+        Ok(())
+    }
+}
+
+fn is_saved(alert: &Alert) -> bool {
+    use AlertRule::{ClientErrors, LostRequests, Rejections};
+    matches!(alert.rule, ClientErrors | LostRequests | Rejections) && !alert.has_ended()
+}
+
+/// Adds the restored alerts that may only be absent from `found` because too little was counted.
+pub fn keep_open(
+    found: &mut Vec<Alert>,
+    known: &AlertList,
+    reports: &[(NodeLabel, NodeReport)],
+    now: u64,
+) {
+    let age = now.abs_diff(known.restored_at);
+    if age >= WINDOW * 1000 {
+        return;
+    }
+    let routes = report::of_routes(reports);
+    for alert in &known.alerts {
+        let is_restored = is_saved(alert) && alert.since < known.restored_at;
+        let traffic = uuid(&alert.entity.id).and_then(|id| routes.get(&id));
+        let has_counts = age >= WARM_UP
+            && traffic.is_some_and(|traffic| traffic.window.requests as f64 >= MIN_REQUESTS);
+        if is_restored && !has_counts && found.iter().all(|new| new.id != alert.id) {
+            found.push(alert.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::alerts::AlertEntity;
+    use crate::store::Encryption;
+
+    #[actix_rt::test]
+    async fn a_copy_needs_its_key_and_expires() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let with_key = |key: &str| {
+            let disk = DiskCache::new(folder.path().to_owned());
+            SavedAlerts::new(disk, Encryption::new(&[key.to_owned()], true))
+        };
+        let entity = AlertEntity {
+            kind: "routes".to_owned(),
+            id: "7".to_owned(),
+            name: None,
+            address: None,
+        };
+        let mut list = AlertList::default();
+        list.alerts = vec![Alert::new(AlertRule::Rejections, entity, &list)];
+        with_key("a").save(&list).await.expect("saved");
+        assert_eq!(with_key("a").load(1).await, Some(list.alerts));
+        assert_eq!(with_key("a").load(MAX_AGE).await, None);
+        assert_eq!(with_key("b").load(1).await, None);
+    }
+}
