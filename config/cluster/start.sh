@@ -26,6 +26,7 @@ for n in 1 2 3; do
     nodes="$nodes $!"
     echo "node $n: proxy http://localhost:8${n}00, Admin API http://localhost:8${n}01, log $folder/node-$n.log"
 done
+echo "Waiting for the nodes to find each other..."
 for n in 1 2 3; do
     until "$program" admin list -p "$folder/node-$n" 2> /dev/null | grep -q kong_admin; do
         # shellcheck disable=SC2086 # a list

@@ -116,17 +116,26 @@ export function watchConnection(): () => void {
   return () => clearInterval(timer);
 }
 
-async function exchange(url: string, options: RequestInit): Promise<[Row, Response]> {
+async function exchange(
+  url: string,
+  options: RequestInit,
+  timeout = TIMEOUT,
+): Promise<[Row, Response]> {
   let response: Response;
   let text: string;
+  // `AbortSignal.timeout` would wake the page up after each request
+  const late = new AbortController();
+  const timer = setTimeout(() => late.abort(), timeout);
   try {
-    response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT), ...options });
+    response = await fetch(url, { signal: late.signal, ...options });
     silence = 0;
     text = await response.text();
-  } catch (error) {
+  } catch {
     connection.lostAt ||= Date.now();
-    if ((error as Error).name !== "TimeoutError") connection.closedFor = "";
+    if (!late.signal.aborted) connection.closedFor = "";
     throw new ApiError(0, { message: "The gateway doesn't respond" });
+  } finally {
+    clearTimeout(timer);
   }
   const isJson = response.headers.get("content-type")?.startsWith("application/json");
   let body: Row = isJson ? JSON.parse(text) : { text };
@@ -207,8 +216,7 @@ export async function get(path: string): Promise<Row> {
 
 /** Like `get`, for what is asked regularly. */
 export async function poll(path: string): Promise<Row> {
-  const signal = AbortSignal.timeout(POLL_TIMEOUT);
-  return (await exchange(urlOf(path), { headers: sessionHeader(), signal }))[0];
+  return (await exchange(urlOf(path), { headers: sessionHeader() }, POLL_TIMEOUT))[0];
 }
 
 export async function post(path: string, body: unknown): Promise<Row> {

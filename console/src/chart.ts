@@ -68,7 +68,11 @@ export class Chart {
   #resized: ResizeObserver;
   #themed: MutationObserver;
   #scheme = matchMedia("(prefers-color-scheme: dark)");
-  #redraw = () => this.#plot?.redraw();
+  #colors: Record<string, string> = {};
+  #redraw = () => {
+    this.#colors = {};
+    this.#plot?.redraw();
+  };
   #probe: HTMLElement;
 
   constructor(
@@ -96,6 +100,7 @@ export class Chart {
   }
 
   show(drawing: Drawing) {
+    if (JSON.stringify(drawing) === JSON.stringify(this.#drawing)) return;
     const shape = ({ lines, height, hasTimes }: Drawing) =>
       JSON.stringify([lines.map((line) => line.color + line.fill), height, hasTimes]);
     const isSame = this.#drawing && shape(this.#drawing) === shape(drawing);
@@ -108,8 +113,9 @@ export class Chart {
 
   /** Canvases don't know the variables of style sheets. */
   #color(name: string): string {
+    if (this.#colors[name]) return this.#colors[name];
     this.#probe.style.color = `var(${name})`;
-    return getComputedStyle(this.#probe).color;
+    return (this.#colors[name] = getComputedStyle(this.#probe).color);
   }
 
   #options({ lines, height, hasTimes }: Drawing): uPlot.Options {

@@ -47,7 +47,7 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     // a large document takes longer than other requests should wait
     let read = actix_web::rt::task::spawn_blocking(move || {
         let loaded = load_without(&schemas, Some(&text), |context| {
-            declarative::parse(&text, context)
+            declarative::parse_import(&text, &present, context)
         });
         let mut document = loaded.map_err(|error| error.listing())?;
         let warnings = std::mem::take(&mut document.warnings);

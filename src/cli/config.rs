@@ -24,7 +24,7 @@ use crate::actors::catalog::{change_stored, load};
 use crate::admin::running_node::Readiness;
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::missing_plugins::{self, accepting, is_missing};
-use crate::declarative::{self, Document};
+use crate::declarative::{self, Document, parse_import};
 use crate::entities::ENTITIES;
 use crate::model::Service;
 use crate::node;
@@ -141,7 +141,7 @@ pub fn import_document(
     let reset = advice::command(name, "migrations reset", settings);
     if settings.database == Database::Postgres {
         let store = node::connect(settings, None)?;
-        return import_to(&store, document, text, schemas, &reset);
+        return import_to(&store, document, text, missing, schemas, &reset);
     }
     if process::running(settings)?.is_some() {
         return import_to_node(text, &document.warnings, missing, settings, schemas);
@@ -154,7 +154,7 @@ pub fn import_document(
     }
     as_owner(&settings.prefix, || {
         let store = open_store(settings)?.not_clustered()?;
-        import_to(&store, document, text, schemas, &reset)
+        import_to(&store, document, text, missing, schemas, &reset)
     })
 }
 
@@ -197,12 +197,19 @@ fn open_store(settings: &Settings) -> anyhow::Result<Embedded> {
 
 fn import_to(
     store: &dyn Store,
-    document: Document,
+    mut document: Document,
     text: &str,
+    missing: &MissingPlugins,
     schemas: &Schemas,
     reset: &str,
 ) -> anyhow::Result<()> {
     let present = load(store)?;
+    if !document.is_export {
+        // its IDs depend on what the store contains
+        let parse = |context: &ValidationContext| parse_import(text, &present, context);
+        document = missing_plugins::load_without(&missing.added_to(schemas), Some(text), parse)
+            .or_else(|error| fail(format!("Failed importing:\n{}", error.listing())))?;
+    }
     let (change, replaced) = match declarative::import::change(&present, document, text) {
         Ok(found) => found,
         Err(conflicts) => {
@@ -319,16 +326,24 @@ fn read(
     Ok((document, text))
 }
 
+impl MissingPlugins {
+    /// Schemas that leave out or accept missing plugins, as these options say.
+    fn added_to(&self, schemas: &Schemas) -> Schemas {
+        let schemas = self.left_out.added_to(schemas);
+        match self.keep_missing_plugins {
+            true => accepting(&schemas, is_missing),
+            false => schemas,
+        }
+    }
+}
+
 /// The document in a text. Prints warnings.
 pub fn read_text(
     text: &str,
     missing: &MissingPlugins,
     schemas: &Schemas,
 ) -> anyhow::Result<Document> {
-    let mut schemas = missing.left_out.added_to(schemas);
-    if missing.keep_missing_plugins {
-        schemas = accepting(&schemas, is_missing);
-    }
+    let schemas = missing.added_to(schemas);
     let parse = |context: &ValidationContext| declarative::parse(text, context);
     match missing_plugins::load_without(&schemas, Some(text), parse) {
         Ok(document) => {

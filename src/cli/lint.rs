@@ -64,7 +64,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
                     FindingLevel::Warning => "warning",
                 },
                 "rule": finding.rule,
-                "entity": finding.entity,
+                "entity": finding.entity.trim_end_matches(':'),
                 "problem": finding.problem,
                 "why": finding.reason,
                 "fix": finding.fix,

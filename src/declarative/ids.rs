@@ -24,7 +24,7 @@ impl IdSalt {
     }
 
     /// Whether there is a single store. Otherwise, nodes have to derive the same IDs.
-    pub(super) fn is_set(self) -> bool {
+    pub(super) fn is_of_one_store(self) -> bool {
         self.0 != 0
     }
 
@@ -60,7 +60,11 @@ pub fn id_of_content(
         .iter()
         .filter(|(name, _)| {
             let field = entity.record.get(name);
-            field.is_none_or(|field| !field.auto && !field.encrypted)
+            field.is_none_or(|field| {
+                // such as `client_id`
+                let is_name = field.unique && !field.sensitive && !entity.issued;
+                (is_name || !field.auto) && !field.encrypted
+            })
         })
         .collect();
     let parent = parent.map(|(_, id)| id);
@@ -229,5 +233,20 @@ mod tests {
         });
         assert_eq!(staging.0, production.0);
         assert_ne!(staging.1, production.1);
+    }
+
+    #[test]
+    fn ids_depend_on_a_client_id_but_not_on_secrets() {
+        for (kind, field, differs) in [
+            ("oauth2_credentials", "client_id", true),
+            ("oauth2_credentials", "client_secret", false),
+            ("keyauth_credentials", "key", false),
+        ] {
+            let [first, second] = ["a", "b"].map(|value| {
+                let input = Object::from_iter([(field.to_owned(), json!(value))]);
+                id_of_content(entity(kind).unwrap(), &input, None, &mut HashMap::new())
+            });
+            assert_eq!(first != second, differs, "{field}");
+        }
     }
 }

@@ -138,7 +138,7 @@ fn may_be_hash(secret: &str) -> bool {
 }
 
 /// Whether somebody has typed a secret into a file with hashes. It must be hashed nevertheless.
-fn has_plain_secret(item: &DocumentEntity) -> bool {
+pub(super) fn has_plain_secret(item: &DocumentEntity) -> bool {
     let secrets = hashed_secrets(item);
     secrets
         .values()
@@ -220,7 +220,7 @@ impl DocumentIds {
 }
 
 /// The ID in the document.
-fn written_id(item: &DocumentEntity) -> Option<Uuid> {
+pub(super) fn written_id(item: &DocumentEntity) -> Option<Uuid> {
     item.input.get("id")?.as_str()?.parse().ok()
 }
 

@@ -12,10 +12,12 @@
 //! | [`export`] | exports rows to YAML |
 //! | [`dump`] | writes rows as people write them |
 //! | [`deck`] | reads files for decK |
+//! | [`shell_variables`] | variables such as `$API_KEY` that were not replaced |
 //! | [`present`] | recognizes entities that exist already |
 //! | [`missing_plugins`] | leaves out plugins that Troop doesn't have |
 //! | [`diff`] | compares configurations by field |
 //! | [`import`] | adds a document to a configuration |
+//! | [`import_ids`] | IDs of imported entities that have none |
 
 pub mod deck;
 pub mod diff;
@@ -26,11 +28,13 @@ mod flatten;
 mod generated;
 mod ids;
 pub mod import;
+mod import_ids;
 pub mod limits;
 mod load;
 pub mod missing_plugins;
 pub mod present;
 pub mod problem;
+pub mod shell_variables;
 mod source_lines;
 mod tree;
 
@@ -42,7 +46,7 @@ use schema::{Object, ValidationContext, json_value};
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::catalog::Row;
+use crate::catalog::{Catalog, Row};
 use crate::yaml;
 
 pub use error::DeclarativeError;
@@ -69,7 +73,22 @@ pub struct Document {
 /// Parses a document from JSON or YAML. Whether values are transformed depends on the document, not
 /// on `context`.
 pub fn parse(text: &str, context: &ValidationContext) -> Result<Document, DeclarativeError> {
-    read(text, context, false)
+    read(text, false, |value| load(value, context))
+}
+
+/// Like [`parse`], for a document that is imported to a present configuration.
+pub fn parse_import(
+    text: &str,
+    present: &Catalog,
+    context: &ValidationContext,
+) -> Result<Document, DeclarativeError> {
+    read(text, false, |value| {
+        let mut tree = Tree::read(load::document_of(value)?);
+        if tree.transform {
+            import_ids::assign(&mut tree, present, context);
+        }
+        load::load_tree(tree, context)
+    })
 }
 
 /// Like [`parse`], for documents sent to the Admin API, which have [limits](limits).
@@ -77,7 +96,7 @@ pub fn parse_limited(
     text: &str,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
-    read(text, context, true)
+    read(text, true, |value| load(value, context))
 }
 
 /// Like [`parse_limited`], for JSON that is already parsed.
@@ -92,7 +111,11 @@ pub fn load_sent(
     load(document, context)
 }
 
-fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document, DeclarativeError> {
+fn read(
+    text: &str,
+    sent: bool,
+    load_value: impl FnOnce(Value) -> Result<Document, DeclarativeError>,
+) -> Result<Document, DeclarativeError> {
     let (most, values) = if sent {
         (limits::MAX_OBJECTS, limits::MAX_VALUES)
     } else {
@@ -109,7 +132,7 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
             "it has more than {values} values"
         )));
     }
-    let (value, warnings, json) = match json_value::parse(text) {
+    let (value, mut warnings, json) = match json_value::parse(text) {
         Ok(value) => (value, Vec::new(), true),
         Err(_) => match yaml::parse(text, most, values) {
             Ok(mut loaded) => {
@@ -125,10 +148,11 @@ fn read(text: &str, context: &ValidationContext, sent: bool) -> Result<Document,
     if let Some(what) = limits::exceeded(&value).filter(|_| sent) {
         return Err(DeclarativeError::too_large(&what));
     }
+    warnings.extend(shell_variables::warnings(&value));
     if text.contains(deck::VARIABLE_START) {
         reject_variables(&value)?;
     }
-    let mut document = load(value, context)
+    let mut document = load_value(value)
         .map_err(|error| error.with_lines(&source_lines::SourceLine::of(text, json)))?;
     document.warnings.splice(0..0, warnings);
     Ok(document)

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::dump::remove_defaults;
 use super::error::DeclarativeError;
-use super::load::{document_of, ids, load_tree, written_ids};
+use super::load::{document_of, has_plain_secret, ids, load_tree, written_ids};
 use super::tree::{DocumentEntity, Tree};
 use super::{Document, IdSalt, source_lines};
 use crate::catalog::row::NAMES;
@@ -57,14 +57,8 @@ fn load_tree_onto(
         true => tree.items.iter().map(hashed_secrets).collect(),
         false => Vec::new(),
     };
-    let mut known = KnownEntities {
-        present,
-        context,
-        ids: HashMap::new(),
-        used: written_ids(&tree.items),
-        named: named_rows(&tree.items, present),
-        candidates: OnceCell::new(),
-    };
+    let written = written_ids(&tree.items);
+    let mut known = KnownEntities::new(&tree.items, present, context);
     for entity in ENTITIES.iter() {
         known.candidates = OnceCell::new();
         let mut unknown: Vec<usize> = (0..tree.items.len())
@@ -82,8 +76,9 @@ fn load_tree_onto(
                 .for_each(|secret| *secret = Value::Null);
         }
     }
+    let hash_warning = known.hashes_without_ids(&tree, &written);
     tree.reserved = ids_with_names(present);
-    if tree.salt.is_set() {
+    if tree.salt.is_of_one_store() {
         give_consumers_random_ids(&mut tree.items);
     }
     let referenced = known.add_referenced(&mut tree.items);
@@ -102,6 +97,7 @@ fn load_tree_onto(
         .rows
         .retain(|row| !referenced.contains(&(row.schema.name, row.id)));
     document.secrets = secrets;
+    document.warnings.extend(hash_warning);
     Ok(document)
 }
 
@@ -167,7 +163,7 @@ fn is_secret(entity: &EntitySchema, field: &str) -> bool {
 }
 
 /// The values of an entity as they are stored, except salted hashes, which are always different.
-fn stored_values(item: &DocumentEntity) -> Cow<'_, Object> {
+pub(super) fn stored_values(item: &DocumentEntity) -> Cow<'_, Object> {
     let mut input = Cow::Borrowed(&item.input);
     for transform in &item.entity.transforms {
         let is_salted = transform.fields.iter().any(|name| {
@@ -191,7 +187,7 @@ enum ContentMatch {
     Subset,
 }
 
-struct KnownEntities<'a> {
+pub(super) struct KnownEntities<'a> {
     present: &'a Catalog,
     context: &'a ValidationContext<'a>,
     /// The document's entities by their names, with their IDs if they are present.
@@ -273,7 +269,22 @@ fn row_with_name<'a>(
     present.find(entity.name, key.name, input.get(key.name)?.as_str()?)
 }
 
-impl KnownEntities<'_> {
+impl<'a> KnownEntities<'a> {
+    pub(super) fn new(
+        items: &[DocumentEntity],
+        present: &'a Catalog,
+        context: &'a ValidationContext<'a>,
+    ) -> Self {
+        Self {
+            present,
+            context,
+            ids: HashMap::new(),
+            used: written_ids(items),
+            named: named_rows(items, present),
+            candidates: OnceCell::new(),
+        }
+    }
+
     /// Gives an entity the ID and the generated values that it has in the present configuration.
     /// Returns whether it was found there.
     fn recognize(&mut self, items: &mut [DocumentEntity], at: usize, by: ContentMatch) -> bool {
@@ -298,20 +309,52 @@ impl KnownEntities<'_> {
                 keep_hash(&mut item.input, &body);
             }
         }
-        let name = item.entity.endpoint_key.and_then(|key| item.input.get(key));
-        if let Some(name) = name.and_then(Value::as_str) {
-            let key = (item.entity.name, name.to_owned());
-            self.ids.insert(key, row.as_ref().map(|row| row.id));
-        }
+        self.add_name(item, row.as_ref().map(|row| row.id));
         row.is_some()
     }
 
-    fn is_used(&self, row: &Row) -> bool {
+    /// Lets other entities refer to this one by its name.
+    pub(super) fn add_name(&mut self, item: &DocumentEntity, id: Option<Uuid>) {
+        let name = item.entity.endpoint_key.and_then(|key| item.input.get(key));
+        if let Some(name) = name.and_then(Value::as_str) {
+            let key = (item.entity.name, name.to_owned());
+            self.ids.insert(key, id);
+        }
+    }
+
+    /// A warning about new password hashes whose consumer has none of the `written` IDs.
+    fn hashes_without_ids(
+        &self,
+        tree: &Tree,
+        written: &HashSet<(&'static str, Uuid)>,
+    ) -> Option<String> {
+        let hashes = tree.items.iter().enumerate().filter(|(_, item)| {
+            let is_password = item.entity.name == "basicauth_credentials";
+            is_password && !tree.transform && !item.has_stored_hash && !has_plain_secret(item)
+        });
+        let without_id = hashes.filter(|(at, _)| {
+            let parents = Value::Object(self.parents(&tree.items, *at));
+            let id = parents["consumer"]["id"]
+                .as_str()
+                .and_then(|id| id.parse().ok());
+            id.is_none_or(|id| !written.contains(&("consumers", id)))
+        });
+        let count = without_id.count();
+        (count > 0).then(|| {
+            format!(
+                "'password' of {count} basicauth_credentials is a hash that only works with the \
+                 consumer's original ID, which isn't in the file; if the ID differs here, write \
+                 the password instead"
+            )
+        })
+    }
+
+    pub(super) fn is_used(&self, row: &Row) -> bool {
         self.used.contains(&(row.schema.name, row.id))
     }
 
     /// The foreign keys of an entity, as rows have them. Those to new entities are missing.
-    fn parents(&self, items: &[DocumentEntity], at: usize) -> Object {
+    pub(super) fn parents(&self, items: &[DocumentEntity], at: usize) -> Object {
         let item = &items[at];
         let mut parents = Object::new();
         for (field, to) in item.entity.record.foreign_keys() {

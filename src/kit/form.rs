@@ -256,7 +256,7 @@ pub const ENCODED: &str = "Request body must be sent without Content-Encoding";
 pub const NOT_UTF8: &str = "Request body must be in UTF-8";
 
 /// Fails if an upstream would decode the body to another text than a plugin reads.
-pub fn require_plain_text(headers: &Headers) -> Result<(), &'static str> {
+pub fn require_readable(headers: &Headers) -> Result<(), &'static str> {
     if is_encoded(headers) {
         Err(ENCODED)
     } else if has_other_charset(headers) {

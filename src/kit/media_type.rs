@@ -113,7 +113,7 @@ pub fn check(value: &Value) -> Result<(), String> {
 }
 
 /// Whether ASCII characters have their usual bytes in this charset, and no other characters do.
-fn extends_ascii(charset: &str) -> bool {
+pub(super) fn extends_ascii(charset: &str) -> bool {
     matches!(charset, "utf-8" | "utf8" | "us-ascii")
         || charset.starts_with("iso-8859-")
         || charset.starts_with("windows-125")
@@ -122,13 +122,15 @@ fn extends_ascii(charset: &str) -> bool {
 /// [`MediaType::has_other_charset`] for the body that belongs to these headers. Also understands
 /// malformed types, as upstreams do.
 pub fn has_other_charset(headers: &Headers) -> bool {
-    headers.get_all("content-type").any(|value| {
-        let text = String::from_utf8_lossy(value).to_ascii_lowercase();
-        text.split("charset").skip(1).any(|after| {
-            let charset = after.trim_start_matches([' ', '\t', '=', '"', '\'']);
-            let end = charset.find([' ', '\t', ';', ',', '"', '\'']);
-            !extends_ascii(&charset[..end.unwrap_or(charset.len())])
-        })
+    let mut types = headers.get_all("content-type");
+    types.any(|value| names_other_charset(&String::from_utf8_lossy(value).to_ascii_lowercase()))
+}
+
+pub(super) fn names_other_charset(lowercase_type: &str) -> bool {
+    lowercase_type.split("charset").skip(1).any(|after| {
+        let charset = after.trim_start_matches([' ', '\t', '=', '"', '\'']);
+        let end = charset.find([' ', '\t', ';', ',', '"', '\'']);
+        !extends_ascii(&charset[..end.unwrap_or(charset.len())])
     })
 }
 

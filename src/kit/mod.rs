@@ -8,6 +8,7 @@
 //! | [`durations`] | durations in configurations |
 //! | [`failure_window`] | requests and failures in a sliding window |
 //! | [`form`] | request bodies with named fields |
+//! | [`form_part`] | how upstreams read a part of a multipart form |
 //! | [`functions`] | plugins that call functions of cloud providers |
 //! | [`graphql`] | GraphQL requests |
 //! | [`gzip`] | compressed bodies |
@@ -40,6 +41,7 @@ pub mod cache;
 pub mod durations;
 pub mod failure_window;
 pub mod form;
+pub mod form_part;
 pub mod functions;
 pub mod graphql;
 pub mod gzip;

@@ -4,6 +4,7 @@ use schema::{EntitySchema, Object};
 
 use super::{FindingLevel, Linter};
 use crate::catalog::Row;
+use crate::declarative::shell_variables;
 use crate::plugins;
 
 /// Fields with secrets that clients send or sign with.
@@ -54,6 +55,11 @@ impl Linter<'_> {
                     });
                 if !is_signed_otherwise && secret.is_some_and(is_short) {
                     self.weak_secret(row, &format!("has a {} that is short", readable(field)));
+                } else if secret.is_some_and(is_variable) {
+                    self.weak_secret(
+                        row,
+                        &format!("has a shell variable as its {}", readable(field)),
+                    );
                 }
             }
         }
@@ -103,6 +109,10 @@ impl Linter<'_> {
 
 fn is_short(secret: &str) -> bool {
     secret.len() < MIN_LENGTH && !secret.starts_with("{vault://")
+}
+
+fn is_variable(secret: &str) -> bool {
+    !shell_variables::warnings(&secret.into()).is_empty()
 }
 
 fn readable(field: &str) -> String {

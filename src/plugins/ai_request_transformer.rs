@@ -90,7 +90,7 @@ impl Plugin for AiRequestTransformer {
             return Ok(());
         }
         functions::authorize(x, false)?;
-        form::require_plain_text(&x.request.headers).map_err(|text| llm::error(415, text))?;
+        form::require_readable(&x.request.headers).map_err(|text| llm::error(415, text))?;
         let text = String::from_utf8_lossy(&body);
         let changed = self.client.transform(&text, x).await;
         let changed = changed.map_err(|error| llm::error(400, &error))?;

@@ -2,14 +2,22 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Folder, Node};
+use crate::support::{Folder, Node, Output, troop};
 
-fn sync(node: &Node, mut file: Value) {
+fn sync(node: &Node, file: Value) {
+    apply("sync", file, |args| node.run(args));
+}
+
+fn import(node: &Node, file: Value) {
+    apply("db_import", file, |args| node.run(args));
+}
+
+fn apply(command: &str, mut file: Value, run: impl Fn(&[&str]) -> Output) {
     file["_format_version"] = "3.0".into();
     let folder = Folder::create();
-    let done = node.run(&[
+    let done = run(&[
         "config",
-        "sync",
+        command,
         &folder.write("kong.json", file.to_string()),
     ]);
     assert!(done.success, "{done:?}");
@@ -54,4 +62,61 @@ fn a_consumer_that_is_created_again_has_another_id() {
         node.admin.get(&format!("/consumers/{name}")).expect(200)["id"].clone()
     });
     assert_ne!(first, second);
+}
+
+fn list(node: &Node, path: &str) -> Vec<Value> {
+    let page = node.admin.get(path).expect(200);
+    page["data"].as_array().expect("a list").clone()
+}
+
+/// A consumer with credentials for each key. `None` is a generated one.
+fn with_keys(keys: &[Option<&str>]) -> Value {
+    let all = Vec::from_iter(keys.iter().map(|key| json!({"key": key})));
+    let hashed = Vec::from_iter(all.iter().filter(|one| one["key"].is_string()));
+    let clients = keys.iter().map(|id| json!({"name": "a", "client_id": id}));
+    json!({"consumers": [{"username": "p", "keyauth_credentials": all, "jwt_secrets": all,
+        "keyauth_enc_credentials": hashed, "oauth2_credentials": Vec::from_iter(clients)}]})
+}
+
+#[test]
+fn imports_add_credentials_with_other_keys_once() {
+    let folder = Folder::create();
+    let prefix = folder.path("data");
+    let [one, two, three] = ["k1", "k2", "k3"].map(Some);
+    for keys in [&[one][..], &[two, None], &[None, two]] {
+        let stopped = |args: &[&str]| troop(args, &[("prefix", &prefix)]);
+        apply("db_import", with_keys(keys), stopped);
+    }
+    let node = Node::start_in(prefix.into(), &[], &[]);
+    import(&node, with_keys(&[three]));
+    let paths = ["/key-auths", "/jwts", "/oauth2", "/key-auths-enc"];
+    let before = paths.map(|path| list(&node, path));
+    assert_eq!(before.each_ref().map(Vec::len), [4, 4, 4, 3]);
+    for keys in [&[one][..], &[three, None, two, one]] {
+        import(&node, with_keys(keys));
+        assert_eq!(paths.map(|path| list(&node, path)), before);
+    }
+}
+
+#[test]
+fn an_import_leaves_a_renamed_consumer_unchanged() {
+    let node = Node::start(&[]);
+    let file = |group| {
+        json!({"consumers": [{"username": "boss", "tags": [group], "acls": [{"group": group}]}],
+            "keyauth_credentials": [{"consumer": "boss"}]})
+    };
+    let owned = |name: &str| {
+        ["acls", "key-auth"].map(|kind| list(&node, &format!("/consumers/{name}/{kind}")))
+    };
+    import(&node, file("admins"));
+    let (old, renamed) = (owned("boss"), json!({"username": "boss-old"}));
+    node.admin.patch("/consumers/boss", renamed).expect(200);
+    import(&node, file("guests"));
+    assert_eq!(owned("boss-old"), old);
+    let new = owned("boss");
+    assert_eq!(new.each_ref().map(Vec::len), [1, 1]);
+
+    assert_eq!(node.admin.delete("/consumers/boss-old").status, 204);
+    import(&node, file("guests"));
+    assert_eq!(owned("boss"), new);
 }

@@ -92,3 +92,33 @@ fn lint_fails_for_a_forgotten_dash_and_for_a_shell_variable() {
         assert!(!done.success && done.stdout.contains(rule), "{done:?}");
     }
 }
+
+#[test]
+fn parse_warns_about_a_shell_variable() {
+    let folder = Folder::create();
+    let file = folder.write(
+        "kong.yml",
+        "_format_version: '3.0'\nconsumers: [{username: $A_B}]",
+    );
+    let text = troop(&["config", "parse", &file], &[]).stderr;
+    assert!(text.contains("$A_B is not replaced"), "{text}");
+}
+
+#[test]
+fn a_hash_without_the_id_of_its_consumer_is_reported() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let warns = |consumer: &serde_json::Value| {
+        let file = json!({"_format_version": "3.0", "_transform": false, "consumers": [consumer]});
+        let done = node.run(&[
+            "config",
+            "diff",
+            &folder.write("kong.json", file.to_string()),
+        ]);
+        done.stderr.contains("original ID")
+    };
+    let mut bob = json!({"username": "bob",
+        "basicauth_credentials": [{"username": "bob", "password": "a".repeat(40)}]});
+    assert!(warns(&bob));
+    bob["id"] = "11111111-1111-4111-8111-111111111111".into();
+    assert!(!warns(&bob));
+}

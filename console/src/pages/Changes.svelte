@@ -315,7 +315,7 @@
                 >
                   {entry.text}
                 </a>
-                {#if entry.isReverted}<span class="chip">Reverted</span>{/if}
+                {#if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>{/if}
                 {#if entry.size > 1}
                   <span class="dim">
                     {count(entry.size, filter.length ? "matching change" : "change")}

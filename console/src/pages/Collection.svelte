@@ -366,10 +366,19 @@
           .map((column) => ({ ...column, class: column.besideClass }))
       : columns,
   );
+
+  /** The address without a panel. Computing one for each row would make scrolling slow. */
+  const closed = $derived(withQuery({ open: "" }, to(kind.path)));
 </script>
 
 {#snippet name(row: Row)}
-  {#if hasPanel}<a class="m" data-stay href={withQuery({ open: row.id })}>{nameOf(row)}</a>
+  {#if hasPanel}<a
+      class="m"
+      data-stay
+      href="{closed}{closed.includes('?') ? '&' : '?'}open={row.id}"
+    >
+      {nameOf(row)}
+    </a>
   {:else}<a class="m" href={pageOf(kind.path, row)}>{nameOf(row)}</a>{/if}
   {#if row.description}<span class="dim">{row.description}</span>{/if}
 {/snippet}

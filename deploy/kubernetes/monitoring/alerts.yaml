@@ -86,7 +86,7 @@ spec:
             summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.service }} fail"
             description: 'In kong_http_requests_total, the label "source" shows whether the upstream or the gateway returned the errors.'
         - alert: TroopRouteFails
-          expr: max by (job, name) (troop_alerts{job="troop",rule=~"failures|unanswered|lost_requests"}) == 1
+          expr: max by (job, name) (troop_alerts{job="troop",rule=~"failures|unanswered|lost_requests|client_errors"}) == 1
           labels: {severity: critical}
           annotations:
             summary: Requests to the route {{ $labels.name }} fail

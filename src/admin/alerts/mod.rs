@@ -120,6 +120,18 @@ pub enum AlertRule {
 }
 
 impl AlertRule {
+    /// Whether the rule needs request counts, which are missing if a node restarts or is silent.
+    fn counts_requests(self) -> bool {
+        matches!(
+            self,
+            Self::Failures
+                | Self::Unanswered
+                | Self::LostRequests
+                | Self::ClientErrors
+                | Self::Rejections
+        )
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Failures => "failures",

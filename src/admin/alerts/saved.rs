@@ -1,8 +1,8 @@
-//! Keeps alerts across a restart if they can't be found again without the earlier counts.
+//! Keeps alerts about requests across a restart, as their start and cause need the earlier counts.
 
 use super::lost::MIN_REQUESTS;
 use super::report::{self, NodeReport, WINDOW};
-use super::{Alert, AlertList, AlertRule};
+use super::{Alert, AlertList};
 use crate::admin::all_nodes::NodeLabel;
 use crate::admin::request::uuid;
 use crate::services::disk_cache::DiskCache;
@@ -10,6 +10,8 @@ use crate::services::disk_cache::DiskCache;
 const KEY: &str = "alerts";
 /// An older copy is ignored. In milliseconds.
 const MAX_AGE: u64 = 24 * 3_600_000;
+/// A copy with alerts is rewritten after this many milliseconds, so that it doesn't expire.
+const REWRITE_AFTER: u64 = 3_600_000;
 /// For how many milliseconds requests are counted before a restored alert can end.
 const WARM_UP: u64 = 20_000;
 
@@ -25,6 +27,8 @@ pub struct SavedAlerts {
     cipher: Box<dyn AlertCipher>,
     /// The ID and start of each alert in the copy, sorted. `None` if it must be replaced.
     written: Option<Vec<(String, u64)>>,
+    /// In milliseconds since the Unix epoch.
+    written_at: u64,
 }
 
 impl SavedAlerts {
@@ -33,6 +37,7 @@ impl SavedAlerts {
             disk,
             cipher: Box::new(cipher),
             written: Some(Vec::new()),
+            written_at: 0,
         }
     }
 
@@ -46,12 +51,13 @@ impl SavedAlerts {
         (now.abs_diff(list.at) < MAX_AGE).then_some(list.alerts)
     }
 
-    /// Replaces the copy if alerts have begun or ended.
+    /// Replaces the copy if alerts have begun or ended, and hourly while any is open.
     pub async fn save(&mut self, list: &AlertList) -> std::io::Result<()> {
         let open = || list.alerts.iter().filter(|alert| is_saved(alert));
         let mut ids = Vec::from_iter(open().map(|alert| (alert.id.clone(), alert.since)));
         ids.sort_unstable();
-        if self.written.as_ref() == Some(&ids) {
+        let is_due = !ids.is_empty() && list.at.abs_diff(self.written_at) >= REWRITE_AFTER;
+        if !is_due && self.written.as_ref() == Some(&ids) {
             return Ok(());
         }
         let text = serde_json::to_string(&AlertList {
@@ -62,13 +68,13 @@ impl SavedAlerts {
         let sealed = self.cipher.encrypt(&text);
         self.disk.save(KEY, &sealed).await?;
         self.written = Some(ids);
+        self.written_at = list.at;
         Ok(())
     }
 }
 
 fn is_saved(alert: &Alert) -> bool {
-    use AlertRule::{ClientErrors, LostRequests, Rejections};
-    matches!(alert.rule, ClientErrors | LostRequests | Rejections) && !alert.has_ended()
+    alert.rule.counts_requests() && !alert.has_ended()
 }
 
 /// Adds the restored alerts that may only be absent from `found` because too little was counted.
@@ -97,8 +103,20 @@ pub fn keep_open(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::alerts::AlertEntity;
+    use crate::admin::alerts::{AlertEntity, AlertRule};
     use crate::store::Encryption;
+
+    fn list_with(rule: AlertRule) -> AlertList {
+        let entity = AlertEntity {
+            kind: "routes".to_owned(),
+            id: "7".to_owned(),
+            name: None,
+            address: None,
+        };
+        let mut list = AlertList::default();
+        list.alerts = vec![Alert::new(rule, entity, &list)];
+        list
+    }
 
     #[actix_rt::test]
     async fn a_copy_needs_its_key_and_expires() {
@@ -107,17 +125,24 @@ mod tests {
             let disk = DiskCache::new(folder.path().to_owned());
             SavedAlerts::new(disk, Encryption::new(&[key.to_owned()], true))
         };
-        let entity = AlertEntity {
-            kind: "routes".to_owned(),
-            id: "7".to_owned(),
-            name: None,
-            address: None,
-        };
-        let mut list = AlertList::default();
-        list.alerts = vec![Alert::new(AlertRule::Rejections, entity, &list)];
+        let list = list_with(AlertRule::Rejections);
         with_key("a").save(&list).await.expect("saved");
         assert_eq!(with_key("a").load(1).await, Some(list.alerts));
         assert_eq!(with_key("a").load(MAX_AGE).await, None);
         assert_eq!(with_key("b").load(1).await, None);
+    }
+
+    #[actix_rt::test]
+    async fn an_open_failure_is_saved_every_hour() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let disk = DiskCache::new(folder.path().to_owned());
+        let mut saved = SavedAlerts::new(disk, Encryption::new(&["a".to_owned()], true));
+        let mut list = list_with(AlertRule::Failures);
+        for at in [0, REWRITE_AFTER, REWRITE_AFTER + 1] {
+            list.at = at;
+            saved.save(&list).await.expect("saved");
+        }
+        assert_eq!(saved.load(MAX_AGE).await, Some(list.alerts));
+        assert_eq!(saved.load(MAX_AGE + REWRITE_AFTER).await, None);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Alert, AlertList, AlertRule};
+use super::{Alert, AlertList};
 
 /// After this many milliseconds without a report, a node is considered gone.
 const MAX_SILENCE: u64 = 120_000;
@@ -38,14 +38,7 @@ impl ReportTimes {
     /// Adds the `known` alerts that may only be absent from `found` because reports are missing.
     pub fn keep_open(&self, found: &mut Vec<Alert>, known: &AlertList, now: u64) {
         for alert in &known.alerts {
-            let is_about_requests = matches!(
-                alert.rule,
-                AlertRule::Failures
-                    | AlertRule::Unanswered
-                    | AlertRule::LostRequests
-                    | AlertRule::ClientErrors
-                    | AlertRule::Rejections
-            );
+            let is_about_requests = alert.rule.counts_requests();
             let is_incomplete = self.0.values().any(|node| {
                 node.reported >= alert.since
                     && node.missed.is_some_and(|at| now.abs_diff(at) < RECOVERY)
@@ -60,7 +53,7 @@ impl ReportTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::alerts::AlertEntity;
+    use crate::admin::alerts::{AlertEntity, AlertRule};
 
     /// Whether an alert is kept after these rounds: their times in seconds, and who has reported.
     fn is_kept(rule: AlertRule, rounds: &[(u64, &str)]) -> bool {

@@ -50,7 +50,7 @@ pub async fn read(
         let text = format!("the request body is larger than {max_size} bytes");
         return Err(error(413, &text));
     };
-    form::require_plain_text(&x.request.headers).map_err(|text| error(415, text))?;
+    form::require_readable(&x.request.headers).map_err(|text| error(415, text))?;
     let request = unique_json::parse_object(&body).ok_or_else(|| error(400, not_json))?;
     if is_ambiguous(&request) {
         return Err(error(400, "names of fields must be in lower case"));

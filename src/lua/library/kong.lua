@@ -220,12 +220,8 @@ end
 function request.get_body(mimetype, limit, max_size)
   during(CAN_WAIT)
   local function read() return raw_body(max_size) end
-  local content_type = native.header(REQUEST, "content-type")
-  -- such a body looks like ASCII, but a service would find other fields in it
-  if content_type and content_type:lower():find("charset%W*utf%W*7") then
-    return nil, "unsupported charset"
-  end
-  return parsed_body(read, content_type, mimetype, check_limit(limit))
+  if native.has_other_charset() then return nil, "unsupported charset" end
+  return parsed_body(read, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))
 end
 
 -- kong.client

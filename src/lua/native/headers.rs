@@ -9,6 +9,7 @@ use super::set;
 use crate::http::Headers;
 use crate::http::syntax::is_host;
 use crate::kit::auth::is_identity;
+use crate::kit::media_type;
 use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, with};
 use crate::lua::request_changes::in_a_header;
 use crate::plugin::Exchange;
@@ -23,6 +24,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "header", header)?;
     set(lua, native, "header_values", header_values)?;
     set(lua, native, "headers", headers)?;
+    set(lua, native, "has_other_charset", has_other_charset)?;
     set(lua, native, "service_header", service_header)?;
     set(lua, native, "service_headers", service_headers)?;
     set(lua, native, "set_header", set_header)?;
@@ -34,6 +36,11 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
 /// A header of the request, or of the response.
 fn header(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Option<LuaString>> {
     with(|current| first_value(lua, chosen(current, of_response), of_response, &name))
+}
+
+/// Whether a service could find other fields in the request's body, because of its charset.
+fn has_other_charset(_: &Lua, (): ()) -> mlua::Result<bool> {
+    with(|current| Ok(media_type::has_other_charset(&current.x.request.headers)))
 }
 
 /// A header as the upstream has sent it.

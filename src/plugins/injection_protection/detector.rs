@@ -1,15 +1,16 @@
 //! Finds injections in texts.
 
 use std::borrow::Cow;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use memchr::memmem;
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde_json::Value;
 
 use super::{decode, patterns};
-use crate::http::multipart::{self, FormPart, Multipart};
+use crate::http::multipart::{self, Multipart};
 use crate::http::query;
+use crate::kit::form_part::{disposition, has_other_encoding, is_file};
 use crate::kit::unique_json;
 use crate::model::pcre;
 
@@ -120,6 +121,9 @@ impl InjectionDetector {
         form.parts.iter().find_map(|part| {
             let file = multipart::parameter(&disposition(part), "filename");
             let value = Some(&part.body[..]).filter(|_| !is_file(part));
+            if has_other_encoding(part) {
+                return Some("field in another encoding".into());
+            }
             let texts = [
                 Some(part.name.as_bytes()),
                 file.as_deref().map(str::as_bytes),
@@ -205,26 +209,6 @@ fn without_binary_files(form: &Multipart, body: &[u8]) -> Vec<u8> {
     }
     kept.extend_from_slice(&body[start..]);
     kept
-}
-
-/// Whether all upstreams take a part for a file. Some treat it as a field if its file name is empty
-/// or written in an unusual way.
-fn is_file(part: &FormPart) -> bool {
-    static USUAL: LazyLock<regex::Regex> = LazyLock::new(|| {
-        let value = r#"("[^"\\]+"|[\w.-]+)"#;
-        // .NET also sends `filename*`
-        let pattern = format!(r"^form-data; name={value}; filename={value}(; filename\*=[^;]+)?$");
-        regex::Regex::new(&pattern).expect("a valid pattern")
-    });
-    USUAL.is_match(&disposition(part))
-}
-
-/// The `Content-Disposition` of a part.
-fn disposition(part: &FormPart) -> String {
-    let head = String::from_utf8_lossy(&part.head);
-    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let found = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"));
-    found.unwrap_or_default().1.trim().to_owned()
 }
 
 /// Compiles a regular expression of a configuration.

@@ -314,6 +314,8 @@ fn fields_of_multipart_forms_are_checked_one_by_one() {
         ("\r\nX: y; filename=a", "admin' #", 400),
         ("; filename=\"admin' #\"", "a", 400),
         ("; name=twice", "a", 400),
+        ("\r\nContent-Type: text/plain; charset=utf-7", "a", 400),
+        ("\r\nContent-Type: text/plain; charset=UTF-8", "a", 200),
         ("; filename=a.bin", "\u{1}'#", 200),
         ("", "O'Reilly", 200),
     ] {

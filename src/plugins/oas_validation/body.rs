@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::schemas::{SchemaCompiler, SchemaUse};
 use crate::http::{Headers, query};
 use crate::kit::form::{Form, FormKind};
+use crate::kit::form_part::has_other_encoding;
 use crate::kit::json_schema::{self, JsonSchema, JsonSchemaError, ValidationBudget};
 use crate::kit::json_value;
 use crate::kit::media_type::MediaType;
@@ -146,6 +147,11 @@ impl FormSchema {
                 for argument in query::arguments(text) {
                     texts.push((argument.name, argument.value.unwrap_or_default()));
                 }
+            }
+            Form::Multipart(form) if form.parts.iter().any(has_other_encoding) => {
+                return Err(JsonSchemaError::Invalid(
+                    "expected fields in UTF-8".to_owned(),
+                ));
             }
             Form::Multipart(form) => {
                 for part in &form.parts {

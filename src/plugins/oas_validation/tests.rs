@@ -456,3 +456,20 @@ fn text_around_multipart_forms_is_dropped() {
     assert_eq!(outcome(&plugin, &mut x).0, 200);
     assert_eq!(run(x.request.body.collect(100)).unwrap(), "--b--\r\n");
 }
+
+#[test]
+fn fields_in_other_charsets_are_rejected() {
+    let content = json!({"multipart/form-data": {"schema": {"type": "object"}}});
+    let specification = json!({"openapi": "3.0.3", "paths": {
+        "/a": {"post": {"requestBody": {"content": content}}}}});
+    let plugin = validator(&specification, json!({}));
+    let headers = [("Content-Type", "multipart/form-data; boundary=b")];
+    for (file, status) in [("", 400), ("; filename=a.txt", 200)] {
+        let body = format!(
+            "--b\r\nContent-Disposition: form-data; name=a{file}\r\n\
+             Content-Type: text/plain; charset=utf-7\r\n\r\n+AGE-\r\n--b--\r\n"
+        );
+        let mut x = exchange_with_body("POST", "/a", &headers, &body);
+        assert_eq!(outcome(&plugin, &mut x).0, status);
+    }
+}

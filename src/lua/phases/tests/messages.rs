@@ -365,7 +365,7 @@ fn a_body_in_utf7_is_not_parsed() {
     let mut x = exchange(
         "POST",
         "/",
-        &[("Content-Type", "application/json; charset=UTF-7")],
+        &[("Content-Type", r#"application/json; charset="U\TF-7""#)],
     );
     assert_eq!(response(&mut x, source), (0, String::new()));
 }

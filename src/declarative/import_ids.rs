@@ -1,0 +1,124 @@
+//! IDs for imported entities that have none. An entity gets the ID from its earlier import, and
+//! never that of another entity.
+
+use std::collections::HashMap;
+
+use schema::{EntitySchema, Field, Object, ValidationContext, Value};
+use serde_json::json;
+use uuid::Uuid;
+
+use super::load::{ids, written_id, written_ids};
+use super::present::{KnownEntities, stored_values};
+use super::tree::{DocumentEntity, Tree};
+use crate::catalog::{Catalog, Row};
+use crate::entities::ENTITIES;
+
+/// Writes the missing IDs into a document.
+pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationContext) {
+    let mut known = KnownEntities::new(&tree.items, present, context);
+    // parents come first, as other IDs are derived from theirs
+    for entity in ENTITIES.iter() {
+        let mut derived = Vec::new();
+        for at in 0..tree.items.len() {
+            let item = &tree.items[at];
+            if item.entity.name != entity.name || !item.input.get("id").is_none_or(Value::is_null) {
+                continue;
+            }
+            let parents = known.parents(&tree.items, at);
+            match credential_id(item, &parents, present, &known) {
+                Some(id) => drop(tree.items[at].input.insert("id".to_owned(), json!(id))),
+                None => derived.push((at, parents)),
+            }
+        }
+        if !derived.is_empty() {
+            assign_derived(tree, entity, derived, present);
+        }
+        for item in &tree.items {
+            if item.entity.name == entity.name {
+                known.add_name(item, written_id(item));
+            }
+        }
+    }
+}
+
+/// The ID of a credential whose key is in the document. A new one is random, as derived IDs
+/// don't depend on secret keys.
+fn credential_id(
+    item: &DocumentEntity,
+    parents: &Object,
+    present: &Catalog,
+    known: &KnownEntities,
+) -> Option<Uuid> {
+    let (entity, values) = (item.entity, stored_values(item));
+    let (field, key) = unique_key(entity, &values).filter(|(field, _)| field.auto)?;
+    let row = present.find(entity.name, field.name, key);
+    let own = row.filter(|row| !known.is_used(row) && has_parents(entity, &row.object(), parents));
+    Some(own.map_or_else(Uuid::new_v4, |row| row.id))
+}
+
+/// Gives entities their derived IDs, or variants of those that belong to other entities. `items`
+/// are their indexes and foreign keys.
+fn assign_derived(
+    tree: &mut Tree,
+    entity: &EntitySchema,
+    items: Vec<(usize, Object)>,
+    present: &Catalog,
+) {
+    let (derived, written) = (ids(tree), written_ids(&tree.items));
+    let is_written = |id: Uuid| written.contains(&(entity.name, id));
+    let mut variants = HashMap::<u128, Vec<&Row>>::new();
+    for row in present.rows(entity.name).filter(|row| !is_written(row.id)) {
+        variants.entry(prefix(row.id)).or_default().push(row);
+    }
+    for (at, parents) in items {
+        let (item, mut id) = (&mut tree.items[at], derived[at]);
+        let mut rows = variants.get(&prefix(id)).into_iter().flatten();
+        if let Some(own) = rows.find(|row| is_same(item, &parents, &row.object())) {
+            id = own.id;
+        } else {
+            while is_written(id) || present.get(entity.name, &id).is_some() {
+                id = next_variant(id);
+            }
+        }
+        item.input.insert("id".to_owned(), json!(id));
+    }
+}
+
+/// What the variants of an ID have in common, so that the next import finds them.
+fn prefix(id: Uuid) -> u128 {
+    id.as_u128() >> u32::BITS
+}
+
+fn next_variant(id: Uuid) -> Uuid {
+    let end = (id.as_u128() as u32).wrapping_add(1);
+    Uuid::from_u128((prefix(id) << u32::BITS) | u128::from(end))
+}
+
+/// Whether a row still has the values that identify an entity.
+fn is_same(item: &DocumentEntity, parents: &Object, row: &Object) -> bool {
+    let (entity, values) = (item.entity, stored_values(item));
+    let is_equal = |name: &str| {
+        let text = values.get(name).filter(|value| value.is_string());
+        text.is_none() || parents.contains_key(name) || text == row.get(name)
+    };
+    match unique_key(entity, &values) {
+        Some((field, _)) => is_equal(field.name),
+        None => has_parents(entity, row, parents) && entity.cache_key.iter().copied().all(is_equal),
+    }
+}
+
+/// The first unique field that has a value, with that value.
+fn unique_key<'a>(entity: &'a EntitySchema, values: &'a Object) -> Option<(&'a Field, &'a str)> {
+    let mut unique = entity.record.fields.iter().filter(|field| field.unique);
+    unique.find_map(|field| Some((field, values.get(field.name)?.as_str()?)))
+}
+
+/// Whether a row has these foreign keys. If fields are unique together, only those count.
+fn has_parents(entity: &EntitySchema, row: &Object, parents: &Object) -> bool {
+    let id = |key: &Value| Uuid::try_parse(key["id"].as_str()?).ok();
+    entity.record.foreign_keys().all(|(field, _)| {
+        let stored = row.get(field.name).and_then(id);
+        let is_ignored = entity.cache_key.len() > 1 && !entity.cache_key.contains(&field.name);
+        is_ignored || parents.get(field.name).map(id) == Some(stored)
+    })
+}
