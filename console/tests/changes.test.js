@@ -111,6 +111,7 @@ test("the pages of entities with few requests", async (t) => {
   const page = await open(browser, node, "/routes/shop/changes");
 
   await t.test("count the changes that they list", async () => {
+    await page.locator("main .line").nth(2).waitFor();
     await settle(page);
     assert.equal(await page.locator("main .line").count(), 3);
     await page.getByRole("link", { name: "Changes 3", exact: true }).waitFor();
