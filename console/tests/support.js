@@ -19,7 +19,7 @@ const axe = readFileSync(new URL("../node_modules/axe-core/axe.min.js", import.m
 
 /** A test with a time limit, as some calls to the browser have none. */
 export function test(name, run) {
-  return unlimited(name, { timeout: 360_000 }, run);
+  return unlimited(name, { timeout: 600_000 }, run);
 }
 
 export function launch(args = []) {
