@@ -204,7 +204,8 @@ export function otherConsole(): { name: string; address: string } | undefined {
 }
 
 /** Whether the problem is that a route's requests get no proper response. */
-export function isFailing({ rule }: Problem): boolean {
+export function isFailing({ rule, is }: Problem): boolean {
+  if (rule === "rejections") return is === "bad";
   return ["failures", "unanswered", "lost_requests", "client_errors"].includes(rule);
 }
 

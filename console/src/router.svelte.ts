@@ -122,7 +122,21 @@ function follow(event: MouseEvent): void {
   go(link.pathname + link.search, "stay" in link.dataset);
 }
 
+/** Leads Kong Manager's bookmarks to the matching page. */
+function redirectBookmark(): void {
+  const path = location.pathname.slice(base.length);
+  const own = path
+    .replace(/^default\/([\w-]+)\/create$/, "create/$1")
+    .replace(/^default(\/|$)/, "")
+    .replace(/^(workspaces|overview|dashboard)\/?$/, "")
+    .replace(/^(create\/)?ca-certificates/, "$1ca_certificates")
+    .replace(/^(create\/)?consumer-groups/, "$1consumer_groups")
+    .replace(/^plugins\/[\w-]+\/(?=[\da-f-]{36})/, "plugins/");
+  if (own !== path) history.replaceState(null, "", location.origin + base + own + location.search);
+}
+
 export function startRouter(): void {
+  redirectBookmark();
   read();
   addEventListener("popstate", revisit);
   addEventListener("click", follow);

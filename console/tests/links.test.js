@@ -21,6 +21,23 @@ after(async () => {
 
 const edit = (fields) => `#edit=${encodeURIComponent(JSON.stringify(fields))}`;
 
+test("Kong Manager's bookmarks lead to the matching page", async () => {
+  const page = await open(browser, node, "/");
+  for (const [bookmark, path] of [
+    ["/workspaces", "/"],
+    ["/default/services?q=shop", "/services?q=shop"],
+    ["/default/services/shop", "/services/shop"],
+    ["/default/routes/create", "/create/routes"],
+    ["/default/ca-certificates", "/ca_certificates"],
+  ]) {
+    await page.goto(node.console + bookmark);
+    await page.getByRole("navigation", { name: "Main" }).waitFor();
+    assert.equal(page.url(), node.console + path);
+    assert.equal(await page.getByText("There is no such page").count(), 0);
+  }
+  await close(page);
+});
+
 test("only known collections have a form", async () => {
   const page = await open(browser, node, "/");
   for (const path of [

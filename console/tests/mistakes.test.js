@@ -94,13 +94,13 @@ test("a pasted plugin that applies everywhere needs a confirmation, and commas a
   await page.getByRole("button", { name: "Form" }).click();
   await page.getByRole("button", { name: "Split it" }).click();
   await page.locator("[id='config.deny-1']").press("End");
-  await page.keyboard.type(", tin", { delay: 50 });
+  await page.keyboard.type(", tin,lead", { delay: 50 });
   await page.keyboard.press("Control+Enter");
   await page.getByText("This plugin applies to all 3 routes.").waitFor();
   await page.getByRole("button", { name: "Add acl" }).click();
   await page.getByText("Added acl").waitFor();
   const [saved] = await pluginsNamed("acl");
-  assert.deepEqual(saved.config.deny, ["gold", "silver", "tin"]);
+  assert.deepEqual(saved.config.deny, ["gold", "silver", "tin", "lead"]);
 
   await page.goto(`${node.console}/create/plugins/acl`);
   await page.getByRole("button", { name: "JSON" }).click();

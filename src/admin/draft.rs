@@ -28,6 +28,7 @@ use crate::catalog::history::{ChangedRow, same};
 use crate::catalog::{Catalog, Change, Plan, Row, Schemas, WriteError, Written, is_access_control};
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
+use crate::router::RouterFlavor;
 use crate::snapshot::Snapshot;
 use crate::snapshot::access_change::AccessChange;
 
@@ -185,12 +186,11 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
-    for (field, names) in changed_access(&draft, &rows, user.clone()).await? {
-        if !names.is_empty() {
-            tried[field] = names.into();
-        }
+    let loses_name = rows.iter().any(may_lose_name);
+    for (field, list) in changed_access(&draft, rows, user.clone()).await? {
+        tried[field] = list;
     }
-    if rows.iter().any(may_lose_name) {
+    if loses_name {
         for (field, list) in uses_of_lost_names(&draft, user.clone()).await? {
             tried[field] = list;
         }
@@ -214,14 +214,34 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     Ok(AdminResponse::ok(&tried))
 }
 
-/// The routes that a draft opens, closes or bypasses, as fields of the response.
+/// The [`access_effects`] of a draft, computed on another thread.
 async fn changed_access(
     draft: &DraftNode,
-    rows: &[ChangedRow],
+    rows: Vec<ChangedRow>,
     user: Option<Arc<AdminUser>>,
-) -> Result<[(&'static str, Vec<Value>); 4], AdminResponse> {
+) -> Result<Object, AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
+    let running = draft.context.services.configuration.load();
+    let snapshot = running
+        .as_ref()
+        .and_then(|view| view.as_any().downcast_ref::<Snapshot>());
+    let flavor = snapshot.map(Snapshot::router_flavor).unwrap_or_default();
+    let found = actix_web::rt::task::spawn_blocking(move || {
+        access_effects(&before, &after, &rows, flavor, user.as_deref())
+    });
+    found.await.map_err(|_| AdminResponse::unexpected())
+}
+
+/// The routes that a change opens, closes or bypasses, as fields of the response to a dry run.
+/// Empty lists are left out.
+pub fn access_effects(
+    before: &Catalog,
+    after: &Catalog,
+    rows: &[ChangedRow],
+    flavor: RouterFlavor,
+    user: Option<&AdminUser>,
+) -> Object {
     let deciding = [
         "plugins",
         "routes",
@@ -230,50 +250,43 @@ async fn changed_access(
         "consumer_groups",
         "consumer_group_consumers",
     ];
-    if deciding.iter().all(|name| before.same_rows(&after, name)) {
-        return Ok(Default::default());
+    if deciding.iter().all(|name| before.same_rows(after, name)) {
+        return Object::new();
     }
-    let running = draft.context.services.configuration.load();
-    let snapshot = running
-        .as_ref()
-        .and_then(|view| view.as_any().downcast_ref::<Snapshot>());
-    let flavor = snapshot.map(Snapshot::router_flavor).unwrap_or_default();
     let mut lifted = lifted_restrictions(rows);
-    let names = actix_web::rt::task::spawn_blocking(move || {
-        let name = |route: &Arc<Row>, catalog: &Arc<Catalog>| {
-            let may_read = user.iter().all(|user| user.may_read_row(route, catalog));
-            may_read.then(|| route.name().unwrap_or_else(|| route.id.to_string()))
-        };
-        let change = AccessChange::between(&before, &after, flavor);
-        let unrestricted = change.unrestricted.into_iter();
-        lifted.extend(
-            unrestricted.filter_map(|(route, plugin)| name(route, &after).and(Some(plugin))),
-        );
-        let [opened, closed] = [change.opened, change.closed].map(|routes| {
-            Vec::from_iter(
-                routes
-                    .into_iter()
-                    .filter_map(|route| name(route, &after).map(Value::from)),
-            )
-        });
-        let bypassed = change.bypassed.into_iter().filter_map(|[route, other]| {
-            Some(json!({"route": name(route, &before)?, "through": name(other, &after)?}))
-        });
-        let mut fields = [
-            ("made_public", opened),
-            ("made_closed", closed),
-            ("bypassed", bypassed.collect()),
-            (
-                "lifted_restrictions",
-                lifted.into_iter().map(Value::from).collect(),
-            ),
-        ];
-        for (_, list) in &mut fields {
-            list.sort_by_cached_key(Value::to_string);
-        }
-        fields
+    let name = |route: &Arc<Row>, catalog: &Catalog| {
+        let may_read = user.is_none_or(|user| user.may_read_row(route, catalog));
+        may_read.then(|| route.name().unwrap_or_else(|| route.id.to_string()))
+    };
+    let change = AccessChange::between(before, after, flavor);
+    let unrestricted = change.unrestricted.into_iter();
+    lifted.extend(unrestricted.filter_map(|(route, plugin)| name(route, after).and(Some(plugin))));
+    let [opened, closed] = [change.opened, change.closed].map(|routes| {
+        Vec::from_iter(
+            routes
+                .into_iter()
+                .filter_map(|route| name(route, after).map(Value::from)),
+        )
     });
-    names.await.map_err(|_| AdminResponse::unexpected())
+    let bypassed = change.bypassed.into_iter().filter_map(|[route, other]| {
+        Some(json!({"route": name(route, before)?, "through": name(other, after)?}))
+    });
+    let mut fields = [
+        ("made_public", opened),
+        ("made_closed", closed),
+        ("bypassed", bypassed.collect()),
+        (
+            "lifted_restrictions",
+            lifted.into_iter().map(Value::from).collect(),
+        ),
+    ];
+    for (_, list) in &mut fields {
+        list.sort_by_cached_key(Value::to_string);
+    }
+    let fields = fields.into_iter().filter(|(_, list)| !list.is_empty());
+    fields
+        .map(|(field, list)| (field.to_owned(), Value::Array(list)))
+        .collect()
 }
 
 /// The names of restricting plugins that are deleted, disabled or moved while what they protect

@@ -7,9 +7,11 @@ use schema::Object;
 use serde_json::{Value, json};
 
 use crate::admin::access::AdminUser;
-use crate::admin::access::reach::references;
 use crate::catalog::{Catalog, Row};
 use crate::declarative::present::label;
+use crate::model::PluginRow;
+use crate::snapshot::authentication::acl_groups;
+use crate::snapshot::references::references;
 
 /// Maximum length of each list.
 const MAX_LISTED: usize = 1_000;
@@ -55,14 +57,12 @@ fn string_field(row: &Row, field: &str) -> Option<String> {
 }
 
 fn acl_consumer_groups(plugin: &Row) -> Vec<String> {
-    let plugin = Value::Object(plugin.object());
-    let config = &plugin["config"];
-    if plugin["name"] != "acl" || config["include_consumer_groups"] != true {
-        return Vec::new();
+    match plugin.typed::<PluginRow>() {
+        Some(plugin) if plugin.config["include_consumer_groups"] == true => {
+            acl_groups(&plugin).map(str::to_owned).collect()
+        }
+        _ => Vec::new(),
     }
-    let lists = [&config["allow"], &config["deny"]].into_iter();
-    let groups = lists.filter_map(Value::as_array).flatten();
-    Vec::from_iter(groups.filter_map(Value::as_str).map(str::to_owned))
 }
 
 /// Includes references in the middle of a text, as in Lua code.

@@ -119,6 +119,10 @@ pub fn on_argument(
         if ["-s", "--state"].contains(&unknown) && command == Some("config") {
             return Some(format!("name the files without {unknown}"));
         }
+        if unknown == "--skip-consumers" && command == Some("config") {
+            let advice = "to leave consumers alone, tag the other entities and use --select-tags";
+            return Some(advice.to_owned());
+        }
         let setting = unknown.trim_start_matches('-').replace('-', "_");
         let known: Vec<&str> = TABLE.iter().map(|setting| setting.name).collect();
         let setting = match known.iter().copied().find(|known| *known == setting) {
@@ -213,6 +217,11 @@ mod tests {
     fn advice(option: &str, command: &str, similar: bool) -> String {
         let commands: Vec<_> = command.split(' ').map(str::to_owned).collect();
         on_argument(option, &commands, similar, Program::of(None)).unwrap_or_default()
+    }
+
+    #[test]
+    fn consumers_are_skipped_with_tags() {
+        assert!(advice("--skip-consumers", "config sync", false).contains("--select-tags"));
     }
 
     #[test]

@@ -686,6 +686,14 @@ mod tests {
     }
 
     #[test]
+    fn members_of_groups_are_rejected_with_a_hint_to_sync() {
+        let text = "_format_version: '3.0'\nconsumer_groups: [{name: g, consumers: [{id: a}]}]";
+        let schemas = crate::catalog::Schemas::bare();
+        let parsed = crate::declarative::parse(text, &schemas.context());
+        assert!(parsed.is_err_and(|error| error.listing().contains("troop config sync")));
+    }
+
+    #[test]
     fn variables_are_never_loaded_as_text() {
         let schemas = crate::catalog::Schemas::bare();
         let parse = |name: &str| {

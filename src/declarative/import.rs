@@ -26,7 +26,7 @@ pub fn change(
     } else {
         Err(format!(
             "{}\nTo replace an entity, give it the ID from the store in the file, or use \
-             'troop config sync'",
+             'troop config sync', which also deletes what isn't in the file",
             conflicts.join("\n")
         ))
     }

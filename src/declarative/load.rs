@@ -13,7 +13,7 @@ use super::flatten::{Faulty, sentences};
 use super::generated::derive_options;
 use super::ids::{id_of, id_of_content};
 use super::present::hashed_secrets;
-use super::problem::DocumentError;
+use super::problem::{DECK_ENTITY_FIELDS, DECK_HINT, DocumentError};
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::catalog::Row;
 use crate::catalog::row::{automatic_fields, now};
@@ -446,7 +446,9 @@ fn violations(tree: &Tree, checked: Vec<CheckedEntity>) -> DeclarativeError {
             } else {
                 None
             };
+            let is_from_deck = DECK_ENTITY_FIELDS.contains(&(item.entity.name, field.as_str()));
             let message = match (nested, hint) {
+                _ if is_from_deck => format!("{message}{DECK_HINT}"),
                 (Some(nested), _) => format!("{message}; did you mean '{nested}'?"),
                 // Kong's text would send people to the setting 'plugins', which doesn't help here.
                 (None, Some((_, hint))) if message.contains("add it to the 'plugins'") => {

@@ -18,6 +18,12 @@ const UNSUPPORTED: &[&str] = &[
 ];
 /// Top-level fields that only decK understands.
 const DECK_FIELDS: &[&str] = &["_info", "_konnect", "_plugin_configs"];
+/// Entities and their fields that only decK understands.
+pub const DECK_ENTITY_FIELDS: &[(&str, &str)] =
+    &[("consumer_groups", "consumers"), ("plugins", "_config")];
+/// The end of the message about one of decK's fields.
+pub const DECK_HINT: &str = "; this is a file for decK: load it with 'troop config sync', which \
+    deletes what isn't in the file, or remove this field";
 /// Maximum length of a name in messages, in characters.
 const MAX_NAME: usize = 80;
 
@@ -71,12 +77,7 @@ impl DocumentError {
             (_, "expected an array") => {
                 message.push_str("; write a list, in which each entry begins with `- `")
             }
-            (name, "unknown field") if DECK_FIELDS.contains(&name) => {
-                message.push_str(
-                    "; this is a file for decK: load it with 'troop config sync', which deletes \
-                    what isn't in the file, or remove this field",
-                );
-            }
+            (name, "unknown field") if DECK_FIELDS.contains(&name) => message.push_str(DECK_HINT),
             (name, "unknown field") if UNSUPPORTED.contains(&name) => {
                 message.push_str("; these entities are not part of this release, so remove them");
             }

@@ -113,8 +113,8 @@ pub fn check(value: &Value) -> Result<(), String> {
 }
 
 /// Whether ASCII characters have their usual bytes in this charset, and no other characters do.
-pub(super) fn extends_ascii(charset: &str) -> bool {
-    matches!(charset, "utf-8" | "utf8" | "us-ascii")
+pub fn extends_ascii(charset: &str) -> bool {
+    matches!(charset, "utf-8" | "utf8" | "us-ascii" | "ascii")
         || charset.starts_with("iso-8859-")
         || charset.starts_with("windows-125")
 }

@@ -6,7 +6,7 @@ use regex::Match;
 use schema::{Reach, Value};
 
 use super::{FindingLevel, Linter};
-use crate::lua::scan::{required_modules, unavailable_names};
+use crate::lua::scan::{required_modules, similar_name, unavailable_names};
 use crate::model::PluginRow;
 use crate::plugins;
 
@@ -34,7 +34,11 @@ impl Linter<'_> {
         for (row, plugin) in self.enabled_plugins() {
             let names = find_in_plugin(&plugin, unavailable_names).into_iter();
             for name in names.chain(plugins::unavailable_uses(&plugin.name)) {
-                let problem = format!("uses {name}, which Troop doesn't have");
+                // in custom plugins, the file and line follow the name
+                let problem = match name.split(' ').next().and_then(similar_name) {
+                    Some(meant) => format!("uses {name}, which is probably a typo for {meant}"),
+                    None => format!("uses {name}, which Troop doesn't have"),
+                };
                 let fix = "check the spelling; the page of pre-function lists what is available";
                 self.add(
                     (FindingLevel::Warning, "unavailable-function"),

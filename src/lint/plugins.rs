@@ -4,16 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use schema::Reach;
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
-use crate::catalog::vault::is_reference;
-use crate::entities;
 use crate::model::PluginRow;
 use crate::plugin::{Descriptor, Phases};
 use crate::plugins;
-use crate::snapshot::authentication::{maps_consumers, provides_groups};
+use crate::snapshot::authentication::{acl_groups, maps_consumers, provides_groups};
+use crate::snapshot::references::references;
 
 const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -134,34 +132,17 @@ impl Linter<'_> {
 
     /// Fields such as `anonymous` whose value is the ID or name of nothing.
     pub(super) fn missing_entities(&mut self) {
-        for (row, plugin) in self.enabled_plugins() {
-            let Some(kind) = plugins::plugin(&plugin.name) else {
-                continue;
-            };
-            (kind.config)().walk(&plugin.config, "config.", &mut |field, path, value| {
-                if let Some(Reach::Entity(entity)) = field.reach.of(value)
-                    && let Some(name) = value.as_str()
-                    && !is_reference(name)
-                    && !self.has_entity(entity, name)
-                {
-                    let problem =
-                        format!("has '{name}' in {path}, which is not one of the {entity}");
-                    let fix = "correct the value, or create the entity";
-                    self.add(
-                        (FindingLevel::Error, "missing-entity"),
-                        row,
-                        [&problem, "requests that need it fail", fix],
-                    );
-                }
-            });
+        let snapshot = self.snapshot;
+        for (row, _) in self.enabled_plugins() {
+            for name in references(row).filter(|name| name.is_missing_in(&snapshot.catalog)) {
+                let fix = "correct the value, or create the entity";
+                self.add(
+                    (FindingLevel::Error, "missing-entity"),
+                    row,
+                    [&name.problem(), "requests that need it fail", fix],
+                );
+            }
         }
-    }
-
-    fn has_entity(&self, entity: &str, name: &str) -> bool {
-        let catalog = &self.snapshot.catalog;
-        let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);
-        Uuid::try_parse(name).is_ok_and(|id| catalog.get(entity, &id).is_some())
-            || key.is_some_and(|key| catalog.find(entity, key, name).is_some())
     }
 
     /// `acl` on routes where no plugin provides a consumer or groups.
@@ -183,20 +164,18 @@ impl Linter<'_> {
 
     /// `acl` with groups that can only come from an authentication plugin, but are ignored.
     pub(super) fn ignored_groups(&mut self) {
-        let rows = self.snapshot.catalog.rows("acls");
+        let catalog = &self.snapshot.catalog;
+        let rows = catalog.rows("acls");
         let known: HashSet<String> = rows
             .filter_map(|row| Some(row.object().get("group")?.as_str()?.to_owned()))
             .collect();
         let never_matches = |acl: &PluginRow| {
             let config = &acl.config;
-            let lists = [&config["allow"], &config["deny"]].into_iter();
-            let groups = lists.filter_map(|list| list.as_array()).flatten();
-            let mut groups = groups.filter_map(|group| group.as_str());
             config["always_use_authenticated_groups"] != true
-                && !groups.any(|group| {
+                && !acl_groups(acl).any(|group| {
                     known.contains(group)
                         || config["include_consumer_groups"] == true
-                            && self.has_entity("consumer_groups", group)
+                            && catalog.find("consumer_groups", "name", group).is_some()
                 })
         };
         let routes = self.routes_where(|_, plugins| {

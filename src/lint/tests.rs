@@ -360,6 +360,13 @@ fn unavailable_lua_functions_are_found() {
 }
 
 #[test]
+fn misspelled_lua_functions_get_a_suggestion() {
+    let config = json!({"access": ["kong.respons.exit(403)"]});
+    let found = linted(json!({"plugins": [{"name": "pre-function", "config": config}]}));
+    assert!(found[0].problem.ends_with("typo for kong.response.exit"));
+}
+
+#[test]
 fn entities_without_a_name_are_described_by_what_the_file_contains() {
     let found = findings(json!({
         "services": [{"host": "s.test", "routes": [{"hosts": ["a.test"], "paths": ["/a"]}]}],

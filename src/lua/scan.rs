@@ -25,16 +25,24 @@ pub fn unavailable_names(code: &str) -> Vec<Match<'_>> {
     let mut names = captured(&FUNCTION, code);
     names.retain(|name| {
         let is_called = code[name.end()..].starts_with('(') && !code[..name.start()].ends_with('.');
-        is_unavailable(name.as_str()) || is_called && is_unknown(name.as_str())
+        is_unavailable(name.as_str()) || is_called && unknown_part(name.as_str()).is_some()
     });
     names
 }
 
-/// Whether a part of the name isn't in the PDK, for example because of a typo.
-fn is_unknown(name: &str) -> bool {
-    let mut parts = name.match_indices('.').zip(name.split('.').skip(1));
-    parts.any(|((dot, _), part)| {
-        let fields = PDK_FIELDS.get(&name[..dot]);
+/// The name in the PDK that this one is probably a misspelling of.
+pub fn similar_name(name: &str) -> Option<String> {
+    let (table, part) = unknown_part(name).filter(|_| !is_unavailable(name))?;
+    let field = schema::closest(part, PDK_FIELDS.get(table)?.iter().map(String::as_str))?;
+    let rest = &name[table.len() + 1 + part.len()..];
+    Some(format!("{table}.{field}{rest}")).filter(|meant| !is_unavailable(meant))
+}
+
+/// The first part of the name that isn't in the PDK, preceded by the name of its table.
+fn unknown_part(name: &str) -> Option<(&str, &str)> {
+    let tables = name.match_indices('.').map(|(dot, _)| &name[..dot]);
+    tables.zip(name.split('.').skip(1)).find(|&(table, part)| {
+        let fields = PDK_FIELDS.get(table);
         fields.is_some_and(|fields| fields.iter().all(|field| field != part))
     })
 }

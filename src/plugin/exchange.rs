@@ -47,8 +47,9 @@ pub struct Exchange {
     pub attempts: SmallVec<[Attempt; 1]>,
     /// The correlation ID for the log record, if the plugin has set one.
     pub correlation_id: Option<String>,
-    /// What a plugin has set as `RateLimit-Remaining` of the response.
-    pub remaining_requests: Option<f64>,
+    /// What a plugin has set as `RateLimit-Remaining` of the response, and the size of the
+    /// response's headers before the first plugin did so.
+    pub remaining_requests: Option<(f64, usize)>,
     /// Size of the received request and the sent response, in bytes.
     pub size: MessageSizes,
     /// How the response was sent over HTTP/1. Set after its headers were written.

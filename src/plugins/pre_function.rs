@@ -112,7 +112,8 @@
 //! `post-function`, which runs after the size limit and authentication.
 //!
 //! Code that checks bodies must reject those for which `get_body` returns `nil`, such as large or
-//! compressed ones, and those in a charset such as UTF-7. The service may still read them.
+//! compressed ones. The service may still read them. For JSON and forms in a charset such as UTF-7,
+//! `get_body` ends the request with 415. `get_raw_body` accepts any charset.
 //!
 //! A search with a Lua pattern fails with `pattern too complex` after 30 million steps. Patterns
 //! such as `%w+@` can need that many for words of 5 KiB. For such texts, use `ngx.re`.

@@ -1,5 +1,7 @@
 //! What authentication plugins can find out about a client, judging by their configuration.
 
+use schema::Value;
+
 use crate::catalog::Catalog;
 use crate::model::PluginRow;
 use crate::plugin::{ConfigView, Descriptor, Purpose};
@@ -37,6 +39,13 @@ pub fn provides_groups(row: &PluginRow) -> bool {
         "ldap-auth-advanced" => true,
         _ => row.config["skip_consumer_lookup"] == true,
     }
+}
+
+/// The groups that `acl` allows or denies. Other plugins have none.
+pub fn acl_groups(row: &PluginRow) -> impl Iterator<Item = &str> {
+    let lists = (row.name == "acl").then(|| [&row.config["allow"], &row.config["deny"]]);
+    let lists = lists.into_iter().flatten().filter_map(Value::as_array);
+    lists.flatten().filter_map(Value::as_str)
 }
 
 /// Whether a plugin can provide a consumer or groups. `acl` needs one of them, also with `deny`.

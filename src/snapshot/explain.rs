@@ -13,6 +13,7 @@ use crate::plugin::{
 use crate::router::RouterInput;
 use crate::router::comparison::{Mismatch, RouteComparison};
 use crate::snapshot::authentication::anonymous_consumer;
+use crate::snapshot::effective::ClientScope;
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// A route that doesn't get a request, and why.
@@ -22,18 +23,23 @@ pub struct ConsideredRoute<'a> {
 }
 
 impl ConsideredRoute<'_> {
-    /// Routes that nearly get the request come first.
-    fn distance(&self, path: &str) -> (usize, Reverse<usize>) {
+    /// Routes that nearly get the request come first. The path may have typos.
+    fn distance(&self, path: &str) -> (usize, Reverse<(usize, usize)>) {
         let conditions = match &self.mismatches[..] {
             [Mismatch::Precedence(_)] => 0,
             mismatches => mismatches.len(),
         };
         let paths = self.entry.route.paths.iter().flatten();
         let shared = paths.map(|own| {
+            let segments = own.split('/').zip(path.split('/'));
+            let similar = segments
+                .skip(1)
+                .take_while(|(own, sent)| own == sent || schema::closest(sent, [*own]).is_some());
             let pairs = own.bytes().zip(path.bytes());
-            pairs.take_while(|(own, sent)| own == sent).count()
+            let equal = pairs.take_while(|(own, sent)| own == sent);
+            (similar.count(), equal.count())
         });
-        (conditions, Reverse(shared.max().unwrap_or(0)))
+        (conditions, Reverse(shared.max().unwrap_or_default()))
     }
 }
 
@@ -129,6 +135,10 @@ impl Snapshot {
                 Some(AccessPreview::Unknown) if lacks_credential && !is_optional => {
                     Some(Err(Reply::error(401, "the consumer has no credential")))
                 }
+                None if plugin.name == "acl" && may_run(plugin) && self.is_closed(entry) => {
+                    let reason = "no plugin provides a consumer or groups";
+                    Some(Err(Reply::error(403, reason)))
+                }
                 Some(AccessPreview::Unknown) | None => None,
             };
             if authenticates {
@@ -166,6 +176,12 @@ impl Snapshot {
             }
         }
         trial
+    }
+
+    /// Whether `acl` rejects all requests to a route, even with valid credentials.
+    fn is_closed(&self, entry: &RouteEntry) -> bool {
+        let plugins = self.effective_plugins(Some(entry), ClientScope::default());
+        self.access(Some(entry), &plugins).is_closed
     }
 
     fn preview(&self, instance: &Instance, x: &mut Exchange) -> Option<AccessPreview> {

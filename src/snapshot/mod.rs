@@ -17,6 +17,7 @@
 //! | [`access_change`] | how a change affects who can call routes |
 //! | [`probes`] | sample requests for a route |
 //! | [`reach`] | which requests a plugin would run on, if it was saved |
+//! | [`references`] | what entities refer to without a foreign key |
 //! | [`service`] | services |
 //! | [`shared_route`] | routes that share their requests |
 //! | [`target`] | selects the address for a request |
@@ -36,6 +37,7 @@ pub mod offline;
 pub mod plan;
 pub mod probes;
 pub mod reach;
+pub mod references;
 pub mod service;
 pub mod shared_route;
 pub mod target;

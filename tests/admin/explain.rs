@@ -741,3 +741,23 @@ fn an_untried_alternative_only_matters_without_a_valid_key() {
         assert!(summary.contains(part), "{summary}");
     }
 }
+
+#[test]
+fn acl_rejects_a_login_without_a_consumer_or_groups() {
+    let login = json!({"issuer": "https://i.test", "auth_methods": ["bearer"]});
+    let (explained, _) = for_anna(&[("openid-connect", login), ("acl", json!({"deny": ["a"]}))]);
+    let summary = explained["summary"].to_string();
+    assert!(summary.contains("acl responds with 403"), "{summary}");
+}
+
+#[test]
+fn the_closest_route_is_found_despite_a_typo() {
+    let node = Node::start(&[]);
+    for name in ["orders", "robots"] {
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        node.admin.add("/routes", route);
+    }
+    let request = json!({"url": "/roders/1"});
+    let explained = node.admin.post("/explain", request).expect(200);
+    assert_eq!(names(&explained["other_routes"]), ["orders", "robots"]);
+}

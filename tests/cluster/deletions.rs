@@ -70,6 +70,45 @@ fn a_key_that_lost_a_conflict_can_be_deleted() {
 }
 
 #[test]
+fn revoking_a_key_also_revokes_its_duplicate() {
+    let linked = LinkedCluster::start(3);
+    let nodes = &linked.cluster.nodes;
+    nodes[0].admin.add("/consumers", json!({"username": "ann"}));
+    linked.cluster.meet();
+    linked.isolate(2);
+    for node in [&nodes[0], &nodes[2]] {
+        for key in ["deleted", "rotated", "tagged"] {
+            node.admin
+                .add("/consumers/ann/key-auth", json!({"key": key}));
+        }
+        node.admin
+            .add("/consumers/ann/acls", json!({"group": "staff"}));
+    }
+    linked.mend();
+    let admin = &nodes[1].admin;
+    admin.delete("/key-auths/deleted").expect(204);
+    admin.delete("/consumers/ann/acls/staff").expect(204);
+    admin
+        .patch("/key-auths/rotated", json!({"key": "new"}))
+        .expect(200);
+    admin
+        .patch("/key-auths/tagged", json!({"tags": ["a"]}))
+        .expect(200);
+    admin.post("/cluster/barrier", json!({})).expect(200);
+    for node in nodes {
+        for path in [
+            "/key-auths/deleted",
+            "/key-auths/rotated",
+            "/consumers/ann/acls/staff",
+        ] {
+            assert_eq!(node.admin.get(path).status, 404, "{path}");
+        }
+        let conflicts = node.admin.get("/cluster/conflicts").expect(200);
+        assert_eq!(conflicts["data"].as_array().map(Vec::len), Some(1));
+    }
+}
+
+#[test]
 fn a_key_that_only_unreachable_nodes_know_can_be_deleted() {
     let linked = LinkedCluster::start(3);
     let nodes = &linked.cluster.nodes;

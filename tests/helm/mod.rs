@@ -392,6 +392,17 @@ fn unknown_and_unusable_values_are_named() {
 }
 
 #[test]
+fn common_mistakes_name_the_right_spelling() {
+    for (value, meant) in [
+        ("replicas=3", "replicaCount"),
+        ("proxy.type=nodeport", "NodePort"),
+    ] {
+        let error = with_values(&[value]).expect_err("a mistake");
+        assert!(error.contains(meant), "{error}");
+    }
+}
+
+#[test]
 fn the_database_can_be_configured_with_variables() {
     for (values, expected) in [
         ("env.declarative_config=/a.yml", "off"),

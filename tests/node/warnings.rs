@@ -122,3 +122,26 @@ fn a_hash_without_the_id_of_its_consumer_is_reported() {
     bob["id"] = "11111111-1111-4111-8111-111111111111".into();
     assert!(!warns(&bob));
 }
+
+#[test]
+fn a_diff_warns_about_routes_that_lose_their_protection() {
+    let folder = Folder::create();
+    let write = |name: &str, routes: serde_json::Value| {
+        let service = json!({"name": "s", "host": "s.test", "routes": routes});
+        let document = json!({"_format_version": "3.0", "services": [service]});
+        folder.write(name, document.to_string())
+    };
+    let protected = json!({"name": "a", "paths": ["/a"], "plugins": [{"name": "key-auth"}]});
+    let old = write("old.json", json!([protected]));
+    for (routes, part) in [
+        (json!([{"name": "a", "paths": ["/a"]}]), "routes public: a"),
+        (
+            json!([protected, {"name": "b", "paths": ["/a/b"]}]),
+            "requests of a will go to the route b",
+        ),
+    ] {
+        let new = write("new.json", routes);
+        let text = troop(&["config", "diff", &new, "--against", &old], &[]).stderr;
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}

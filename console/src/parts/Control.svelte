@@ -37,6 +37,8 @@
 
   /** Texts such as `Accept: a, b` and `cn=a, ou=b`, but not URLs. */
   const MAY_BE_ONE = /^[\w-]+(=|:(?!\/\/))/;
+  /** `a,b`, but not paths or patterns such as `a{1,3}`. */
+  const NAME_AND_COMMA = /^[\p{L}\w .-]+,\S/u;
   /** Not the slashes of `https://`, while people type. */
   const FINAL_SLASH = /(?<=[^:/])\/+$/;
 
@@ -76,11 +78,12 @@
     (last ?? document.getElementById(id))?.focus();
   }
 
-  /** Makes `a, b` two elements while people type. */
+  /** Makes `a, b` and `a,b` two elements while people type. */
   function splitTyped(at: number) {
     const text = value[at];
     if (!field.comma_separated || typeof text !== "string" || MAY_BE_ONE.test(text)) return;
-    if (/, +\S/.test(text)) void split(at, text.split(/, +/));
+    if (NAME_AND_COMMA.test(text)) void split(at, text.split(","));
+    else if (/, +\S/.test(text)) void split(at, text.split(/, +/));
   }
 
   function splitPasted(event: ClipboardEvent, at: number) {

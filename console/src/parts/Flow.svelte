@@ -122,7 +122,12 @@
     for (const name of others) {
       if (!known.some((step) => step.name === name)) {
         const address = ids[name] && to("plugins", ids[name]);
-        known.push({ name, text: scope === "route" ? "In earlier requests" : "", address, losses: lossesAt(name) });
+        known.push({
+          name,
+          text: scope === "route" ? "In earlier requests" : "",
+          address,
+          losses: lossesAt(name),
+        });
       }
     }
     const priorities = node.info?.plugins.available_on_server ?? {};

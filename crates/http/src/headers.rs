@@ -186,6 +186,13 @@ impl Headers {
             .any(|f| f.is(name.as_bytes(), &self.bytes))
     }
 
+    /// Whether a field with this name was set after [`Headers::size`] returned `size`.
+    pub fn was_set_since(&self, name: &str, size: usize) -> bool {
+        self.candidates(name)
+            .iter()
+            .any(|f| f.place().start >= size && f.is(name.as_bytes(), &self.bytes))
+    }
+
     /// False if there is certainly no hop-by-hop header.
     #[inline]
     pub fn may_have_hop_by_hop(&self) -> bool {

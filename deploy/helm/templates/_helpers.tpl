@@ -194,6 +194,9 @@ labels:
 {{- if has $values.image.repository (list "kong" "kong/kong-gateway") -}}
 {{- $problems = append $problems "image.repository is Kong's image: set Troop's" -}}
 {{- end -}}
+{{- if hasKey $values "replicas" -}}
+{{- $problems = append $problems "replicas is unknown: did you mean replicaCount?" -}}
+{{- end -}}
 {{- if $values.proxy.stream -}}
 {{- $problems = append $problems "proxy.stream can't be used: Troop doesn't proxy TCP or UDP streams" -}}
 {{- end -}}

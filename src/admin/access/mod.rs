@@ -18,7 +18,7 @@ pub mod admission;
 pub mod endpoints;
 pub mod known_names;
 pub mod permissions;
-pub mod reach;
+mod reach;
 pub mod roles;
 mod shared_names;
 

@@ -1,30 +1,14 @@
 //! Values whose effect reaches beyond their entity, such as paths of files, Lua code and references
 //! to vaults. Fields declare this themselves: see [`schema::reach`].
 
-use std::sync::Arc;
-
-use schema::{Field, Reach, Value};
-use serde::Serialize;
-use uuid::Uuid;
+use schema::Reach;
 
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
-use crate::catalog::vault::is_reference;
 use crate::catalog::{Catalog, Edit, Plan, Row};
-use crate::entities;
-use crate::plugins;
+use crate::snapshot::references::{ReachingValue, named_rows, reaching_values, upstreams_named};
 
 /// Fields that don't change what the others can do.
 const HARMLESS: [&str; 3] = ["enabled", "tags", "updated_at"];
-
-/// A value that reaches beyond its entity.
-#[derive(PartialEq)]
-struct ReachingValue {
-    /// The path of the field, such as `config.path`.
-    field: String,
-    value: Value,
-    /// `None` for a reference to a vault.
-    reach: Option<Reach>,
-}
 
 impl AdminPermissions {
     /// Why the user may not make a change, if one of its values reaches too far.
@@ -114,71 +98,6 @@ impl AdminPermissions {
     }
 }
 
-/// Whether a plugin sends requests to this host, which can be an upstream.
-pub fn names_host(plugin: &Row, host: &str) -> bool {
-    let mut named = named_entities(plugin).into_iter();
-    named.any(|(entity, name)| entity == "upstreams" && name.eq_ignore_ascii_case(host))
-}
-
-/// What a plugin's configuration names: the entity, and an ID or name that may not exist.
-pub fn named_entities(plugin: &Row) -> Vec<(&'static str, String)> {
-    references(plugin)
-        .map(|found| (found.entity, found.value))
-        .collect()
-}
-
-/// A field of a plugin that names another entity. Unlike a foreign key, it isn't enforced.
-#[derive(Serialize)]
-pub struct NameReference {
-    pub field: String,
-    pub entity: &'static str,
-    pub value: String,
-}
-
-impl NameReference {
-    pub fn exists_in(&self, catalog: &Catalog) -> bool {
-        named_rows(self.entity, &self.value, catalog)
-            .next()
-            .is_some()
-            || self.entity == "upstreams" && upstreams_named(&self.value, catalog).next().is_some()
-    }
-}
-
-pub fn references(plugin: &Row) -> impl Iterator<Item = NameReference> + use<> {
-    reaching_values(plugin).into_iter().filter_map(|found| {
-        let entity = match found.reach? {
-            Reach::Upstream => "upstreams",
-            Reach::Entity(entity) => entity,
-            _ => return None,
-        };
-        let value = found.value.as_str()?.to_owned();
-        Some(NameReference {
-            field: found.field,
-            entity,
-            value,
-        })
-    })
-}
-
-fn upstreams_named<'a>(host: &str, catalog: &'a Catalog) -> impl Iterator<Item = &'a Arc<Row>> {
-    catalog.rows("upstreams").filter(move |upstream| {
-        let name = upstream.name();
-        name.is_some_and(|name| name.eq_ignore_ascii_case(host))
-    })
-}
-
-fn named_rows<'a>(
-    entity: &str,
-    name: &str,
-    catalog: &'a Catalog,
-) -> impl Iterator<Item = &'a Arc<Row>> + use<'a> {
-    let id = Uuid::try_parse(name).ok();
-    let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);
-    let by_id = id.and_then(|id| catalog.get(entity, &id));
-    let by_key = key.and_then(|key| catalog.find(entity, key, name));
-    by_id.into_iter().chain(by_key)
-}
-
 fn has_same_effect(former: &Row, row: &Row) -> bool {
     let [mut former, mut row] = [former.object(), row.object()];
     for field in HARMLESS {
@@ -186,27 +105,4 @@ fn has_same_effect(former: &Row, row: &Row) -> bool {
         row.remove(field);
     }
     former == row
-}
-
-fn reaching_values(row: &Row) -> Vec<ReachingValue> {
-    let body = Value::Object(row.object());
-    let mut found = Vec::new();
-    let mut add = |field: &Field, path: &str, value: &Value| {
-        let declared = field.reach.of(value).map(Some);
-        let reference = value.as_str().is_some_and(is_reference).then_some(None);
-        for reach in declared.into_iter().chain(reference) {
-            found.push(ReachingValue {
-                field: path.to_owned(),
-                value: value.clone(),
-                reach,
-            });
-        }
-    };
-    row.schema.record.walk(&body, "", &mut add);
-    if row.schema.name == "plugins"
-        && let Some(plugin) = body["name"].as_str().and_then(plugins::plugin)
-    {
-        (plugin.config)().walk(&body["config"], "config.", &mut add);
-    }
-    found
 }

@@ -8,11 +8,12 @@ use schema::{EntityType, Object, Value};
 use uuid::Uuid;
 
 use crate::admin::access::permissions::{AdminAction, AdminPermissions};
-use crate::admin::access::reach::names_host;
 use crate::catalog::{Catalog, Edit, Plan, Row};
 use crate::model::{PluginRow, Route, Service, Sni, Upstream};
 use crate::router::overlap::{has_host, takes_requests};
 use crate::router::pattern::HostPattern;
+use crate::snapshot::authentication::acl_groups;
+use crate::snapshot::references::names_host;
 
 /// The fields that connect an entity with others.
 const CONNECTING: &[(&str, &[&str])] = &[
@@ -82,7 +83,9 @@ fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
     let [name, host] =
         ["name", "host"].map(|field| body.get(field).and_then(Value::as_str).unwrap_or_default());
     match row.schema.name {
-        "consumer_groups" => find(catalog, |plugin: &PluginRow| names_group(plugin, name)),
+        "consumer_groups" => find(catalog, |plugin: &PluginRow| {
+            acl_groups(plugin).any(|group| group == name)
+        }),
         "consumers" => namesakes(&body, catalog),
         "routes" => {
             let route = row.typed::<Route>();
@@ -147,11 +150,4 @@ fn find<T: EntityType + Send + Sync + 'static>(
     let rows = catalog.rows(T::entity().name);
     let connected = rows.filter(|row| row.typed::<T>().is_some_and(|typed| is_connected(&typed)));
     connected.collect()
-}
-
-/// Whether the plugin `acl` allows or denies a group, which can be a consumer group.
-fn names_group(plugin: &PluginRow, group: &str) -> bool {
-    let lists = ["allow", "deny"].map(|list| plugin.config[list].as_array());
-    let mut groups = lists.into_iter().flatten().flatten();
-    plugin.name == "acl" && groups.any(|known| known.as_str() == Some(group))
 }

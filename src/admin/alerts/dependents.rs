@@ -7,9 +7,9 @@ use std::sync::Arc;
 use schema::EntityType;
 use uuid::Uuid;
 
-use crate::admin::access::reach::named_entities;
 use crate::catalog::{Catalog, Row};
 use crate::model::{PluginRow, Target, Upstream};
+use crate::snapshot::references::named_entities;
 
 /// No plugin names these, so their changes are no reason to read all plugins.
 const NEVER_NAMED: [&str; 3] = ["plugins", "routes", "services"];

@@ -48,6 +48,7 @@ use arc_swap::ArcSwap;
 use prometheus::IntGaugeVec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::sync::watch::Sender;
 
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::changes::places::is_place_readable;
@@ -396,19 +397,16 @@ pub async fn start(context: &Arc<AdminContext>, cipher: impl AlertCipher + 'stat
     let restored = saved.load(row::now()).await;
     context.alerts.memory.lock().await.restored = restored;
     let weak = Arc::downgrade(context);
-    actix_web::rt::spawn(watch(weak, saved));
+    actix_web::rt::spawn(watch(weak, saved.spawn()));
 }
 
-async fn watch(context: Weak<AdminContext>, mut saved: SavedAlerts) {
+async fn watch(context: Weak<AdminContext>, to_save: Sender<Arc<AlertList>>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(context) = context.upgrade() else {
             return;
         };
-        let list = refresh(&context).await;
-        if let Err(error) = saved.save(&list).await {
-            tracing::warn!(%error, "cannot save the open alerts");
-        }
+        to_save.send_replace(refresh(&context).await);
     }
 }
 

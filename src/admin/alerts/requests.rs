@@ -532,6 +532,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     let (message, done) = match rule {
         AlertRule::Rejections => {
             let message = format!("{name} {tense} rejecting {percent}% of requests");
+            if alert.change.is_some() && share(rule, &totals) > OUTAGE_SHARE {
+                alert.severity = AlertSeverity::Failing;
+            }
             alert.extent = json!({"rejected": count});
             (message, "rejected")
         }

@@ -1,5 +1,9 @@
 //! Keeps alerts about requests across a restart, as their start and cause need the earlier counts.
 
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
 use super::lost::MIN_REQUESTS;
 use super::report::{self, NodeReport, WINDOW};
 use super::{Alert, AlertList};
@@ -47,12 +51,35 @@ impl SavedAlerts {
         // the keys may have changed
         self.written = None;
         let text = self.cipher.decrypt(&sealed)?;
-        let list: AlertList = serde_json::from_str(&text).ok()?;
-        (now.abs_diff(list.at) < MAX_AGE).then_some(list.alerts)
+        let mut list: AlertList = serde_json::from_str(&text).ok()?;
+        // they began before this start, even if the clock was set back
+        for alert in &mut list.alerts {
+            alert.since = alert.since.min(now.saturating_sub(1));
+        }
+        (now.saturating_sub(list.at) < MAX_AGE).then_some(list.alerts)
+    }
+
+    /// Saves the latest list that was sent in a separate task, so that a hung disk blocks nothing.
+    pub fn spawn(mut self) -> watch::Sender<Arc<AlertList>> {
+        let (sender, mut lists) = watch::channel(Arc::new(AlertList::default()));
+        actix_web::rt::spawn(async move {
+            let mut was_failing = false;
+            while lists.changed().await.is_ok() {
+                let list = lists.borrow_and_update().clone();
+                let result = self.save(&list).await;
+                match (&result, was_failing) {
+                    (Err(error), false) => tracing::warn!(%error, "cannot save the open alerts"),
+                    (Ok(()), true) => tracing::info!("open alerts can be saved again"),
+                    _ => {}
+                }
+                was_failing = result.is_err();
+            }
+        });
+        sender
     }
 
     /// Replaces the copy if alerts have begun or ended, and hourly while any is open.
-    pub async fn save(&mut self, list: &AlertList) -> std::io::Result<()> {
+    async fn save(&mut self, list: &AlertList) -> std::io::Result<()> {
         let open = || list.alerts.iter().filter(|alert| is_saved(alert));
         let mut ids = Vec::from_iter(open().map(|alert| (alert.id.clone(), alert.since)));
         ids.sort_unstable();
@@ -66,6 +93,8 @@ impl SavedAlerts {
             ..AlertList::default()
         })?;
         let sealed = self.cipher.encrypt(&text);
+        // after a failure, only a successful write counts as a recovery
+        self.written = None;
         self.disk.save(KEY, &sealed).await?;
         self.written = Some(ids);
         self.written_at = list.at;
@@ -115,7 +144,40 @@ mod tests {
         };
         let mut list = AlertList::default();
         list.alerts = vec![Alert::new(rule, entity, &list)];
+        list.alerts[0].since = list.at;
         list
+    }
+
+    fn saved_in(directory: &std::path::Path) -> SavedAlerts {
+        let disk = DiskCache::new(directory.to_owned());
+        SavedAlerts::new(disk, Encryption::new(&["a".to_owned()], true))
+    }
+
+    #[actix_rt::test]
+    async fn an_alert_stays_open_if_the_clock_was_set_back() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut saved = saved_in(folder.path());
+        let mut list = list_with(AlertRule::Failures);
+        (list.at, list.alerts[0].since) = (3 * MAX_AGE, 3 * MAX_AGE);
+        saved.save(&list).await.expect("saved");
+        for now in [3 * MAX_AGE - 60_000, MAX_AGE] {
+            list.alerts = saved.load(now).await.expect("a copy");
+            list.restored_at = now;
+            let mut found = Vec::new();
+            keep_open(&mut found, &list, &[], now);
+            assert_eq!(found.len(), 1, "{now}");
+        }
+    }
+
+    #[actix_rt::test]
+    async fn saving_only_recovers_with_the_disk() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let directory = folder.path().join("missing/cache");
+        let mut saved = saved_in(&directory);
+        assert!(saved.save(&list_with(AlertRule::Failures)).await.is_err());
+        assert!(saved.save(&AlertList::default()).await.is_err());
+        std::fs::create_dir_all(directory).expect("created");
+        saved.save(&AlertList::default()).await.expect("saved");
     }
 
     #[actix_rt::test]
@@ -135,8 +197,7 @@ mod tests {
     #[actix_rt::test]
     async fn an_open_failure_is_saved_every_hour() {
         let folder = tempfile::tempdir().expect("a folder");
-        let disk = DiskCache::new(folder.path().to_owned());
-        let mut saved = SavedAlerts::new(disk, Encryption::new(&["a".to_owned()], true));
+        let mut saved = saved_in(folder.path());
         let mut list = list_with(AlertRule::Failures);
         for at in [0, REWRITE_AFTER, REWRITE_AFTER + 1] {
             list.at = at;

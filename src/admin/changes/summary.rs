@@ -23,6 +23,8 @@ const MAX_VALUE: usize = 40;
 const LEAD: usize = 15;
 /// How many kinds of entities are named.
 const MAX_KINDS: usize = 3;
+/// These are named first, and always if they were deleted.
+const MAIN_KINDS: [&str; MAX_KINDS] = ["services", "routes", "consumers"];
 /// The longest chain of owners: a plugin of a route of a service.
 const MAX_DEPTH: usize = 2;
 /// In the order of a change's counts.
@@ -47,7 +49,11 @@ pub fn by_kind(counts: &[(&str, [u32; 3])], first: Option<&ChangedRow>) -> Optio
     if is_about_first {
         return None;
     }
-    kinds.sort_by_key(|(entity, _, size)| (entity.issued, Reverse(*size)));
+    kinds.sort_by_key(|(entity, action, size)| {
+        let is_main = MAIN_KINDS.contains(&entity.name);
+        let is_main_deletion = is_main && *action == "deleted";
+        (entity.issued, Reverse((is_main_deletion, is_main, *size)))
+    });
     let named = kinds.iter().take(MAX_KINDS).map(|(entity, action, size)| {
         let noun = entity.singular();
         let noun = match noun.strip_suffix("ty") {
@@ -65,9 +71,15 @@ pub fn by_kind(counts: &[(&str, [u32; 3])], first: Option<&ChangedRow>) -> Optio
     })
 }
 
-/// Whether rows of an entity can refer to `owner`, in at most `depth` steps.
+/// Whether a reference to `parent` means ownership. Services and upstreams only use certificates.
+fn is_owned_by(entity: &EntitySchema, parent: &str) -> bool {
+    parent != "certificates" || entity.name == "snis"
+}
+
+/// Whether rows of an entity can belong to `owner`, in at most `depth` steps.
 fn can_belong(entity: &EntitySchema, owner: &str, depth: usize) -> bool {
-    let mut parents = entity.record.foreign_keys();
+    let parents = entity.record.foreign_keys();
+    let mut parents = parents.filter(|(_, to)| is_owned_by(entity, to));
     depth > 0
         && parents.any(|(_, to)| {
             to == owner || entities::entity(to).is_some_and(|to| can_belong(to, owner, depth - 1))
@@ -157,8 +169,7 @@ pub fn main_row(row: &ChangedRow, find: impl Fn(&str, Uuid) -> Option<ChangedRow
     };
     let parents = version.parents().into_iter();
     let owner = parents
-        // services and upstreams only use their certificates
-        .filter(|(entity, _)| *entity != "certificates" || row.entity.name == "snis")
+        .filter(|(entity, _)| is_owned_by(row.entity, entity))
         .filter_map(|(entity, id)| find(entity, id))
         .find(|owner| {
             owner.before.is_some() == row.before.is_some()
@@ -356,6 +367,19 @@ mod tests {
         counts.extend([("consumers", [0, 0, 4]), ("upstreams", [0, 0, 1])]);
         let expected = "9 routes deleted, 4 consumers deleted, 1 service deleted; 1 more";
         assert_eq!(by_kind(&counts, Some(&first)).as_deref(), Some(expected));
+    }
+
+    #[test]
+    fn deleted_services_and_consumers_are_always_named() {
+        let counts = [
+            ("consumers", [0, 0, 2]),
+            ("plugins", [40, 30, 20]),
+            ("routes", [9, 8, 0]),
+            ("services", [0, 0, 1]),
+        ];
+        let expected = "2 consumers deleted, 1 service deleted, 9 routes created; 98 more";
+        assert_eq!(by_kind(&counts, None).as_deref(), Some(expected));
+        assert!(!can_belong(Service::entity(), "certificates", MAX_DEPTH));
     }
 
     #[test]

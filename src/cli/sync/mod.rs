@@ -157,8 +157,9 @@ impl ConfiguredNode {
     fn print_differences(&self, found: &[RowDifference], file: &StateFile) {
         report::print(found, &self.catalog, &self.schemas);
         file.print_warnings();
-        warnings::print_lost_names(found, &self.catalog);
-        warnings::print_unknown_names(found, &self.catalog);
+        let after = warnings::applied(found, &self.catalog);
+        warnings::print_effects(found, &self.catalog, &after, self.router_flavor);
+        warnings::print_unknown_names(found, &self.catalog, &after);
         warnings::print_deleted_tokens(found, self);
     }
 
@@ -277,7 +278,8 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<
     let found = differences(&before, &file.rows, owned, &schemas.context());
     report::print(&found, &before, &schemas);
     file.print_warnings();
-    warnings::print_lost_names(&found, &before);
+    let after = warnings::applied(&found, &before);
+    warnings::print_effects(&found, &before, &after, settings.router_flavor);
     Ok(found)
 }
 

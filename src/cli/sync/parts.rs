@@ -7,10 +7,10 @@ use std::collections::{HashMap, HashSet};
 
 use uuid::Uuid;
 
-use crate::admin::access::reach::named_entities;
 use crate::catalog::{Catalog, Row};
 use crate::declarative::diff::RowDifference;
 use crate::model::Service;
+use crate::snapshot::references::named_entities;
 
 /// The entities that decide what a consumer may do.
 const RULES: [&str; 3] = ["acls", "consumer_group_consumers", "plugins"];

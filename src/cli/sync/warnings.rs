@@ -5,57 +5,63 @@ use std::sync::Arc;
 use schema::{EntitySchema, Value};
 
 use super::{ConfiguredNode, labels};
-use crate::admin::access::reach::{NameReference, references};
+use crate::admin::draft::access_effects;
 use crate::admin::lost_names::LostNames;
-use crate::catalog::vault::is_reference;
+use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Edit, Row};
 use crate::cli::changes::warnings_of;
 use crate::cli::print_error;
 use crate::declarative::diff::RowDifference;
 use crate::declarative::present::label;
 use crate::entities::ENTITIES;
+use crate::router::RouterFlavor;
 use crate::services::printable::one_line;
+use crate::snapshot::references::references;
 
-/// Warns about uses of deleted or renamed entities. This doesn't ask the node for a dry run, which
-/// needs permission to write and isn't possible with Kong or between two files.
-pub fn print_lost_names(found: &[RowDifference], before: &Catalog) {
-    let after = applied(found, before);
+/// Warns about routes that lose their protection, and uses of deleted or renamed entities. This
+/// doesn't ask the node for a dry run, which needs permission to write and isn't possible with Kong
+/// or between two files.
+pub fn print_effects(
+    found: &[RowDifference],
+    before: &Catalog,
+    after: &Catalog,
+    flavor: RouterFlavor,
+) {
+    let rows = found.iter().map(RowDifference::row).map(|row| ChangedRow {
+        entity: row.schema,
+        id: row.id,
+        before: before.get(row.schema.name, &row.id).cloned(),
+        after: after.get(row.schema.name, &row.id).cloned(),
+        missed: false,
+    });
+    let mut effects = access_effects(before, after, &Vec::from_iter(rows), flavor, None);
     let lost = LostNames {
         before,
-        after: &after,
+        after,
         user: None,
     };
-    for warning in warnings_of(&Value::Object(lost.uses())) {
+    effects.extend(lost.uses());
+    for warning in warnings_of(&Value::Object(effects)) {
         print_error(&format!("warning: {warning}"));
     }
 }
 
 /// Warns about new and changed plugins that name an entity which neither the node nor the file has.
-pub fn print_unknown_names(found: &[RowDifference], before: &Catalog) {
-    let after = applied(found, before);
+pub fn print_unknown_names(found: &[RowDifference], before: &Catalog, after: &Catalog) {
     let plugins = found
         .iter()
         .filter_map(|each| after.get("plugins", &each.row().id));
     for plugin in plugins.filter(|plugin| !plugin.is_disabled()) {
-        // the name of an upstream can also be one in DNS
-        let unknown = references(plugin)
-            .filter(|name| name.entity != "upstreams" && !is_reference(&name.value))
-            .filter(|name| !name.exists_in(before) && !name.exists_in(&after));
-        for NameReference {
-            field,
-            entity,
-            value,
-        } in unknown
-        {
-            let plugin = label(plugin, &after);
-            print_error(&one_line(&format!(
-                "warning: {plugin} has '{value}' in {field}, which was not found among the {entity}"
-            )));
+        let missing = references(plugin).filter(|name| name.is_missing_in(after));
+        for name in missing.filter(|name| name.is_missing_in(before)) {
+            let (plugin, problem) = (label(plugin, after), name.problem());
+            print_error(&one_line(&format!("warning: {plugin} {problem}")));
         }
     }
 }
 
-fn applied(found: &[RowDifference], before: &Catalog) -> Catalog {
+/// The configuration after a sync.
+pub fn applied(found: &[RowDifference], before: &Catalog) -> Catalog {
     let edits = found.iter().map(|difference| match difference {
         RowDifference::Deleted(row) => Edit::Remove(row.schema, row.id),
         other => Edit::Put(Arc::clone(other.row())),

@@ -10,6 +10,8 @@ const REMAINING: &str = "RateLimit-Remaining";
 pub struct LimitHeaderWriter<'a> {
     headers: &'a mut Headers,
     is_tightest: bool,
+    /// Size of the headers before any limits were set. Older headers are those of the service.
+    start: usize,
 }
 
 impl<'a> LimitHeaderWriter<'a> {
@@ -18,6 +20,7 @@ impl<'a> LimitHeaderWriter<'a> {
         Self {
             headers,
             is_tightest: true,
+            start: 0,
         }
     }
 
@@ -25,17 +28,19 @@ impl<'a> LimitHeaderWriter<'a> {
     #[inline]
     pub fn for_response(x: &'a mut Exchange, remaining: f64) -> Self {
         let headers = &mut x.response.headers;
-        let is_tightest = match x.remaining_requests {
-            Some(other) => remaining < other,
-            // unless a later plugin has rejected it
-            None => x.error.is_none() || !headers.contains(REMAINING),
+        let (is_tightest, start) = match x.remaining_requests {
+            Some((other, start)) => (remaining < other, start),
+            // a later plugin has rejected it
+            None if x.error.is_some() && headers.contains(REMAINING) => (false, 0),
+            None => (true, headers.size()),
         };
         if is_tightest {
-            x.remaining_requests = Some(remaining);
+            x.remaining_requests = Some((remaining, start));
         }
         Self {
             headers,
             is_tightest,
+            start,
         }
     }
 
@@ -49,7 +54,7 @@ impl<'a> LimitHeaderWriter<'a> {
 
     #[inline]
     pub fn set(&mut self, name: &str, value: f64) {
-        if !self.is_tightest && self.headers.contains(name) {
+        if !self.is_tightest && self.headers.was_set_since(name, self.start) {
             return;
         }
         let (name, integer) = (name.as_bytes(), value as i64);
@@ -68,6 +73,16 @@ impl<'a> LimitHeaderWriter<'a> {
 mod tests {
     use super::*;
     use crate::plugin::testing::exchange;
+
+    #[test]
+    fn a_looser_limit_replaces_the_header_of_the_service() {
+        let hour = "X-RateLimit-Remaining-Hour";
+        let mut x = exchange("GET", "/", &[]);
+        x.response.headers.set(hour, "1");
+        LimitHeaderWriter::for_response(&mut x, 5.0).set_general(10.0, 5.0, 1.0);
+        LimitHeaderWriter::for_response(&mut x, 50.0).set(hour, 50.0);
+        assert_eq!(x.response.headers.get_str(hour), Some("50"));
+    }
 
     #[test]
     fn the_tightest_limit_is_shown() {

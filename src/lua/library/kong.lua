@@ -219,8 +219,15 @@ end
 
 function request.get_body(mimetype, limit, max_size)
   during(CAN_WAIT)
-  local function read() return raw_body(max_size) end
-  if native.has_other_charset() then return nil, "unsupported charset" end
+  local function read()
+    local body, problem = raw_body(max_size)
+    -- the service could find other fields, and code often takes nil for a body without any
+    if body and body ~= "" and native.has_other_charset() then
+      native.exit_with_error(415, {}, "Request body must be in UTF-8")
+      wait()
+    end
+    return body, problem
+  end
   return parsed_body(read, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))
 end
 

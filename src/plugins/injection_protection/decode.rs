@@ -366,7 +366,23 @@ pub fn without_xml_markup(text: &[u8]) -> Cow<'_, [u8]> {
     XML_MARKUP.replace(text, None)
 }
 
-/// Whether a part of a multipart body is encoded. Only some upstreams decode it.
+/// The encoding that an XML document declares, in lowercase. The declaration needn't be complete,
+/// as some parsers read its end in that encoding.
+pub fn xml_encoding(body: &[u8]) -> Option<String> {
+    static DECLARATION: LazyLock<Regex> = LazyLock::new(|| {
+        let regex = r#"(?i-u)^(?:\xef\xbb\xbf)?\s*<\?xml\s[^>]*?encoding\s*=\s*["']([\w.:-]*)"#;
+        Regex::new(regex).expect("a valid pattern")
+    });
+    // `<?xm`, by which parsers detect it
+    if body.starts_with(b"\x4c\x6f\xa7\x94") {
+        return Some("ebcdic".to_owned());
+    }
+    let found = DECLARATION.captures(body)?;
+    Some(String::from_utf8_lossy(&found[1]).to_ascii_lowercase())
+}
+
+/// Whether a part of a multipart body is encoded. Only some upstreams decode it. Unlike the check
+/// of a form's fields, this covers files, nested parts and bodies that claim another type.
 pub fn has_encoded_part(body: &[u8]) -> bool {
     static ENCODING: LazyLock<Regex> = LazyLock::new(|| {
         let regex = r"(?i-u)content-transfer-encoding\s*:\s*(?:base64|quoted-printable)";

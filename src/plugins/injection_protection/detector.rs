@@ -11,11 +11,14 @@ use super::{decode, patterns};
 use crate::http::multipart::{self, Multipart};
 use crate::http::query;
 use crate::kit::form_part::{disposition, has_other_encoding, is_file};
+use crate::kit::media_type::extends_ascii;
 use crate::kit::unique_json;
 use crate::model::pcre;
 
 /// Maximum size of all compiled patterns of a configuration, in bytes.
 const MAX_SIZE: usize = 8 * 1024 * 1024;
+
+const ENCODED_XML: &str = "XML in another encoding";
 
 pub struct InjectionDetector {
     /// Patterns for decoded text.
@@ -146,13 +149,29 @@ impl InjectionDetector {
     /// Like [`InjectionDetector::find`]. What the body is depends on the body itself, because
     /// clients choose its `Content-Type`. But any text can be a form, even valid JSON.
     pub fn find_in_body(&self, body: &[u8], is_form: bool) -> Option<Arc<str>> {
+        // .NET often declares UTF-16 by mistake, which can't hide ASCII without null bytes
+        let is_checked = |name: &str| extends_ascii(name) || name == "utf-16" && !body.contains(&0);
+        if decode::xml_encoding(body).is_some_and(|name| !is_checked(&name)) {
+            return Some(ENCODED_XML.into());
+        }
         let mut found = self.find_in_utf8(body);
         if is_form && found.is_none() {
             // a no-break space in Latin-1 isn't valid UTF-8
             let spaced = decode::with_spaces(body);
             found = self.find_in_arguments(&String::from_utf8_lossy(&spaced));
         }
-        found.or_else(|| self.find_in_utf8(&decode::from_wide(body)?))
+        found.or_else(|| self.find_in_wide(body))
+    }
+
+    fn find_in_wide(&self, body: &[u8]) -> Option<Arc<str>> {
+        let text = decode::from_wide(body)?;
+        let is_checked = |name: &str| {
+            extends_ascii(name) || name.starts_with("utf-16") || name.starts_with("utf-32")
+        };
+        if decode::xml_encoding(&text).is_some_and(|name| !is_checked(&name)) {
+            return Some(ENCODED_XML.into());
+        }
+        self.find_in_utf8(&text)
     }
 
     fn find_in_utf8(&self, body: &[u8]) -> Option<Arc<str>> {

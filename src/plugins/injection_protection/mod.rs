@@ -52,7 +52,8 @@
 //!
 //! With `body`, these are handled like injections, because they can't be checked: compressed
 //! bodies, multipart forms that are malformed or have more than 1,000 parts, parts in Base64, a
-//! `charset` such as UTF-16, and bodies over 1 MiB. Messages in WebSockets aren't checked.
+//! `charset` such as UTF-16, XML that declares an encoding such as UTF-7, and bodies over 1 MiB.
+//! Messages in WebSockets aren't checked.
 //!
 //! # Log messages
 //! `threat detected` has the name of the injection and its location, but not the text, which could

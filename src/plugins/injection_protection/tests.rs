@@ -436,3 +436,21 @@ fn other_multipart_bodies_are_checked_as_forms_too() {
         assert_eq!(status(&config, "/", &mixed, body), expected, "{body}");
     }
 }
+
+#[test]
+fn xml_in_another_encoding_is_a_threat() {
+    let detector = detector("sql");
+    let is_threat = |body: &[u8]| detector.find_in_body(body, false).is_some();
+    for (encoding, expected) in [
+        ("UTF-8", [false, false]),
+        ("UTF-7", [true, true]),
+        ("UTF-16", [false, false]),
+    ] {
+        let text = format!("\u{feff}<?xml version=\"1.0\" encoding=\"{encoding}\"?><a/>");
+        let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let found = [is_threat(text.as_bytes()), is_threat(&wide)];
+        assert_eq!(found, expected, "{encoding}");
+    }
+    assert!(is_threat(b"<?xml version='1.0' encoding='UTF-16'?\0>\0"));
+    assert!(is_threat(b"\x4c\x6f\xa7\x94\x93"));
+}

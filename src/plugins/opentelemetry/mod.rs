@@ -33,7 +33,7 @@
 //! [request-transformer](request-transformer.md), such as `$(headers.x_tenant)`.
 //!
 //! Sending never delays requests. If the server isn't available, Troop tries again for up to
-//! `queue.max_retry_time`.
+//! `queue.max_retry_time`. An invalid URL from a vault counts as a server that isn't available.
 //! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are sent again in
 //! halves, as in [http-log](http-log.md), so a server that keeps part of them gets duplicates.
 //!
@@ -208,15 +208,6 @@ fn has_endpoint(config: &Object) -> Result<(), Violations> {
     )))
 }
 
-/// Skips an invalid URL from a vault. If the plugin failed instead, requests would be rejected.
-fn usable_endpoint<'a>(field: &str, url: Option<&'a str>) -> Option<&'a str> {
-    if let Err(error) = check_server(field, url, http_url) {
-        tracing::error!(plugin = OpenTelemetry::NAME, %error, "cannot use an endpoint");
-        return None;
-    }
-    url
-}
-
 fn check_endpoint(url: &Value) -> Result<(), String> {
     if url.as_str().is_some_and(|url| url.starts_with("grpc")) {
         let advice = "use the collector's URL for OTLP/HTTP, usually with port 4318";
@@ -267,8 +258,8 @@ impl Plugin for OpenTelemetry {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
-        let traces = usable_endpoint("traces_endpoint", config.traces_endpoint.as_deref());
-        let logs = usable_endpoint("logs_endpoint", config.logs_endpoint.as_deref());
+        let traces = config.traces_endpoint.as_deref();
+        let logs = config.logs_endpoint.as_deref();
         let tracing = env.services.tracing.clone();
         if traces.is_some() && !tracing.is_enabled() {
             tracing::warn!(
@@ -281,15 +272,15 @@ impl Plugin for OpenTelemetry {
         let sampling_rate = config.sampling_rate.unwrap_or(tracing.sampling_rate);
         let metrics = config.metrics.as_ref().and_then(|metrics| {
             let resource = Some(resource.without_templates());
-            let url = usable_endpoint("metrics.endpoint", metrics.endpoint.as_deref())?;
-            let outbox = config.outbox(url, resource, env);
+            let url = metrics.endpoint.as_deref()?;
+            let outbox = config.outbox("metrics.endpoint", url, resource, env);
             Some(MetricsExporter::start(metrics.clone(), outbox, env))
         });
         let exporter = OtlpExporter {
             metrics,
-            traces: traces.map(|url| config.outbox(url, fixed.clone(), env)),
+            traces: traces.map(|url| config.outbox("traces_endpoint", url, fixed.clone(), env)),
             logs: logs.map(|url| LogExporter {
-                outbox: config.outbox(url, fixed.clone(), env),
+                outbox: config.outbox("logs_endpoint", url, fixed.clone(), env),
                 reader: env.services.log_messages.reader(),
             }),
             tracing,
@@ -438,7 +429,7 @@ fn push(outbox: &Outbox, resource: Option<&Resource>, record: &impl Message) {
 
 impl Config {
     /// Without a resource, each record has its own.
-    fn outbox(&self, url: &str, resource: Option<Resource>, env: &Env) -> Outbox {
+    fn outbox(&self, field: &str, url: &str, resource: Option<Resource>, env: &Env) -> Outbox {
         let content_type = (
             "Content-Type".to_owned(),
             "application/x-protobuf".to_owned(),
@@ -455,6 +446,14 @@ impl Config {
             flush_timeout: self.batch_flush_delay.map(|seconds| seconds as f64),
         };
         let options = self.queue.span_options_with(old);
+        // A URL from a vault can be invalid. If the plugin failed, requests would be rejected.
+        if let Err(error) = check_server(field, Some(url), http_url) {
+            tracing::error!(plugin = OpenTelemetry::NAME, %error, "cannot use an endpoint");
+            let reason = error.to_string();
+            let fail = move |_| std::future::ready(Err(reason.clone().into()));
+            let (deliveries, metrics) = (&env.services.deliveries, &env.services.metrics);
+            return deliveries.outbox(OpenTelemetry::NAME, field, options, metrics, fail);
+        }
         collector.outbox(
             OpenTelemetry::NAME,
             options,

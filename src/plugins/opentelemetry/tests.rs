@@ -308,3 +308,11 @@ fn spans_can_have_the_attributes_of_the_stable_conventions() {
     }
     assert_eq!(root.status, Some(messages::FAILED));
 }
+
+#[test]
+fn spans_for_an_invalid_endpoint_are_queued_to_be_counted() {
+    // the unresolved reference stands for a secret that isn't a URL
+    let config = json!({"traces_endpoint": "{vault://env/collector}"});
+    let plugin: OpenTelemetry = plugin_with(config, &tracing_env());
+    assert!(!traced(&plugin, &mut exchange("GET", "/", &[])).is_empty());
+}

@@ -5,14 +5,12 @@ use quick_xml::events::{BytesDecl, BytesStart, Event};
 
 use super::Config;
 use super::entities::{XmlEntities, references};
+use crate::kit::media_type::extends_ascii;
 
 /// What is wrong with a document.
 pub type XmlThreat = &'static str;
 
 pub const MALFORMED: XmlThreat = "malformed XML";
-
-/// Encodings in which markup has the same bytes as in UTF-8, or their prefixes.
-const ENCODINGS: [&str; 5] = ["utf-8", "us-ascii", "ascii", "iso-8859-", "windows-125"];
 
 /// Checks a document against all limits.
 pub fn check(document: &[u8], limits: &Config) -> Result<(), XmlThreat> {
@@ -60,8 +58,7 @@ fn check_encoding(declaration: &BytesDecl) -> Result<(), XmlThreat> {
         return Ok(());
     };
     let encoding = encoding.map_err(|_| MALFORMED)?.to_ascii_lowercase();
-    let mut known = ENCODINGS.iter();
-    match known.any(|known| encoding.starts_with(known)) {
+    match extends_ascii(&encoding) {
         true => Ok(()),
         false => Err("encoding not supported"),
     }

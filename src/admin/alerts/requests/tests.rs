@@ -208,6 +208,34 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
 }
 
 #[test]
+fn rejecting_nearly_all_requests_since_a_change_is_failing() {
+    let (rule, id) = (AlertRule::Rejections, uuid::Uuid::from_u128(1));
+    let row = Arc::new(Row::new(Route::entity(), id, &schema::Object::new()));
+    for (rejected, change, expected) in [
+        (100, Some(json!({})), AlertSeverity::Failing),
+        (60, Some(json!({})), AlertSeverity::Warning),
+        (100, None, AlertSeverity::Warning),
+    ] {
+        let alert = Alert::new(rule, AlertEntity::of(&row), &AlertList::default());
+        let route = UnusualRoute {
+            row: &row,
+            rule,
+            usual: 0.0,
+            traffic: RouteTraffic::default(),
+            alert: Alert { change, ..alert },
+            is_new: true,
+            had_ended: false,
+        };
+        let counts = TrafficCounts {
+            requests: 100,
+            rejected,
+            ..TrafficCounts::default()
+        };
+        assert_eq!(describe(route, &counts).severity, expected);
+    }
+}
+
+#[test]
 fn numbers_are_readable() {
     assert_eq!(
         [7, 999, 72_190, 1_000_000].map(grouped),

@@ -360,12 +360,19 @@ fn missing_routes_and_replaced_responses_are_exits() {
 }
 
 #[test]
-fn a_body_in_utf7_is_not_parsed() {
-    let source = "assert(select(2, kong.request.get_body()) == 'unsupported charset')";
-    let mut x = exchange(
-        "POST",
-        "/",
-        &[("Content-Type", r#"application/json; charset="U\TF-7""#)],
-    );
-    assert_eq!(response(&mut x, source), (0, String::new()));
+fn a_body_in_another_charset_is_rejected() {
+    use crate::plugin::testing::exchange_with_body;
+    let source = "if (kong.request.get_body() or {}).admin then kong.response.exit(403) end";
+    let (code, admin) = (code(LuaPhase::Access, source), r#"{"admin":true}"#);
+    for (content_type, body, expected) in [
+        (r#"application/json; charset="U\TF-7""#, admin, Err(415)),
+        ("application/json; charset=junk", admin, Err(415)),
+        ("application/json; charset=ascii", admin, Err(403)),
+        ("application/json; charset=junk", "", Ok(())),
+        ("text/plain; charset=junk", admin, Ok(())),
+    ] {
+        let mut x = exchange_with_body("POST", "/", &[("Content-Type", content_type)], body);
+        let found = run(code.run(&mut x, LuaPhase::Access)).map_err(|reply| reply.status);
+        assert_eq!(found, expected, "{content_type}");
+    }
 }
