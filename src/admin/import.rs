@@ -54,11 +54,10 @@ async fn post(mut call: AdminRequest) -> AdminResult {
         import::change(&present, document, &text).map(|found| (found, warnings))
     });
     let read = read.await.map_err(|_| AdminResponse::unexpected())?;
-    let ((change, replaced), warnings) =
-        read.map_err(|error| AdminResponse::message(400, error))?;
+    let ((change, notes), warnings) = read.map_err(|error| AdminResponse::message(400, error))?;
     let mut origin = call.origin();
     origin.source = ChangeSource::Import;
     call.write_as(change, origin).await?;
-    let done = json!({"replaced": replaced, "warnings": warnings});
+    let done = json!({"notes": notes, "warnings": warnings});
     Ok(AdminResponse::ok(&done))
 }

@@ -94,7 +94,14 @@ fn import(
     let schemas = all_schemas(&settings);
     let (document, text) = read(file, missing, &schemas)?;
     print_line("parse successful, beginning import");
-    import_document(document, &text, missing, &settings, &schemas, name)?;
+    import_document(
+        &text,
+        &document.warnings,
+        missing,
+        &settings,
+        &schemas,
+        name,
+    )?;
     print_line("import successful");
     Ok(ExitCode::SUCCESS)
 }
@@ -129,10 +136,10 @@ pub fn must_accept_import(
     Ok(())
 }
 
-/// Adds a document to the configured store. It was read from `text`, with the options `missing`.
+/// Adds a document to the configured store. `printed` are the warnings that the user has seen.
 pub fn import_document(
-    document: Document,
     text: &str,
+    printed: &[String],
     missing: &MissingPlugins,
     settings: &Settings,
     schemas: &Schemas,
@@ -141,10 +148,10 @@ pub fn import_document(
     let reset = advice::command(name, "migrations reset", settings);
     if settings.database == Database::Postgres {
         let store = node::connect(settings, None)?;
-        return import_to(&store, document, text, missing, schemas, &reset);
+        return import_to(&store, text, missing, schemas, &reset);
     }
     if process::running(settings)?.is_some() {
-        return import_to_node(text, &document.warnings, missing, settings, schemas);
+        return import_to_node(text, printed, missing, settings, schemas);
     }
     if !Embedded::exists(&settings.prefix) {
         print_error(&format!(
@@ -154,12 +161,11 @@ pub fn import_document(
     }
     as_owner(&settings.prefix, || {
         let store = open_store(settings)?.not_clustered()?;
-        import_to(&store, document, text, missing, schemas, &reset)
+        import_to(&store, text, missing, schemas, &reset)
     })
 }
 
-/// Lets the running node import a document, as nobody else can open its store. `printed` are the
-/// warnings that the user has seen already.
+/// Lets the running node import a document, as nobody else can open its store.
 fn import_to_node(
     text: &str,
     printed: &[String],
@@ -183,7 +189,7 @@ fn import_to_node(
     let done = response.json("the import")?;
     process::texts(&done, "warnings")
         .filter(|warning| !printed.iter().any(|seen| seen.as_str() == *warning))
-        .chain(process::texts(&done, "replaced"))
+        .chain(process::texts(&done, "notes"))
         .for_each(|line| print_error(&one_line(line)));
     Ok(())
 }
@@ -197,20 +203,17 @@ fn open_store(settings: &Settings) -> anyhow::Result<Embedded> {
 
 fn import_to(
     store: &dyn Store,
-    mut document: Document,
     text: &str,
     missing: &MissingPlugins,
     schemas: &Schemas,
     reset: &str,
 ) -> anyhow::Result<()> {
     let present = load(store)?;
-    if !document.is_export {
-        // its IDs depend on what the store contains
-        let parse = |context: &ValidationContext| parse_import(text, &present, context);
-        document = missing_plugins::load_without(&missing.added_to(schemas), Some(text), parse)
-            .or_else(|error| fail(format!("Failed importing:\n{}", error.listing())))?;
-    }
-    let (change, replaced) = match declarative::import::change(&present, document, text) {
+    // the IDs depend on what the store contains
+    let parse = |context: &ValidationContext| parse_import(text, &present, context);
+    let document = missing_plugins::load_without(&missing.added_to(schemas), Some(text), parse)
+        .or_else(|error| fail(format!("Failed importing:\n{}", error.listing())))?;
+    let (change, notes) = match declarative::import::change(&present, document, text) {
         Ok(found) => found,
         Err(conflicts) => {
             return fail(format!(
@@ -219,7 +222,7 @@ fn import_to(
             ));
         }
     };
-    for line in &replaced {
+    for line in &notes {
         print_error(&one_line(line));
     }
     let origin = ChangeOrigin::new(ChangeSource::Import, None);

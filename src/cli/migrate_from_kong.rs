@@ -78,11 +78,18 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         print_line(&format!("saved to {}", file.display()));
         not_exported(&kong, file);
     } else {
-        let (missing, copied) = (&options.missing, document.rows.clone());
-        import_document(document, &text, missing, &settings, &schemas, name)?;
+        let missing = &options.missing;
+        import_document(
+            &text,
+            &document.warnings,
+            missing,
+            &settings,
+            &schemas,
+            name,
+        )?;
         print_line("migration successful");
         match present_rows(settings, name) {
-            Ok(present) => not_in_kong(&present, &copied, name),
+            Ok(present) => not_in_kong(&present, &document.rows, name),
             Err(error) => print_error(&format!(
                 "cannot look for entities that Kong's database doesn't have: {error}"
             )),

@@ -5,24 +5,26 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::present::label_in_file;
 use super::{Document, located};
 use crate::catalog::{Catalog, Change, Row};
 
 /// Their hashes are only valid for the ID of their consumer.
 const PASSWORDS: &str = "basicauth_credentials";
 
-/// The change that imports a document, and a line for each entity that it replaces although the IDs
-/// differ. Only an export may do that. `text` is that of the document.
+/// The change that imports a document, and notes for the user, such as which entities it replaces
+/// although the IDs differ. Only an export may do that. `text` is that of the document.
 pub fn change(
     present: &Catalog,
     document: Document,
     text: &str,
 ) -> Result<(Change, Vec<String>), String> {
     let conflicts = conflicts(present, &document, text);
+    let kept = kept_routes(present, &document.rows);
     if document.is_export {
-        Ok((Change::Restore(document.rows), conflicts))
+        Ok((Change::Restore(document.rows), [conflicts, kept].concat()))
     } else if conflicts.is_empty() {
-        Ok((Change::Import(document.rows), conflicts))
+        Ok((Change::Import(document.rows), kept))
     } else {
         Err(format!(
             "{}\nTo replace an entity, give it the ID from the store in the file, or use \
@@ -30,6 +32,29 @@ pub fn change(
             conflicts.join("\n")
         ))
     }
+}
+
+/// Warns about unnamed routes that stay beside a new route of their service. They may be earlier
+/// versions of it, and take its requests.
+fn kept_routes(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
+    let routes = || rows.iter().filter(|row| row.schema.name == "routes");
+    let imported: HashSet<Uuid> = routes().map(|route| route.id).collect();
+    let new = routes().filter(|route| present.get("routes", &route.id).is_none());
+    let services: HashSet<_> = new.map(|route| route.parents()).collect();
+    let kept = present.rows("routes").filter(|route| {
+        !imported.contains(&route.id)
+            && route.name().is_none()
+            && services.contains(&route.parents())
+    });
+    kept.map(|route| {
+        format!(
+            "warning: the {} isn't in the file and stays in effect; if the file has a new version \
+             of it, delete /routes/{}",
+            label_in_file(route, present),
+            route.id
+        )
+    })
+    .collect()
 }
 
 /// Entities of a document that the store has under another ID. Those of an export replace them.

@@ -1,14 +1,18 @@
 //! IDs for imported entities that have none. An entity gets the ID from its earlier import, and
-//! never that of another entity.
+//! never that of another entity. None is random: a cluster only knows by its ID that a key in the
+//! store of a joining node was revoked.
 
 use std::collections::HashMap;
+use std::iter::repeat_with;
+use std::sync::Arc;
 
 use schema::{EntitySchema, Field, Object, ValidationContext, Value};
 use serde_json::json;
-use uuid::Uuid;
+use uuid::{Uuid, Version};
 
+use super::ids::id_of_content;
 use super::load::{ids, written_id, written_ids};
-use super::present::{KnownEntities, stored_values};
+use super::present::{KnownEntities, compound, stored_values};
 use super::tree::{DocumentEntity, Tree};
 use crate::catalog::{Catalog, Row};
 use crate::entities::ENTITIES;
@@ -16,6 +20,7 @@ use crate::entities::ENTITIES;
 /// Writes the missing IDs into a document.
 pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationContext) {
     let mut known = KnownEntities::new(&tree.items, present, context);
+    let (written, mut same_content) = (written_ids(&tree.items), HashMap::new());
     // parents come first, as other IDs are derived from theirs
     for entity in ENTITIES.iter() {
         let mut derived = Vec::new();
@@ -25,7 +30,14 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
                 continue;
             }
             let parents = known.parents(&tree.items, at);
-            match credential_id(item, &parents, present, &known) {
+            let earlier = earlier_row(item, &parents, present).filter(|row| !known.is_used(row));
+            let id = earlier.map(|row| row.id).or_else(|| {
+                credential_key(entity, &stored_values(item))?;
+                repeat_with(|| credential_id(item, &parents, &mut same_content)).find(|id| {
+                    !written.contains(&(entity.name, *id)) && present.get(entity.name, id).is_none()
+                })
+            });
+            match id {
                 Some(id) => drop(tree.items[at].input.insert("id".to_owned(), json!(id))),
                 None => derived.push((at, parents)),
             }
@@ -41,19 +53,41 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
     }
 }
 
-/// The ID of a credential whose key is in the document. A new one is random, as derived IDs
-/// don't depend on secret keys.
-fn credential_id(
+/// The row of an entity whose derived ID can change with the file: a consumer that only has a
+/// `custom_id`, a plugin that gets another `instance_name`, or a credential in another position.
+fn earlier_row<'a>(
     item: &DocumentEntity,
     parents: &Object,
-    present: &Catalog,
-    known: &KnownEntities,
-) -> Option<Uuid> {
-    let (entity, values) = (item.entity, stored_values(item));
-    let (field, key) = unique_key(entity, &values).filter(|(field, _)| field.auto)?;
-    let row = present.find(entity.name, field.name, key);
-    let own = row.filter(|row| !known.is_used(row) && has_parents(entity, &row.object(), parents));
-    Some(own.map_or_else(Uuid::new_v4, |row| row.id))
+    present: &'a Catalog,
+) -> Option<&'a Arc<Row>> {
+    let has_username = |values: &Object| values.get("username").is_some_and(Value::is_string);
+    match item.entity.name {
+        "consumers" if !has_username(&item.input) => present
+            .find(
+                "consumers",
+                "custom_id",
+                item.input.get("custom_id")?.as_str()?,
+            )
+            .filter(|row| !has_username(&row.object())),
+        "plugins" => present
+            .find_compound("plugins", &compound(item, parents)?)
+            // not one that was created in the Admin API
+            .filter(|row| row.id.get_version() == Some(Version::Sha1)),
+        _ => {
+            let (entity, values) = (item.entity, stored_values(item));
+            let (field, key) = credential_key(entity, &values)?;
+            let row = present.find(entity.name, field.name, key);
+            row.filter(|row| has_parents(entity, &row.object(), parents))
+        }
+    }
+}
+
+/// The next ID for a new credential whose key is in the document. It doesn't depend on a secret
+/// key, and is never that of a credential whose key is generated.
+fn credential_id(item: &DocumentEntity, parents: &Object, others: &mut HashMap<Uuid, u64>) -> Uuid {
+    let mut content = item.input.clone();
+    content.extend(parents.clone());
+    Uuid::new_v5(&id_of_content(item.entity, &content, None, others), b"key")
 }
 
 /// Gives entities their derived IDs, or variants of those that belong to other entities. `items`
@@ -111,6 +145,14 @@ fn is_same(item: &DocumentEntity, parents: &Object, row: &Object) -> bool {
 fn unique_key<'a>(entity: &'a EntitySchema, values: &'a Object) -> Option<(&'a Field, &'a str)> {
     let mut unique = entity.record.fields.iter().filter(|field| field.unique);
     unique.find_map(|field| Some((field, values.get(field.name)?.as_str()?)))
+}
+
+/// The same, if the value would otherwise be generated.
+fn credential_key<'a>(
+    entity: &'a EntitySchema,
+    values: &'a Object,
+) -> Option<(&'a Field, &'a str)> {
+    unique_key(entity, values).filter(|(field, _)| field.auto)
 }
 
 /// Whether a row has these foreign keys. If fields are unique together, only those count.

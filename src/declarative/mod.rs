@@ -84,9 +84,7 @@ pub fn parse_import(
 ) -> Result<Document, DeclarativeError> {
     read(text, false, |value| {
         let mut tree = Tree::read(load::document_of(value)?);
-        if tree.transform {
-            import_ids::assign(&mut tree, present, context);
-        }
+        import_ids::assign(&mut tree, present, context);
         load::load_tree(tree, context)
     })
 }

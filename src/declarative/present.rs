@@ -512,7 +512,7 @@ fn only_name(entity: &EntitySchema, input: &Object) -> Option<Object> {
 }
 
 /// The values that are unique together, as rows have them. `None` if one belongs to a new entity.
-fn compound(item: &DocumentEntity, parents: &Object) -> Option<Object> {
+pub(super) fn compound(item: &DocumentEntity, parents: &Object) -> Option<Object> {
     let mut key = Object::new();
     for name in item.entity.cache_key {
         let field = item.entity.record.get(name)?;

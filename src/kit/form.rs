@@ -14,6 +14,7 @@ use crate::http::buffers::Reservation;
 use crate::http::multipart::Multipart;
 use crate::http::query::{self, QueryValue};
 use crate::http::{Body, BodyError, Headers, Need};
+use crate::kit::gzip::BodyCoding;
 use crate::kit::json_fields::JsonFields;
 use crate::kit::json_tree::JsonTree;
 use crate::kit::media_type::{has_other_charset, is_json_type};
@@ -268,9 +269,7 @@ pub fn require_readable(headers: &Headers) -> Result<(), &'static str> {
 
 /// Whether the body is compressed.
 pub fn is_encoded(headers: &Headers) -> bool {
-    headers
-        .get_all("content-encoding")
-        .any(|coding| !coding.trim_ascii().eq_ignore_ascii_case(b"identity"))
+    !matches!(BodyCoding::of(headers), BodyCoding::Plain)
 }
 
 /// Reads the body of a request and leaves it in place. `None` if it is larger than `limit`, or

@@ -24,7 +24,8 @@ impl BodyCoding {
         let mut codings = headers.get_all("content-encoding").map(<[u8]>::trim_ascii);
         let coding = codings.next().unwrap_or(b"identity");
         match (&*coding.to_ascii_lowercase(), codings.next()) {
-            (b"identity", None) => Self::Plain,
+            // some Java clients send their charset by mistake
+            (b"identity" | b"utf-8", None) => Self::Plain,
             (b"gzip" | b"x-gzip", None) => Self::Gzip,
             _ => Self::Other,
         }

@@ -111,9 +111,10 @@
 //! with many of them, so limit untrusted bodies with `request-size-limiting` and read them in
 //! `post-function`, which runs after the size limit and authentication.
 //!
-//! Code that checks bodies must reject those for which `get_body` returns `nil`, such as large or
-//! compressed ones. The service may still read them. For JSON and forms in a charset such as UTF-7,
-//! `get_body` ends the request with 415. `get_raw_body` accepts any charset.
+//! Code that checks bodies must reject those for which `get_body` returns `nil`, such as large ones
+//! and compressed JSON. The service may still read them. For compressed forms, and for bodies or
+//! fields in a charset such as UTF-7, `get_body` and `ngx.req.get_post_args` end the request with
+//! 415. `get_raw_body` returns the bytes as they were sent.
 //!
 //! A search with a Lua pattern fails with `pattern too complex` after 30 million steps. Patterns
 //! such as `%w+@` can need that many for words of 5 KiB. For such texts, use `ngx.re`.

@@ -8,11 +8,11 @@ fn sync(node: &Node, file: Value) {
     apply("sync", file, |args| node.run(args));
 }
 
-fn import(node: &Node, file: Value) {
-    apply("db_import", file, |args| node.run(args));
+fn import(node: &Node, file: Value) -> Output {
+    apply("db_import", file, |args| node.run(args))
 }
 
-fn apply(command: &str, mut file: Value, run: impl Fn(&[&str]) -> Output) {
+fn apply(command: &str, mut file: Value, run: impl Fn(&[&str]) -> Output) -> Output {
     file["_format_version"] = "3.0".into();
     let folder = Folder::create();
     let done = run(&[
@@ -21,6 +21,7 @@ fn apply(command: &str, mut file: Value, run: impl Fn(&[&str]) -> Output) {
         &folder.write("kong.json", file.to_string()),
     ]);
     assert!(done.success, "{done:?}");
+    done
 }
 
 #[test]
@@ -119,4 +120,46 @@ fn an_import_leaves_a_renamed_consumer_unchanged() {
     assert_eq!(node.admin.delete("/consumers/boss-old").status, 204);
     import(&node, file("guests"));
     assert_eq!(owned("boss"), new);
+}
+
+#[test]
+fn an_imported_dump_with_hashes_leaves_a_renamed_route_unchanged() {
+    let node = Node::start(&[]);
+    let file = json!({"_transform": false, "routes": [{"name": "pay", "paths": ["/pay"]}]});
+    import(&node, file.clone());
+    node.admin
+        .patch("/routes/pay", json!({"name": "checkout"}))
+        .expect(200);
+    import(&node, file);
+    assert_eq!(list(&node, "/routes").len(), 2);
+}
+
+#[test]
+fn edited_entities_without_names_can_be_imported_again() {
+    let node = Node::start(&[]);
+    let file = |text| {
+        json!({"consumers": [{"custom_id": "7", "tags": [text]}],
+            "plugins": [{"name": "cors", "instance_name": text}],
+            "routes": [{"paths": ["/pay"], "tags": [text]}]})
+    };
+    let warning = "route with paths '/pay' isn't in the file and stays in effect";
+    for (text, warns) in [("a", false), ("a", false), ("b", true)] {
+        let done = import(&node, file(text));
+        assert_eq!(done.stderr.contains(warning), warns, "{done:?}");
+        for path in ["/consumers", "/plugins"] {
+            assert_eq!(list(&node, path).len(), 1, "{path}");
+        }
+        node.admin.get(&format!("/plugins/{text}")).expect(200);
+    }
+}
+
+/// Otherwise, a node that joins after an import would bring back a revoked key.
+#[test]
+fn imported_keys_have_the_same_id_on_all_nodes() {
+    let [first, second] = [Node::start(&[]), Node::start(&[])].map(|node| {
+        let anna = json!({"username": "anna", "keyauth_credentials": [{"key": "k1"}]});
+        import(&node, json!({"consumers": [anna]}));
+        node.admin.get("/key-auths/k1").expect(200)["id"].clone()
+    });
+    assert_eq!(first, second);
 }

@@ -200,7 +200,7 @@ local function parsed_body(read, header, mimetype, limit)
     local problem = "unsupported content type '" .. content_type .. "'"
     return nil, problem, lower(content_type):match("^[^;]*")
   end
-  local body, problem = read()
+  local body, problem = read(known)
   if not body then
     return nil, problem, known
   end
@@ -217,15 +217,21 @@ local function parsed_body(read, header, mimetype, limit)
   return value, nil, known
 end
 
+-- Rejects a body in which the service could find other fields. Returning nil wouldn't be safe, as
+-- code often takes it for a body without any.
+function state.require_readable(body, is_json)
+  local message = EARLY[state.phase] and body ~= "" and native.why_unreadable(body, is_json)
+  if message then
+    native.exit_with_error(415, {}, message)
+    wait()
+  end
+end
+
 function request.get_body(mimetype, limit, max_size)
   during(CAN_WAIT)
-  local function read()
+  local function read(known)
     local body, problem = raw_body(max_size)
-    -- the service could find other fields, and code often takes nil for a body without any
-    if body and body ~= "" and native.has_other_charset() then
-      native.exit_with_error(415, {}, "Request body must be in UTF-8")
-      wait()
-    end
+    state.require_readable(body or "", known == JSON)
     return body, problem
   end
   return parsed_body(read, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))

@@ -276,6 +276,7 @@ ngx.req = {
     if not body then
       return nil, "request body is too large"
     end
+    state.require_readable(body, false)
     return state.limited(native.arguments(body, maximum(limit)))
   end,
   is_internal = function() return false end,

@@ -7,9 +7,11 @@ use mlua::{BString, Lua, LuaString, Table, Value, Variadic};
 
 use super::set;
 use crate::http::Headers;
+use crate::http::multipart::Multipart;
 use crate::http::syntax::is_host;
 use crate::kit::auth::is_identity;
-use crate::kit::media_type;
+use crate::kit::form_part::has_other_encoding;
+use crate::kit::{form, media_type};
 use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, with};
 use crate::lua::request_changes::in_a_header;
 use crate::plugin::Exchange;
@@ -24,7 +26,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "header", header)?;
     set(lua, native, "header_values", header_values)?;
     set(lua, native, "headers", headers)?;
-    set(lua, native, "has_other_charset", has_other_charset)?;
+    set(lua, native, "why_unreadable", why_unreadable)?;
     set(lua, native, "service_header", service_header)?;
     set(lua, native, "service_headers", service_headers)?;
     set(lua, native, "set_header", set_header)?;
@@ -38,9 +40,25 @@ fn header(lua: &Lua, (of_response, name): (bool, LuaString)) -> mlua::Result<Opt
     with(|current| first_value(lua, chosen(current, of_response), of_response, &name))
 }
 
-/// Whether a service could find other fields in the request's body, because of its charset.
-fn has_other_charset(_: &Lua, (): ()) -> mlua::Result<bool> {
-    with(|current| Ok(media_type::has_other_charset(&current.x.request.headers)))
+/// The message for a request in whose body a service could find other fields than code does.
+/// Compressed JSON has none, as code can't parse it at all.
+fn why_unreadable(
+    _: &Lua,
+    (body, is_json): (LuaString, bool),
+) -> mlua::Result<Option<&'static str>> {
+    with(|current| {
+        let headers = &current.x.request.headers;
+        if is_json {
+            return Ok(media_type::has_other_charset(headers).then_some(form::NOT_UTF8));
+        }
+        Ok(form::require_readable(headers).err().or_else(|| {
+            let parts = Multipart::parse(headers.get_str("content-type")?, &body.as_bytes())?.parts;
+            parts
+                .iter()
+                .any(has_other_encoding)
+                .then_some(form::NOT_UTF8)
+        }))
+    })
 }
 
 /// A header as the upstream has sent it.

@@ -84,7 +84,7 @@
 //! | 400 | A JSON body that the policy needs is invalid |
 //! | 403, or `status` | The policy doesn't allow the request |
 //! | 413 | A body that the policy needs is larger than 1 MiB |
-//! | 415 | The policy needs JSON, but the body has another type or is compressed |
+//! | 415 | A body that the policy needs is compressed, in a charset such as UTF-7, or not JSON |
 //! | 500 | OPA has made no valid decision |
 
 #[cfg(test)]
@@ -207,6 +207,9 @@ impl Opa {
         let Some(bytes) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
+        if !bytes.is_empty() {
+            form::require_readable(&x.request.headers).map_err(|text| Reply::error(415, text))?;
+        }
         if is_parsed && !bytes.is_empty() {
             let form = FormBody::read(x).await?;
             if !form.is_some_and(|form| form.kind == FormKind::Json) {

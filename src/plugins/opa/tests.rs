@@ -222,3 +222,15 @@ fn requests_are_rejected_without_a_decision() {
     let reply = run(opa(json!({})).access(&mut exchange("GET", "/", &[]))).unwrap_err();
     assert_eq!(reply.status, 500);
 }
+
+#[test]
+fn a_raw_body_must_be_readable() {
+    let opa = opa(json!({"include_body_in_opa_input": true}));
+    for header in [
+        ("Content-Encoding", "gzip"),
+        ("Content-Type", "text/plain; charset=utf-7"),
+    ] {
+        let mut x = exchange_with_body("POST", "/", &[header], "a");
+        assert_eq!(input(&opa, &mut x).err(), Some(415), "{header:?}");
+    }
+}

@@ -376,3 +376,35 @@ fn a_body_in_another_charset_is_rejected() {
         assert_eq!(found, expected, "{content_type}");
     }
 }
+
+#[test]
+fn an_encoded_form_is_rejected() {
+    use crate::plugin::testing::exchange_with_body;
+    let (form, multipart) = (
+        "application/x-www-form-urlencoded",
+        "multipart/form-data; boundary=b",
+    );
+    let part = |charset: &str| {
+        format!(
+            "--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\
+             Content-Type: text/plain; charset={charset}\r\n\r\n1\r\n--b--\r\n"
+        )
+    };
+    for source in [
+        "kong.request.get_body()",
+        "ngx.req.read_body() ngx.req.get_post_args()",
+    ] {
+        let code = code(LuaPhase::Access, source);
+        for (content_type, coding, body, expected) in [
+            (form, "gzip", "a=1", Err(415)),
+            (form, "UTF-8", "a=1", Ok(())),
+            (multipart, "identity", &part("utf-16le"), Err(415)),
+            (multipart, "identity", &part("utf-8"), Ok(())),
+        ] {
+            let headers = [("Content-Type", content_type), ("Content-Encoding", coding)];
+            let mut x = exchange_with_body("POST", "/", &headers, body);
+            let found = run(code.run(&mut x, LuaPhase::Access)).map_err(|reply| reply.status);
+            assert_eq!(found, expected, "{source} {coding} {body}");
+        }
+    }
+}
