@@ -47,9 +47,9 @@ export function csv(headings: string[], rows: unknown[][]): string {
 
 function cell(value: unknown): string {
   const text = [value ?? ""].flat().join(" ");
-  // spreadsheets would run these as formulas
-  const safe = /^[=+\-@\t\r]/.test(text) ? `'${text}` : text;
-  return /[",\r\n]/.test(safe) ? `"${safe.replaceAll('"', '""')}"` : safe;
+  // spreadsheets would run these as formulas. Those that split at `;` or tabs ignore our quotes.
+  const safe = text.replace(/^(?=[=+\-@\t\r])|(?<=[;\t\r\n])(?=[ "]*[=+\-@])/g, "'");
+  return /[",;\t\r\n]/.test(safe) ? `"${safe.replaceAll('"', '""')}"` : safe;
 }
 
 export interface DiffLine {

@@ -226,6 +226,15 @@ test("a CSV file has all columns, and a selection is exported as it is now", asy
   await close(page);
 });
 
+test("a CSV file has no formula after a semicolon", async () => {
+  await node.add("/upstreams", { name: "formula", tags: ["x;=1+1;"] });
+  const page = await open(browser, node, "/upstreams?q=formula");
+  await page.getByRole("checkbox", { name: "Select formula" }).waitFor();
+  assert.match(await downloaded(page, "Export CSV"), /,"x;'=1\+1;",/);
+  await node.send("DELETE", "/upstreams/formula");
+  await close(page);
+});
+
 test("a file for decK keeps the fields of a parent, and the scopes of a selection", async () => {
   await node.add("/upstreams", { name: "tuned", algorithm: "least-connections" });
   const page = await open(browser, node, "/create/targets?upstreams=tuned");

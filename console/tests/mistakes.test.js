@@ -230,6 +230,40 @@ test("what can't be read is an error at its field", async () => {
   await close(page);
 });
 
+test("patterns aren't split without asking", async () => {
+  const text = "KHTML, like Gecko; compatible; GPTBot";
+  const lists = { "bot-detection": "deny", "ai-prompt-guard": "deny_patterns" };
+  for (const [plugin, list] of Object.entries(lists)) {
+    const page = await open(browser, node, `/create/plugins/${plugin}`);
+    await page.locator(`[id='config.${list}']`).click();
+    const input = page.locator(`[id='config.${list}-0']`);
+    await input.pressSequentially(text);
+    assert.equal(await input.inputValue(), text);
+    await page.getByRole("button", { name: "Split it" }).waitFor();
+    await close(page);
+  }
+});
+
+test("choosing Redis shows its fields, and the preview says what is missing", async () => {
+  const page = await open(browser, node, "/create/plugins/rate-limiting-advanced");
+  for (const [list, number] of Object.entries({ limit: "2", window_size: "60" })) {
+    await page.locator(`[id='config.${list}']`).click();
+    await page.locator(`[id='config.${list}-0']`).fill(number);
+  }
+  await page.getByRole("radio", { name: "redis" }).check();
+  await page.locator("[id='config.redis.host']").waitFor();
+  await page.getByText("Enter a valid value for sync_rate").waitFor();
+  await close(page);
+});
+
+test("selected options have a visible tick", async () => {
+  const page = await open(browser, node, "/create/plugins/openid-connect");
+  const box = page.getByRole("checkbox", { name: "bearer", checked: true });
+  assert.equal(await box.evaluate((own) => getComputedStyle(own).opacity), "1");
+  assert.deepEqual(await problems(page), []);
+  await close(page);
+});
+
 test("a field that another one requires is opened, with its error", async () => {
   const page = await open(browser, node, "/create/plugins/rate-limiting");
   await page.getByRole("spinbutton", { name: "minute" }).fill("5");

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use schema::{EntitySchema, Object, Value};
+use uuid::Uuid;
 
 use super::delete::children;
 use super::plan::CatalogDraft;
-use super::{Edit, Row, WriteError};
+use super::{Catalog, Edit, Row, WriteError};
 use crate::entities::ENTITIES;
 
 /// The ID of each row that was replaced, and of the row in its place.
@@ -21,6 +22,12 @@ impl CatalogDraft<'_> {
         let before = self.catalog.clone();
         let mut by_entity = HashMap::<&str, Vec<Arc<Row>>>::new();
         for row in rows {
+            // a token must not get roles that were given to another one
+            for user in before.users_with_other_token(&row) {
+                for link in before.children("rbac_user_roles", "user", user) {
+                    self.catalog.remove(link.schema, &link.id);
+                }
+            }
             let row = match before.get(row.schema.name, &row.id) {
                 Some(present) => row.in_place_of(present),
                 None => row,
@@ -97,6 +104,21 @@ impl CatalogDraft<'_> {
     }
 }
 
+impl Catalog {
+    /// The IDs of the Admin API users whose token a row of a backup replaces.
+    pub fn users_with_other_token(&self, row: &Row) -> Vec<Uuid> {
+        let entity = row.schema.name;
+        if entity != "rbac_users" {
+            return Vec::new();
+        }
+        let token = |user: &Row| user.object().remove("user_token");
+        let named = row.name().and_then(|name| self.find(entity, "name", &name));
+        let users = self.get(entity, &row.id).into_iter().chain(named);
+        let changed = users.filter(|user| token(user) != token(row));
+        changed.map(|user| user.id).collect()
+    }
+}
+
 /// The values of a row, without its ID and timestamps.
 fn given(row: &Row) -> Object {
     let mut body = row.object();
@@ -138,10 +160,9 @@ fn redirect_all<'a>(values: impl Iterator<Item = &'a mut Value>, replaced: &Repl
 #[cfg(test)]
 mod tests {
     use schema::{ValidationContext, json};
-    use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::{Catalog, Change, Plan};
+    use crate::catalog::{Change, Plan};
     use crate::entities::entity;
 
     fn id(number: u128) -> String {
@@ -240,5 +261,25 @@ mod tests {
         let next = restore(present, backup).next;
         assert_eq!(next.len("consumers"), 1);
         assert_eq!(next.len("plugins"), 1);
+    }
+
+    #[test]
+    fn a_restored_token_only_has_the_roles_from_the_backup() {
+        let bob = |number, token: &str, role| {
+            let link = json!({"user": {"id": id(number)}, "role": id(role)});
+            let user = row(
+                "rbac_users",
+                number,
+                json!({"name": "bob", "user_token": token}),
+            );
+            vec![user, row("rbac_user_roles", role, link)]
+        };
+        for (number, token, expected) in
+            [(1, "old", &[8, 9][..]), (1, "new", &[8]), (2, "new", &[8])]
+        {
+            let next = restore(bob(number, token, 9), bob(1, "old", 8)).next;
+            let roles = next.rows("rbac_user_roles").map(|link| link.id.as_u128());
+            assert_eq!(Vec::from_iter(roles), expected, "{number} {token}");
+        }
     }
 }

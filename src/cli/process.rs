@@ -172,7 +172,7 @@ fn listeners(configuration: &Value) -> Vec<Listen> {
 }
 
 pub fn stop(settings: &Settings, name: Program) -> CommandResult {
-    let pid = must_run(settings, name)?;
+    let pid = must_run_with_hint(settings, name, OTHER_PREFIX)?;
     signal(pid, Signal::SIGTERM)?;
     // additional time for log records, the store, and a busy machine
     let max_wait = settings.stop_timeout() + Duration::from_secs(10);
@@ -194,7 +194,7 @@ pub fn quit(settings: &Settings, timeout: f64, wait: f64, name: Program) -> Comm
     ) else {
         return fail("timeout and wait must be seconds, 0 or more");
     };
-    let pid = must_run(settings, name)?;
+    let pid = must_run_with_hint(settings, name, OTHER_PREFIX)?;
     std::thread::sleep(wait);
     signal(pid, Signal::SIGQUIT)?;
     if wait_until_ended(pid, timeout) {
@@ -393,15 +393,22 @@ pub fn running(settings: &Settings) -> anyhow::Result<Option<i32>> {
 
 /// The process of the node that runs in this prefix; an error if there is none.
 fn must_run(settings: &Settings, name: Program) -> anyhow::Result<i32> {
+    let start = advice::command(name, "start", settings);
+    let hint = format!("start it with {start}, or {OTHER_PREFIX}");
+    must_run_with_hint(settings, name, &hint)
+}
+
+const OTHER_PREFIX: &str = "choose another prefix with -p";
+
+fn must_run_with_hint(settings: &Settings, name: Program, hint: &str) -> anyhow::Result<i32> {
     match running(settings)? {
         Some(pid) => Ok(pid),
         None => {
             must_have_prefix(settings)?;
             fail(format!(
-                "{} is not running at {}; start it with {}, or choose another prefix with -p",
+                "{} is not running at {}; {hint}",
                 name.title,
-                settings.prefix.display(),
-                advice::command(name, "start", settings)
+                settings.prefix.display()
             ))
         }
     }

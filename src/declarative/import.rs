@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use schema::Value;
 use uuid::Uuid;
 
 use super::present::label_in_file;
@@ -22,7 +23,9 @@ pub fn change(
     let conflicts = conflicts(present, &document, text);
     let kept = kept_routes(present, &document.rows);
     if document.is_export {
-        Ok((Change::Restore(document.rows), [conflicts, kept].concat()))
+        must_not_merge_consumers(present, &document.rows)?;
+        let notes = [conflicts, kept, restored_tokens(present, &document.rows)].concat();
+        Ok((Change::Restore(document.rows), notes))
     } else if conflicts.is_empty() {
         Ok((Change::Import(document.rows), kept))
     } else {
@@ -32,6 +35,42 @@ pub fn change(
             conflicts.join("\n")
         ))
     }
+}
+
+/// Fails if a consumer would replace one with another username, and get its credentials.
+fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), String> {
+    let consumers = || rows.iter().filter(|row| row.schema.name == "consumers");
+    let imported: HashSet<Uuid> = consumers().map(|row| row.id).collect();
+    let merged = Vec::from_iter(consumers().filter_map(|row| {
+        let body = row.object();
+        let other = present.find("consumers", "custom_id", body.get("custom_id")?.as_str()?)?;
+        let name = other.object().remove("username").filter(Value::is_string)?;
+        (!imported.contains(&other.id) && body.get("username") != Some(&name)).then(|| {
+            let (own, other) = (label_in_file(row, present), label_in_file(other, present));
+            format!("{own} has the same custom_id as {other} in the store")
+        })
+    }));
+    match merged.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "{}\nChange or delete one of the two",
+            merged.join("\n")
+        )),
+    }
+}
+
+/// Warns about Admin API users whose token changes, as the one in a backup may have been revoked.
+fn restored_tokens(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
+    let users = rows
+        .iter()
+        .filter(|row| !present.users_with_other_token(row).is_empty());
+    let names = users.map(|user| label_in_file(user, present));
+    Vec::from_iter(names.map(|user| {
+        format!(
+            "warning: {user} gets the token and roles from the file; replace the token if \
+             it was revoked"
+        )
+    }))
 }
 
 /// Warns about unnamed routes that stay beside a new route of their service. They may be earlier

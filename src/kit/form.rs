@@ -45,13 +45,20 @@ pub enum FormKind {
 impl FormKind {
     /// The type in the Content-Type header.
     pub fn of(headers: &Headers) -> Option<Self> {
-        headers.get_all("content-type").find_map(Self::of_type)
+        Self::all(headers).flatten().next()
+    }
+
+    /// Of a list of types, some upstreams use the first and others the last.
+    fn all(headers: &Headers) -> impl Iterator<Item = Option<Self>> {
+        let values = headers.get_all("content-type");
+        let types = values.flat_map(|value| value.split(|byte| *byte == b','));
+        types.map(|text| Self::of_type(text.trim_ascii_start()))
     }
 
     fn of_type(value: &[u8]) -> Option<Self> {
         let end = value
             .iter()
-            .position(|b| matches!(b, b';' | b',' | b' ' | b'\t'))
+            .position(|b| matches!(b, b';' | b' ' | b'\t'))
             .unwrap_or(value.len());
         let media_type = std::str::from_utf8(&value[..end]).ok()?;
         if is_json_type(media_type) {
@@ -100,12 +107,11 @@ impl FormBody {
                 "Request has several Content-Type headers",
             ));
         }
-        if is_encoded(headers) && !x.request.body.is_empty() {
-            return Err(Reply::error(415, ENCODED));
+        match x.request.body.is_empty() {
+            true => require_clear_type(headers),
+            false => require_readable(headers),
         }
-        if has_other_charset(headers) {
-            return Err(Reply::error(415, NOT_UTF8));
-        }
+        .map_err(|text| Reply::error(415, text))?;
         let Some(bytes) = bytes(x, MAX_BODY, Need::Required).await? else {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
@@ -259,7 +265,21 @@ pub const NOT_UTF8: &str = "Request body must be in UTF-8";
 /// Fails if an upstream would decode the body to another text than a plugin reads.
 pub fn require_readable(headers: &Headers) -> Result<(), &'static str> {
     if is_encoded(headers) {
-        Err(ENCODED)
+        return Err(ENCODED);
+    }
+    require_clear_type(headers)
+}
+
+/// Fails if upstreams could read the body differently because of its `Content-Type`.
+pub fn require_clear_type(headers: &Headers) -> Result<(), &'static str> {
+    let mut kinds = FormKind::all(headers);
+    let first = kinds.next().flatten();
+    // multipart types can differ in their boundaries
+    if kinds
+        .flatten()
+        .any(|kind| Some(kind) != first || kind == FormKind::Multipart)
+    {
+        Err("Content-Type must have only one type")
     } else if has_other_charset(headers) {
         Err(NOT_UTF8)
     } else {
@@ -558,5 +578,25 @@ mod tests {
             memory_to_check(body.repeat(3).as_bytes()) as usize,
             CHECK_MEMORY
         );
+    }
+
+    #[test]
+    fn a_list_of_types_hides_no_fields() {
+        for (types, expected) in [
+            ("text/plain, application/x-www-form-urlencoded", Err(415)),
+            ("text/plain;a=b,application/json", Err(415)),
+            ("application/json, application/json", Ok(true)),
+            (
+                "application/json, application/x-www-form-urlencoded",
+                Err(415),
+            ),
+            (
+                "multipart/form-data; boundary=a, multipart/form-data; boundary=b",
+                Err(415),
+            ),
+        ] {
+            let found = with_form(&[("Content-Type", types)], "{}", |form| form.is_some());
+            assert_eq!(found, expected, "{types}");
+        }
     }
 }

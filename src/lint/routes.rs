@@ -82,7 +82,8 @@ impl Linter<'_> {
                 true => "no request can match its conditions".to_owned(),
                 false => format!("its requests go to {}", self.route_labels(&winners)),
             };
-            let fix = "delete it, or make its conditions more specific than those of the others";
+            let fix = "change its conditions or those of the others; compare their plugins \
+                before you delete a route";
             self.add(kind, row, ["never gets a request", &reason, fix]);
         }
     }

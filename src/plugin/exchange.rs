@@ -386,6 +386,7 @@ pub enum ResponseSource {
 /// An error response of the gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayError {
+    pub status: u16,
     /// The plugin that has responded.
     pub plugin: Option<&'static str>,
     pub message: ReplyBody,

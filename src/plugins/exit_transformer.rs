@@ -231,6 +231,7 @@ mod tests {
             x.request_id = [0_u64; 2].into();
             x.response.headers.set("Content-Type", html);
             x.error = Some(GatewayError {
+                status: x.response.status,
                 plugin: None,
                 message: ReplyBody::Failure("only for operators".to_owned()),
             });

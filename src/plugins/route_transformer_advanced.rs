@@ -54,6 +54,8 @@ use crate::lua::template::{RenderError, Template};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
+const PATH_HINT: &str = "; must start with a single '/' and not contain '..'";
+
 pub struct RouteTransformerAdvanced {
     path: Option<Template>,
     port: Option<Template>,
@@ -69,13 +71,13 @@ pub struct RouteTransformerAdvanced {
 )]
 pub struct Config {
     /// Path for the upstream, without a query string.
-    #[field(check("template", |path| check(path, valid_path)))]
+    #[field(check("template", |path| check(path, valid_path, PATH_HINT)))]
     path: Option<String>,
     /// Port of the upstream.
-    #[field(check("template", |port| check(port, valid_port)))]
+    #[field(check("template", |port| check(port, valid_port, "")))]
     port: Option<String>,
     /// Host name, IP address or name of an upstream.
-    #[field(check("template", |host| check(host, valid_host)), reach_by_value(host_reach))]
+    #[field(check("template", |host| check(host, valid_host, "")), reach_by_value(host_reach))]
     host: Option<String>,
     /// Escapes characters in the path that aren't allowed.
     #[field(optional, default = false)]
@@ -83,7 +85,7 @@ pub struct Config {
 }
 
 /// Checks a template. Its text must be valid for some value of its expressions.
-fn check(value: &schema::Value, is_valid: fn(&str) -> bool) -> Result<(), String> {
+fn check(value: &schema::Value, is_valid: fn(&str) -> bool, hint: &str) -> Result<(), String> {
     let text = value.as_str().unwrap_or_default();
     Template::check(text)
         .map_err(|error| format!("value '{text}' is not in supported format, error:{error}"))?;
@@ -91,7 +93,7 @@ fn check(value: &schema::Value, is_valid: fn(&str) -> bool) -> Result<(), String
     if examples.any(|value| is_valid(&Template::filled(text, value))) {
         Ok(())
     } else {
-        Err(format!("invalid value: {text}"))
+        Err(format!("invalid value: {text}{hint}"))
     }
 }
 
@@ -356,7 +358,10 @@ mod tests {
     fn invalid_configurations_are_rejected() {
         for (config, expected) in [
             (json!({"port": "x"}), json!({"port": "invalid value: x"})),
-            (json!({"path": "a"}), json!({"path": "invalid value: a"})),
+            (
+                json!({"path": "a"}),
+                json!({"path": format!("invalid value: a{PATH_HINT}")}),
+            ),
             (
                 json!({"host": "a:1"}),
                 json!({"host": "invalid value: a:1"}),
@@ -367,7 +372,7 @@ mod tests {
             ),
             (
                 json!({"path": "a/$(headers.x)"}),
-                json!({"path": "invalid value: a/$(headers.x)"}),
+                json!({"path": format!("invalid value: a/$(headers.x){PATH_HINT}")}),
             ),
             (
                 json!({"host": "$(1 +)"}),

@@ -67,6 +67,9 @@ fn commands_ignore_the_pid_file_of_a_crashed_node() {
             "{command:?}: {}",
             done.stderr
         );
+        if matches!(command, ["stop" | "quit"]) {
+            assert!(!done.stderr.contains("start it"), "{}", done.stderr);
+        }
     }
     assert_eq!(node.status.get("/status").status, 200);
 }

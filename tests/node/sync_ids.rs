@@ -163,3 +163,21 @@ fn imported_keys_have_the_same_id_on_all_nodes() {
     });
     assert_eq!(first, second);
 }
+
+#[test]
+fn a_backup_does_not_merge_consumers_with_different_usernames() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let backup = folder.path("backup.yml");
+    node.admin
+        .add("/consumers", json!({"username": "anna", "custom_id": "7"}));
+    assert!(node.run(&["config", "db_export", &backup]).success);
+    node.admin.delete("/consumers/anna").expect(204);
+    node.admin.add(
+        "/consumers",
+        json!({"username": "mallory", "custom_id": "7"}),
+    );
+    let done = node.run(&["config", "db_import", &backup]);
+    let expected = "consumer 'anna' has the same custom_id as consumer 'mallory'";
+    assert!(!done.success && done.stderr.contains(expected), "{done:?}");
+    node.admin.get("/consumers/mallory").expect(200);
+}

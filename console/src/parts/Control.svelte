@@ -35,6 +35,9 @@
   }
   let { id, field, label, value = $bindable(), errors, saved, isElement }: Props = $props();
 
+  /** Lists of plain names. In others, such as paths, URLs and secrets, a comma can be meant. */
+  const NAME_LIST =
+    /(^|_)(allow|deny|(host|sni|tag|domain|header|name|scope|certificate|content_type)s?)$/;
   /** Texts such as `Accept: a, b` and `cn=a, ou=b`, but not URLs. */
   const MAY_BE_ONE = /^[\w-]+(=|:(?!\/\/))/;
   /** `a,b`, but not paths or patterns such as `a{1,3}`. */
@@ -78,10 +81,12 @@
     (last ?? document.getElementById(id))?.focus();
   }
 
-  /** Makes `a, b` and `a,b` two elements while people type. */
+  /** Makes `a, b` and `a,b` two elements while people type, in lists of names. */
   function splitTyped(at: number) {
     const text = value[at];
-    if (!field.comma_separated || typeof text !== "string" || MAY_BE_ONE.test(text)) return;
+    // `allow` and `deny` can also have patterns, which aren't trimmed
+    const hasNames = field.comma_separated && field.isTrimmed && NAME_LIST.test(field.name);
+    if (!hasNames || typeof text !== "string" || MAY_BE_ONE.test(text)) return;
     if (NAME_AND_COMMA.test(text)) void split(at, text.split(","));
     else if (/, +\S/.test(text)) void split(at, text.split(/, +/));
   }

@@ -28,7 +28,8 @@
       const isSet = !same(field, value[field.name], initial(field));
       // a link can reset a field to its default
       const isChanged = !!saved && !same(field, value[field.name], saved[field.name]);
-      const isListed = field.isAlternative || field.order !== undefined;
+      const isForRedis = /\.redis\.(host|port|password)$/.test(`${id}.${field.name}`);
+      const isListed = isForRedis || field.isAlternative || field.order !== undefined;
       return fields.length <= FEW || isSet || isChanged || isNeeded(field) || isListed;
     }),
   );
@@ -42,10 +43,18 @@
     fields.filter((field) => !numbers.some(([group]) => group === field.group)),
   );
   const position = (field: Field) => field.order ?? (isNeeded(field) ? -1 : Infinity);
-  const first = others
+  const always = others
     .filter((field) => chosen.includes(field))
     .sort((a, b) => position(a) - position(b) || 0);
-  const rest = others.filter((field) => !chosen.includes(field));
+  const folded = others.filter((field) => !chosen.includes(field));
+  /** The settings of Redis appear below the other fields when one of those selects it. */
+  const revealed = $derived(
+    always.some((field) => field.one_of && value[field.name] === "redis")
+      ? folded.filter((field) => field.name === "redis")
+      : [],
+  );
+  const first = $derived([...always, ...revealed]);
+  const rest = $derived(folded.filter((field) => !revealed.includes(field)));
   let isOpen = $state(untrack(() => id === "config" && !chosen.length));
   /** Inputs stay when they are folded again, with what is typed into them. */
   let hasBeenOpen = $state(false);

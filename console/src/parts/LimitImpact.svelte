@@ -3,6 +3,7 @@
   import type { Drawing } from "../chart";
   import { count, nameOf, number, percent, seconds } from "../format";
   import { pageOf } from "../kinds";
+  import { located } from "../schema";
   import Chart from "./Chart.svelte";
   import { SCOPE } from "./scopes";
 
@@ -40,7 +41,11 @@
 
   function neededFor(errors: Row): string {
     const field = Object.keys(errors).find((name) => !["config", "@entity"].includes(name));
-    if (!field) return "a valid limit";
+    if (!field) {
+      // as in `redis.host: required field missing` and `sync_rate is required`
+      const name = located(errors.config)[0]?.match(/^[\w.]+(?=:)|^\w+_\w+/)?.[0];
+      return name ? `a valid value for ${name}` : "a valid limit";
+    }
     return SCOPE.includes(field) ? `an existing ${field.replace("_", " ")}` : "valid values";
   }
 

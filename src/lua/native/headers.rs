@@ -10,8 +10,8 @@ use crate::http::Headers;
 use crate::http::multipart::Multipart;
 use crate::http::syntax::is_host;
 use crate::kit::auth::is_identity;
+use crate::kit::form;
 use crate::kit::form_part::has_other_encoding;
-use crate::kit::{form, media_type};
 use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, with};
 use crate::lua::request_changes::in_a_header;
 use crate::plugin::Exchange;
@@ -49,7 +49,7 @@ fn why_unreadable(
     with(|current| {
         let headers = &current.x.request.headers;
         if is_json {
-            return Ok(media_type::has_other_charset(headers).then_some(form::NOT_UTF8));
+            return Ok(form::require_clear_type(headers).err());
         }
         Ok(form::require_readable(headers).err().or_else(|| {
             let parts = Multipart::parse(headers.get_str("content-type")?, &body.as_bytes())?.parts;

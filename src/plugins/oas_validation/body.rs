@@ -81,6 +81,14 @@ impl BodyType {
         })
     }
 
+    /// Whether a request's body starts like JSON, in a range such as `*/*` that isn't for files.
+    /// Some services ignore `Content-Type`.
+    pub fn is_undeclared_json(&self, body: &[u8]) -> bool {
+        // skips spaces, byte order marks, and the zeros of UTF-16 and UTF-32
+        let mut visible = body.iter().filter(|byte| byte.is_ascii_graphic());
+        self.form_in_range.is_some() && matches!(visible.next(), Some(b'{' | b'['))
+    }
+
     /// The schema for a request with these headers. `None` if any body is valid.
     pub fn request_schema(&self, headers: &Headers) -> Option<&BodyFormat> {
         match (&self.form_in_range, FormKind::of(headers)) {

@@ -68,7 +68,9 @@
 //!
 //! A body without a `Content-Type` is validated and proxied as `application/json`, because some
 //! services would read it as a form. A URL-encoded form that starts with `{` or `[` is invalid,
-//! because some services would read it as JSON.
+//! because some services would read it as JSON. With a range such as `*/*`, or without `consumes`
+//! in OpenAPI 2, other bodies that start that way are validated as JSON, unless the schema is for a
+//! string.
 //!
 //! Properties with `readOnly` are accepted in requests, so your service must ignore them.
 //!
@@ -423,7 +425,7 @@ impl OasValidation {
             return Err(Reply::error(415, form::ENCODED).into());
         }
         let result = match schema {
-            BodyFormat::Json(schema) if is_json(headers) => {
+            BodyFormat::Json(schema) if is_json(headers) || body.is_undeclared_json(&bytes) => {
                 form::declare_json(x);
                 let schema = Arc::clone(schema);
                 let result = form::check_body(bytes, LARGE, move |body| {

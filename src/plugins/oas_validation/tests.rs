@@ -324,6 +324,21 @@ fn bodies_that_are_declared_as_forms_must_be_valid_forms() {
 }
 
 #[test]
+fn json_of_another_type_is_validated_without_consumes() {
+    let schema = json!({"type": "object", "required": ["name"]});
+    let specification = json!({"swagger": "2.0", "paths": {"/": {"post": {
+        "parameters": [{"in": "body", "name": "b", "schema": schema}]}}}});
+    let text = [("Content-Type", "text/plain")];
+    let post = |body: &str| exchange_with_body("POST", "/", &text, body);
+    let cases = vec![
+        (post(r#"{"name":1}"#), ""),
+        (post(" {}"), "request body validation failed"),
+        (post("<pet/>"), ""),
+    ];
+    check(&validator(&specification, json!({})), cases);
+}
+
+#[test]
 fn a_file_of_any_type_can_be_declared_as_a_form() {
     let body = json!({"content": {"*/*": {"schema": {"$ref": "#/components/schemas/File"}}}});
     let specification = json!({"openapi": "3.0.0", "paths": {"/": {"post": {"requestBody": body}}},

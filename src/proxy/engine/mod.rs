@@ -527,10 +527,10 @@ impl RequestHandler for ProxyEngine {
         }
         self.options.rejections.request(
             connection.client.peer,
-            response.status,
+            status_sent,
             rejected.rejection.reason,
         );
-        self.traffic.reject(response.status);
+        self.traffic.reject(status_sent);
         self.recorder.reject(rejected, connection.client.ip, &id);
         if let Some(file) = &self.options.access_log {
             let (mut client, none) = (connection.client.clone(), Headers::new());
@@ -679,6 +679,7 @@ impl ErrorReply {
             .plugin
             .is_some_and(|plugin| plugin.purpose != Purpose::Other);
         (self.reply.status >= 400).then(|| GatewayError {
+            status: self.reply.status,
             plugin: self.plugin.map(|plugin| plugin.name),
             message: match &self.reply.body {
                 ReplyBody::Bytes(_) if !is_own => ReplyBody::Default,

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use super::traffic::is_unanswered;
+use super::traffic::{counted_status, is_unanswered};
 use crate::balancer::NoPeer;
 use crate::clock;
 use crate::plugin::Exchange;
@@ -168,7 +168,7 @@ impl RequestRecorder {
             id: x.request_id.as_str().to_owned(),
             at: clock::unix_millis(x.timing.started_at),
             outcome,
-            status: x.response.status,
+            status: counted_status(x),
             reason: reason(x, end, outcome)
                 .map(|reason| shortened(self.redactor.hide(&reason), MAX_REASON)),
             plugin: x.error.as_ref().and_then(|error| error.plugin),
@@ -187,7 +187,7 @@ impl RequestRecorder {
 }
 
 fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
-    let status = x.response.status;
+    let status = counted_status(x);
     // truncated responses are listed, but not counted for alerts, as clients can cause them
     let is_incomplete = matches!(end, ExchangeEnd::Truncated | ExchangeEnd::UpstreamGone);
     match end {
@@ -200,7 +200,7 @@ fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
 
 /// Why the request has failed or was rejected.
 fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<String> {
-    let status = x.response.status;
+    let status = counted_status(x);
     if let Some(plugin) = x.failed_body_filter {
         return Some(format!("{plugin} could not modify the response body"));
     }
@@ -324,6 +324,7 @@ mod tests {
     fn rejected_by(plugin: &'static str, message: ReplyBody) -> Exchange {
         let mut x = finished(401);
         x.error = Some(GatewayError {
+            status: x.response.status,
             plugin: Some(plugin),
             message,
         });
@@ -359,9 +360,21 @@ mod tests {
     }
 
     #[test]
+    fn errors_for_grpc_clients_keep_their_status() {
+        let (recorder, mut x) = (recorder(), rejected_by("key-auth", ReplyBody::Default));
+        x.response.status = 200;
+        x.response.headers.set("grpc-status", "16");
+        recorder.record(&x, ExchangeEnd::Complete);
+        let recorded = recorded(&recorder);
+        assert_eq!(recorded[0].outcome, RequestOutcome::Rejected);
+        assert_eq!(recorded[0].status, 401);
+    }
+
+    #[test]
     fn the_last_attempt_explains_a_failure() {
         let mut x = finished(504);
         x.error = Some(GatewayError {
+            status: x.response.status,
             plugin: None,
             message: ReplyBody::Default,
         });

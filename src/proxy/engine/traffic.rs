@@ -109,7 +109,7 @@ impl TrafficRecorder {
             target: x.attempts.last().map(|attempt| target(x, attempt)),
             counts: TrafficCounts::default(),
         });
-        let status = x.response.status;
+        let status = counted_status(x);
         if has_failed(status, x.upstream.has_aborted) {
             cell.counts.count_failed(status);
         } else {
@@ -163,6 +163,14 @@ impl TrafficRecorder {
 impl Drop for TrafficRecorder {
     fn drop(&mut self) {
         self.send();
+    }
+}
+
+/// The status that a request counts as. Errors are sent to gRPC clients with 200.
+pub(super) fn counted_status(x: &Exchange) -> u16 {
+    match &x.error {
+        Some(error) if x.response.headers.contains("grpc-status") => error.status,
+        _ => x.response.status,
     }
 }
 
