@@ -1,7 +1,7 @@
 // Asks before a change has more effects than the page shows.
 
 import { all, allowed, apiPath, connection, get, request, type Row } from "./api.svelte";
-import { count, nameOf, number, rate } from "./format";
+import { count, labelOf, nameOf, number, rate } from "./format";
 import { noun } from "./kinds";
 import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT } from "./traffic";
 
@@ -58,7 +58,7 @@ async function stopped(rows: Row[]): Promise<string[]> {
     if (!own.length) return "";
     const named = (some: Row[]) => {
       const kind = some.length > 1 ? `${count(some.length, one)}:` : one;
-      return `${one === "consumer" ? "of" : "to"} ${kind} ${listed(some.map(nameOf))}`;
+      return `${one === "consumer" ? "of" : "to"} ${kind} ${listed(some.map(labelOf))}`;
     };
     const query = [["size", String(own.length)], ...own.map(({ id }) => ["id", id])];
     const traffic = await loadTraffic(one, query, RECENT).catch(() => null);
@@ -243,7 +243,7 @@ export async function effectsOfRevert(tried: Row): Promise<string[]> {
     ({ entity }) => noun(entity),
   );
   const texts = [...kinds].map(
-    ([one, own]) => `${count(own.length, one)} (${listed(own.map(nameOf))})`,
+    ([one, own]) => `${count(own.length, one)} (${listed(own.map(labelOf))})`,
   );
   const unseen = tried.total - rows.length;
   return [

@@ -187,3 +187,9 @@ export function nameOf(row: Row): string {
     row.kid;
   return name ?? row.id?.slice(0, 8) ?? "";
 }
+
+/** Like `nameOf`, but a route without a name has its first host and path, as in alerts. */
+export function labelOf(row: Row): string {
+  const { hosts, paths } = row.after ?? row.before ?? row;
+  return (!row.name && [hosts?.[0], paths?.[0]].join("")) || nameOf(row);
+}

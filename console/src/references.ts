@@ -3,7 +3,7 @@
 
 import { ApiError, apiPath, get, type Row } from "./api.svelte";
 import { plain } from "./document";
-import { nameOf, utc } from "./format";
+import { labelOf, nameOf, utc } from "./format";
 import { kindOf, noun } from "./kinds";
 import { nameBy } from "./state.svelte";
 
@@ -30,7 +30,7 @@ export async function lookUp(reference: string, name: string): Promise<{ id: str
 /** What a changed entity is called. The history has no name for a certificate. */
 export function nameOfChanged(row: Row): string {
   const isCertificate = row.entity === "certificates" && row.action !== "deleted";
-  return (isCertificate && nameBy("certificates", row.id)) || nameOf(row);
+  return (isCertificate && nameBy("certificates", row.id)) || labelOf(row);
 }
 
 /** The fields that aren't named after the entities they refer to. */

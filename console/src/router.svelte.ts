@@ -126,13 +126,17 @@ function follow(event: MouseEvent): void {
 function redirectBookmark(): void {
   const path = location.pathname.slice(base.length);
   const own = path
-    .replace(/^default\/([\w-]+)\/create$/, "create/$1")
+    .replace(/^default\/snis(\/.*)?$/, "certificates")
+    .replace(/^default\/plugins\/select\/?$/, "plugins")
+    .replace(/^default\/((?:plugins\/)?[\w-]+)\/create$/, "create/$1")
     .replace(/^default(\/|$)/, "")
     .replace(/^(workspaces|overview|dashboard)\/?$/, "")
     .replace(/^(create\/)?ca-certificates/, "$1ca_certificates")
     .replace(/^(create\/)?consumer-groups/, "$1consumer_groups")
     .replace(/^plugins\/[\w-]+\/(?=[\da-f-]{36})/, "plugins/");
-  if (own !== path) history.replaceState(null, "", location.origin + base + own + location.search);
+  // without its scope, a new plugin would be global
+  const query = location.search.replace(/([?&](?:service|route|consumer))Id=/g, "$1=");
+  if (own !== path) history.replaceState(null, "", location.origin + base + own + query);
 }
 
 export function startRouter(): void {

@@ -4,7 +4,7 @@ import { onDestroy } from "svelte";
 import { allowed, apiPath, connection, get, ofAllRows, post, sentAt, writes } from "./api.svelte";
 import type { ApiError, Row } from "./api.svelte";
 import { effectsOfRevert, stillAccepted } from "./confirm.svelte";
-import { nameOf } from "./format";
+import { labelOf, nameOf } from "./format";
 import { summary } from "./parts/changes";
 
 export const node = $state({
@@ -125,10 +125,15 @@ export function nameBy(path: string, id: string, field = "name"): string {
       .catch((): Row => ({}))
       .then((row) => {
         if (names[id] && asked.get(id) !== changes) return;
-        names[id] = { key: row[field], name: row[field] ?? nameOf({ id, ...row }) };
+        names[id] = { key: row[field], name: row[field] ?? labelOf({ id, ...row }) };
       });
   }
   return names[id]?.name ?? "";
+}
+
+/** Like `labelOf`, for a row of which only the ID and the name are known. */
+export function labelBy(path: string, row: Row): string {
+  return (path === "routes" && !row.name && nameBy(path, row.id)) || nameOf(row);
 }
 
 /** Like `nameBy`, but only a name that can be used instead of the ID. */

@@ -29,6 +29,10 @@ test("Kong Manager's bookmarks lead to the matching page", async () => {
     ["/default/services/shop", "/services/shop"],
     ["/default/routes/create", "/create/routes"],
     ["/default/ca-certificates", "/ca_certificates"],
+    ["/default/snis", "/certificates"],
+    ["/default/plugins/select", "/plugins"],
+    [`/default/plugins/select?serviceId=${service.id}`, `/plugins?service=${service.id}`],
+    ["/default/plugins/cors/create", "/create/plugins/cors"],
   ]) {
     await page.goto(node.console + bookmark);
     await page.getByRole("navigation", { name: "Main" }).waitFor();

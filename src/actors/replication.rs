@@ -6,6 +6,7 @@
 //! | [`records`] | converts rows to records of the cluster, and back |
 //! | [`commands`] | commands to all nodes |
 //! | [`storage`] | stores and applies records |
+//! | [`duplicates`] | deletes the duplicates of revoked credentials |
 //! | [`history`] | finds the changes that records belong to |
 //! | [`load`] | how busy the node is, and how long changes take |
 //! | [`quarantine`] | what replaces entities that have crashed the node |
@@ -19,6 +20,7 @@
 #[cfg(test)]
 mod bodies_tests;
 mod commands;
+mod duplicates;
 mod history;
 mod load;
 mod migrate;
@@ -354,7 +356,10 @@ impl Replication {
                 gone.push(draft);
             }
         }
-        self.delete(gone, "expired entities").await;
+        match self.delete_duplicates(&gone).await {
+            Ok(()) => self.delete(gone, "expired entities").await,
+            Err(error) => tracing::warn!(%error, "cannot delete expired entities yet; will retry"),
+        }
     }
 
     /// Deletes records. If this fails, they are deleted the next time.

@@ -187,7 +187,8 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "total": rows.len(),
     });
     let loses_name = rows.iter().any(may_lose_name);
-    for (field, list) in changed_access(&draft, rows, user.clone()).await? {
+    let before = Arc::clone(&draft.authority.before);
+    for (field, list) in changed_access(&draft.context, before, rows, user.clone()).await? {
         tried[field] = list;
     }
     if loses_name {
@@ -214,15 +215,15 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     Ok(AdminResponse::ok(&tried))
 }
 
-/// The [`access_effects`] of a draft, computed on another thread.
-async fn changed_access(
-    draft: &DraftNode,
+/// The [`access_effects`] of what has changed since `before`, computed on another thread.
+pub async fn changed_access(
+    context: &AdminContext,
+    before: Arc<Catalog>,
     rows: Vec<ChangedRow>,
     user: Option<Arc<AdminUser>>,
 ) -> Result<Object, AdminResponse> {
-    let before = Arc::clone(&draft.authority.before);
-    let after = draft.context.catalog.load_full();
-    let running = draft.context.services.configuration.load();
+    let after = context.catalog.load_full();
+    let running = context.services.configuration.load();
     let snapshot = running
         .as_ref()
         .and_then(|view| view.as_any().downcast_ref::<Snapshot>());
@@ -298,6 +299,9 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
         .filter(|row| is_gone(row))
         .map(|row| row.id)
         .collect();
+    let written = rows.iter().filter(|row| !is_gone(row));
+    let written = written.filter_map(|row| row.after.as_ref()?.typed::<PluginRow>());
+    let written: BTreeSet<_> = written.map(|plugin| plugin.name.to_string()).collect();
     let lifted = rows.iter().filter_map(|row| {
         let before = row.before.as_ref().filter(|before| !before.is_disabled())?;
         let kind = crate::plugins::plugin(&before.typed::<PluginRow>()?.name)?;
@@ -305,7 +309,10 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
         let mut new_scope = row.after.iter().flat_map(|after| after.parents());
         let stops = is_gone(row) || new_scope.any(|parent| !scope.contains(&parent));
         let is_needed = scope.iter().all(|(_, id)| !gone.contains(id));
-        (kind.restricts_access() && stops && is_needed).then_some(kind.name)
+        // then `AccessChange` tells whether a route loses it
+        let may_be_replaced =
+            written.contains(kind.name) && matches!(scope[..], [("routes" | "services", _)]);
+        (kind.restricts_access() && stops && is_needed && !may_be_replaced).then_some(kind.name)
     });
     lifted.collect()
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::actors::authority::ChangeSource;
 use crate::admin::body::DecodedBody;
+use crate::admin::draft::changed_access;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -57,7 +58,9 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     let ((change, notes), warnings) = read.map_err(|error| AdminResponse::message(400, error))?;
     let mut origin = call.origin();
     origin.source = ChangeSource::Import;
+    let before = Arc::clone(&call.catalog);
     call.write_as(change, origin).await?;
-    let done = json!({"notes": notes, "warnings": warnings});
+    let access = changed_access(&call.context, before, Vec::new(), None).await?;
+    let done = json!({"notes": notes, "warnings": warnings, "access": access});
     Ok(AdminResponse::ok(&done))
 }

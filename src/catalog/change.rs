@@ -124,6 +124,13 @@ pub fn is_access_control(entity: &EntitySchema) -> bool {
     entity.name.starts_with("rbac_")
 }
 
+/// Whether the rows are credentials, groups or permissions of consumers or Admin API users.
+pub fn grants_access(entity: &EntitySchema) -> bool {
+    let mut parents = entity.record.foreign_keys();
+    is_access_control(entity)
+        || parents.any(|(field, parent)| field.required && parent == "consumers")
+}
+
 /// The size of a large input: the number of its values, plus one for every 64 bytes of text.
 const LARGE_INPUT: usize = 1_000;
 

@@ -56,7 +56,7 @@ use uuid::Uuid;
 
 use crate::entities::ENTITIES;
 
-pub use change::{AffectedRow, Change, Edit, Plan, Written, is_access_control};
+pub use change::{AffectedRow, Change, Edit, Plan, Written, grants_access, is_access_control};
 pub use error::WriteError;
 pub use history::StoredChange;
 pub use page::{Page, RowPage, TagFilter, TaggedRow};

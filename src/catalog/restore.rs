@@ -79,7 +79,7 @@ impl CatalogDraft<'_> {
     }
 
     /// Replaces references to rows that are gone. If this makes two rows the same, such as two
-    /// plugins of one route, only one is kept.
+    /// plugins of one route, only one is kept. Tokens of a replaced OAuth 2.0 client are revoked.
     fn redirect(&mut self, entity: &'static EntitySchema, replaced: &mut ReplacedIds) {
         if replaced.is_empty() {
             return;
@@ -93,9 +93,15 @@ impl CatalogDraft<'_> {
             if !redirect_references(&mut body, replaced) {
                 continue;
             }
+            let has_new_client = row.parents().iter().any(|(parent, id)| {
+                *parent == "oauth2_credentials" && replaced.contains_key(&id.to_string())
+            });
             let body = body.as_object().cloned().unwrap_or_default();
             let row = Arc::new(Row::new(entity, id, &body).expiring(end));
             self.catalog.remove(entity, &id);
+            if entity.issued && has_new_client {
+                continue;
+            }
             match self.catalog.conflicting(&row) {
                 Some(other) => drop(replaced.insert(id.to_string(), other.id.to_string())),
                 None => self.catalog.insert(row),
@@ -105,8 +111,15 @@ impl CatalogDraft<'_> {
 }
 
 impl Catalog {
+    /// Whether a row exists with the same values, apart from its ID and timestamps.
+    pub fn has_same_values(&self, row: &Arc<Row>) -> bool {
+        let own = self.get(row.schema.name, &row.id).cloned();
+        let present = own.or_else(|| self.conflicting(row));
+        present.is_some_and(|present| given(&present) == given(row))
+    }
+
     /// The IDs of the Admin API users whose token a row of a backup replaces.
-    pub fn users_with_other_token(&self, row: &Row) -> Vec<Uuid> {
+    fn users_with_other_token(&self, row: &Row) -> Vec<Uuid> {
         let entity = row.schema.name;
         if entity != "rbac_users" {
             return Vec::new();
@@ -281,5 +294,13 @@ mod tests {
             let roles = next.rows("rbac_user_roles").map(|link| link.id.as_u128());
             assert_eq!(Vec::from_iter(roles), expected, "{number} {token}");
         }
+    }
+
+    #[test]
+    fn a_restored_client_does_not_get_the_tokens_of_another() {
+        let client = |number| row("oauth2_credentials", number, json!({"client_id": "app"}));
+        let token = row("oauth2_tokens", 3, json!({"credential": {"id": id(2)}}));
+        let next = restore(vec![client(2), token], vec![client(1)]).next;
+        assert_eq!(next.len("oauth2_tokens"), 0);
     }
 }

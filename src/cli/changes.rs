@@ -280,7 +280,7 @@ fn revert_in(
 }
 
 /// What the change of a dry run means for requests.
-pub fn warnings_of(tried: &Value) -> Vec<String> {
+fn warnings_of(tried: &Value) -> Vec<String> {
     let texts = [
         ("made_public", "this makes these routes public"),
         (
@@ -293,8 +293,12 @@ pub fn warnings_of(tried: &Value) -> Vec<String> {
         ),
     ];
     let lists = texts.into_iter().filter_map(|(field, text)| {
-        let names = tried[field].as_array()?.iter().filter_map(Value::as_str);
-        Some(format!("{text}: {}", Vec::from_iter(names).join(", ")))
+        let mut names = tried[field].as_array()?.iter().filter_map(Value::as_str);
+        let shown = Vec::from_iter(names.by_ref().take(20)).join(", ");
+        Some(match names.count() {
+            0 => format!("{text}: {shown}"),
+            more => format!("{text}: {shown} and {more} more"),
+        })
     });
     let bypassed = tried["bypassed"]
         .as_array()
@@ -315,6 +319,12 @@ pub fn warnings_of(tried: &Value) -> Vec<String> {
     let used = used.map(still_used);
     let warnings = lists.chain(bypassed).chain(broken).chain(used);
     warnings.map(|warning| one_line(&warning)).collect()
+}
+
+pub fn print_warnings_of(tried: &Value) {
+    for warning in warnings_of(tried) {
+        print_error(&format!("warning: {warning}"));
+    }
 }
 
 /// The warning for an item of `names_in_use`.

@@ -11,6 +11,7 @@ use schema::ValidationContext;
 use serde_json::json;
 
 use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
+use super::changes::print_warnings_of;
 use super::connection::NodeConnection;
 use super::missing_plugins::{LEAVE_OUT, print_kept};
 use super::output::label;
@@ -21,6 +22,7 @@ use super::{
 };
 use crate::actors::authority::{ChangeOrigin, ChangeSource};
 use crate::actors::catalog::{change_stored, load};
+use crate::admin::draft::access_effects;
 use crate::admin::running_node::Readiness;
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::missing_plugins::{self, accepting, is_missing};
@@ -29,6 +31,7 @@ use crate::entities::ENTITIES;
 use crate::model::Service;
 use crate::node;
 use crate::plugins;
+use crate::router::RouterFlavor;
 use crate::services::printable::one_line;
 use crate::settings::Settings;
 use crate::settings::value::Database;
@@ -148,7 +151,14 @@ pub fn import_document(
     let reset = advice::command(name, "migrations reset", settings);
     if settings.database == Database::Postgres {
         let store = node::connect(settings, None)?;
-        return import_to(&store, text, missing, schemas, &reset);
+        return import_to(
+            &store,
+            text,
+            missing,
+            schemas,
+            settings.router_flavor,
+            &reset,
+        );
     }
     if process::running(settings)?.is_some() {
         return import_to_node(text, printed, missing, settings, schemas);
@@ -161,7 +171,14 @@ pub fn import_document(
     }
     as_owner(&settings.prefix, || {
         let store = open_store(settings)?.not_clustered()?;
-        import_to(&store, text, missing, schemas, &reset)
+        import_to(
+            &store,
+            text,
+            missing,
+            schemas,
+            settings.router_flavor,
+            &reset,
+        )
     })
 }
 
@@ -191,6 +208,7 @@ fn import_to_node(
         .filter(|warning| !printed.iter().any(|seen| seen.as_str() == *warning))
         .chain(process::texts(&done, "notes"))
         .for_each(|line| print_error(&one_line(line)));
+    print_warnings_of(&done["access"]);
     Ok(())
 }
 
@@ -206,6 +224,7 @@ fn import_to(
     text: &str,
     missing: &MissingPlugins,
     schemas: &Schemas,
+    flavor: RouterFlavor,
     reset: &str,
 ) -> anyhow::Result<()> {
     let present = load(store)?;
@@ -227,7 +246,10 @@ fn import_to(
     }
     let origin = ChangeOrigin::new(ChangeSource::Import, None);
     match change_stored(store, &present, schemas, change, &origin)? {
-        Ok(_) => Ok(()),
+        Ok(after) => {
+            print_warnings_of(&access_effects(&present, &after, &[], flavor, None).into());
+            Ok(())
+        }
         Err(e) => fail(format!("Failed importing:\n{e}")),
     }
 }

@@ -1,6 +1,6 @@
 //! What it means to import a document: its entities are added, or replace those with their IDs.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use schema::Value;
@@ -8,7 +8,8 @@ use uuid::Uuid;
 
 use super::present::label_in_file;
 use super::{Document, located};
-use crate::catalog::{Catalog, Change, Row};
+use crate::catalog::{Catalog, Change, Row, grants_access};
+use crate::entities::ENTITIES;
 
 /// Their hashes are only valid for the ID of their consumer.
 const PASSWORDS: &str = "basicauth_credentials";
@@ -24,7 +25,8 @@ pub fn change(
     let kept = kept_routes(present, &document.rows);
     if document.is_export {
         must_not_merge_consumers(present, &document.rows)?;
-        let notes = [conflicts, kept, restored_tokens(present, &document.rows)].concat();
+        let mut notes = [conflicts, kept].concat();
+        notes.extend(restored_access(present, &document.rows));
         Ok((Change::Restore(document.rows), notes))
     } else if conflicts.is_empty() {
         Ok((Change::Import(document.rows), kept))
@@ -37,19 +39,25 @@ pub fn change(
     }
 }
 
-/// Fails if a consumer would replace one with another username, and get its credentials.
+/// Fails if a consumer would replace somebody else, and get their credentials.
 fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), String> {
-    let consumers = || rows.iter().filter(|row| row.schema.name == "consumers");
-    let imported: HashSet<Uuid> = consumers().map(|row| row.id).collect();
-    let merged = Vec::from_iter(consumers().filter_map(|row| {
-        let body = row.object();
-        let other = present.find("consumers", "custom_id", body.get("custom_id")?.as_str()?)?;
-        let name = other.object().remove("username").filter(Value::is_string)?;
-        (!imported.contains(&other.id) && body.get("username") != Some(&name)).then(|| {
-            let (own, other) = (label_in_file(row, present), label_in_file(other, present));
-            format!("{own} has the same custom_id as {other} in the store")
-        })
-    }));
+    let imported: HashSet<Uuid> = rows.iter().map(|row| row.id).collect();
+    let mut merged = Vec::new();
+    for row in rows.iter().filter(|row| row.schema.name == "consumers") {
+        let body = Value::Object(row.object());
+        for [same, different] in [["username", "custom_id"], ["custom_id", "username"]] {
+            if let Some(value) = body[same].as_str()
+                && let Some(other) = present.find("consumers", same, value)
+                && !imported.contains(&other.id)
+                && Value::Object(other.object())[different] != body[different]
+            {
+                let (own, other) = (label_in_file(row, present), label_in_file(other, present));
+                merged.push(format!(
+                    "{own} has the same {same} as {other} in the store, but another {different}"
+                ));
+            }
+        }
+    }
     match merged.is_empty() {
         true => Ok(()),
         false => Err(format!(
@@ -59,18 +67,29 @@ fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), 
     }
 }
 
-/// Warns about Admin API users whose token changes, as the one in a backup may have been revoked.
-fn restored_tokens(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
-    let users = rows
-        .iter()
-        .filter(|row| !present.users_with_other_token(row).is_empty());
-    let names = users.map(|user| label_in_file(user, present));
-    Vec::from_iter(names.map(|user| {
+/// Warns about credentials and permissions that a backup brings back into a store that is in use.
+fn restored_access(present: &Catalog, rows: &[Arc<Row>]) -> Option<String> {
+    if ENTITIES.iter().all(|entity| present.len(entity.name) == 0) {
+        return None;
+    }
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for row in rows.iter().filter(|row| grants_access(row.schema)) {
+        if !present.has_same_values(row) {
+            *counts.entry(row.schema.name).or_default() += 1;
+        }
+    }
+    let counts = Vec::from_iter(
+        counts
+            .iter()
+            .map(|(entity, count)| format!("{count} {entity}")),
+    );
+    (!counts.is_empty()).then(|| {
         format!(
-            "warning: {user} gets the token and roles from the file; replace the token if \
-             it was revoked"
+            "warning: this adds or changes {}; access that was revoked since the export works \
+             again, so check the change with 'troop changes'",
+            counts.join(", ")
         )
-    }))
+    })
 }
 
 /// Warns about unnamed routes that stay beside a new route of their service. They may be earlier
@@ -79,7 +98,15 @@ fn kept_routes(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
     let routes = || rows.iter().filter(|row| row.schema.name == "routes");
     let imported: HashSet<Uuid> = routes().map(|route| route.id).collect();
     let new = routes().filter(|route| present.get("routes", &route.id).is_none());
-    let services: HashSet<_> = new.map(|route| route.parents()).collect();
+    let mut services: HashSet<_> = new.map(|route| route.parents()).collect();
+    // the routes of a replaced service move to the imported one
+    for service in rows.iter().filter(|row| row.schema.name == "services") {
+        services.extend(
+            present
+                .conflicting(service)
+                .map(|old| vec![("services", old.id)]),
+        );
+    }
     let kept = present.rows("routes").filter(|route| {
         !imported.contains(&route.id)
             && route.name().is_none()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use schema::{EntitySchema, Field, Object, ValidationContext, Value};
 use serde_json::json;
+use sha2::{Digest, Sha256};
 use uuid::{Uuid, Version};
 
 use super::ids::id_of_content;
@@ -32,8 +33,9 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
             let parents = known.parents(&tree.items, at);
             let earlier = earlier_row(item, &parents, present).filter(|row| !known.is_used(row));
             let id = earlier.map(|row| row.id).or_else(|| {
-                credential_key(entity, &stored_values(item))?;
-                repeat_with(|| credential_id(item, &parents, &mut same_content)).find(|id| {
+                let values = stored_values(item);
+                let (_, key) = credential_key(entity, &values)?;
+                repeat_with(|| credential_id(item, key, &parents, &mut same_content)).find(|id| {
                     !written.contains(&(entity.name, *id)) && present.get(entity.name, id).is_none()
                 })
             });
@@ -82,12 +84,18 @@ fn earlier_row<'a>(
     }
 }
 
-/// The next ID for a new credential whose key is in the document. It doesn't depend on a secret
-/// key, and is never that of a credential whose key is generated.
-fn credential_id(item: &DocumentEntity, parents: &Object, others: &mut HashMap<Uuid, u64>) -> Uuid {
-    let mut content = item.input.clone();
-    content.extend(parents.clone());
-    Uuid::new_v5(&id_of_content(item.entity, &content, None, others), b"key")
+/// The next ID for a new credential whose key is in the document. IDs aren't secret, so it only
+/// depends on one byte of the key's hash. That usually keeps different keys apart if they are
+/// imported on both sides of a partition.
+fn credential_id(
+    item: &DocumentEntity,
+    key: &str,
+    parents: &Object,
+    others: &mut HashMap<Uuid, u64>,
+) -> Uuid {
+    let mut content = parents.clone();
+    content.insert("hash".to_owned(), Sha256::digest(key)[0].into());
+    id_of_content(item.entity, &content, None, others)
 }
 
 /// Gives entities their derived IDs, or variants of those that belong to other entities. `items`

@@ -48,7 +48,16 @@ impl FormKind {
         Self::all(headers).flatten().next()
     }
 
-    /// Of a list of types, some upstreams use the first and others the last.
+    /// Whether one follows another type. Some upstreams use the first, and others the last.
+    pub fn is_ambiguous(headers: &Headers) -> bool {
+        let mut kinds = Self::all(headers);
+        let first = kinds.next().flatten();
+        // multipart types can differ in their boundaries
+        kinds
+            .flatten()
+            .any(|kind| Some(kind) != first || kind == Self::Multipart)
+    }
+
     fn all(headers: &Headers) -> impl Iterator<Item = Option<Self>> {
         let values = headers.get_all("content-type");
         let types = values.flat_map(|value| value.split(|byte| *byte == b','));
@@ -272,13 +281,7 @@ pub fn require_readable(headers: &Headers) -> Result<(), &'static str> {
 
 /// Fails if upstreams could read the body differently because of its `Content-Type`.
 pub fn require_clear_type(headers: &Headers) -> Result<(), &'static str> {
-    let mut kinds = FormKind::all(headers);
-    let first = kinds.next().flatten();
-    // multipart types can differ in their boundaries
-    if kinds
-        .flatten()
-        .any(|kind| Some(kind) != first || kind == FormKind::Multipart)
-    {
+    if FormKind::is_ambiguous(headers) {
         Err("Content-Type must have only one type")
     } else if has_other_charset(headers) {
         Err(NOT_UTF8)

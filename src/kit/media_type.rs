@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use schema::Value;
 
+use super::form::FormKind;
 use crate::http::Headers;
 
 /// A configured media type. Type and subtype can be `*`.
@@ -24,6 +25,10 @@ impl MediaType {
             return None;
         };
         let text = std::str::from_utf8(value).ok()?;
+        // parsers disagree about where quotes end
+        if FormKind::is_ambiguous(headers) {
+            return None;
+        }
         // an empty parameter at the end changes nothing
         Self::parse(text.trim_end_matches([';', ' ', '\t']))
     }
@@ -45,7 +50,7 @@ impl MediaType {
             let name = name.trim().to_ascii_lowercase();
             let value = value.trim();
             let quoted = value.strip_prefix('"').and_then(|v| v.strip_suffix('"'));
-            if quoted.is_none() && value.contains(',') {
+            if quoted.is_none_or(|text| text.contains('"')) && value.contains(',') {
                 // another type follows
                 return None;
             }
@@ -114,9 +119,9 @@ pub fn check(value: &Value) -> Result<(), String> {
 
 /// Whether ASCII characters have their usual bytes in this charset, and no other characters do.
 pub fn extends_ascii(charset: &str) -> bool {
-    matches!(charset, "utf-8" | "utf8" | "us-ascii" | "ascii")
-        || charset.starts_with("iso-8859-")
-        || charset.starts_with("windows-125")
+    let families = ["iso-8859-", "windows-125", "cp125", "koi8-"];
+    matches!(charset, "utf-8" | "utf8" | "us-ascii" | "ascii" | "latin1")
+        || families.iter().any(|family| charset.starts_with(family))
 }
 
 /// [`MediaType::has_other_charset`] for the body that belongs to these headers. Also understands
@@ -177,6 +182,9 @@ mod tests {
             (b"application/json; a=\xe9", true, false),
             (b"text/plain, Application/JSON", true, false),
             (b"text/plain; a=b, application/json", true, false),
+            (br#"application/json;a="x",text/xml,"""#, true, false),
+            (br#"text/plain;a="x,application/json,""#, true, false),
+            (br#"application/json;a="x,y""#, true, true),
             (b"text/plain;", false, true),
             (b"application/jsonp", false, true),
         ] {

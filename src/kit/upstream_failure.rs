@@ -17,9 +17,10 @@ pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     if x.upstream.inconclusive {
         return None;
     }
-    // a plugin may have replaced the upstream's response
+    // a plugin may have replaced the upstream's response, or the gateway's error
     let received = x.attempts.last().and_then(|attempt| attempt.status);
-    let status = received.unwrap_or(x.response.status);
+    let own = x.error.as_ref().map(|error| error.status);
+    let status = received.or(own).unwrap_or(x.response.status);
     // the client has disconnected
     if received.is_none() && status == 499 {
         return None;
@@ -31,7 +32,9 @@ pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::has_upstream_failed;
+    use crate::plugin::exchange::GatewayError;
     use crate::plugin::now;
+    use crate::plugin::reply::ReplyBody;
     use crate::plugin::testing::exchange;
 
     #[test]
@@ -42,5 +45,18 @@ mod tests {
             x.response.status = status;
             assert_eq!(has_upstream_failed(&x), Some(has_failed), "{status}");
         }
+    }
+
+    #[test]
+    fn an_error_is_a_failure_whatever_status_the_client_gets() {
+        let mut x = exchange("GET", "/", &[]);
+        x.timing.upstream_started = Some(now());
+        x.response.status = 200;
+        x.error = Some(GatewayError {
+            status: 502,
+            plugin: None,
+            message: ReplyBody::Default,
+        });
+        assert_eq!(has_upstream_failed(&x), Some(true));
     }
 }

@@ -70,7 +70,10 @@ fn the_order_of_equal_routes_of_the_same_age_is_arbitrary() {
         let found = linted(limited(document));
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].reason.contains("arbitrary"), is_arbitrary);
-        assert_eq!(found[0].fix.starts_with("delete it"), !is_arbitrary);
+        assert_eq!(
+            found[0].fix.starts_with("change its conditions"),
+            !is_arbitrary
+        );
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::catalog::{Catalog, Row};
-use crate::model::{PluginRow, Route};
+use crate::model::{PluginRow, Route, Service};
 use crate::plugin::{Descriptor, Purpose};
 use crate::plugins::plugin;
 use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
@@ -65,14 +65,14 @@ fn bypassed<'a>(
     flavor: RouterFlavor,
 ) -> Vec<[&'a Arc<Row>; 2]> {
     let (before, after) = (old.catalog, new.catalog);
-    let changed = changed_routes(before, after).chain(changed_routes(after, before));
-    let services = BTreeSet::from_iter(changed.map(|route| service_of(route)));
-    let affected = |catalog: &'a Catalog| {
-        catalog
-            .rows("routes")
-            .filter(|route| services.contains(&service_of(route)))
-    };
-    if !affected(before).any(|route| old.guards(route).has_any()) {
+    let changed = |own, other| changed_routes(own, other).map(move |route| url_of(route, own));
+    let urls = BTreeSet::from_iter(changed(before, after).chain(changed(after, before)));
+    let ids = BTreeSet::from_iter(changed_routes(after, before).map(|route| service_of(route)));
+    let affected =
+        Vec::from_iter(before.rows("routes").filter(|route| {
+            ids.contains(&service_of(route)) || urls.contains(&url_of(route, before))
+        }));
+    if !affected.iter().any(|route| old.guards(route).has_any()) {
         return Vec::new();
     }
     let routers = [before, after].map(|catalog| CatalogRouter::of(catalog, flavor));
@@ -96,7 +96,7 @@ fn bypassed<'a>(
     let added = || changed_routes(after, before).flat_map(samples);
     added().for_each(|sample| compare(RouterInput::of(&sample.exchange)));
     let mixed = Vec::from_iter(added().take(MAX_MIXED));
-    for present in affected(before).flat_map(samples) {
+    for present in affected.into_iter().flat_map(samples) {
         compare(RouterInput::of(&present.exchange));
         // hosts and headers can count more than a longer path
         for sample in &mixed {
@@ -108,7 +108,9 @@ fn bypassed<'a>(
     }
     let weakened = moved.into_values().filter(|[from, to]| {
         // a route without a service only exists to stop requests
-        let is_same_service = service_of(from).is_none_or(|own| service_of(to) == Some(own));
+        let is_same_service = service_of(from).is_none_or(|own| {
+            service_of(to) == Some(own) || url_of(from, before) == url_of(to, after)
+        });
         is_same_service && new.guards(to).are_weaker_than(&old.guards(from))
     });
     weakened.collect()
@@ -120,6 +122,16 @@ fn changed_routes<'a>(own: &'a Catalog, other: &'a Catalog) -> impl Iterator<Ite
         let same = other.get("routes", &row.id);
         same.is_none_or(|same| !Arc::ptr_eq(row, same))
     })
+}
+
+/// The host, port and path of a route's service. Services with the same ones count as one, such as
+/// the two that a new name in a file results in.
+fn url_of(route: &Row, catalog: &Catalog) -> Option<String> {
+    let service = catalog
+        .get("services", &service_of(route)?)?
+        .typed::<Service>()?;
+    let path = service.path.as_deref().unwrap_or("/");
+    Some(format!("{}:{}{path}", &*service.host, service.port))
 }
 
 fn service_of(route: &Row) -> Option<Uuid> {

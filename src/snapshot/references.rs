@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use crate::catalog::vault::is_reference;
 use crate::catalog::{Catalog, Row};
-use crate::{entities, plugins};
+use crate::entities;
+use crate::plugins;
 
 /// A value that reaches beyond its entity.
 #[derive(PartialEq)]

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::link::LinkedCluster;
 use super::{Cluster, write};
-use crate::support::Node;
+use crate::support::{Node, wait_for};
 
 /// Creates a key without waiting for other nodes. Returns its ID.
 fn add_key(node: &Node, number: usize) -> String {
@@ -77,7 +77,7 @@ fn revoking_a_key_also_revokes_its_duplicate() {
     linked.cluster.meet();
     linked.isolate(2);
     for node in [&nodes[0], &nodes[2]] {
-        for key in ["deleted", "rotated", "tagged"] {
+        for key in ["deleted", "rotated", "tagged", "expired"] {
             node.admin
                 .add("/consumers/ann/key-auth", json!({"key": key}));
         }
@@ -94,11 +94,18 @@ fn revoking_a_key_also_revokes_its_duplicate() {
     admin
         .patch("/key-auths/tagged", json!({"tags": ["a"]}))
         .expect(200);
+    admin
+        .patch("/key-auths/expired", json!({"ttl": 1}))
+        .expect(200);
+    wait_for("the duplicate of the expired key is deleted", || {
+        admin.get("/cluster/conflicts").expect(200)["data"][1].is_null()
+    });
     admin.post("/cluster/barrier", json!({})).expect(200);
     for node in nodes {
         for path in [
             "/key-auths/deleted",
             "/key-auths/rotated",
+            "/key-auths/expired",
             "/consumers/ann/acls/staff",
         ] {
             assert_eq!(node.admin.get(path).status, 404, "{path}");
@@ -106,6 +113,33 @@ fn revoking_a_key_also_revokes_its_duplicate() {
         let conflicts = node.admin.get("/cluster/conflicts").expect(200);
         assert_eq!(conflicts["data"].as_array().map(Vec::len), Some(1));
     }
+    admin.delete("/consumers/ann").expect(204);
+    let undone = nodes[1].run(&["undo"]);
+    assert!(undone.success, "{undone:?}");
+    admin.get("/key-auths/tagged").expect(200);
+}
+
+#[test]
+fn the_password_of_another_consumer_is_no_duplicate() {
+    let linked = LinkedCluster::start(3);
+    let nodes = &linked.cluster.nodes;
+    let consumers = [(&nodes[0], "ann"), (&nodes[2], "bob")];
+    for (node, name) in consumers {
+        node.admin.add("/consumers", json!({"username": name}));
+    }
+    linked.cluster.meet();
+    linked.isolate(2);
+    for (node, name) in consumers {
+        let path = format!("/consumers/{name}/basic-auth");
+        node.admin
+            .add(&path, json!({"username": "x", "password": name}));
+        key_of(node, name);
+    }
+    linked.mend();
+    let admin = &nodes[1].admin;
+    admin.delete("/consumers/ann").expect(204);
+    admin.get("/consumers/bob/basic-auth/x").expect(200);
+    admin.get("/key-auths/same").expect(404);
 }
 
 #[test]

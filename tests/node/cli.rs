@@ -274,7 +274,7 @@ fn errors_of_commands_say_what_to_do_next() {
         ),
         (&["check", &declarative], ("prefix", "/nowhere"), &parse),
         (
-            &["stop", "-p", &prefix],
+            &["reload", "-p", &prefix],
             ("log_level", "info"),
             &format!("'troop start -p {prefix}'"),
         ),

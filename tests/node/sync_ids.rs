@@ -156,16 +156,18 @@ fn edited_entities_without_names_can_be_imported_again() {
 /// Otherwise, a node that joins after an import would bring back a revoked key.
 #[test]
 fn imported_keys_have_the_same_id_on_all_nodes() {
-    let [first, second] = [Node::start(&[]), Node::start(&[])].map(|node| {
-        let anna = json!({"username": "anna", "keyauth_credentials": [{"key": "k1"}]});
+    let [first, second, other] = ["k1", "k1", "k2"].map(|key| {
+        let node = Node::start(&[]);
+        let anna = json!({"username": "anna", "keyauth_credentials": [{"key": key}]});
         import(&node, json!({"consumers": [anna]}));
-        node.admin.get("/key-auths/k1").expect(200)["id"].clone()
+        node.admin.get(&format!("/key-auths/{key}")).expect(200)["id"].clone()
     });
     assert_eq!(first, second);
+    assert_ne!(first, other);
 }
 
 #[test]
-fn a_backup_does_not_merge_consumers_with_different_usernames() {
+fn a_backup_does_not_merge_different_consumers() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let backup = folder.path("backup.yml");
     node.admin
@@ -179,5 +181,35 @@ fn a_backup_does_not_merge_consumers_with_different_usernames() {
     let done = node.run(&["config", "db_import", &backup]);
     let expected = "consumer 'anna' has the same custom_id as consumer 'mallory'";
     assert!(!done.success && done.stderr.contains(expected), "{done:?}");
-    node.admin.get("/consumers/mallory").expect(200);
+    let namesake = json!({"username": "anna", "custom_id": "8"});
+    node.admin.patch("/consumers/mallory", namesake).expect(200);
+    let done = node.run(&["config", "db_import", &backup]);
+    assert!(
+        !done.success && done.stderr.contains("but another custom_id"),
+        "{done:?}"
+    );
+}
+
+#[test]
+fn a_restore_warns_about_the_access_that_it_brings_back() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let (backup, admin) = (folder.path("backup.yml"), &node.admin);
+    admin.add("/consumers", json!({"username": "anna"}));
+    admin.add("/consumers/anna/key-auth", json!({"key": "k"}));
+    admin.add("/routes", json!({"name": "r", "paths": ["/"]}));
+    admin.add(
+        "/plugins",
+        json!({"name": "key-auth", "instance_name": "p", "enabled": false}),
+    );
+    assert!(node.run(&["config", "db_export", &backup]).success);
+    let restore = || node.run(&["config", "db_import", &backup]).stderr;
+    assert!(!restore().contains("warning"));
+    admin.delete("/key-auths/k").expect(204);
+    admin
+        .patch("/plugins/p", json!({"enabled": true}))
+        .expect(200);
+    let said = restore();
+    for part in ["adds or changes 1 keyauth_credentials", "routes public: r"] {
+        assert!(said.contains(part), "{said}");
+    }
 }

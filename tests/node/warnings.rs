@@ -145,3 +145,27 @@ fn a_diff_warns_about_routes_that_lose_their_protection() {
         assert!(text.contains(part), "{part}: {text}");
     }
 }
+
+#[test]
+fn warnings_about_access_follow_renamed_services_and_moved_plugins() {
+    let folder = Folder::create();
+    let write = |file: &str, name: &str, [of_service, of_route]: [bool; 2]| {
+        let plugin = json!({"name": "ip-restriction", "config": {"allow": ["10.0.0.1"]}});
+        let plugins = |has: bool| Vec::from_iter(has.then_some(&plugin));
+        let service = json!({"name": name, "host": "s.test", "plugins": plugins(of_service),
+            "routes": [{"paths": ["/a"], "plugins": plugins(of_route)}]});
+        let document = json!({"_format_version": "3.0", "services": [service]});
+        folder.write(file, document.to_string())
+    };
+    let old = write("old.json", "s", [false, true]);
+    for (name, places, warns) in [
+        ("renamed", [false, false], true),
+        ("renamed", [false, true], false),
+        ("s", [false, false], true),
+        ("s", [true, false], false),
+    ] {
+        let new = write("new.json", name, places);
+        let text = troop(&["config", "diff", &new, "--against", &old], &[]).stderr;
+        assert_eq!(text.contains("warning"), warns, "{name} {places:?}: {text}");
+    }
+}

@@ -2,7 +2,7 @@
   import { untrack } from "svelte";
   import { all, allowed, apiPath, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { capitalized, count, dayOf, nameOf, timeOfDay, utc } from "../format";
+  import { capitalized, count, dayOf, labelOf, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy, health } from "../live.svelte";
   import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
@@ -382,7 +382,7 @@
             <h3>{capitalized(noun(row.entity))}</h3>
             {#if kindOf(row.entity) && row.action !== "deleted"}
               <a class="m cut" href={pageOf(row.entity, { id: row.id })}>{nameOfChanged(row)}</a>
-            {:else}<b class="m cut">{nameOf(row)}</b>{/if}
+            {:else}<b class="m cut">{labelOf(row)}</b>{/if}
             {#if row.place}<span class="mid cut" title={row.place}>{row.place}</span>{/if}
             <span class="dim small end">{row.action}</span>
           </div>

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { apiPath, get, type Row } from "../api.svelte";
-  import { nameOf } from "../format";
+  import { labelOf } from "../format";
   import { kindOf, kinds, noun, pageOf, type FormSubject } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import { entryOf } from "../parts/export";
@@ -79,7 +79,7 @@
     const hasPage = kind && !parent && !scope && !isBulk;
     go(hasPage ? pageOf(path, row) : back);
     const added = isBulk ? `Added ${one} to ${targetText}` : `Added ${one}`;
-    const text = verb === "New" ? `Created ${one} ${nameOf(row)}` : added;
+    const text = verb === "New" ? `Created ${one} ${labelOf(row)}` : added;
     selection.clear();
     void saySaved(id ? "Saved" : text, row.id, response);
   }

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { apiPath, get, request, type ApiError, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
-  import { nameOf, targetHealth, timeOfDay } from "../format";
+  import { labelOf, targetHealth, timeOfDay } from "../format";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { isFailing, problemOf } from "../live.svelte";
   import Access from "../parts/Access.svelte";
@@ -70,7 +70,7 @@
   });
 
   const scopes = $derived(Object.entries(SCOPES).filter(([, field]) => isPlugin && row?.[field]));
-  const name = $derived(row ? nameOf(row) : key);
+  const name = $derived(row ? labelOf(row) : key);
   const above = $derived(kind.path === "routes" ? kindOf("services")! : kind);
   /** What the entity belongs to: the collection, and the field with its ID. */
   const owner = $derived(

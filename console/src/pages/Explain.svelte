@@ -1,7 +1,7 @@
 <script lang="ts">
   import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
-  import { capitalized, count, date, duration, expiry, nameOf } from "../format";
+  import { capitalized, count, date, duration, expiry, labelOf, nameOf } from "../format";
   import { pathHint } from "../hints";
   import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../keys";
   import { pageOf } from "../kinds";
@@ -49,7 +49,7 @@
       headers.push({ name, value: values[0] });
     }
     await explain();
-    if (found && found.route?.id !== route.id) missed = nameOf(route);
+    if (found && found.route?.id !== route.id) missed = labelOf(route);
   }
 
   /** A path that the usual kinds of patterns match. */
@@ -262,15 +262,15 @@
                   <td>
                     <a class="m" href={pageOf("routes", found.route)}>{nameOf(found.route)}</a>
                   </td>
-                  <td class="flex above-900"><code>{found.route.matches}</code></td>
+                  <td class="wrapped above-900"><code>{found.route.matches}</code></td>
                   <td class="ok m">Matched</td>
                 </tr>
               {/if}
               {#each found.other_routes.slice(0, 5) as route (route.id)}
                 <tr>
                   <td><a href={pageOf("routes", route)}>{nameOf(route)}</a></td>
-                  <td class="flex above-900"><code>{route.matches}</code></td>
-                  <td class="dim">{capitalized(route.reason)}</td>
+                  <td class="wrapped above-900"><code>{route.matches}</code></td>
+                  <td class="wrapped dim">{capitalized(route.reason)}</td>
                 </tr>
               {/each}
             </tbody>

@@ -29,7 +29,7 @@
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
-  import { adminUrl, node, proxyUrl, saySaved } from "../state.svelte";
+  import { adminUrl, labelBy, node, proxyUrl, saySaved } from "../state.svelte";
 
   /** What clients need to send, with the plugin that checks it. */
   const ACCESS: Record<string, string | null> = {
@@ -517,7 +517,7 @@
           {/if}
         {:else if taken}
           <span class="warn">
-            <Status is="warn" label="Note" /> Now goes to {taken.name ?? taken.id}{isTwin(taken)
+            <Status is="warn" label="Note" /> Now goes to {labelBy("routes", taken)}{isTwin(taken)
               ? ", which has the same path and may keep its requests"
               : ""}
           </span> ·
@@ -526,7 +526,7 @@
         {/if}
         {#if shadowed}
           <span class="warn">
-            <Status is="warn" label="Note" /> May take requests from {shadowed.name ?? shadowed.id}
+            <Status is="warn" label="Note" /> May take requests from {labelBy("routes", shadowed)}
           </span> ·
         {/if}
         {#if ownPath === "/"}Without a path, the route matches all paths
@@ -664,7 +664,7 @@
         <p class="mid">
           {#if isPending}Apply the changes before you send the test request.
           {:else if rival}
-            <a class="link" href={pageOf("routes", rival)}>{rival.name ?? rival.id}</a>
+            <a class="link" href={pageOf("routes", rival)}>{labelBy("routes", rival)}</a>
             {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the path
             or host of one of the routes.
           {:else if isRefused}

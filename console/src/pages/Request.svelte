@@ -6,6 +6,7 @@
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import { place, to } from "../router.svelte";
+  import { labelBy } from "../state.svelte";
 
   /** A recent request: what happened to it, and why. */
   const [, id] = place.segments;
@@ -99,7 +100,7 @@
             <dt>{capitalized(field)}</dt>
             <dd>
               <a class="m" href={pageOf(path, { id: request[field].id })}>
-                {request[field].name ?? request[field].id}
+                {labelBy(path, request[field])}
               </a>
             </dd>
           {/if}

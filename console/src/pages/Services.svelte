@@ -9,6 +9,7 @@
     count,
     date,
     hoursAgo,
+    labelOf,
     nameOf,
     number,
     percent,
@@ -72,7 +73,7 @@
 
   const width = $derived(innerWidth.current ?? 0);
   /** The heading of a service spans the columns that the `above-` classes don't hide. */
-  const columns = $derived(width > 1320 ? 8 : width > 900 ? 6 : 3);
+  const columns = $derived(width > 1560 ? 8 : width > 1320 ? 7 : width > 900 ? 6 : 3);
 
   let services: Row[] = $state.raw([]);
   let routes: Row[] = $state.raw([]);
@@ -92,7 +93,7 @@
         allowed(all("/upstreams?details=1"), []),
       ]);
       services = ofServices.sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
-      routes = ofRoutes.sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
+      routes = ofRoutes.sort((a, b) => labelOf(a).localeCompare(labelOf(b)));
       upstreams = new Map(ofUpstreams.map((upstream) => [upstream.name, upstream.details]));
       [isLoaded, error] = [true, ""];
     } catch (failure) {
@@ -213,6 +214,12 @@
     return view === "idle" && !!traffic && !isWholeList(traffic);
   }
   const showsUse = $derived(["idle", "unused"].includes(chosen[0]));
+  /** On laptops, paths need the room of one of these columns. */
+  const [timeClass, latencyClass] = $derived(
+    showsUse || chosen[0] === "changed"
+      ? ["above-1320", "above-1560"]
+      : ["above-1560", "above-1320"],
+  );
 
   const isWhole = $derived(!q && !chosen[0]);
 
@@ -373,8 +380,8 @@
           startsHigh
         />
         <SortHeading title="Failed" field="failed" {sorted} class="num share" startsHigh />
-        <SortHeading title="p95" field="p95" {sorted} class="num share above-1320" startsHigh />
-        <th scope="col" class="w3 above-1320">{showsUse ? "Last used" : "Changed"}</th>
+        <SortHeading title="p95" field="p95" {sorted} class="num share {latencyClass}" startsHigh />
+        <th scope="col" class="w3 {timeClass}">{showsUse ? "Last used" : "Changed"}</th>
       </tr>
     </thead>
     <tbody {@attach view.watch}>
@@ -390,7 +397,7 @@
             <td class={{ indent: !isFlat }}>
               <RouteName {route} {load} isDisabled={isDisabled(route)} />
             </td>
-            <td class="above-900">
+            <td class="above-900" title={match(route)}>
               <code>{match(route)}</code>
               <span class="dim small">{(route.hosts ?? []).join(", ")}</span>
             </td>
@@ -419,10 +426,10 @@
             <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>
               {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
             </td>
-            <td class="num above-1320">
+            <td class="num {latencyClass}">
               {load && load.total.p95 !== null ? `${number(load.total.p95)} ms` : "–"}
             </td>
-            <td class="above-1320 dim">
+            <td class="dim {timeClass}">
               {#if showsUse}{hoursAgo(usage.last.get(route.id) ?? null)}
               {:else}<Time at={route.updated_at} />{/if}
             </td>

@@ -1,7 +1,7 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { all, allowed, get, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { capitalized, count, nameOf, number } from "../format";
+  import { capitalized, count, labelOf, nameOf, number } from "../format";
   import { pageOf } from "../kinds";
   import { hides } from "../roles";
   import { keepFresh } from "../state.svelte";
@@ -33,14 +33,18 @@
   const loading = keepFresh(async () => {
     const found: Row[] = (await allowed(get(`/consumers/${consumer.id}/access`), { data: [] }))
       .data;
+    if (found.some(({ route }) => !route.name)) {
+      const byId = new Map((await allowed(all("/routes"), [])).map((route) => [route.id, route]));
+      for (const each of found) each.route = byId.get(each.route.id) ?? each.route;
+    }
     routes = found.sort(
-      (a, b) => rank(a) - rank(b) || nameOf(a.route).localeCompare(nameOf(b.route)),
+      (a, b) => rank(a) - rank(b) || labelOf(a.route).localeCompare(labelOf(b.route)),
     );
   });
 
   function exportCsv() {
     const rows = routes.map(({ route, result, access, rate_limit: limit, assumption }) => [
-      nameOf(route),
+      labelOf(route),
       RESULTS[result],
       access.summary,
       limit,
@@ -75,22 +79,24 @@
       <caption class="hidden">Access to routes</caption>
       <thead>
         <tr>
-          <th scope="col" class={{ flex: isNarrow }}>Route</th>
-          {#if !isNarrow}<th scope="col" class="flex above-900">Access</th>{/if}
+          <th scope="col">Route</th>
+          {#if !isNarrow}<th scope="col" class="above-900">Access</th>{/if}
           <th scope="col" class="above-900">Rate limit</th><th scope="col">Result</th>
         </tr>
       </thead>
       <tbody>
         {#each shown as each (each.route.id)}
           <tr class={{ dim: each.result === "denied" }} data-row>
-            <td class={{ flex: isNarrow }}>
-              <a class="m" href={pageOf("routes", each.route)}>{nameOf(each.route)}</a>
+            <td class="wrapped">
+              <a class="m" href={pageOf("routes", each.route)}>{labelOf(each.route)}</a>
             </td>
-            {#if !isNarrow}<td class="flex above-900">{capitalized(each.access.summary)}</td>{/if}
-            <td class="above-900">
+            {#if !isNarrow}
+              <td class="wrapped above-900">{capitalized(each.access.summary)}</td>
+            {/if}
+            <td class="wrapped above-900">
               {each.result === "denied" ? "–" : (each.rate_limit ?? "None")}
             </td>
-            <td title={each.assumption}>
+            <td class="wrapped" title={each.assumption}>
               {each.reason && !isNarrow ? capitalized(each.reason) : RESULTS[each.result]}
               {#if each.assumption}<sup>{assumptions.indexOf(each.assumption) + 1}</sup>{/if}
             </td>

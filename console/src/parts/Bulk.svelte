@@ -3,7 +3,7 @@
   import { deleted, refreshed, rejection, retagged, switched, type BatchedRequest } from "../bulk";
   import { CHANGED, effectsOf, gistOf } from "../confirm.svelte";
   import { plain } from "../document";
-  import { capitalized, count, nameOf } from "../format";
+  import { capitalized, count, labelOf } from "../format";
   import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { counted, selection, type Selected } from "../selection.svelte";
@@ -257,10 +257,10 @@
       {#each effects as effect}<p class="note warn">{effect}</p>{/each}
       <div class="preview">
         {#each affected.slice(0, SHOWN) as row (row.id)}
-          {#if action === "delete"}<p class="cut">{nameOf(row)}</p>
+          {#if action === "delete"}<p class="cut">{labelOf(row)}</p>
           {:else}
             {const [before, after] = $derived(difference(row))}
-            <h3 class="cut">{nameOf(row)}</h3>
+            <h3 class="cut">{labelOf(row)}</h3>
             <Diff {before} {after} />
           {/if}
         {/each}

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { allowed, get, request, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
-  import { capitalized, nameOf } from "../format";
+  import { capitalized, labelOf } from "../format";
   import { kindOf, noun } from "../kinds";
   import { health } from "../live.svelte";
   import { readableVersion } from "../references";
@@ -61,7 +61,7 @@
 <div class="panel conflict stack">
   <p>
     <Status is="warn" label="conflict" />
-    <b class="m">{capitalized(noun(conflict.kind))} {nameOf(conflict.body ?? conflict)}</b>
+    <b class="m">{capitalized(noun(conflict.kind))} {labelOf(conflict.body ?? conflict)}</b>
     <span class="dim">{capitalized(conflict.reason)}</span>
   </p>
   {#if current && isReplaced}

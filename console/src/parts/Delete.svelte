@@ -1,7 +1,7 @@
 <script lang="ts">
   import { all, allowed, request, writes, type Row } from "../api.svelte";
   import { CHANGED, effectsOf, gistOf, reachOf } from "../confirm.svelte";
-  import { count, joined, nameOf } from "../format";
+  import { count, joined, labelOf } from "../format";
   import { noun } from "../kinds";
   import { mayRevert, needs, seesPart } from "../roles";
   import { release } from "../router.svelte";
@@ -81,7 +81,7 @@
       dialog.close();
       release();
       done();
-      await saySaved(`Deleted ${one} ${nameOf(row)}`, row.id, response);
+      await saySaved(`Deleted ${one} ${labelOf(row)}`, row.id, response);
     } catch (failure) {
       error = (failure as Error).message;
     }
@@ -94,10 +94,10 @@
   onclick={open}
   {@attach needs("delete", path)}
 >
-  Delete{#if isSmall}<span class="hidden"> {nameOf(row)}</span>{/if}
+  Delete{#if isSmall}<span class="hidden"> {labelOf(row)}</span>{/if}
 </button>
 <dialog bind:this={dialog} aria-label="Delete {one}">
-  <h2>Delete {one} {nameOf(row)}?</h2>
+  <h2>Delete {one} {labelOf(row)}?</h2>
   {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
   {#if error}<p class="note bad" role="alert">{error}</p>
   {:else if others.length}<p class="mid">This also deletes {joined(others)}.</p>

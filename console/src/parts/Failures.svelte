@@ -53,7 +53,7 @@
               </a>
             </td>
             <td><b class={request.outcome === "failed" ? "bad" : "warn"}>{request.status}</b></td>
-            <td class="flex" title={request.reason}>{capitalized(request.reason ?? "")}</td>
+            <td class="flex wrapped">{capitalized(request.reason ?? "")}</td>
             {#if !isNarrow}<td class="above-1560">
                 <code>{request.attempts.at(-1)?.target ?? "–"}</code>
               </td>

@@ -2,7 +2,7 @@
   import { connection, get } from "../api.svelte";
   import { effectsOf } from "../confirm.svelte";
   import { download } from "../document";
-  import { capitalized, count, nameOf } from "../format";
+  import { capitalized, count, labelOf } from "../format";
   import { noun } from "../kinds";
   import { health, loadHealth } from "../live.svelte";
   import { pending } from "../pending.svelte";
@@ -129,7 +129,7 @@
         <p class="grow">
           This change no longer fits the configuration:
           <code>{request.method} {request.path}</code>
-          {#if row}({noun(row.entity)} {nameOf(row)}){/if}
+          {#if row}({noun(row.entity)} {labelOf(row)}){/if}
           <b class="m">{reason}</b>
         </p>
         <button type="button" class="btn" disabled={isBusy} onclick={() => run(drop)}>
@@ -139,7 +139,7 @@
     {/if}
     {#each effects as effect}<p class="note warn">{effect}</p>{/each}
     {#each rows.slice(0, SHOWN) as row (row.id)}
-      <p>{capitalized(noun(row.entity))} <b class="m">{nameOf(row)}</b> is {row.action}</p>
+      <p>{capitalized(noun(row.entity))} <b class="m">{labelOf(row)}</b> is {row.action}</p>
       <Diff before={readableVersion(row.before, rows)} after={readableVersion(row.after, rows)} />
     {:else}<p class="mid">These changes cancel each other out.</p>{/each}
     {#if total > SHOWN}<p class="dim">and {count(total - SHOWN, "other")}</p>{/if}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { nameOf } from "../format";
+  import { labelOf } from "../format";
   import { selection, type Selected } from "../selection.svelte";
 
   /** The cell with the check box of a row. `X` clicks it, too. */
@@ -11,7 +11,7 @@
     <input
       type="checkbox"
       data-pick
-      aria-label="Select {nameOf(row)}"
+      aria-label="Select {labelOf(row)}"
       checked={selection.has(row.id)}
       onchange={(event) => selection.set([{ path, row }], event.currentTarget.checked)}
     />

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { apiPath, get, type Row } from "../api.svelte";
-  import { nameOf } from "../format";
+  import { labelOf, nameOf } from "../format";
   import { kindOf } from "../kinds";
   import { candidates, lookUp } from "../references";
 
@@ -83,6 +83,6 @@
   onchange={choose}
 />
 <datalist id="{id}-options">
-  {#each options as row}<option value={nameOf(row)}></option>{/each}
+  {#each options as row}<option value={nameOf(row)} label={labelOf(row)}></option>{/each}
 </datalist>
 {#if problem && !isWrong}<p class="err" role="alert">{problem}</p>{/if}

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
-  import { nameOf } from "../format";
+  import { labelOf } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mostlyFails, type Series } from "../traffic";
@@ -25,6 +25,6 @@
   {:else if load && mostlyFails(load)}
     <Status is="warn" label="most requests have failed" />
   {:else}<Status is="ok" label="enabled" />{/if}
-  <a class="m cut" href={pageOf("routes", route)}>{nameOf(route)}</a>
+  <a class="m cut" href={pageOf("routes", route)}>{labelOf(route)}</a>
   <Waiting id={route.id} />
 </span>

@@ -6,6 +6,7 @@
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
+  import { labelBy } from "../state.svelte";
   import { availablePlugins, matchingPlugins } from "../schema";
   import Icon, { type IconName } from "./Icon.svelte";
   import Status from "./Status.svelte";
@@ -157,7 +158,9 @@
 
   /** `route checkout, consumer anna` */
   function scopeOf({ parents }: Row): string {
-    const scopes = (parents as Row[]).map((each) => `${noun(each.entity)} ${nameOf(each)}`);
+    const scopes = (parents as Row[]).map(
+      (each) => `${noun(each.entity)} ${labelBy(each.entity, each)}`,
+    );
     return scopes.join(", ") || "All routes";
   }
 

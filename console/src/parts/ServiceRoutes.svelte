@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
-  import { capitalized, nameOf, percent, rate } from "../format";
+  import { capitalized, labelOf, percent, rate } from "../format";
   import { keyOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { needs, none } from "../roles";
@@ -17,7 +17,7 @@
 
   const loading = keepFresh(async () => {
     const found = await all(`/services/${service.id}/routes?details=1`);
-    routes = found.sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
+    routes = found.sort((a, b) => labelOf(a).localeCompare(labelOf(b)));
   });
   let traffic = $state.raw<Traffic | null>(null);
   keepFresh(async () => (traffic = await loadOverview("route")), 10);
@@ -39,7 +39,7 @@
       <caption class="hidden">Routes</caption>
       <thead>
         <tr>
-          <th scope="col">Route</th><th scope="col" class="flex above-900">Match</th>
+          <th scope="col">Route</th>
           <th scope="col">Access</th><th scope="col" class="above-900">Rate limit</th>
           <th scope="col" class="num above-1560">Requests/s</th><th scope="col" class="num">
             Failed
@@ -52,15 +52,17 @@
           {const load = $derived(traffic?.data.find((series) => series.id === route.id))}
           {const unknown = $derived("details" in route ? "–" : "Hidden")}
           <tr data-row>
-            <td><RouteName {route} {load} isDisabled={!service.enabled} /></td>
-            <td class="flex above-900">
+            <td class="wrapped">
+              <RouteName {route} {load} isDisabled={!service.enabled} />
               <code>{route.expression ?? route.paths?.join(", ") ?? ""}</code>
               <span class="dim small">
                 {[route.methods ?? [], route.hosts ?? []].flat().join(", ")}
               </span>
             </td>
-            <td>{route.details ? capitalized(route.details.access.summary) : unknown}</td>
-            <td class="above-900">
+            <td class="wrapped">
+              {route.details ? capitalized(route.details.access.summary) : unknown}
+            </td>
+            <td class="wrapped above-900">
               {route.details ? (route.details.rate_limit ?? "None") : unknown}
             </td>
             <td class="num above-1560">

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { get, type Row } from "../api.svelte";
-  import { number, percent, rate } from "../format";
+  import { labelOf, number, percent, rate } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { to } from "../router.svelte";
@@ -83,7 +83,7 @@
                   label={isBad ? "failing" : problem ? "warning" : label}
                 />
                 <a class="m cut" href={pageOf("routes", { id: route.id, name: route.name })}>
-                  {route.name ?? route.id.slice(0, 8)}
+                  {labelOf({ ...details[route.id], ...route })}
                 </a>
               </span>
             </td>

@@ -19,7 +19,6 @@ use schema::{EntitySchema, Object, Value};
 use super::{Replication, records, send};
 use crate::actors::authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt, validate};
 use crate::catalog::{Catalog, Change, Edit, Plan, Row, RowKey, WriteError, Written};
-use crate::entities;
 
 /// Maximum number of attempts if others keep changing the same records.
 const MAX_ATTEMPTS: u32 = 20;
@@ -221,8 +220,9 @@ impl Replication {
             draft.claims_version =
                 conditional.is_some_and(|entity| *draft.key.kind == *entity.name);
         }
-        let receipt = self.commit(drafts, origin, concern).await;
-        let receipt = receipt.map_err(|error| AttemptError::of(error, &plan.edits))?;
+        let failed = |error| AttemptError::of(error, &plan.edits);
+        self.delete_duplicates(&drafts).await.map_err(failed)?;
+        let receipt = self.commit(drafts, origin, concern).await.map_err(failed)?;
         origin.log(&plan.edits);
         // without their parent, they are already out of effect
         for part in later.chunks(MAX_DRAFTS) {
@@ -287,38 +287,8 @@ impl Replication {
                 Edit::Remove(..) => {}
             }
         }
-        gone.extend(self.revoked_duplicates(&drafts).await?);
         gone.extend(drafts);
         Ok(gone)
-    }
-
-    /// Deletes the duplicates of credentials that these drafts revoke. They were created during a
-    /// partition, and would now take effect.
-    async fn revoked_duplicates(&self, drafts: &[Draft]) -> Result<Vec<Draft>, AttemptError> {
-        let changed = drafts.iter().filter(|draft| {
-            draft.expect.is_some_and(|version| version.is_alive())
-                && entities::entity(&draft.key.kind).is_some_and(grants_access)
-        });
-        let changed = HashMap::from_iter(changed.map(|draft| (&draft.key, draft)));
-        if changed.is_empty() {
-            return Ok(Vec::new());
-        }
-        let conflicts = self.handle.conflicts().await.map_err(stopped)?;
-        let revoked = conflicts.into_iter().filter_map(|status| {
-            let record = status.record?;
-            let is_revoked = status.lost.iter().any(|(field, owner)| {
-                let claim = record.claims.iter().find(|claim| claim.field == *field);
-                (changed.get(owner).zip(claim)).is_some_and(|(owner, claim)| {
-                    let mut kept = owner.unique.iter();
-                    !kept.any(|kept| kept.field == claim.field && kept.value == claim.value)
-                })
-            });
-            (is_revoked && !changed.contains_key(&status.key)).then(|| Draft {
-                expect: Some(record.version),
-                ..Draft::deletion(status.key)
-            })
-        });
-        Ok(revoked.collect())
     }
 
     /// The version of the record that a row was created from, or of a record without a row.
@@ -370,13 +340,6 @@ fn cascaded_tokens(catalog: &Catalog, plan: &Plan) -> HashSet<RecordKey> {
         .filter(|row| row.schema.issued && row.parents().iter().any(|to| deleted.contains_key(to)))
         .map(|row| records::key(row.schema, row.id))
         .collect()
-}
-
-/// Whether the rows are credentials, groups or permissions of consumers or Admin API users.
-fn grants_access(entity: &EntitySchema) -> bool {
-    let mut parents = entity.record.foreign_keys();
-    entity.name.starts_with("rbac_")
-        || parents.any(|(field, parent)| field.required && parent == "consumers")
 }
 
 fn stopped(ended: NodeStopped) -> AttemptError {

@@ -9,7 +9,7 @@ use crate::admin::draft::access_effects;
 use crate::admin::lost_names::LostNames;
 use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Edit, Row};
-use crate::cli::changes::warnings_of;
+use crate::cli::changes::print_warnings_of;
 use crate::cli::print_error;
 use crate::declarative::diff::RowDifference;
 use crate::declarative::present::label;
@@ -41,9 +41,7 @@ pub fn print_effects(
         user: None,
     };
     effects.extend(lost.uses());
-    for warning in warnings_of(&Value::Object(effects)) {
-        print_error(&format!("warning: {warning}"));
-    }
+    print_warnings_of(&Value::Object(effects));
 }
 
 /// Warns about new and changed plugins that name an entity which neither the node nor the file has.

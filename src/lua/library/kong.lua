@@ -234,7 +234,12 @@ function request.get_body(mimetype, limit, max_size)
     state.require_readable(body or "", known == JSON)
     return body, problem
   end
-  return parsed_body(read, native.header(REQUEST, "content-type"), mimetype, check_limit(limit))
+  local header = native.header(REQUEST, "content-type")
+  -- a known type can follow an unknown one
+  if header and not media_type(header) and header:find(",", 1, true) then
+    read()
+  end
+  return parsed_body(read, header, mimetype, check_limit(limit))
 end
 
 -- kong.client

@@ -10,7 +10,7 @@ use crate::http::Headers;
 use crate::http::multipart::Multipart;
 use crate::http::syntax::is_host;
 use crate::kit::auth::is_identity;
-use crate::kit::form;
+use crate::kit::form::{self, FormKind};
 use crate::kit::form_part::has_other_encoding;
 use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, with};
 use crate::lua::request_changes::in_a_header;
@@ -48,8 +48,13 @@ fn why_unreadable(
 ) -> mlua::Result<Option<&'static str>> {
     with(|current| {
         let headers = &current.x.request.headers;
-        if is_json {
+        let kind = FormKind::of(headers);
+        if is_json || kind == Some(FormKind::Json) {
             return Ok(form::require_clear_type(headers).err());
+        }
+        // code can look for optional arguments in any body
+        if kind.is_none() && !form::may_be_form(headers) {
+            return Ok(None);
         }
         Ok(form::require_readable(headers).err().or_else(|| {
             let parts = Multipart::parse(headers.get_str("content-type")?, &body.as_bytes())?.parts;

@@ -443,6 +443,8 @@ fn xml_in_another_encoding_is_a_threat() {
     let is_threat = |body: &[u8]| detector.find_in_body(body, false).is_some();
     for (encoding, expected) in [
         ("UTF-8", [false, false]),
+        ("latin1", [false, false]),
+        ("GB2312", [false, true]),
         ("UTF-7", [true, true]),
         ("UTF-16", [false, false]),
     ] {

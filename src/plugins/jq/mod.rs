@@ -82,7 +82,7 @@ use tokio::sync::Semaphore;
 use crate::http::{Body, Headers, Need};
 use crate::kit::form;
 use crate::kit::gzip::{self, BodyCoding};
-use crate::kit::media_type::{self, MediaType, has_other_charset};
+use crate::kit::media_type::{self, MediaType};
 use crate::plugin::listing::Listing;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use program::{JqOptions, JqProgram, ProgramError};
@@ -180,9 +180,7 @@ impl Plugin for Jq {
         if coding == BodyCoding::Other {
             return Err(Reply::error(415, form::ENCODED));
         }
-        if has_other_charset(&x.request.headers) {
-            return Err(Reply::error(415, form::NOT_UTF8));
-        }
+        form::require_clear_type(&x.request.headers).map_err(|text| Reply::error(415, text))?;
         match program.run(x, body, coding).await? {
             Ok(output) => {
                 x.request.headers.remove("content-encoding");

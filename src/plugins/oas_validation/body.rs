@@ -66,8 +66,9 @@ impl BodyType {
         };
         let form_in_range = match (media.get("schema"), kind) {
             (Some(schema), SchemaUse::Request) if is_range => {
-                // a string stands for a file of any type
-                match ValueShape::can_be_string(&compiler.json_schema(schema, kind)?) {
+                // these stand for a file of any type
+                let is_empty = schema.as_object().is_some_and(|schema| schema.is_empty());
+                match is_empty || ValueShape::can_be_string(&compiler.json_schema(schema, kind)?) {
                     true => None,
                     false => Some(form(schema, compiler)?),
                 }

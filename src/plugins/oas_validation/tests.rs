@@ -488,3 +488,11 @@ fn fields_in_other_charsets_are_rejected() {
         assert_eq!(outcome(&plugin, &mut x).0, status);
     }
 }
+
+#[test]
+fn an_empty_schema_allows_text_that_starts_like_json() {
+    let specification = json!({"swagger": "2.0", "paths": {"/": {"post": {
+        "parameters": [{"in": "body", "name": "b", "schema": {}}]}}}});
+    let log = exchange_with_body("POST", "/", &[("Content-Type", "text/plain")], "[INFO] a");
+    check(&validator(&specification, json!({})), vec![(log, "")]);
+}

@@ -360,10 +360,9 @@ mod tests {
     }
 
     #[test]
-    fn errors_for_grpc_clients_keep_their_status() {
+    fn errors_that_are_sent_with_200_keep_their_status() {
         let (recorder, mut x) = (recorder(), rejected_by("key-auth", ReplyBody::Default));
         x.response.status = 200;
-        x.response.headers.set("grpc-status", "16");
         recorder.record(&x, ExchangeEnd::Complete);
         let recorded = recorded(&recorder);
         assert_eq!(recorded[0].outcome, RequestOutcome::Rejected);

@@ -166,10 +166,11 @@ impl Drop for TrafficRecorder {
     }
 }
 
-/// The status that a request counts as. Errors are sent to gRPC clients with 200.
+/// The status that a request counts as. An error of the gateway stays one if the client gets a
+/// milder status, as with gRPC or `exit-transformer`.
 pub(super) fn counted_status(x: &Exchange) -> u16 {
     match &x.error {
-        Some(error) if x.response.headers.contains("grpc-status") => error.status,
+        Some(error) if error.status / 100 > x.response.status / 100 => error.status,
         _ => x.response.status,
     }
 }

@@ -367,6 +367,7 @@ fn a_body_in_another_charset_is_rejected() {
     for (content_type, body, expected) in [
         (r#"application/json; charset="U\TF-7""#, admin, Err(415)),
         ("application/json; charset=junk", admin, Err(415)),
+        ("text/plain, application/json", admin, Err(415)),
         ("application/json; charset=ascii", admin, Err(403)),
         ("application/json; charset=junk", "", Ok(())),
         ("text/plain; charset=junk", admin, Ok(())),
@@ -397,6 +398,8 @@ fn an_encoded_form_is_rejected() {
         let code = code(LuaPhase::Access, source);
         for (content_type, coding, body, expected) in [
             (form, "gzip", "a=1", Err(415)),
+            ("application/json", "gzip", "a", Ok(())),
+            ("application/x-protobuf", "gzip", "a", Ok(())),
             (form, "UTF-8", "a=1", Ok(())),
             (multipart, "identity", &part("utf-16le"), Err(415)),
             (multipart, "identity", &part("utf-8"), Ok(())),
