@@ -188,8 +188,9 @@ export function nameOf(row: Row): string {
   return name ?? row.id?.slice(0, 8) ?? "";
 }
 
-/** Like `nameOf`, but a route without a name has its first host and path, as in alerts. */
+/** Like `nameOf`, but a route without a name has its methods, and its first host and path. */
 export function labelOf(row: Row): string {
-  const { hosts, paths } = row.after ?? row.before ?? row;
-  return (!row.name && [hosts?.[0], paths?.[0]].join("")) || nameOf(row);
+  const { methods, hosts, paths } = row.after ?? row.before ?? row;
+  const address = !row.name && [hosts?.[0], paths?.[0]].join("");
+  return address ? `${methods ?? ""} ${address}`.trim() : nameOf(row);
 }

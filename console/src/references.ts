@@ -5,7 +5,7 @@ import { ApiError, apiPath, get, type Row } from "./api.svelte";
 import { plain } from "./document";
 import { labelOf, nameOf, utc } from "./format";
 import { kindOf, noun } from "./kinds";
-import { nameBy } from "./state.svelte";
+import { keyBy, nameBy } from "./state.svelte";
 
 /** The entities that contain a text. */
 export async function candidates(reference: string, text: string): Promise<Row[]> {
@@ -44,8 +44,14 @@ const REFERENCES: Record<string, string> = {
 export function withNames(field: string, value: any, rows: Row[] = []): unknown {
   const kind = kindOf(REFERENCES[field] ?? `${field}s`);
   if (!kind) return value;
-  const name = (id: string) =>
-    rows.find((row) => row.id === id)?.name ?? (nameBy(kind.path, id, kind.key) || id);
+  const name = (id: string) => {
+    const known = rows.find((row) => row.id === id)?.name;
+    const [text, start] = [known ?? (nameBy(kind.path, id, kind.key) || id), id.slice(0, 8)];
+    // routes without names can have the same path
+    const isPath =
+      field === "route" && !known && !keyBy("routes", id, "name") && !text.startsWith(start);
+    return isPath ? `${text} (${start})` : text;
+  };
   if (Array.isArray(value)) return value.map(name);
   return value?.id ? name(value.id) : value;
 }

@@ -17,6 +17,7 @@ use super::{
     CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
 };
 use crate::catalog::{Catalog, Row};
+use crate::declarative::import::must_not_merge_consumers;
 use crate::declarative::{self, diff::Ownership};
 use crate::node;
 use crate::settings::Settings;
@@ -68,11 +69,11 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         }
     };
     if options.dry_run {
-        print_line("the configuration is valid; nothing was copied");
         // a dry run needs no store
-        if let Ok(present) = present_rows(settings, name) {
-            not_in_kong(&present, &document.rows, name);
-        }
+        let present = present_rows(settings, name).unwrap_or_default();
+        must_not_merge_consumers(&Catalog::of(present.clone()), &document.rows).or_else(fail)?;
+        print_line("the configuration is valid; nothing was copied");
+        not_in_kong(&present, &document.rows, name);
     } else if let Some(file) = &options.output {
         write(file, &declarative::export(&document.rows))?;
         print_line(&format!("saved to {}", file.display()));

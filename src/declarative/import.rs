@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::present::label_in_file;
 use super::{Document, located};
-use crate::catalog::{Catalog, Change, Row, grants_access};
+use crate::catalog::{Catalog, Change, Row, grants_access, is_access_control};
 use crate::entities::ENTITIES;
 
 /// Their hashes are only valid for the ID of their consumer.
@@ -40,7 +40,7 @@ pub fn change(
 }
 
 /// Fails if a consumer would replace somebody else, and get their credentials.
-fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), String> {
+pub fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), String> {
     let imported: HashSet<Uuid> = rows.iter().map(|row| row.id).collect();
     let mut merged = Vec::new();
     for row in rows.iter().filter(|row| row.schema.name == "consumers") {
@@ -69,7 +69,11 @@ fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), 
 
 /// Warns about credentials and permissions that a backup brings back into a store that is in use.
 fn restored_access(present: &Catalog, rows: &[Arc<Row>]) -> Option<String> {
-    if ENTITIES.iter().all(|entity| present.len(entity.name) == 0) {
+    // a new node may have its first user
+    if ENTITIES
+        .iter()
+        .all(|entity| present.len(entity.name) <= usize::from(is_access_control(entity)))
+    {
         return None;
     }
     let mut counts = BTreeMap::<&str, usize>::new();
@@ -85,32 +89,29 @@ fn restored_access(present: &Catalog, rows: &[Arc<Row>]) -> Option<String> {
     );
     (!counts.is_empty()).then(|| {
         format!(
-            "warning: this adds or changes {}; access that was revoked since the export works \
-             again, so check the change with 'troop changes'",
+            "warning: this adds or changes {}; any that you have revoked here work again. See \
+             them with 'troop changes'",
             counts.join(", ")
         )
     })
 }
 
-/// Warns about unnamed routes that stay beside a new route of their service. They may be earlier
-/// versions of it, and take its requests.
+/// Warns about unnamed routes that stay beside a new one with their paths or service. They may be
+/// earlier versions of it, and take its requests.
 fn kept_routes(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
     let routes = || rows.iter().filter(|row| row.schema.name == "routes");
     let imported: HashSet<Uuid> = routes().map(|route| route.id).collect();
     let new = routes().filter(|route| present.get("routes", &route.id).is_none());
-    let mut services: HashSet<_> = new.map(|route| route.parents()).collect();
-    // the routes of a replaced service move to the imported one
-    for service in rows.iter().filter(|row| row.schema.name == "services") {
-        services.extend(
-            present
-                .conflicting(service)
-                .map(|old| vec![("services", old.id)]),
-        );
-    }
+    let new = Vec::from_iter(new);
+    let paths_of = |route: &Row| route.object().remove("paths").filter(Value::is_array);
+    let paths: HashSet<_> = new.iter().filter_map(|route| paths_of(route)).collect();
+    let unnamed = new.iter().filter(|route| route.name().is_none());
+    let services: HashSet<_> = unnamed.map(|route| route.parents()).collect();
     let kept = present.rows("routes").filter(|route| {
         !imported.contains(&route.id)
             && route.name().is_none()
-            && services.contains(&route.parents())
+            && (services.contains(&route.parents())
+                || paths_of(route).is_some_and(|own| paths.contains(&own)))
     });
     kept.map(|route| {
         format!(

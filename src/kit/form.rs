@@ -14,10 +14,11 @@ use crate::http::buffers::Reservation;
 use crate::http::multipart::Multipart;
 use crate::http::query::{self, QueryValue};
 use crate::http::{Body, BodyError, Headers, Need};
+use crate::kit::form_part::has_other_encoding;
 use crate::kit::gzip::BodyCoding;
 use crate::kit::json_fields::JsonFields;
 use crate::kit::json_tree::JsonTree;
-use crate::kit::media_type::{has_other_charset, is_json_type};
+use crate::kit::media_type::{all_charsets, extends_ascii, is_json_type, keeps_ascii};
 use crate::plugin::{Exchange, Reply};
 use crate::services::tasks::run_limited;
 
@@ -279,11 +280,27 @@ pub fn require_readable(headers: &Headers) -> Result<(), &'static str> {
     require_clear_type(headers)
 }
 
+/// Like [`require_readable`], and also checks each field of a multipart form.
+pub fn require_readable_fields(headers: &Headers, body: &[u8]) -> Result<(), &'static str> {
+    require_readable(headers)?;
+    let form = headers
+        .get_str("content-type")
+        .and_then(|text| Multipart::parse(text, body));
+    match form.is_some_and(|form| form.parts.iter().any(has_other_encoding)) {
+        true => Err(NOT_UTF8),
+        false => Ok(()),
+    }
+}
+
 /// Fails if upstreams could read the body differently because of its `Content-Type`.
 pub fn require_clear_type(headers: &Headers) -> Result<(), &'static str> {
+    let is_safe = match FormKind::of(headers) {
+        Some(FormKind::Urlencoded) => keeps_ascii,
+        _ => extends_ascii,
+    };
     if FormKind::is_ambiguous(headers) {
         Err("Content-Type must have only one type")
-    } else if has_other_charset(headers) {
+    } else if !all_charsets(headers, is_safe) {
         Err(NOT_UTF8)
     } else {
         Ok(())

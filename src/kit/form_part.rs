@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::media_type::{extends_ascii, names_other_charset};
+use super::media_type::{charsets, extends_ascii};
 use crate::http::multipart::FormPart;
 
 /// Whether a field of a multipart form makes some upstreams decode text differently: with its
@@ -17,7 +17,7 @@ pub fn has_other_encoding(part: &FormPart) -> bool {
     let sets_charset = part.name == "_charset_" && !extends_ascii(&lowercase(&part.body));
     sets_charset
         || headers.any(|(name, value)| match name.trim() {
-            "content-type" => names_other_charset(value),
+            "content-type" => !charsets(value).all(extends_ascii),
             "content-transfer-encoding" => !matches!(value.trim(), "7bit" | "8bit" | "binary"),
             _ => false,
         })

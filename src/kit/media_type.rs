@@ -100,7 +100,9 @@ impl MediaType {
     /// upstream could then read something else than a plugin that expects UTF-8.
     pub fn has_other_charset(&self) -> bool {
         let mut parameters = self.parameters.iter();
-        parameters.any(|(name, value)| name == "charset" && !extends_ascii(value))
+        parameters.any(|(name, value)| {
+            name.starts_with("charset*") || name == "charset" && !extends_ascii(value)
+        })
     }
 
     /// Whether this is gRPC, whose responses end with trailers.
@@ -119,23 +121,52 @@ pub fn check(value: &Value) -> Result<(), String> {
 
 /// Whether ASCII characters have their usual bytes in this charset, and no other characters do.
 pub fn extends_ascii(charset: &str) -> bool {
-    let families = ["iso-8859-", "windows-125", "cp125", "koi8-"];
-    matches!(charset, "utf-8" | "utf8" | "us-ascii" | "ascii" | "latin1")
-        || families.iter().any(|family| charset.starts_with(family))
+    if charset == "utf-8" {
+        return true;
+    }
+    let name = charset.replace(['-', '_'], "");
+    let families = ["iso8859", "windows125", "cp125", "koi8"];
+    matches!(
+        &*name,
+        "utf8" | "utf8sig" | "usascii" | "ascii" | "latin1" | "tis620" | "windows874"
+    ) || families.iter().any(|family| name.starts_with(family))
+}
+
+/// Whether ASCII characters have their usual bytes. In East Asian charsets, other characters can
+/// contain the bytes of letters and backslashes, but not those of the markup of forms and XML.
+pub fn keeps_ascii(charset: &str) -> bool {
+    extends_ascii(charset)
+        || matches!(
+            &*charset.replace(['-', '_'], ""),
+            "big5"
+                | "eucjp"
+                | "euckr"
+                | "gb18030"
+                | "gb2312"
+                | "gbk"
+                | "shiftjis"
+                | "sjis"
+                | "windows31j"
+        )
 }
 
 /// [`MediaType::has_other_charset`] for the body that belongs to these headers. Also understands
 /// malformed types, as upstreams do.
 pub fn has_other_charset(headers: &Headers) -> bool {
-    let mut types = headers.get_all("content-type");
-    types.any(|value| names_other_charset(&String::from_utf8_lossy(value).to_ascii_lowercase()))
+    !all_charsets(headers, extends_ascii)
 }
 
-pub(super) fn names_other_charset(lowercase_type: &str) -> bool {
-    lowercase_type.split("charset").skip(1).any(|after| {
+/// Whether each charset in `Content-Type` is a safe one.
+pub(super) fn all_charsets(headers: &Headers, is_safe: fn(&str) -> bool) -> bool {
+    let mut types = headers.get_all("content-type").map(String::from_utf8_lossy);
+    types.all(|text| charsets(&text.to_ascii_lowercase()).all(is_safe))
+}
+
+pub(super) fn charsets(lowercase_type: &str) -> impl Iterator<Item = &str> {
+    lowercase_type.split("charset").skip(1).map(|after| {
         let charset = after.trim_start_matches([' ', '\t', '=', '"', '\'']);
         let end = charset.find([' ', '\t', ';', ',', '"', '\'']);
-        !extends_ascii(&charset[..end.unwrap_or(charset.len())])
+        &charset[..end.unwrap_or(charset.len())]
     })
 }
 
@@ -256,5 +287,16 @@ mod tests {
                 .unwrap()
                 .is_grpc()
         );
+    }
+
+    #[test]
+    fn charsets_have_several_spellings() {
+        for (parameter, is_other) in [
+            ("charset=ISO8859_1", false),
+            ("charset*=utf-8''utf-7", true),
+        ] {
+            let found = MediaType::parse(&format!("application/json; {parameter}")).unwrap();
+            assert_eq!(found.has_other_charset(), is_other, "{parameter}");
+        }
     }
 }

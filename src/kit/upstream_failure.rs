@@ -19,8 +19,7 @@ pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     }
     // a plugin may have replaced the upstream's response, or the gateway's error
     let received = x.attempts.last().and_then(|attempt| attempt.status);
-    let own = x.error.as_ref().map(|error| error.status);
-    let status = received.or(own).unwrap_or(x.response.status);
+    let status = received.unwrap_or(x.original_status());
     // the client has disconnected
     if received.is_none() && status == 499 {
         return None;

@@ -343,7 +343,7 @@ impl LuaWorker {
     ) -> Result<Reply, String> {
         let error = x.error.as_ref().and_then(|error| match &error.message {
             ReplyBody::Message(text) => Some(text.clone()),
-            ReplyBody::Default | ReplyBody::Failure(_) => Some(default_message(x.response.status)),
+            ReplyBody::Default | ReplyBody::Failure(_) => Some(default_message(error.status)),
             ReplyBody::Bytes(_) | ReplyBody::Empty | ReplyBody::InPlace => None,
         });
         let id = x.request_id;

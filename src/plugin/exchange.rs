@@ -475,6 +475,11 @@ pub struct Delivery {
 }
 
 impl Exchange {
+    /// The status of the response, or of the gateway's error before gRPC or a plugin changed it.
+    pub fn original_status(&self) -> u16 {
+        (self.error.as_ref()).map_or(self.response.status, |error| error.status)
+    }
+
     pub fn new(
         request: Request,
         client: ClientInfo,

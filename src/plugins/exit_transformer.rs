@@ -126,7 +126,7 @@ impl ExitTransformer {
         let is_of_function = x.error.is_none() && x.find_shared::<ServiceResponse>().is_some();
         let is_unexpected = match x.route {
             Some(_) => !x.attempts.is_empty() && !is_of_plugin,
-            None => x.response.status != 404,
+            None => x.original_status() != 404,
         };
         x.source == ResponseSource::Gateway
             && !is_of_function

@@ -9,7 +9,6 @@ use uuid::Uuid;
 
 use crate::catalog::vault::is_reference;
 use crate::catalog::{Catalog, Row};
-use crate::entities;
 use crate::plugins;
 
 /// A value that reaches beyond its entity.
@@ -97,7 +96,10 @@ pub fn named_rows<'a>(
     catalog: &'a Catalog,
 ) -> impl Iterator<Item = &'a Arc<Row>> + use<'a> {
     let id = Uuid::try_parse(name).ok();
-    let key = entities::entity(entity).and_then(|schema| schema.endpoint_key);
+    let key = catalog
+        .rows(entity)
+        .next()
+        .and_then(|row| row.schema.endpoint_key);
     let by_id = id.and_then(|id| catalog.get(entity, &id));
     let by_key = key.and_then(|key| catalog.find(entity, key, name));
     by_id.into_iter().chain(by_key)

@@ -7,11 +7,9 @@ use mlua::{BString, Lua, LuaString, Table, Value, Variadic};
 
 use super::set;
 use crate::http::Headers;
-use crate::http::multipart::Multipart;
 use crate::http::syntax::is_host;
 use crate::kit::auth::is_identity;
 use crate::kit::form::{self, FormKind};
-use crate::kit::form_part::has_other_encoding;
 use crate::lua::current::{CurrentRequest, LuaPhase, LuaRequest, with};
 use crate::lua::request_changes::in_a_header;
 use crate::plugin::Exchange;
@@ -56,13 +54,7 @@ fn why_unreadable(
         if kind.is_none() && !form::may_be_form(headers) {
             return Ok(None);
         }
-        Ok(form::require_readable(headers).err().or_else(|| {
-            let parts = Multipart::parse(headers.get_str("content-type")?, &body.as_bytes())?.parts;
-            parts
-                .iter()
-                .any(has_other_encoding)
-                .then_some(form::NOT_UTF8)
-        }))
+        Ok(form::require_readable_fields(headers, &body.as_bytes()).err())
     })
 }
 

@@ -340,7 +340,7 @@ fn source(_: &Lua, (): ()) -> mlua::Result<&'static str> {
     with(|current| {
         let x = &current.x;
         let request = x.find_shared::<LuaRequest>();
-        let is_invalid = x.route.is_none() && x.response.status != 404;
+        let is_invalid = x.route.is_none() && x.original_status() != 404;
         Ok(if request.is_some_and(|request| request.failed) {
             "error"
         } else if request.is_some_and(|request| request.exited) {

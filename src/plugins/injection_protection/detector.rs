@@ -11,7 +11,7 @@ use super::{decode, patterns};
 use crate::http::multipart::{self, Multipart};
 use crate::http::query;
 use crate::kit::form_part::{disposition, has_other_encoding, is_file};
-use crate::kit::media_type::extends_ascii;
+use crate::kit::media_type::{extends_ascii, keeps_ascii};
 use crate::kit::unique_json;
 use crate::model::pcre;
 
@@ -19,16 +19,6 @@ use crate::model::pcre;
 const MAX_SIZE: usize = 8 * 1024 * 1024;
 
 const ENCODED_XML: &str = "XML in another encoding";
-/// Encodings of XML in which ASCII has its usual bytes, although other characters can contain them.
-const EAST_ASIAN: [&str; 7] = [
-    "big5",
-    "euc-jp",
-    "euc-kr",
-    "gb18030",
-    "gb2312",
-    "gbk",
-    "shift_jis",
-];
 
 pub struct InjectionDetector {
     /// Patterns for decoded text.
@@ -160,11 +150,7 @@ impl InjectionDetector {
     /// clients choose its `Content-Type`. But any text can be a form, even valid JSON.
     pub fn find_in_body(&self, body: &[u8], is_form: bool) -> Option<Arc<str>> {
         // .NET often declares UTF-16 by mistake, which can't hide ASCII without null bytes
-        let is_checked = |name: &str| {
-            extends_ascii(name)
-                || EAST_ASIAN.contains(&name)
-                || name == "utf-16" && !body.contains(&0)
-        };
+        let is_checked = |name: &str| keeps_ascii(name) || name == "utf-16" && !body.contains(&0);
         if decode::xml_encoding(body).is_some_and(|name| !is_checked(&name)) {
             return Some(ENCODED_XML.into());
         }

@@ -82,12 +82,19 @@ impl BodyType {
         })
     }
 
-    /// Whether a request's body starts like JSON, in a range such as `*/*` that isn't for files.
+    /// Whether this is a range such as `*/*` that isn't for files.
+    pub fn is_structured_range(&self) -> bool {
+        self.form_in_range.is_some()
+    }
+
+    /// Whether a request's body starts like JSON, in such a range.
     /// Some services ignore `Content-Type`.
     pub fn is_undeclared_json(&self, body: &[u8]) -> bool {
         // skips spaces, byte order marks, and the zeros of UTF-16 and UTF-32
-        let mut visible = body.iter().filter(|byte| byte.is_ascii_graphic());
-        self.form_in_range.is_some() && matches!(visible.next(), Some(b'{' | b'['))
+        let mut visible = body
+            .iter()
+            .filter(|byte| !b" \t\r\n\0\xef\xbb\xbf\xfe\xff".contains(byte));
+        self.is_structured_range() && matches!(visible.next(), Some(b'{' | b'['))
     }
 
     /// The schema for a request with these headers. `None` if any body is valid.

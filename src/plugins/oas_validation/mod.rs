@@ -424,6 +424,9 @@ impl OasValidation {
         if form::is_encoded(headers) {
             return Err(Reply::error(415, form::ENCODED).into());
         }
+        if body.is_structured_range() {
+            form::require_clear_type(headers).map_err(|text| Reply::error(415, text))?;
+        }
         let result = match schema {
             BodyFormat::Json(schema) if is_json(headers) || body.is_undeclared_json(&bytes) => {
                 form::declare_json(x);

@@ -334,6 +334,7 @@ fn json_of_another_type_is_validated_without_consumes() {
         (post(r#"{"name":1}"#), ""),
         (post(" {}"), "request body validation failed"),
         (post("<pet/>"), ""),
+        (post("\x08{"), ""),
     ];
     check(&validator(&specification, json!({})), cases);
 }

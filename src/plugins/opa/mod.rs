@@ -208,7 +208,8 @@ impl Opa {
             return Err(Reply::error(413, "Request body is larger than 1 MiB"));
         };
         if !bytes.is_empty() {
-            form::require_readable(&x.request.headers).map_err(|text| Reply::error(415, text))?;
+            form::require_readable_fields(&x.request.headers, &bytes)
+                .map_err(|text| Reply::error(415, text))?;
         }
         if is_parsed && !bytes.is_empty() {
             let form = FormBody::read(x).await?;

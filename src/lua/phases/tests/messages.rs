@@ -368,6 +368,11 @@ fn a_body_in_another_charset_is_rejected() {
         (r#"application/json; charset="U\TF-7""#, admin, Err(415)),
         ("application/json; charset=junk", admin, Err(415)),
         ("text/plain, application/json", admin, Err(415)),
+        (
+            "application/x-www-form-urlencoded; charset=GBK",
+            "admin=1",
+            Err(403),
+        ),
         ("application/json; charset=ascii", admin, Err(403)),
         ("application/json; charset=junk", "", Ok(())),
         ("text/plain; charset=junk", admin, Ok(())),
