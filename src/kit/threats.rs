@@ -68,9 +68,6 @@ fn hidden_by(headers: &Headers) -> Option<&'static str> {
     if form::is_encoded(headers) {
         return Some("compressed body");
     }
-    if form::FormKind::is_ambiguous(headers) {
-        return Some("body with several types");
-    }
     has_other_charset(headers).then_some("body in another character set")
 }
 

@@ -274,7 +274,7 @@ fn requests_are_transformed() {
 
         for (headers, body, status) in [
             (&[JSON][..], "{", 400),
-            (&[text[0], JSON], "{", 400),
+            (&[text[0], JSON], "{", 415),
             (&[("Content-Type", "application/json;")], "{", 400),
             (&[("Content-Type", "application/json; charset")], "{", 415),
             (
