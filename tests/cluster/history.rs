@@ -253,9 +253,10 @@ fn conflicts_are_shown_with_the_entity_until_they_are_resolved() {
             node.admin.get("/cluster/conflicts").expect(200)["data"],
             json!([])
         );
-        assert!(
-            history(node, "keyauth_credentials", id(loser_key))[0]["effective"] == true,
-            "the other key is in effect after the winner was deleted"
+        assert_eq!(
+            node.admin.get("/key-auths").expect(200)["data"],
+            json!([]),
+            "the duplicate is revoked with the key"
         );
     }
 }
