@@ -218,7 +218,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
   const texts = await Promise.all([
     lockedOut(rows),
     unrestricted(tried),
-    stopped(rows.filter((row: Row) => row.entity !== "routes" || !moved.has(row.name ?? row.id))),
+    stopped(rows.filter((row: Row) => row.entity !== "routes" || !moved.has(labelOf(row)))),
     drained(rows),
     brokenReferences(tried),
     dangling(tried),

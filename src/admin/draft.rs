@@ -246,6 +246,7 @@ pub fn access_effects(
     let deciding = [
         "plugins",
         "routes",
+        "services",
         "consumers",
         "acls",
         "consumer_groups",
@@ -257,7 +258,7 @@ pub fn access_effects(
     let mut lifted = lifted_restrictions(rows);
     let name = |route: &Arc<Row>, catalog: &Catalog| {
         let may_read = user.is_none_or(|user| user.may_read_row(route, catalog));
-        may_read.then(|| route.name().unwrap_or_else(|| route.id.to_string()))
+        may_read.then(|| route.display_name().unwrap_or_else(|| route.id.to_string()))
     };
     let change = AccessChange::between(before, after, flavor);
     let unrestricted = change.unrestricted.into_iter();

@@ -12,6 +12,7 @@ use crate::admin::draft::changed_access;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
+use crate::catalog::history::ChangedRow;
 use crate::declarative::missing_plugins::{accepting, is_missing, load_without};
 use crate::declarative::{self, import};
 
@@ -60,7 +61,8 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     origin.source = ChangeSource::Import;
     let before = Arc::clone(&call.catalog);
     call.write_as(change, origin).await?;
-    let access = changed_access(&call.context, before, Vec::new(), None).await?;
+    let rows = ChangedRow::between(&before, &call.context.catalog.load());
+    let access = changed_access(&call.context, before, rows, None).await?;
     let done = json!({"notes": notes, "warnings": warnings, "access": access});
     Ok(AdminResponse::ok(&done))
 }

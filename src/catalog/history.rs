@@ -7,7 +7,8 @@ use schema::{EntitySchema, Object, Value};
 use uuid::Uuid;
 
 use super::text::some_fields;
-use super::{Edit, Row, WriteError};
+use super::{Catalog, Edit, Row, WriteError};
+use crate::entities::ENTITIES;
 
 /// A change to save, with everything that it affects.
 #[derive(Clone, Debug)]
@@ -29,6 +30,21 @@ pub struct ChangedRow {
 }
 
 impl ChangedRow {
+    /// The rows that differ between two versions of the configuration.
+    pub fn between(before: &Catalog, after: &Catalog) -> Vec<Self> {
+        let rows = ENTITIES.iter().flat_map(|entity| {
+            let changes = after.changes(before, entity.name).into_iter();
+            changes.map(move |(id, row)| Self {
+                entity,
+                id,
+                before: before.get(entity.name, &id).cloned(),
+                after: row.cloned(),
+                missed: false,
+            })
+        });
+        rows.collect()
+    }
+
     /// The row before and after, if it existed.
     pub fn versions(&self) -> impl Iterator<Item = &Arc<Row>> {
         self.before.iter().chain(&self.after)

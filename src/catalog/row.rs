@@ -276,6 +276,18 @@ impl Row {
             .find_map(|name| Some(fields.get(*name)?.as_str()?.to_owned()))
     }
 
+    /// The name, or the methods and the first host and path of a route without one.
+    pub fn display_name(&self) -> Option<String> {
+        self.name().or_else(|| {
+            let route = Value::Object((self.schema.name == "routes").then(|| self.object())?);
+            let address = ["hosts", "paths"].map(|list| route[list][0].as_str().unwrap_or(""));
+            let address = Some(address.concat()).filter(|address| !address.is_empty())?;
+            let methods = route["methods"].as_array().into_iter().flatten();
+            let methods = Vec::from_iter(methods.filter_map(Value::as_str)).join(",");
+            Some(format!("{methods} {address}").trim_start().to_owned())
+        })
+    }
+
     /// Whether rows of this entity can reference others.
     pub fn has_parents(&self) -> bool {
         self.schema.record.foreign_keys().next().is_some()

@@ -24,6 +24,7 @@ use crate::actors::authority::{ChangeOrigin, ChangeSource};
 use crate::actors::catalog::{change_stored, load};
 use crate::admin::draft::access_effects;
 use crate::admin::running_node::Readiness;
+use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Row, Schemas};
 use crate::declarative::missing_plugins::{self, accepting, is_missing};
 use crate::declarative::{self, Document, parse_import};
@@ -247,7 +248,8 @@ fn import_to(
     let origin = ChangeOrigin::new(ChangeSource::Import, None);
     match change_stored(store, &present, schemas, change, &origin)? {
         Ok(after) => {
-            print_warnings_of(&access_effects(&present, &after, &[], flavor, None).into());
+            let rows = ChangedRow::between(&present, &after);
+            print_warnings_of(&access_effects(&present, &after, &rows, flavor, None).into());
             Ok(())
         }
         Err(e) => fail(format!("Failed importing:\n{e}")),

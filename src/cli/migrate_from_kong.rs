@@ -17,7 +17,7 @@ use super::{
     CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
 };
 use crate::catalog::{Catalog, Row};
-use crate::declarative::import::must_not_merge_consumers;
+use crate::declarative::import::{must_not_merge_consumers, must_not_take_plugins};
 use crate::declarative::{self, diff::Ownership};
 use crate::node;
 use crate::settings::Settings;
@@ -71,7 +71,9 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
     if options.dry_run {
         // a dry run needs no store
         let present = present_rows(settings, name).unwrap_or_default();
-        must_not_merge_consumers(&Catalog::of(present.clone()), &document.rows).or_else(fail)?;
+        let catalog = Catalog::of(present.clone());
+        must_not_merge_consumers(&catalog, &document.rows).or_else(fail)?;
+        must_not_take_plugins(&catalog, &document.rows).or_else(fail)?;
         print_line("the configuration is valid; nothing was copied");
         not_in_kong(&present, &document.rows, name);
     } else if let Some(file) = &options.output {

@@ -48,6 +48,12 @@ pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
         ));
     }
     let settings = settings(&options.location)?;
+    if matches!(command, MigrationsCommand::Bootstrap(_)) && settings.password.is_some() {
+        print_error(
+            "warning: bootstrap doesn't create the user kong_admin; a node does, if it also has \
+             the setting password (KONG_PASSWORD), and then requires tokens",
+        );
+    }
     match settings.database {
         Database::Embedded if node::check::lacks_postgres_settings(&settings) => fail(format!(
             "the node in {} has used PostgreSQL, but 'database' is not set; run this command with \

@@ -21,6 +21,7 @@ pub fn change(
     document: Document,
     text: &str,
 ) -> Result<(Change, Vec<String>), String> {
+    must_not_take_plugins(present, &document.rows)?;
     let conflicts = conflicts(present, &document, text);
     let kept = kept_routes(present, &document.rows);
     if document.is_export {
@@ -63,6 +64,46 @@ pub fn must_not_merge_consumers(present: &Catalog, rows: &[Arc<Row>]) -> Result<
         false => Err(format!(
             "{}\nChange or delete one of the two",
             merged.join("\n")
+        )),
+    }
+}
+
+/// Fails if an entity that isn't in the file would lose a plugin, because the file uses that
+/// plugin's ID or `instance_name` elsewhere.
+pub fn must_not_take_plugins(present: &Catalog, rows: &[Arc<Row>]) -> Result<(), String> {
+    let replaced_by = |row: &Arc<Row>| {
+        let mut replaced = present.all_conflicting(row);
+        replaced.extend(present.get(row.schema.name, &row.id).cloned());
+        replaced
+    };
+    let in_file: HashSet<Uuid> = rows
+        .iter()
+        .flat_map(replaced_by)
+        .map(|row| row.id)
+        .collect();
+    let has_other_routes = present.ids("routes").any(|id| !in_file.contains(&id));
+    let mut taken = Vec::new();
+    for plugin in rows.iter().filter(|row| row.schema.name == "plugins") {
+        for old in replaced_by(plugin) {
+            let scope = old.parents();
+            let applies_to_others = match scope.is_empty() {
+                true => has_other_routes,
+                false => scope.iter().any(|(_, id)| !in_file.contains(id)),
+            };
+            if applies_to_others && scope != plugin.parents() && !old.is_disabled() {
+                taken.push(format!(
+                    "the store would lose its {}, whose instance_name or ID the file uses elsewhere",
+                    label_in_file(&old, present)
+                ));
+            }
+        }
+    }
+    taken.dedup();
+    match taken.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "{}\nChange it in the file, or first delete the plugin or what it applies to",
+            taken.join("\n")
         )),
     }
 }

@@ -332,10 +332,11 @@ impl<'a> KnownEntities<'a> {
             let is_password = item.entity.name == "basicauth_credentials";
             is_password && !tree.transform && !item.has_stored_hash && !has_plain_secret(item)
         });
-        let without_id = hashes.filter(|(at, _)| {
+        let without_id = hashes.filter(|(at, item)| {
             let parents = Value::Object(self.parents(&tree.items, *at));
             let id = parents["consumer"]["id"]
                 .as_str()
+                .or_else(|| item.input.get("consumer")?.as_str())
                 .and_then(|id| id.parse().ok());
             id.is_none_or(|id| !written.contains(&("consumers", id)))
         });

@@ -184,6 +184,19 @@ pub fn check_changed_query(query: &str) -> Result<(), Reply> {
     Ok(())
 }
 
+/// Fails if an upstream may read other parameters than a plugin. Django decodes the query with the
+/// charset of the body, even if there is no body.
+pub fn require_readable_query(x: &Exchange) -> Result<(), Reply> {
+    let may_escape = |letter: char| !letter.is_ascii() || "%+\\~".contains(letter);
+    if x.query().contains(may_escape) && !all_charsets(&x.request.headers, keeps_ascii) {
+        return Err(Reply::error(
+            415,
+            "Requests with an encoded query must be in UTF-8",
+        ));
+    }
+    Ok(())
+}
+
 const NOT_JSON: &str = "Request body is not valid JSON";
 
 /// The response to a form that is malformed or can't be changed.

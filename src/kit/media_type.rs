@@ -128,7 +128,7 @@ pub fn extends_ascii(charset: &str) -> bool {
     let families = ["iso8859", "windows125", "cp125", "koi8"];
     matches!(
         &*name,
-        "utf8" | "utf8sig" | "usascii" | "ascii" | "latin1" | "tis620" | "windows874"
+        "utf8" | "usascii" | "ascii" | "latin1" | "tis620" | "windows874"
     ) || families.iter().any(|family| name.starts_with(family))
 }
 
@@ -163,7 +163,10 @@ pub(super) fn all_charsets(headers: &Headers, is_safe: fn(&str) -> bool) -> bool
 }
 
 pub(super) fn charsets(lowercase_type: &str) -> impl Iterator<Item = &str> {
-    lowercase_type.split("charset").skip(1).map(|after| {
+    let rests = lowercase_type.split("charset").skip(1);
+    // a boundary can contain the word
+    let rests = rests.filter(|after| !after.starts_with(|next: char| next.is_ascii_alphanumeric()));
+    rests.map(|after| {
         let charset = after.trim_start_matches([' ', '\t', '=', '"', '\'']);
         let end = charset.find([' ', '\t', ';', ',', '"', '\'']);
         &charset[..end.unwrap_or(charset.len())]

@@ -38,7 +38,7 @@ impl ThreatResponse {
             "threat detected"
         );
         match &self.rejection {
-            Some((status, message)) => Err(Reply::error(*status, message.as_str())),
+            Some((status, message)) => Err(Reply::error(*status, message.as_str()).because(threat)),
             None => Ok(()),
         }
     }

@@ -55,6 +55,7 @@ mod tests {
             status: 502,
             plugin: None,
             message: ReplyBody::Default,
+            reason: None,
         });
         assert_eq!(has_upstream_failed(&x), Some(true));
     }

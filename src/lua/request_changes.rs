@@ -160,6 +160,7 @@ impl RequestChanges {
         set_target(x, uri.as_deref(), arguments).map_err(|error| self.failed(x, &error))?;
         if changes_query {
             form::check_changed_query(x.query())?;
+            form::require_readable_query(x)?;
         }
         Ok(())
     }

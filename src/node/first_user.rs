@@ -51,6 +51,17 @@ impl FirstUser {
     /// Starts creating the user, if the settings have a password.
     pub async fn start(&self, context: &Arc<AdminContext>, settings: &Settings) {
         let Some(password) = settings.password.clone() else {
+            let catalog = context.catalog.load();
+            // the users of a cluster may not have arrived yet
+            if context.cluster.is_none()
+                && context.options.access.is_enforced(&catalog)
+                && !is_set_up(&catalog)
+            {
+                tracing::warn!(
+                    "the Admin API requires tokens, but has no users; start with the setting \
+                     password (KONG_PASSWORD), or run 'troop admin create'"
+                );
+            }
             return;
         };
         let (own, is_awaited) = (Arc::clone(context), self.is_awaited.clone());

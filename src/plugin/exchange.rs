@@ -230,7 +230,7 @@ pub struct UpstreamRequest {
     /// Options that a plugin has set.
     pub options: Option<Box<UpstreamOptions>>,
     /// Whether the result says nothing about the upstream's health: the client's upload was slow or
-    /// broken, or the gateway was out of resources.
+    /// broken, its WebSocket handshake was ignored, or the gateway was out of resources.
     pub inconclusive: bool,
     /// Whether the upstream aborted its response. Set before the log phase.
     pub has_aborted: bool,
@@ -390,6 +390,8 @@ pub struct GatewayError {
     /// The plugin that has responded.
     pub plugin: Option<&'static str>,
     pub message: ReplyBody,
+    /// For operators, if the message says too little.
+    pub reason: Option<Box<str>>,
 }
 
 /// Times of a request's steps.

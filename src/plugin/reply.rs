@@ -13,6 +13,8 @@ pub struct Reply {
     pub status: u16,
     pub headers: Headers,
     pub body: ReplyBody,
+    /// See [`Reply::because`].
+    pub reason: Option<Box<str>>,
 }
 
 /// Marks a request whose [`Reply`] is the response of a service that a plugin has called in place
@@ -38,50 +40,39 @@ pub enum ReplyBody {
 }
 
 impl Reply {
-    /// An error with a message and the request ID, in a format that the client accepts.
-    pub fn error(status: u16, message: impl Into<String>) -> Self {
+    fn new(status: u16, body: ReplyBody) -> Self {
         Self {
             status,
             headers: Headers::new(),
-            body: ReplyBody::Message(message.into()),
+            body,
+            reason: None,
         }
+    }
+
+    /// An error with a message and the request ID, in a format that the client accepts.
+    pub fn error(status: u16, message: impl Into<String>) -> Self {
+        Self::new(status, ReplyBody::Message(message.into()))
     }
 
     /// An error with Kong's default message for the status.
     pub fn status(status: u16) -> Self {
-        Self {
-            status,
-            headers: Headers::new(),
-            body: ReplyBody::Default,
-        }
+        Self::new(status, ReplyBody::Default)
     }
 
     /// Status 500. `/requests` and alerts show the cause, but the client doesn't get it.
     pub fn unexpected(cause: impl Display) -> Self {
-        Self {
-            status: 500,
-            headers: Headers::new(),
-            body: ReplyBody::Failure(cause.to_string()),
-        }
+        Self::new(500, ReplyBody::Failure(cause.to_string()))
     }
 
     /// A response without a body.
     pub fn empty(status: u16) -> Self {
-        Self {
-            status,
-            headers: Headers::new(),
-            body: ReplyBody::Empty,
-        }
+        Self::new(status, ReplyBody::Empty)
     }
 
     /// Sends `Exchange::response`, which the plugin has set from an earlier response of an
     /// upstream. It is treated as a proxied response.
     pub fn in_place(x: &Exchange) -> Self {
-        Self {
-            status: x.response.status,
-            headers: Headers::new(),
-            body: ReplyBody::InPlace,
-        }
+        Self::new(x.response.status, ReplyBody::InPlace)
     }
 
     /// A JSON body without the request ID.
@@ -91,13 +82,13 @@ impl Reply {
 
     /// A fixed body.
     pub fn bytes(status: u16, content_type: &str, body: impl Into<Bytes>) -> Self {
-        let mut headers = Headers::new();
-        headers.append("Content-Type", content_type);
-        Self {
-            status,
-            headers,
-            body: ReplyBody::Bytes(body.into()),
-        }
+        Self::new(status, ReplyBody::Bytes(body.into())).header("Content-Type", content_type)
+    }
+
+    /// Adds a reason for `/requests` and alerts. It must not contain secrets or values of a body.
+    pub fn because(mut self, reason: impl Into<Box<str>>) -> Self {
+        self.reason = Some(reason.into());
+        self
     }
 
     /// Adds a header.

@@ -160,7 +160,7 @@ impl Plugin for AiPromptGuard {
             }
         }
         // clients aren't told that the plugin is in use
-        Err(llm::error(400, "bad request"))
+        Err(llm::error(400, "bad request").because("the prompt is not allowed"))
     }
 }
 

@@ -234,6 +234,7 @@ mod tests {
                 status: x.response.status,
                 plugin: None,
                 message: ReplyBody::Failure("only for operators".to_owned()),
+                reason: None,
             });
             let function = format!("return function(s, b, h) return s, {returned}, h end");
             assert_eq!(changed(&mut x, &[&function]), expected);

@@ -116,12 +116,19 @@ fn bypassed<'a>(
     weakened.collect()
 }
 
-/// The routes that the other configuration has in another version, or not at all.
+/// The routes that are missing or different in the other configuration, or whose service is
+/// disabled in only one.
 fn changed_routes<'a>(own: &'a Catalog, other: &'a Catalog) -> impl Iterator<Item = &'a Arc<Row>> {
     own.rows("routes").filter(|row| {
         let same = other.get("routes", &row.id);
         same.is_none_or(|same| !Arc::ptr_eq(row, same))
+            || is_enabled(row, own) != is_enabled(row, other)
     })
+}
+
+fn is_enabled(route: &Row, catalog: &Catalog) -> bool {
+    let service = service_of(route).and_then(|id| catalog.get("services", &id)?.typed::<Service>());
+    service.is_none_or(|service| service.enabled)
 }
 
 /// The host, port and path of a route's service. Services with the same ones count as one, such as
@@ -146,10 +153,11 @@ struct CatalogRouter<'a> {
 
 impl<'a> CatalogRouter<'a> {
     fn of(catalog: &'a Catalog, flavor: RouterFlavor) -> Self {
-        let routes = Vec::from_iter(catalog.rows("routes").filter(|route| {
-            let service = service_of(route).and_then(|id| catalog.get("services", &id));
-            service.is_none_or(|service| !service.is_disabled())
-        }));
+        let routes = Vec::from_iter(
+            catalog
+                .rows("routes")
+                .filter(|route| is_enabled(route, catalog)),
+        );
         let mut builder = RouterBuilder::new(flavor);
         for (index, route) in routes.iter().enumerate() {
             builder.set(index, route.typed().as_deref());

@@ -527,3 +527,39 @@ fn a_revert_names_the_routes_that_it_makes_public() {
         done.stderr
     );
 }
+
+#[test]
+fn routes_without_a_name_are_called_by_their_paths() {
+    let node = Node::start(&[]);
+    let route = node
+        .admin
+        .add("/routes", json!({"paths": ["/pay"], "methods": ["GET"]}));
+    let plugin = json!({"name": "key-auth", "instance_name": "p", "route": {"id": route["id"]}});
+    node.admin.add("/plugins", plugin);
+    let tried = node.admin.delete("/plugins/p?dry_run=1").expect(200);
+    assert_eq!(tried["made_public"], json!(["GET /pay"]));
+    let changes = node.admin.get("/changes").expect(200).to_string();
+    for summary in ["Route GET /pay created", "on route GET /pay created"] {
+        assert!(changes.contains(summary), "{changes}");
+    }
+}
+
+#[test]
+fn disabling_a_service_can_bypass_its_routes() {
+    let node = Node::start(&[]);
+    for (name, path) in [("open", "/api"), ("admin", "/api/admin")] {
+        node.admin
+            .add("/services", json!({"name": name, "url": "http://a.test"}));
+        let route = json!({"name": name, "paths": [path], "strip_path": false});
+        node.admin.add(&format!("/services/{name}/routes"), route);
+    }
+    node.admin
+        .add("/routes/admin/plugins", json!({"name": "key-auth"}));
+    let tried = node
+        .admin
+        .patch("/services/admin?dry_run=1", json!({"enabled": false}));
+    assert_eq!(
+        tried.expect(200)["bypassed"],
+        json!([{"route": "admin", "through": "open"}])
+    );
+}

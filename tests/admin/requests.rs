@@ -109,3 +109,37 @@ fn a_team_only_sees_the_requests_of_its_routes() {
     get("/requests").expect(403);
     get(&format!("/requests?route={other}")).expect(403);
 }
+
+#[test]
+fn a_rejection_says_more_than_the_client_is_told() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    let parameter = json!({"name": "page", "in": "query", "required": true});
+    for (name, config, expected) in [
+        (
+            "request-validator",
+            json!({"parameter_schema": [parameter]}),
+            "schema: page",
+        ),
+        (
+            "json-threat-protection",
+            json!({"max_container_depth": 1}),
+            "depth",
+        ),
+        (
+            "ai-prompt-guard",
+            json!({"deny_patterns": ["s3"]}),
+            "prompt is not allowed",
+        ),
+    ] {
+        let plugin = json!({"name": name, "instance_name": "p", "config": config});
+        node.admin.add("/plugins", plugin);
+        let body = json!({"messages": [{"role": "user", "content": "s3cret"}]});
+        let response = node.proxy.post("/", body).expect(400);
+        assert!(!response.to_string().contains(expected), "{response}");
+        let request = newest(&node, "").to_string();
+        assert!(request.contains(expected), "{request}");
+        assert!(!request.contains("s3cret"), "{request}");
+        node.admin.delete("/plugins/p").expect(204);
+    }
+}

@@ -213,3 +213,31 @@ fn a_restore_warns_about_the_access_that_it_brings_back() {
         assert!(said.contains(part), "{said}");
     }
 }
+
+#[test]
+fn an_import_takes_no_plugin_from_other_routes() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let run = |command: &str, route: &str| {
+        let file = json!({"_format_version": "3.0", "routes": [{"name": route,
+            "paths": [format!("/{route}")],
+            "plugins": [{"name": "key-auth", "instance_name": "auth"}]}]});
+        node.run(&[
+            "config",
+            command,
+            &folder.write("kong.json", file.to_string()),
+        ])
+    };
+    assert!(run("db_import", "a").success);
+    assert!(run("db_import", "a").success);
+    let failed = run("db_import", "b");
+    assert!(failed.stderr.contains("would lose"), "{failed:?}");
+    assert_eq!(node.proxy.get("/a").status, 401);
+
+    let backup = folder.path("backup.yml");
+    assert!(node.run(&["config", "db_export", &backup]).success);
+    assert!(run("sync", "b").success);
+    assert!(!node.run(&["config", "db_import", &backup]).success);
+    assert_eq!(node.proxy.get("/b").status, 401);
+    node.admin.delete("/routes/b").expect(204);
+    assert!(node.run(&["config", "db_import", &backup]).success);
+}

@@ -323,3 +323,19 @@ fn a_new_token_works_or_the_command_says_why_not() {
     let disabled = node.run(&["admin", "token", "bob"]);
     assert!(disabled.stderr.contains("is disabled"), "{disabled:?}");
 }
+
+#[test]
+fn a_password_that_only_bootstrap_has_is_reported() {
+    let folder = Folder::create();
+    let settings = [
+        ("prefix", &*folder.path("data")),
+        ("password", "secretsecret"),
+    ];
+    let done = troop(&["migrations", "bootstrap"], &settings);
+    assert!(
+        done.success && done.stderr.contains("kong_admin"),
+        "{done:?}"
+    );
+    let node = Node::start(&[("enforce_rbac", "on")]);
+    wait_for("the warning", || node.log().contains("has no users"));
+}

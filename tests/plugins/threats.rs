@@ -158,3 +158,37 @@ fn quoted_comment_marks_do_not_hide_an_injection() {
         assert_eq!(response.status, 400, "{attack}");
     }
 }
+
+#[test]
+fn a_charset_hides_no_query_parameter() {
+    let parameter = json!({"name": "role", "in": "query", "required": false});
+    for (plugin, config, status) in [
+        ("injection-protection", json!({}), 400),
+        (
+            "request-transformer",
+            json!({"remove": {"querystring": ["role"]}}),
+            415,
+        ),
+        (
+            "request-validator",
+            json!({"parameter_schema": [parameter]}),
+            415,
+        ),
+    ] {
+        let upstream = Upstream::start("ok");
+        let node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin(plugin, config);
+        for (charset, target, expected) in [
+            ("utf-7", "/?%2BAHI-ole=admin", status),
+            ("utf-8-sig", "/?%EF%BB%BFrole=admin", status),
+            ("utf-16", "/?op=read", 200),
+            ("gbk", "/?a=%D6%D0", 200),
+        ] {
+            let content_type = format!("text/plain; charset={charset}");
+            let response = node
+                .proxy
+                .send("GET", target, &[("Content-Type", &content_type)], "");
+            assert_eq!(response.status, expected, "{plugin}, {charset}");
+        }
+    }
+}

@@ -338,3 +338,21 @@ fn lua_variables_tell_the_time() {
         "0000000000.000 0000-00-00T00:00:00+00:00 00/Jan/0000:00:00:00 +0000"
     );
 }
+
+#[test]
+fn ignored_websocket_handshakes_do_not_open_a_circuit() {
+    let (upstream, _connections) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[]);
+    let service = json!({"read_timeout": 50, "retries": 0});
+    node.admin.patch("/services/s", service).expect(200);
+    protect(
+        &node,
+        "circuit-breaker",
+        json!({"error_threshold": 1, "retry_after": 3600}),
+    );
+    let upgrade = [("Connection", "upgrade"), ("Upgrade", "websocket")];
+    for _ in 0..30 {
+        assert_eq!(node.proxy.send("GET", "/", &upgrade, "").status, 504);
+    }
+    wait_for("the circuit is open", || node.proxy.get("/").status == 503);
+}

@@ -110,7 +110,11 @@ fn walk(
 fn suggestion(shape: EffectiveSchema, name: &str, within: &str) -> Option<String> {
     // The only features are flavors of the router.
     if let Some(flavor) = shape.record.get(name).and_then(|field| field.feature) {
-        return Some(format!("this field needs the setting {flavor}"));
+        let instead = match name {
+            "priority" => "; routes with paths have regex_priority",
+            _ => "",
+        };
+        return Some(format!("this field needs the setting {flavor}{instead}"));
     }
     let parent = shape.fields().find(|field| {
         shape

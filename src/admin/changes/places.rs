@@ -46,7 +46,9 @@ impl<'a> Places<'a> {
     /// The name of a row. The start of its ID if it has none, or the user may not read it.
     pub fn name(&self, entity: &str, id: Uuid) -> String {
         let row = self.catalog.get(entity, &id).map(|row| &**row);
-        let name = row.or(self.changed.get(&id).copied()).and_then(Row::name);
+        let name = row
+            .or(self.changed.get(&id).copied())
+            .and_then(Row::display_name);
         name.unwrap_or_else(|| id.to_string()[..8].to_owned())
     }
 

@@ -117,9 +117,14 @@ fn describe(
     let shown = shown::row(first, schemas, true);
     let id = first.id.to_string();
     let sni = server_names(first, rows, places.catalog).into_iter().min();
+    let route = first
+        .versions()
+        .last()
+        .filter(|row| row.schema.name == "routes");
+    let fallback = sni.or_else(|| route?.display_name());
     let name = shown["name"]
         .as_str()
-        .or(sni.as_deref())
+        .or(fallback.as_deref())
         .unwrap_or(&id[..8]);
     let mut noun = first.entity.singular();
     if let Some(initial) = noun.get_mut(..1) {

@@ -158,7 +158,7 @@ impl ConfiguredNode {
         report::print(found, &self.catalog, &self.schemas);
         file.print_warnings();
         let after = warnings::applied(found, &self.catalog);
-        warnings::print_effects(found, &self.catalog, &after, self.router_flavor);
+        warnings::print_effects(&self.catalog, &after, self.router_flavor);
         warnings::print_unknown_names(found, &self.catalog, &after);
         warnings::print_deleted_tokens(found, self);
     }
@@ -279,7 +279,7 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<
     report::print(&found, &before, &schemas);
     file.print_warnings();
     let after = warnings::applied(&found, &before);
-    warnings::print_effects(&found, &before, &after, settings.router_flavor);
+    warnings::print_effects(&before, &after, settings.router_flavor);
     Ok(found)
 }
 

@@ -21,20 +21,9 @@ use crate::snapshot::references::references;
 /// Warns about routes that lose their protection, and uses of deleted or renamed entities. This
 /// doesn't ask the node for a dry run, which needs permission to write and isn't possible with Kong
 /// or between two files.
-pub fn print_effects(
-    found: &[RowDifference],
-    before: &Catalog,
-    after: &Catalog,
-    flavor: RouterFlavor,
-) {
-    let rows = found.iter().map(RowDifference::row).map(|row| ChangedRow {
-        entity: row.schema,
-        id: row.id,
-        before: before.get(row.schema.name, &row.id).cloned(),
-        after: after.get(row.schema.name, &row.id).cloned(),
-        missed: false,
-    });
-    let mut effects = access_effects(before, after, &Vec::from_iter(rows), flavor, None);
+pub fn print_effects(before: &Catalog, after: &Catalog, flavor: RouterFlavor) {
+    let rows = ChangedRow::between(before, after);
+    let mut effects = access_effects(before, after, &rows, flavor, None);
     let lost = LostNames {
         before,
         after,

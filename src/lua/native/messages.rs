@@ -231,6 +231,7 @@ fn respond(status: u16, headers: Headers, body: ReplyBody) -> mlua::Result<()> {
             status,
             headers: all,
             body,
+            reason: None,
         })));
         Ok(())
     })

@@ -190,9 +190,16 @@ fn unescape(_: &Lua, text: LuaString) -> mlua::Result<BString> {
 /// The arguments of a query or form, and whether some were left out because of `limit`. Arguments
 /// without `=` are `true`, repeated ones become a list.
 fn arguments(lua: &Lua, (text, limit): (LuaString, usize)) -> mlua::Result<(Table, bool)> {
-    let text = text.to_string_lossy();
+    // bytes of other charsets stay as they are
+    let mut encoded = String::new();
+    for chunk in text.as_bytes().utf8_chunks() {
+        encoded.push_str(chunk.valid());
+        for byte in chunk.invalid() {
+            percent::push_encoded(&mut encoded, *byte);
+        }
+    }
     let table = lua.create_table()?;
-    let mut arguments = query::raw_arguments(&text);
+    let mut arguments = query::raw_arguments(&encoded);
     for (name, value) in arguments.by_ref().take(limit) {
         let value = match value.map(query::decode_bytes) {
             Some(value) => Value::String(lua.create_string(&*value)?),

@@ -34,7 +34,8 @@
 //! waits for the headers, or after a slow client has kept the upstream waiting for a second.
 //! A body with a `Content-Length` that stalls for longer than `read_timeout` counts as aborted.
 //! A stream without one that is idle for that long hasn't failed.
-//! The statuses 501 and 505 don't count, as clients can cause them with unusual requests.
+//! The statuses 501 and 505 don't count, as clients can cause them with unusual requests. Nor do
+//! WebSocket handshakes that the upstream receives but ignores.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
 //! The plugin has no effect with `aws-lambda` and `azure-functions`, which don't use the service.
 //!

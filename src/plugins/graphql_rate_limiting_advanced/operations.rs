@@ -38,6 +38,7 @@ pub async fn read(
     if asks_for_websocket(&x.request.headers) {
         return Err(wrong("GraphQL over WebSocket is not supported"));
     }
+    form::require_readable_query(x)?;
     let in_url = url_fields(x.query())?;
     let (mut requests, is_batch) = body(x).await?;
     // some servers merge the fields of both places, and others ignore one of them

@@ -171,6 +171,9 @@ impl Plugin for InjectionProtection {
             self.response
                 .handle(x, &format!("{threat} in {location}"))?;
         }
+        if self.query && form::require_readable_query(x).is_err() {
+            self.response.handle(x, "query in another character set")?;
+        }
         if !self.body || x.request.body.is_empty() {
             return Ok(());
         }

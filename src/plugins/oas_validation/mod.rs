@@ -333,6 +333,7 @@ impl OasValidation {
         captures: &[(String, String)],
         x: &mut Exchange,
     ) -> Result<(), InvalidRequest> {
+        form::require_readable_query(x)?;
         let mut budget = ValidationBudget::default();
         self.validate_parameters(rules, captures, x, &mut budget)
             .map_err(|error| match error {
@@ -478,11 +479,11 @@ impl OasValidation {
     }
 
     fn reply(&self, status: u16, message: &str, details: &str) -> Reply {
-        let message = match self.config.verbose_response {
+        let shown = match self.config.verbose_response {
             true => details,
             false => message,
         };
-        Reply::json(status, &json!({ "message": message }))
+        Reply::json(status, &json!({ "message": shown })).because(message)
     }
 }
 

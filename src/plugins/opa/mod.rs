@@ -177,6 +177,7 @@ impl Plugin for Opa {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        form::require_readable_query(x)?;
         let body = self.read_body(x).await?;
         let query = json_bytes(&PolicyQuery {
             input: self.input(x, body),

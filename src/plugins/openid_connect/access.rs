@@ -570,7 +570,7 @@ impl OpenIdConnect {
                 Reply::json(status, &json!({"message": format!("{message} ({reason})")}))
             }
             None if status == 500 => Reply::unexpected(reason),
-            None => Reply::json(status, &json!({"message": message})),
+            None => Reply::json(status, &json!({"message": message})).because(reason),
         };
         if status != 500 {
             let challenge = match code {

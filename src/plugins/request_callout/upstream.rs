@@ -65,6 +65,7 @@ impl UpstreamChanges {
             }
             x.set_query(&arguments.encode());
             form::check_changed_query(x.query())?;
+            form::require_readable_query(x)?;
         }
         if !self.forwards_headers {
             x.request.headers.retain(|name, _| is_framing(name));

@@ -273,9 +273,12 @@ impl Plugin for RequestValidator {
             json_schema = self.body.as_ref();
         } else if let Some(schema) = &self.body {
             let Some(content_type) = self.content_type(&x.request.headers) else {
-                return Err(reply(WRONG_TYPE.into()));
+                return Err(reply(WRONG_TYPE, None));
             };
             json_schema = content_type.is_json().then_some(schema);
+        }
+        if !self.parameters.is_empty() {
+            form::require_readable_query(x)?;
         }
         let mut budget = ValidationBudget::default();
         for parameter in &self.parameters {
@@ -284,10 +287,11 @@ impl Plugin for RequestValidator {
                 let reason = match error {
                     ParameterError::Missing => "required parameter missing".to_owned(),
                     ParameterError::Invalid(reason) => reason,
-                    ParameterError::TooComplex => return Err(reply(TOO_COMPLEX.into())),
+                    ParameterError::TooComplex => return Err(reply(TOO_COMPLEX, None)),
                 };
                 let reason = format!("{}: {reason}", parameter.name);
-                return Err(self.reject(WRONG_PARAMETER, reason.into()));
+                let reply = self.reject(WRONG_PARAMETER, reason.into());
+                return Err(reply.because(format!("{WRONG_PARAMETER}: {}", parameter.name)));
             }
         }
         let Some(schema) = json_schema else {
@@ -304,7 +308,7 @@ impl Plugin for RequestValidator {
         let result = form::check_body(body, LARGE, move |body| schema.validate(body, budget));
         result.await?.map_err(|error| match error {
             RejectedBody::Invalid(reason) => self.reject(WRONG_BODY, reason),
-            RejectedBody::TooComplex => reply(TOO_COMPLEX.into()),
+            RejectedBody::TooComplex => reply(TOO_COMPLEX, None),
         })
     }
 }
@@ -326,12 +330,14 @@ impl RequestValidator {
     }
 
     fn reject(&self, message: &str, reason: Value) -> Reply {
-        reply(if self.verbose { reason } else { message.into() })
+        reply(message, self.verbose.then_some(reason))
     }
 }
 
-fn reply(message: Value) -> Reply {
-    Reply::json(400, &json!({ "message": message }))
+/// Only the client gets the details, as they can contain its data.
+fn reply(message: &str, details: Option<Value>) -> Reply {
+    let shown = details.unwrap_or_else(|| message.into());
+    Reply::json(400, &json!({ "message": shown })).because(message)
 }
 
 impl ParameterConfig {

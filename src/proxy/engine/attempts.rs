@@ -103,6 +103,8 @@ impl ProxyEngine {
                 "upstream request failed"
             );
             let (status, sent) = status_and_sent(&failed.failure);
+            // healthy servers, such as Socket.IO, drop handshakes for paths that they don't know
+            x.upstream.inconclusive |= sent && upgrade.is_some();
             match outcome(&failed.failure) {
                 Some(outcome) if !x.upstream.inconclusive => {
                     selection.report(&selected, outcome, requested);

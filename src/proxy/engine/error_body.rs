@@ -143,6 +143,7 @@ pub fn render(
         status,
         headers,
         body,
+        ..
     } = reply;
     response.status = status;
     response.reason = None;

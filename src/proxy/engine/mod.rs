@@ -245,7 +245,7 @@ impl ProxyEngine {
         // plugins may read the body
         if let Err(reply) = self.limit_body(x) {
             entry.plan.add_remaining_plugins(x, 0);
-            return Err(reply);
+            return Err(ErrorReply::proxy(reply));
         }
         self.access(x, entry).await?;
         let Some(service) = &entry.service else {
@@ -309,10 +309,10 @@ impl ProxyEngine {
         self.options.ambiguous_paths.allows(ambiguity)
     }
 
-    fn limit_body(&self, x: &mut Exchange) -> Result<(), ErrorReply> {
+    fn limit_body(&self, x: &mut Exchange) -> Result<(), Reply> {
         match (self.options.max_body_size, x.request.body.length()) {
             (0, _) => Ok(()),
-            (limit, Some(n)) if n > limit => Err(ErrorReply::proxy(Reply::status(413))),
+            (limit, Some(n)) if n > limit => Err(Reply::status(413)),
             (limit, None) => {
                 x.request.body.limit(limit);
                 Ok(())
@@ -685,6 +685,7 @@ impl ErrorReply {
                 ReplyBody::Bytes(_) if !is_own => ReplyBody::Default,
                 body => body.clone(),
             },
+            reason: self.reply.reason.clone(),
         })
     }
 

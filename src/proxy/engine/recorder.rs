@@ -207,8 +207,9 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
     if let Some(error) = &x.error {
         // more precise than "The upstream server is timing out"
         let attempt = x.attempts.last().filter(|_| error.plugin.is_none());
-        if let Some(failure) = attempt.and_then(|attempt| attempt.error.as_deref()) {
-            return Some(failure.to_owned());
+        let failure = attempt.and_then(|attempt| attempt.error.as_deref());
+        if let Some(reason) = failure.or(error.reason.as_deref()) {
+            return Some(reason.to_owned());
         }
         let message = match &error.message {
             ReplyBody::Message(message) if message == NoPeer::MESSAGE => {
@@ -255,7 +256,8 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
 fn json_message(body: &[u8]) -> Option<String> {
     let short = (body.len() <= MAX_REASON * 4).then_some(body)?;
     let body = schema::json_value::parse(short).ok()?;
-    Some(body.get("message")?.as_str()?.to_owned())
+    let message = body.get("message").or(body.get("error_description"))?;
+    Some(message.as_str()?.to_owned())
 }
 
 fn latency(x: &Exchange) -> RequestLatency {
@@ -327,6 +329,7 @@ mod tests {
             status: x.response.status,
             plugin: Some(plugin),
             message,
+            reason: None,
         });
         x
     }
@@ -376,6 +379,7 @@ mod tests {
             status: x.response.status,
             plugin: None,
             message: ReplyBody::Default,
+            reason: None,
         });
         let started = x.timing.started;
         for (number, error) in [(1, "connect: refused"), (2, "no response within 3 s")] {

@@ -187,9 +187,15 @@ fn path(key: &RecordKey) -> String {
     format!("{}/{}", kind(key), key.id)
 }
 
-/// The name of a unique field, without the kind that the cluster puts before it.
+/// The name of a unique field, without the kind that the cluster puts before it. `cache_key`
+/// stands for several fields.
 pub fn field_name(field: &str) -> &str {
-    field.split_once('.').map_or(field, |(_, name)| name)
+    match field.split_once('.') {
+        Some(("plugins", "cache_key")) => "name and scope",
+        Some((_, "cache_key")) => "values",
+        Some((_, name)) => name,
+        None => field,
+    }
 }
 
 /// What a record lost because of conflicts. Does not contain values, as they may be secret.

@@ -416,3 +416,11 @@ fn an_encoded_form_is_rejected() {
         }
     }
 }
+
+#[test]
+fn forms_keep_the_bytes_of_other_charsets() {
+    returns(
+        r"ngx.encode_args((ngx.decode_args('a=M\252ller')))",
+        "a=M%FCller",
+    );
+}
