@@ -340,6 +340,7 @@ impl Leases {
         mut members: BTreeSet<NodeId>,
         now: u64,
     ) -> Vec<LeaseAction> {
+        let staying = self.staying();
         live.insert(self.node);
         members.extend(&live);
         self.departed.retain(|node, gone| {
@@ -382,6 +383,7 @@ impl Leases {
                 ledger.retain_nodes(&self.live);
             }
             self.redirect_requests();
+            self.redirect_returns(&staying, now);
         }
         std::mem::take(&mut self.actions)
     }
@@ -473,6 +475,7 @@ impl Leases {
             LeaseMessage::TotalsAck { number, id } => self.handle_totals_ack(id, number, now),
             LeaseMessage::BulkTotals(all) => self.update_all_totals(all, now),
             LeaseMessage::Leave { number, windows } => {
+                let staying = self.staying();
                 self.departed.insert(from, !self.live.contains(&from));
                 for (window, _) in &windows {
                     if let Some(ledger) = self.ledgers.get_mut(&window.id) {
@@ -480,6 +483,7 @@ impl Leases {
                     }
                 }
                 self.update_all_totals(windows, now);
+                self.redirect_returns(&staying, now);
                 self.send(from, LeaseMessage::LeaveAck { number }, now);
             }
             LeaseMessage::LeaveAck { number } => self.handle_leave_ack(number),

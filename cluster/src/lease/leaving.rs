@@ -13,12 +13,11 @@ impl Leases {
     pub fn leave(&mut self, now: u64) -> Vec<LeaseAction> {
         self.leaving = Some(HashSet::new());
         self.requested.clear();
-        let windows: Vec<WindowId> = self.held.keys().copied().collect();
         // also notify nodes that own none of its windows
         for node in others(&self.live, self.node).collect::<Vec<_>>() {
             self.send_leave(node, Vec::new());
         }
-        self.return_quota(windows, now);
+        self.return_quota(self.known_windows(), now);
         std::mem::take(&mut self.actions)
     }
 
@@ -27,36 +26,72 @@ impl Leases {
         self.leaving.as_ref().is_some_and(HashSet::is_empty)
     }
 
+    fn known_windows(&self) -> HashSet<WindowId> {
+        self.held
+            .keys()
+            .chain(self.ledgers.keys())
+            .copied()
+            .collect()
+    }
+
+    /// The other live nodes that aren't stopping.
+    pub(super) fn staying(&self) -> BTreeSet<NodeId> {
+        let others = others(&self.live, self.node);
+        others
+            .filter(|node| !self.departed.contains_key(node))
+            .collect()
+    }
+
+    /// Returns quota again if it went to a node that is stopping too. `before` are the nodes that
+    /// were [`staying`](Self::staying).
+    pub(super) fn redirect_returns(&mut self, before: &BTreeSet<NodeId>, now: u64) {
+        let staying = self.staying();
+        if self.leaving.is_some() && !staying.is_empty() && staying != *before {
+            let mut windows = self.known_windows();
+            windows.retain(|id| {
+                owner_and_successor(*id, before).0 != owner_and_successor(*id, &staying).0
+            });
+            self.return_quota(windows, now);
+        }
+    }
+
+    /// Gives up the unused quota of a window, and returns all totals that this node knows.
+    fn final_totals(&mut self, id: WindowId) -> Option<WindowTotals> {
+        let ledger = self.ledgers.get(&id);
+        let mut rows = ledger.map(|ledger| ledger.rows()).unwrap_or_default();
+        let Some(lease) = self.held.get_mut(&id) else {
+            return Some((ledger?.window, rows));
+        };
+        lease.request = None;
+        lease.refund();
+        let owned = owner_and_successor(id, &self.live).0 == Some(self.node);
+        if let Some(ledger) = ledger.filter(|_| owned) {
+            // without a portion that it granted to itself, but that was not confirmed
+            let own = ledger.row(self.node).filter(|_| lease.unreported.is_none());
+            let unconfirmed = own.map_or(0, |own| own.granted.saturating_sub(lease.totals.granted));
+            lease.totals.granted = lease.totals.granted.saturating_add(unconfirmed);
+            lease.totals.returned = lease.totals.returned.saturating_add(unconfirmed);
+        }
+        rows.retain(|(node, _)| *node != self.node);
+        rows.push((self.node, lease.totals));
+        let window = lease.window;
+        self.changed(&window);
+        Some((window, rows))
+    }
+
     /// Returns quota to the next owners of these windows.
     pub(super) fn return_quota(&mut self, windows: impl IntoIterator<Item = WindowId>, now: u64) {
-        let others: BTreeSet<NodeId> = others(&self.live, self.node).collect();
+        let mut next = self.staying();
+        if next.is_empty() {
+            // they store it for their next start
+            next.extend(others(&self.live, self.node));
+        }
         let mut returned: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();
         for id in windows {
-            let owned = owner_and_successor(id, &self.live).0 == Some(self.node);
-            let Some(lease) = self
-                .held
-                .get_mut(&id)
-                .filter(|lease| !lease.window.is_over(now))
-            else {
-                continue;
-            };
-            lease.request = None;
-            lease.refund();
-            let mut rows = Vec::new();
-            if let Some(ledger) = self.ledgers.get(&id).filter(|_| owned) {
-                // without a portion that it granted to itself, but that was not confirmed
-                let own = ledger.row(self.node).filter(|_| lease.unreported.is_none());
-                let unconfirmed =
-                    own.map_or(0, |own| own.granted.saturating_sub(lease.totals.granted));
-                lease.totals.granted = lease.totals.granted.saturating_add(unconfirmed);
-                lease.totals.returned = lease.totals.returned.saturating_add(unconfirmed);
-                rows = ledger.rows();
-                rows.retain(|(node, _)| *node != self.node);
-            }
-            rows.push((self.node, lease.totals));
-            let window = lease.window;
-            self.changed(&window);
-            if let Some(to) = owner_and_successor(id, &others).0 {
+            if let Some((window, rows)) = self.final_totals(id)
+                && !window.is_over(now)
+                && let Some(to) = owner_and_successor(id, &next).0
+            {
                 returned.entry(to).or_default().push((window, rows));
             }
         }

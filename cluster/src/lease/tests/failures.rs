@@ -479,3 +479,30 @@ fn requests_do_not_wait_for_an_owner_that_does_not_respond() {
         leases.tick(now);
     }
 }
+
+#[test]
+fn nodes_that_stop_together_pass_on_what_was_used() {
+    for (nodes, staying) in [(3, 1), (5, 2)] {
+        for seed in 0..60 {
+            let mut world = LeaseSimulation::new(nodes, seed);
+            let window = window(40 + 3 * seed);
+            world.exhaust(&window);
+            for node in staying..nodes {
+                let actions = world.nodes[node].as_mut().expect("a node").leave(world.now);
+                world.act(node, actions);
+                (0..seed % 5).for_each(|_| world.pass());
+            }
+            for _ in 0..100 {
+                world.pass();
+                for node in &mut world.nodes {
+                    node.take_if(|node| node.has_left());
+                }
+            }
+            // those that wait for a node that is gone give up
+            (staying..nodes).for_each(|node| world.kill(node));
+            world.see(0..staying, 0..staying);
+            world.exhaust(&window);
+            assert_eq!(world.allowed, window.limit, "{nodes} nodes, seed {seed}");
+        }
+    }
+}
