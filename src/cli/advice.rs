@@ -123,6 +123,17 @@ pub fn on_argument(
             let advice = "to leave consumers alone, tag the other entities and use --select-tags";
             return Some(advice.to_owned());
         }
+        if [
+            "--workspace",
+            "--parallelism",
+            "--no-color",
+            "--json-output",
+        ]
+        .contains(&unknown)
+            && command == Some("config")
+        {
+            return Some(format!("only decK has {unknown}; leave it out"));
+        }
         let setting = unknown.trim_start_matches('-').replace('-', "_");
         let known: Vec<&str> = TABLE.iter().map(|setting| setting.name).collect();
         let setting = match known.iter().copied().find(|known| *known == setting) {

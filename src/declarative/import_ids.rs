@@ -31,7 +31,9 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
                 continue;
             }
             let parents = known.parents(&tree.items, at);
-            let earlier = earlier_row(item, &parents, present).filter(|row| !known.is_used(row));
+            let dumped = || dumped_row(item, &parents, present).filter(|_| !tree.transform);
+            let earlier = earlier_row(item, &parents, present).or_else(dumped);
+            let earlier = earlier.filter(|row| !known.is_used(row));
             let id = earlier.map(|row| row.id).or_else(|| {
                 let values = stored_values(item);
                 let (_, key) = credential_key(entity, &values)?;
@@ -82,6 +84,30 @@ fn earlier_row<'a>(
             row.filter(|row| has_parents(entity, &row.object(), parents))
         }
     }
+}
+
+/// The row that an entity of a dump stands for. With a new ID, it would lose its tokens and
+/// passwords.
+fn dumped_row<'a>(
+    item: &DocumentEntity,
+    parents: &Object,
+    present: &'a Catalog,
+) -> Option<&'a Arc<Row>> {
+    let (entity, values) = (item.entity, stored_values(item));
+    let row = match unique_key(entity, &values) {
+        Some((field, key)) => present.find(entity.name, field.name, key),
+        None => present.find_compound(entity.name, &compound(item, parents)?),
+    };
+    row.filter(|row| {
+        let stored = row.object();
+        let is_equal = |field: &Field| {
+            let [own, other] = [&values, &stored].map(|all| all.get(field.name)?.as_str());
+            own == other
+        };
+        let unique = entity.record.fields.iter().filter(|field| field.unique);
+        unique.filter(|field| field.name != "id").all(is_equal)
+            && has_parents(entity, &stored, parents)
+    })
 }
 
 /// The next ID for a new credential whose key is in the document. IDs aren't secret, so it only

@@ -187,12 +187,11 @@ pub fn check_changed_query(query: &str) -> Result<(), Reply> {
 /// Fails if an upstream may read other parameters than a plugin. Django decodes the query with the
 /// charset of the body, even if there is no body.
 pub fn require_readable_query(x: &Exchange) -> Result<(), Reply> {
-    let may_escape = |letter: char| !letter.is_ascii() || "%+\\~".contains(letter);
-    if x.query().contains(may_escape) && !all_charsets(&x.request.headers, keeps_ascii) {
-        return Err(Reply::error(
-            415,
-            "Requests with an encoded query must be in UTF-8",
-        ));
+    // `file --mime` calls uploads `binary`
+    let is_safe =
+        |charset: &str| keeps_ascii(charset) || ["", "binary", "unknown-8bit"].contains(&charset);
+    if !x.query().is_empty() && !all_charsets(&x.request.headers, is_safe) {
+        return Err(Reply::error(415, "Requests with a query must be in UTF-8"));
     }
     Ok(())
 }

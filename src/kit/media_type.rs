@@ -139,11 +139,17 @@ pub fn keeps_ascii(charset: &str) -> bool {
         || matches!(
             &*charset.replace(['-', '_'], ""),
             "big5"
+                | "cp932"
+                | "cp936"
+                | "cp949"
+                | "cp950"
                 | "eucjp"
                 | "euckr"
                 | "gb18030"
                 | "gb2312"
                 | "gbk"
+                | "ms932"
+                | "ms949"
                 | "shiftjis"
                 | "sjis"
                 | "windows31j"

@@ -173,7 +173,13 @@ impl Plugin for JsonThreatProtection {
         let limits = Arc::clone(&self.limits);
         let checked = form::check_body(body, LARGE, move |body| limits.check(body)).await?;
         if let Err(error) = checked {
-            return self.response.handle(x, &error.to_string());
+            // only the log has the position, so that the console can count equal reasons
+            let threat = error.to_string();
+            let reason = threat.split(" at line ").next().unwrap_or_default();
+            return self
+                .response
+                .handle(x, &threat)
+                .map_err(|reply| reply.because(reason));
         }
         form::declare_json(x);
         Ok(())

@@ -285,7 +285,12 @@ impl Jwt {
         };
         let wrong = self.wrong_claims(&claims);
         if !wrong.is_empty() {
+            let reasons = wrong
+                .iter()
+                .map(|(claim, text)| format!("{claim}: {}", text.as_str().unwrap_or("invalid")));
+            let reason = Vec::from_iter(reasons).join(", ");
             return Err(Reply::json(401, &Value::Object(wrong))
+                .because(reason)
                 .header("WWW-Authenticate", &self.challenge_with_error)
                 .into());
         }

@@ -2,6 +2,7 @@
 //! the start, the others have no effect.
 
 use crate::settings::Settings;
+use crate::settings::value::RbacEnforcement;
 
 pub const ENTERPRISE: &str = "only Kong Gateway Enterprise has it";
 
@@ -69,10 +70,18 @@ pub fn has(name: &str) -> bool {
 pub fn check(settings: &Settings, errors: &mut Vec<String>) {
     for (name, instead) in PROTECTING {
         let value = settings.texts.get(*name).map_or("", String::as_str);
-        if !matches!(
-            value.to_ascii_lowercase().as_str(),
-            "" | "off" | "false" | "no" | "0"
-        ) {
+        // the console then requires a sign-in
+        let is_enforced = (*name, value) == ("admin_gui_auth", "basic-auth")
+            && matches!(
+                settings.enforce_rbac,
+                Some(RbacEnforcement::On | RbacEnforcement::Both)
+            );
+        if !is_enforced
+            && !matches!(
+                value.to_ascii_lowercase().as_str(),
+                "" | "off" | "false" | "no" | "0"
+            )
+        {
             errors.push(format!(
                 "{name} is not supported: {instead}. Remove the setting"
             ));

@@ -301,6 +301,10 @@ fn protections_that_only_enterprise_has_are_errors() {
         ["admin_gui_auth", "admin_gui_auth_conf"].map(|name| (name, enterprise::ENTERPRISE))
     );
     assert_eq!(similar_setting("admin_gui_auth"), None);
+    for (kind, is_accepted) in [("basic-auth", true), ("openid-connect", false)] {
+        let settings = Settings::from_pairs(&[("admin_gui_auth", kind), ("enforce_rbac", "on")]);
+        assert_eq!(settings.is_ok(), is_accepted, "{kind}");
+    }
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn a_rejection_says_more_than_the_client_is_told() {
         (
             "json-threat-protection",
             json!({"max_container_depth": 1}),
-            "depth",
+            "deeply",
         ),
         (
             "ai-prompt-guard",

@@ -241,3 +241,35 @@ fn an_import_takes_no_plugin_from_other_routes() {
     node.admin.delete("/routes/b").expect(204);
     assert!(node.run(&["config", "db_import", &backup]).success);
 }
+
+#[test]
+fn importing_a_dump_with_hashes_keeps_all_ids() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    for (path, body) in [
+        ("/services", json!({"name": "s", "url": "http://a.test"})),
+        ("/services/s/routes", json!({"name": "r", "paths": ["/"]})),
+        ("/routes/r/plugins", json!({"name": "cors"})),
+        ("/consumers", json!({"username": "anna"})),
+        ("/consumers", json!({"username": "ben"})),
+        (
+            "/consumers/anna/basic-auth",
+            json!({"username": "a", "password": "p"}),
+        ),
+        ("/consumers/ben/oauth2", json!({"name": "app"})),
+    ] {
+        node.admin.add(path, body);
+    }
+    let ids = || {
+        ["/services", "/routes", "/plugins", "/consumers/ben/oauth2"]
+            .map(|path| node.admin.get(path).expect(200)["data"][0]["id"].take())
+    };
+    let (before, file) = (ids(), folder.path("dump.json"));
+    assert!(node.run(&["config", "dump", "-o", &file]).success);
+    assert!(folder.read("dump.json").starts_with('{'));
+    let done = node.run(&["config", "db_import", &file]);
+    assert!(
+        done.success && !done.stderr.contains("replaces"),
+        "{done:?}"
+    );
+    assert_eq!(ids(), before);
+}

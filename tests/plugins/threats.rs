@@ -181,7 +181,9 @@ fn a_charset_hides_no_query_parameter() {
         for (charset, target, expected) in [
             ("utf-7", "/?%2BAHI-ole=admin", status),
             ("utf-8-sig", "/?%EF%BB%BFrole=admin", status),
-            ("utf-16", "/?op=read", 200),
+            ("cp037", "/?op=read", status),
+            ("utf-16", "/", 200),
+            ("binary", "/?a=%20", 200),
             ("gbk", "/?a=%D6%D0", 200),
         ] {
             let content_type = format!("text/plain; charset={charset}");
@@ -191,4 +193,29 @@ fn a_charset_hides_no_query_parameter() {
             assert_eq!(response.status, expected, "{plugin}, {charset}");
         }
     }
+}
+
+#[test]
+fn a_charset_hides_no_credential_and_poisons_no_cache() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin
+        .add("/consumers/anna/key-auth", json!({"key": "k"}));
+    node.add_plugin("key-auth", json!({}));
+    node.add_plugin("proxy-cache", json!({"strategy": "memory"}));
+    let get = |target: &str, charset: &str| {
+        let content_type = format!("text/plain; charset={charset}");
+        node.proxy
+            .send("GET", target, &[("Content-Type", &content_type)], "")
+    };
+    assert_eq!(get("/?apikey=k&%2BAGE-pikey=evil", "utf-7").status, 415);
+    let [plain, same, other] = [
+        node.proxy.get("/?apikey=k"),
+        get("/?apikey=k", "UTF-8"),
+        get("/?apikey=k", "cp037"),
+    ];
+    assert_eq!(other.status, 200);
+    assert_eq!(plain.header("X-Cache-Key"), same.header("X-Cache-Key"));
+    assert_ne!(plain.header("X-Cache-Key"), other.header("X-Cache-Key"));
 }

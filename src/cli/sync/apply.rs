@@ -154,6 +154,10 @@ fn send(batch: &RequestBatch, state: &ConfiguredNode) -> Result<(), ApplyError> 
             let reason = reason.split_once("; ").map_or(reason, |(reason, _)| reason);
             ApplyError::TooLarge(reason.to_owned())
         }
+        None if response.status == 403 => ApplyError::Rejected(format!(
+            "{error}\nA sync needs permission for each entity that it changes, and the action \
+             'create' on the endpoint /batch, which permits nothing by itself"
+        )),
         None => ApplyError::Rejected(error.to_string()),
     })
 }

@@ -406,13 +406,13 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
     };
     let context = state.schemas.context();
     let document = dump(&state.catalog, &rows, dump_options, &context);
-    let text = match options.json {
+    let file = &options.output;
+    let text = match options.json || file.extension().is_some_and(|end| end == "json") {
         true => {
             declarative::escape_variables(&format!("{:#}\n", serde_json::Value::Object(document)))
         }
         false => yaml(&document),
     };
-    let file = &options.output;
     let is_printed = super::config::is_standard_output(file);
     if file.exists() && !is_printed && !options.force {
         return fail(format!(

@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 use crate::http::Method;
 use crate::http::syntax::same_variable;
+use crate::kit::form;
 use crate::model::Consumer;
 use crate::plugin::exchange::Credential;
 use crate::plugin::exchange::CredentialLocation;
@@ -166,6 +167,16 @@ pub fn finish_authentication(
     credential_locations: &Arc<[CredentialLocation]>,
     outcome: Result<AuthenticatedClient, AuthFailure>,
 ) -> PhaseResult {
+    // another charset could hide a second, unverified credential
+    let may_escape = |byte: u8| !byte.is_ascii() || b"%+\\~".contains(&byte);
+    if credential_locations
+        .iter()
+        .any(|at| matches!(at, CredentialLocation::Argument(_)))
+        && let Err(reply) = form::require_readable_query(x)
+        && x.query().bytes().any(may_escape)
+    {
+        return Err(reply);
+    }
     match &outcome {
         Ok(_) => {
             // the plugin has removed or rejected what it hasn't verified

@@ -18,6 +18,7 @@ use crate::http::message::path_of;
 use crate::http::query;
 use crate::http::syntax::{same, same_variable};
 use crate::kit::cache::{CacheKey, identifying_headers};
+use crate::kit::media_type::all_charsets;
 use crate::plugin::Exchange;
 
 /// How to compute keys, from the plugin's configuration.
@@ -103,7 +104,10 @@ impl KeyOptions {
         );
         self.put_arguments(x.query(), &mut out);
         end_line(&mut out, b"");
-        self.put_headers(x, has_body, &mut out);
+        // Django decodes the query with this charset
+        let has_charset =
+            !x.query().is_empty() && !all_charsets(&x.request.headers, |name| name == "utf-8");
+        self.put_headers(x, has_body || has_charset, &mut out);
         out
     }
 
@@ -139,11 +143,12 @@ impl KeyOptions {
         }
     }
 
-    fn put_headers(&self, x: &Exchange, has_body: bool, out: &mut KeyText) {
+    fn put_headers(&self, x: &Exchange, has_content: bool, out: &mut KeyText) {
         let mut counted: SmallVec<[(&[u8], &[u8]); 8]> = SmallVec::new();
         for (name, value) in x.request.headers.iter() {
             // the meaning of a body depends on its Content-Type
-            let of_body = has_body && name.get(..8).is_some_and(|start| same(start, b"content-"));
+            let of_body =
+                has_content && name.get(..8).is_some_and(|start| same(start, b"content-"));
             if (of_body || identifying_headers::identifies_client(name))
                 && !self.ignores_header(name)
             {

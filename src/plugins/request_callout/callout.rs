@@ -173,6 +173,9 @@ impl Callout {
             set_fields(&mut query, fields);
             form::check_changed_query(&encode_query(&query))?;
         }
+        if config.query.forward && (config.headers.forward || forwarded.is_some()) {
+            form::require_readable_query(x)?;
+        }
         let custom = self.headers.render(x, owner).await?;
         let mut headers = match config.headers.forward {
             true => forwarded_headers(x, custom.iter().map(|(name, _)| name.as_ref())),

@@ -126,6 +126,7 @@ impl ProxyEngine {
                 }
                 _ => return Err(ErrorReply::proxy(reply_for(&failed.failure, status))),
             };
+            x.upstream.inconclusive &= upgrade.is_none();
             body = again;
             left -= 1;
         }
