@@ -256,6 +256,22 @@ test("choosing Redis shows its fields, and the preview says what is missing", as
   await close(page);
 });
 
+test("long forms show the fields of Redis, and can be filtered", async () => {
+  for (const plugin of ["acme", "openid-connect"]) {
+    const page = await open(browser, node, `/create/plugins/${plugin}`);
+    await page.getByRole("radio", { name: "redis" }).check();
+    await page.locator("[id$='.redis.host']").waitFor();
+    await close(page);
+  }
+  const page = await open(browser, node, "/create/plugins/openid-connect");
+  await page.getByText(/\d{3} more fields/).click();
+  await page.getByRole("searchbox", { name: "Find a field" }).fill("leeway");
+  await page.locator("[id='config.timeout']").waitFor({ state: "hidden" });
+  await page.locator("[id='config.leeway']").waitFor();
+  assert.deepEqual(await problems(page), []);
+  await close(page);
+});
+
 test("selected options have a visible tick", async () => {
   const page = await open(browser, node, "/create/plugins/openid-connect");
   const box = page.getByRole("checkbox", { name: "bearer", checked: true });

@@ -61,7 +61,9 @@ impl Catalog {
                 );
                 assert!(
                     self.children(entity, field.name, id)
-                        .any(|child| child.id == row.id),
+                        .any(|child| child.id == row.id)
+// it can expire during this check
+|| row.expired(),
                     "{row:?} is found from its {}",
                     field.name
                 );

@@ -92,7 +92,8 @@ pub fn must_not_take_plugins(present: &Catalog, rows: &[Arc<Row>]) -> Result<(),
             };
             if applies_to_others && scope != plugin.parents() && !old.is_disabled() {
                 taken.push(format!(
-                    "the store would lose its {}, whose instance_name or ID the file uses elsewhere",
+                    "the store would lose its {}, whose instance_name or ID the file uses \
+                     elsewhere",
                     label_in_file(&old, present)
                 ));
             }

@@ -370,6 +370,32 @@ fn counting_can_be_turned_off() {
     assert_eq!(response["message"], "no requests are counted");
 }
 
+fn fill_a_step(node: &Node, route: &str) {
+    wait_for("a finished step has enough requests", || {
+        node.proxy.get("/");
+        let path = format!("/series?of=route&id={route}&measure=requests&from=4m");
+        let series = node.admin.get(&path).expect(200);
+        let points = series["data"][0]["points"]["requests"].as_array();
+        let mut finished = points.into_iter().flatten().rev().skip(1);
+        finished.any(|count| count.as_u64() >= Some(10))
+    });
+}
+
+#[test]
+fn a_change_that_locks_out_the_clients_of_a_new_route_is_reported() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    fill_a_step(&node, "r");
+    node.add_plugin("key-auth", json!({}));
+    let alert = || node.admin.get("/alerts").expect(200)["data"][0].take();
+    wait_for("there is an alert", || {
+        (0..20).for_each(|_| assert_eq!(node.proxy.get("/").status, 401));
+        alert()["rule"] == "rejections"
+    });
+    assert_eq!(alert()["change"]["entity"]["name"], "key-auth");
+    assert_eq!(alert()["extent"]["usual_percent"], 0.0);
+}
+
 #[test]
 fn an_open_alert_survives_a_restart_and_ends_after_the_fix() {
     let upstream = Upstream::respond(|request| {
@@ -393,14 +419,7 @@ fn an_open_alert_survives_a_restart_and_ends_after_the_fix() {
         node.proxy.get("/");
         alert(node)
     };
-    wait_for("a finished step has enough requests", || {
-        node.proxy.get("/");
-        let path = "/series?of=route&id=all&measure=requests&from=4m";
-        let series = node.admin.get(path).expect(200);
-        let points = series["data"][0]["points"]["requests"].as_array();
-        let mut finished = points.into_iter().flatten().rev().skip(1);
-        finished.any(|count| count.as_u64() >= Some(10))
-    });
+    fill_a_step(&node, "all");
     set_path(&node, "/wrong");
     wait_for("there is an alert", || {
         after_request(&node)["rule"] == "client_errors"

@@ -350,7 +350,7 @@ fn ignored_websocket_handshakes_do_not_open_a_circuit() {
         "circuit-breaker",
         json!({"error_threshold": 1, "retry_after": 3600}),
     );
-    let upgrade = [("Connection", "upgrade"), ("Upgrade", "websocket")];
+    let upgrade = [("Connection", "upgrade, close"), ("Upgrade", "websocket")];
     for _ in 0..30 {
         assert_eq!(node.proxy.send("GET", "/", &upgrade, "").status, 504);
     }

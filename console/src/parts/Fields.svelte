@@ -21,6 +21,8 @@
 
   /** Records with fewer fields than this aren't folded. */
   const FEW = 8;
+  /** More folded fields than this have a filter. */
+  const MANY = 20;
 
   // decided once, so that nothing moves while people type
   const chosen = untrack(() =>
@@ -47,10 +49,11 @@
     .filter((field) => chosen.includes(field))
     .sort((a, b) => position(a) - position(b) || 0);
   const folded = others.filter((field) => !chosen.includes(field));
+  const isRedis = ({ name }: Field) => name === "redis";
   /** The settings of Redis appear below the other fields when one of those selects it. */
   const revealed = $derived(
     always.some((field) => field.one_of && value[field.name] === "redis")
-      ? folded.filter((field) => field.name === "redis")
+      ? folded.filter((field) => [field, ...(field.fields ?? [])].some(isRedis))
       : [],
   );
   const first = $derived([...always, ...revealed]);
@@ -62,6 +65,12 @@
     if (isOpen) hasBeenOpen = true;
   });
   const isWrong = $derived(rest.some((field) => errors?.[field.name]));
+  let sought = $state("");
+  function isSought(field: Field): boolean {
+    const text = `${field.name} ${field.title} ${field.group ?? ""}`.toLowerCase();
+    return text.includes(sought.trim().toLowerCase()) || !!field.fields?.some(isSought);
+  }
+  const found = $derived(rest.filter((field) => isSought(field) || errors?.[field.name]));
   const defaults = $derived(
     rest
       .filter((field) => field.type !== "record" && shown(initial(field)) !== "none")
@@ -96,14 +105,14 @@
       <Status is="bad" label="Error" /><span>{text}</span>
     </p>{/each}
 {/snippet}
-{#snippet row(field: Field)}
+{#snippet row(field: Field, isHidden = false)}
   {const problem = $derived(errors?.[field.name])}
   {const texts = $derived(
     field.fields || field.elements?.fields
       ? [problem].flat().filter((text) => typeof text === "string")
       : messagesOf(problem),
   )}
-  <div class={["field", { edited: isEdited(field) }]}>
+  <div class={["field", { edited: isEdited(field) }]} style:display={isHidden ? "none" : null}>
     {#if isGroup(field)}
       <span class="label">{@render name(field)}</span>
     {:else}
@@ -157,11 +166,21 @@
       <span class="dim cut">{defaults && `Defaults: ${defaults}`}</span>
     </summary>
     {#if hasBeenOpen || isWrong}
+      {#if rest.length > MANY}
+        <input
+          class="input"
+          type="search"
+          aria-label="Find a field"
+          placeholder="Find a field"
+          bind:value={sought}
+        />
+        {#if !found.length}<p class="hint">No other field matches.</p>{/if}
+      {/if}
       {#each rest as field, at (field.name)}
-        {#if field.group !== rest[at - 1]?.group}<h2 class="part">
+        {#if !sought && field.group !== rest[at - 1]?.group}<h2 class="part">
             {field.group ?? "Others"}
           </h2>{/if}
-        {@render row(field)}
+        {@render row(field, !found.includes(field))}
       {/each}
     {/if}
   </details>

@@ -60,6 +60,8 @@ struct UnusualRoute<'a> {
     is_new: bool,
     /// Whether the problem had ended when it was last looked at.
     had_ended: bool,
+    /// Whether it is only a problem if requests worked until a change, which isn't known yet.
+    is_unconfirmed: bool,
 }
 
 /// What the last requests of a route say about its problem.
@@ -200,6 +202,14 @@ fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: boo
         && (!has_tail || share(rule, tail) > tail_limit)
 }
 
+/// Whether a route that is too new to have a usual share now rejects nearly all requests.
+fn may_be_locked_out(traffic: &RouteTraffic) -> bool {
+    traffic.usual.requests < MIN_USUAL
+        && traffic.window.rejected >= MIN_REQUESTS
+        && traffic.window.requests > traffic.window.rejected
+        && share(AlertRule::Rejections, &traffic.last_two_steps) > OUTAGE_SHARE
+}
+
 pub async fn alerts(
     context: &Arc<AdminContext>,
     catalog: &Catalog,
@@ -227,7 +237,10 @@ pub async fn alerts(
                 Some(percent) => percent / 100.0,
                 None => usual_share(rule, &traffic.usual),
             };
-            if is_unusual(rule, traffic, usual, before.is_some()) && unusual.len() < MAX_ALERTS {
+            let is_problem = is_unusual(rule, traffic, usual, before.is_some());
+            let is_unconfirmed =
+                rule == AlertRule::Rejections && before.is_none() && may_be_locked_out(traffic);
+            if (is_problem || is_unconfirmed) && unusual.len() < MAX_ALERTS {
                 unusual.push(UnusualRoute {
                     row,
                     rule,
@@ -236,11 +249,13 @@ pub async fn alerts(
                     alert: Alert::new(rule, AlertEntity::of(row), known),
                     is_new: before.is_none(),
                     had_ended: before.is_some_and(Alert::has_ended),
+                    is_unconfirmed,
                 });
             }
         }
     }
     find_starts(context, catalog, &mut unusual, known.restored_at).await;
+    unusual.retain(|route| !route.is_unconfirmed);
     let totals = totals(context, &unusual).await;
     let described = unusual.into_iter().map(|route| {
         let since = totals.get(&route.alert.id).copied();
@@ -341,10 +356,17 @@ async fn find_starts(
         earlier.retain(|(at, ..)| period.contains(at));
         let found = series.get(&route.row.id.to_string());
         let (known, began) = (route.alert.since, onset.period.start);
+        let had_worked =
+            found.is_some_and(|found| worked_before(found, route.rule, route.usual, began));
+        if had_worked
+            && earlier
+                .first()
+                .is_some_and(|(at, ..)| at + step * 1000 >= start)
+        {
+            route.is_unconfirmed = false;
+        }
         // after a restart, a problem also seems to begin with the first counts
-        let is_real_start = known >= restored_at
-            || last_pause(onset).is_some()
-            || found.is_some_and(|found| worked_before(found, route.rule, route.usual, began));
+        let is_real_start = known >= restored_at || last_pause(onset).is_some() || had_worked;
         // another problem: requests have succeeded in between, and there is another change
         let is_another =
             is_real_start && began > known && earlier.first().is_some_and(|(at, ..)| *at > known);

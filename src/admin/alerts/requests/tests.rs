@@ -183,6 +183,7 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
         ([0, 0, 0, 60], [none, none], true, "was failing"),
     ] {
         let route = UnusualRoute {
+            is_unconfirmed: false,
             row: &row,
             rule,
             usual: 0.0,
@@ -218,6 +219,7 @@ fn rejecting_nearly_all_requests_since_a_change_is_failing() {
     ] {
         let alert = Alert::new(rule, AlertEntity::of(&row), &AlertList::default());
         let route = UnusualRoute {
+            is_unconfirmed: false,
             row: &row,
             rule,
             usual: 0.0,

@@ -67,6 +67,7 @@ impl RecordType for Config {
                 "client_secret",
                 "auth_methods",
                 "scopes",
+                "session_storage",
             ]);
             record.check(Check::mutually_exclusive(&[
                 "consumer_claim",
