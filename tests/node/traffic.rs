@@ -387,7 +387,7 @@ fn a_change_that_locks_out_the_clients_of_a_new_route_is_reported() {
     let node = Node::with_route_to(&upstream, &[]);
     fill_a_step(&node, "r");
     node.add_plugin("key-auth", json!({}));
-    let alert = || node.admin.get("/alerts").expect(200)["data"][0].take();
+    let alert = || node.admin.get("/alerts").expect(200)["data"][0].clone();
     wait_for("there is an alert", || {
         (0..20).for_each(|_| assert_eq!(node.proxy.get("/").status, 401));
         alert()["rule"] == "rejections"
