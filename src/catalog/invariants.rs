@@ -62,8 +62,8 @@ impl Catalog {
                 assert!(
                     self.children(entity, field.name, id)
                         .any(|child| child.id == row.id)
-// it can expire during this check
-|| row.expired(),
+                        // it can expire during this check
+                        || row.expired(),
                     "{row:?} is found from its {}",
                     field.name
                 );

@@ -119,17 +119,16 @@ pub fn on_argument(
         if ["-s", "--state"].contains(&unknown) && command == Some("config") {
             return Some(format!("name the files without {unknown}"));
         }
+        if ["-w", "--workspace"].contains(&unknown) && command == Some("config") {
+            let advice = "Troop has one workspace, and a sync deletes all that isn't in the file; \
+                          to keep teams apart, use --select-tags";
+            return Some(advice.to_owned());
+        }
         if unknown == "--skip-consumers" && command == Some("config") {
             let advice = "to leave consumers alone, tag the other entities and use --select-tags";
             return Some(advice.to_owned());
         }
-        if [
-            "--workspace",
-            "--parallelism",
-            "--no-color",
-            "--json-output",
-        ]
-        .contains(&unknown)
+        if ["--parallelism", "--no-color", "--json-output"].contains(&unknown)
             && command == Some("config")
         {
             return Some(format!("only decK has {unknown}; leave it out"));
@@ -228,6 +227,11 @@ mod tests {
     fn advice(option: &str, command: &str, similar: bool) -> String {
         let commands: Vec<_> = command.split(' ').map(str::to_owned).collect();
         on_argument(option, &commands, similar, Program::of(None)).unwrap_or_default()
+    }
+
+    #[test]
+    fn tags_replace_workspaces() {
+        assert!(advice("--workspace", "config sync", false).contains("--select-tags"));
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl Plugin for StandardWebhooks {
                     reason,
                     "webhook rejected"
                 );
-                Err(Reply::status(400))
+                Err(Reply::status(400).because(reason))
             }
         }
     }

@@ -202,9 +202,10 @@ fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: boo
         && (!has_tail || share(rule, tail) > tail_limit)
 }
 
-/// Whether a route that is too new to have a usual share now rejects nearly all requests.
+/// Whether a route that rarely rejects requests now rejects nearly all. This needs fewer requests
+/// than [`is_unusual`], so it also works for new and quiet routes.
 fn may_be_locked_out(traffic: &RouteTraffic) -> bool {
-    traffic.usual.requests < MIN_USUAL
+    usual_share(AlertRule::Rejections, &traffic.usual) < 1.0 - OUTAGE_SHARE
         && traffic.window.rejected >= MIN_REQUESTS
         && traffic.window.requests > traffic.window.rejected
         && share(AlertRule::Rejections, &traffic.last_two_steps) > OUTAGE_SHARE
@@ -238,8 +239,10 @@ pub async fn alerts(
                 None => usual_share(rule, &traffic.usual),
             };
             let is_problem = is_unusual(rule, traffic, usual, before.is_some());
-            let is_unconfirmed =
-                rule == AlertRule::Rejections && before.is_none() && may_be_locked_out(traffic);
+            let is_unconfirmed = rule == AlertRule::Rejections
+                && before.is_none()
+                && !is_problem
+                && may_be_locked_out(traffic);
             if (is_problem || is_unconfirmed) && unusual.len() < MAX_ALERTS {
                 unusual.push(UnusualRoute {
                     row,
@@ -271,7 +274,7 @@ pub async fn alerts(
     described.collect()
 }
 
-/// Finds out when problems began, and the change before.
+/// Finds out when problems began, and the change before. That confirms lockouts.
 async fn find_starts(
     context: &Arc<AdminContext>,
     catalog: &Catalog,
@@ -358,13 +361,6 @@ async fn find_starts(
         let (known, began) = (route.alert.since, onset.period.start);
         let had_worked =
             found.is_some_and(|found| worked_before(found, route.rule, route.usual, began));
-        if had_worked
-            && earlier
-                .first()
-                .is_some_and(|(at, ..)| at + step * 1000 >= start)
-        {
-            route.is_unconfirmed = false;
-        }
         // after a restart, a problem also seems to begin with the first counts
         let is_real_start = known >= restored_at || last_pause(onset).is_some() || had_worked;
         // another problem: requests have succeeded in between, and there is another change
@@ -382,6 +378,10 @@ async fn find_starts(
         let own = pauses.iter().filter(|pause| pause.route == onset.route);
         let worked = steps.chain(own.map(|pause| pause.period.end)).max();
         let is_suspect = |at: u64| at >= worked.unwrap_or(0);
+        let delay = traffic::MAX_DELAY.as_millis() as u64;
+        if had_worked && earlier.iter().any(|(at, ..)| is_suspect(at + delay)) {
+            route.is_unconfirmed = false;
+        }
         if let Some(best) = (earlier.iter()).position(|(at, _, fits)| *fits && is_suspect(*at)) {
             earlier[..=best].rotate_right(1);
         }

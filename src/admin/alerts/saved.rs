@@ -124,7 +124,10 @@ pub fn keep_open(
         let has_counts = age >= WARM_UP
             && traffic.is_some_and(|traffic| traffic.window.requests as f64 >= MIN_REQUESTS);
         if is_restored && !has_counts && found.iter().all(|new| new.id != alert.id) {
-            found.push(alert.clone());
+            // nothing has confirmed it since the restart
+            let mut alert = alert.clone();
+            alert.extent["idle"] = true.into();
+            found.push(alert);
         }
     }
 }
@@ -166,6 +169,7 @@ mod tests {
             let mut found = Vec::new();
             keep_open(&mut found, &list, &[], now);
             assert_eq!(found.len(), 1, "{now}");
+            assert_eq!(found[0].extent["idle"], true);
         }
     }
 

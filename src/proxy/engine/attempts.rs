@@ -126,6 +126,7 @@ impl ProxyEngine {
                 }
                 _ => return Err(ErrorReply::proxy(reply_for(&failed.failure, status))),
             };
+            // an ignored handshake says nothing about the next target
             x.upstream.inconclusive &= upgrade.is_none();
             body = again;
             left -= 1;

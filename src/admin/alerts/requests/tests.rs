@@ -265,3 +265,25 @@ fn missing_counts_are_not_a_recovery() {
         assert_eq!(found, expected, "{before:?}");
     }
 }
+
+#[test]
+fn a_quiet_route_can_be_locked_out_unless_rejections_are_usual() {
+    let totals = |requests, rejected| RequestTotals {
+        requests,
+        rejected,
+        ..RequestTotals::default()
+    };
+    for (usual, expected) in [
+        (totals(0, 0), true),
+        (totals(500, 2), true),
+        (totals(500, 200), false),
+    ] {
+        let traffic = RouteTraffic {
+            window: totals(40, 10),
+            tail: totals(10, 10),
+            last_two_steps: totals(5, 5),
+            usual,
+        };
+        assert_eq!(may_be_locked_out(&traffic), expected, "{usual:?}");
+    }
+}
