@@ -1,4 +1,4 @@
-//! Rate limits that nodes share through their PostgreSQL database.
+//! Rate limits that nodes share through their PostgreSQL database, or that a single node saves.
 //!
 //! Requests only use the counts in memory, and never wait. The nodes exchange their counts in the
 //! background, so a limit can be exceeded by what others let through in the meantime. Without the
@@ -24,6 +24,9 @@ const MAX_WINDOWS: usize = 4096;
 
 type WindowShard = HashMap<CounterKey, OpenWindow, BuildHasherDefault<KeyHasher>>;
 
+/// The name of a window, its end in milliseconds since the Unix epoch, and its count.
+pub type SavedCount = (u128, (u64, i64));
+
 /// A window that this node has used.
 struct OpenWindow {
     limit: u64,
@@ -33,12 +36,15 @@ struct OpenWindow {
 /// The windows of all limits that this node has used.
 pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
+    /// What a single node had saved before its start. `None` with PostgreSQL.
+    restored: Option<HashMap<u128, (u64, i64)>>,
 }
 
 impl Default for DatabaseLimits {
     fn default() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
+            restored: None,
         }
     }
 }
@@ -52,8 +58,43 @@ impl DatabaseLimits {
         limits
     }
 
+    /// The limits of a single node, which continues with these counts.
+    pub fn alone(saved: Vec<SavedCount>) -> Self {
+        Self {
+            restored: Some(HashMap::from_iter(saved)),
+            ..Self::default()
+        }
+    }
+
+    /// The counts of all current windows, including those that are unused since the start.
+    pub fn all_counts(&self, now: Moment) -> Vec<SavedCount> {
+        let mut all = self.restored.clone().unwrap_or_default();
+        for shard in &self.shards {
+            for OpenWindow { counts, .. } in shard.read().values() {
+                all.insert(
+                    counts.name,
+                    (counts.end, counts.own.load(Ordering::Relaxed)),
+                );
+            }
+        }
+        all.into_iter()
+            .filter(|(_, (end, count))| *end > now.0 && *count != 0)
+            .collect()
+    }
+
+    fn open(&self, window: &LimitWindow) -> OpenWindow {
+        let counts = Arc::new(SharedWindow::new(window.name, window.until.0));
+        if let Some((_, count)) = self.restored.as_ref().and_then(|all| all.get(&window.name)) {
+            counts.own.store(*count, Ordering::Relaxed);
+        }
+        OpenWindow {
+            limit: window.limit,
+            counts,
+        }
+    }
+
     /// The windows that were used since the last call. Deletes expired ones.
-    fn take_used(&self, now: Moment) -> Vec<Arc<SharedWindow>> {
+    pub fn take_used(&self, now: Moment) -> Vec<Arc<SharedWindow>> {
         let mut used = Vec::new();
         for shard in &self.shards {
             let mut has_expired = false;
@@ -135,10 +176,7 @@ impl Quota for DatabaseLimits {
         if shard.len() >= MAX_WINDOWS && !shard.contains_key(&key) {
             return Box::pin(ready(QuotaOutcome::TooManyWindows));
         }
-        let open = shard.entry(key).or_insert_with(|| OpenWindow {
-            limit: window.limit,
-            counts: Arc::new(SharedWindow::new(window.name, window.until.0)),
-        });
+        let open = shard.entry(key).or_insert_with(|| self.open(&window));
         // the configuration may have changed
         open.limit = window.limit;
         Box::pin(ready(decide(window.limit, &open.counts, action)))
@@ -164,6 +202,10 @@ impl Quota for DatabaseLimits {
     }
 
     fn note_local_count(&self) {}
+
+    fn is_shared(&self) -> bool {
+        self.restored.is_none()
+    }
 }
 
 #[cfg(test)]

@@ -175,7 +175,13 @@ pub(super) fn charsets(lowercase_type: &str) -> impl Iterator<Item = &str> {
     rests.map(|after| {
         let charset = after.trim_start_matches([' ', '\t', '=', '"', '\'']);
         let end = charset.find([' ', '\t', ';', ',', '"', '\'']);
-        &charset[..end.unwrap_or(charset.len())]
+        let (name, rest) = charset.split_at(end.unwrap_or(charset.len()));
+        // Python ignores punctuation, as in `,utf-7` and `utf-8,sig`
+        let mut words = rest.split(|letter: char| !letter.is_ascii_alphanumeric());
+        match words.find(|word| !word.is_empty()) {
+            Some(next) if name.is_empty() || next == "sig" => charset,
+            _ => name,
+        }
     })
 }
 

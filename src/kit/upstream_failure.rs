@@ -24,8 +24,13 @@ pub fn has_upstream_failed(x: &Exchange) -> Option<bool> {
     if received.is_none() && status == 499 {
         return None;
     }
-    // clients can cause these with unusual requests
-    Some(x.upstream.has_aborted || status >= 500 && !matches!(status, 501 | 505))
+    Some(match status {
+        // Clients can cause these with unusual requests. If their upload is left unread, the
+        // response can end with a reset.
+        400..500 | 501 | 505 => false,
+        500.. => true,
+        _ => x.upstream.has_aborted,
+    })
 }
 
 #[cfg(test)]
@@ -58,5 +63,15 @@ mod tests {
             reason: None,
         });
         assert_eq!(has_upstream_failed(&x), Some(true));
+    }
+
+    #[test]
+    fn an_aborted_rejection_is_no_failure() {
+        for (status, has_failed) in [(200, true), (400, false), (431, false), (501, false)] {
+            let mut x = exchange("POST", "/", &[]);
+            x.timing.upstream_started = Some(now());
+            (x.response.status, x.upstream.has_aborted) = (status, true);
+            assert_eq!(has_upstream_failed(&x), Some(has_failed), "{status}");
+        }
     }
 }

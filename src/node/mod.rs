@@ -26,6 +26,7 @@
 //! | [`local_node`] | information about the running node for the Admin API |
 //! | [`signals`] | signals: stop, quit, reload |
 //! | [`reload`] | reloads settings, certificates and declarative configuration |
+//! | [`saved_limits`] | keeps a single node's rate limits across restarts |
 //! | [`saved_usage`] | keeps when credentials were last used |
 //! | [`setting_secrets`] | fetches the secrets that settings refer to |
 //! | [`pid_file`] | the file with the process ID |
@@ -53,6 +54,7 @@ mod options;
 pub mod pid_file;
 mod proxy;
 mod reload;
+mod saved_limits;
 mod saved_usage;
 mod serve;
 mod setting_secrets;

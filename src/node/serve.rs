@@ -95,6 +95,9 @@ impl Node {
         }
         self.admin.audit.flush().await;
         usage::save_now(&self.admin, &self.save_usage).await;
+        if let Some(limits) = &self.saved_limits {
+            limits.finish().await;
+        }
         let left = match limit {
             _ if limit_of_apis.is_zero() => Duration::ZERO,
             Some(limit) => limit.saturating_sub(stop_started.elapsed()),

@@ -51,6 +51,7 @@ use crate::node::local_node::{LocalNode, watch};
 use crate::node::metrics::NodeMetrics;
 use crate::node::pid_file::PidFile;
 use crate::node::proxy::Proxy;
+use crate::node::saved_limits::SavedLimits;
 use crate::node::signals::Signals;
 use crate::node::{StartError, descriptors, expiry, listeners, log, options, saved_usage};
 use crate::plugin::{Descriptor, Services};
@@ -107,6 +108,7 @@ pub struct Node {
     pub(super) log: Arc<log::Log>,
     pub(super) services: Arc<Services>,
     pub(super) save_usage: Arc<SaveUsage>,
+    pub(super) saved_limits: Option<Arc<SavedLimits>>,
     pub(super) store: Arc<Embedded>,
     pub(super) redis: RedisConnections,
     pub(super) replication: Option<Arc<Replication>>,
@@ -321,6 +323,10 @@ impl Node {
                 Some(replication)
             }
         };
+        let saved_limits = match services.quota.get() {
+            None if !dbless => Some(SavedLimits::start(&services).await),
+            _ => None,
+        };
         let authority: Arc<dyn Authority> = match &replication {
             Some(replication) => Arc::clone(replication) as Arc<_>,
             None if dbless => Arc::new(Dbless {
@@ -508,6 +514,7 @@ impl Node {
             log,
             services,
             save_usage,
+            saved_limits,
             store: encrypted,
             redis,
             replication,

@@ -62,8 +62,8 @@
 //!
 //! - Request: `args`, `arg_*`, `content_length`, `content_type`, `cookie_*`, `document_uri`,
 //!   `host`, `http_*`, `http2`, `https`, `is_args`, `kong_request_id`, `query_string`, `request`,
-//!   `request_body`, `request_id`, `request_length`, `request_method`, `request_uri`, `scheme`,
-//!   `uri`
+//!   `request_body`, `request_id`, `request_length` (0 before the `log` phase), `request_method`,
+//!   `request_uri`, `scheme`, `uri`
 //! - Client: `binary_remote_addr`, `realip_remote_addr`, `realip_remote_port`, `remote_addr`,
 //!   `remote_port`, `remote_user`
 //! - TLS: `ssl_cipher`, `ssl_protocol`, `ssl_server_name`, and `ssl_client_` with `cert`,

@@ -37,7 +37,7 @@
 //! | `cluster` | Shared by all nodes of a [cluster](../cluster.md#rate-limits-across-nodes). |
 //! | `redis` | In Redis, under Kong's keys, with a round trip before each request is proxied |
 //!
-//! Outside a cluster, `cluster` works like `local`.
+//! Outside a cluster, `cluster` works as in [rate-limiting](rate-limiting.md).
 //!
 //! If Redis rejects the password or doesn't respond within `redis.timeout`, requests pass without a
 //! limit. If the cluster doesn't respond within 500 ms, the node counts by itself and allows its

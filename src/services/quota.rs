@@ -94,4 +94,9 @@ pub trait Quota: Send + Sync {
 
     /// Notes that a request was only counted on this node, because the owner has not responded.
     fn note_local_count(&self);
+
+    /// Whether there can be other nodes.
+    fn is_shared(&self) -> bool {
+        true
+    }
 }

@@ -356,3 +356,25 @@ fn ignored_websocket_handshakes_do_not_open_a_circuit() {
     }
     wait_for("the circuit is open", || node.proxy.get("/").status == 503);
 }
+
+#[test]
+fn a_single_node_keeps_the_counts_of_the_cluster_policy() {
+    let advanced = json!({"limit": [3], "window_size": [31_536_000], "strategy": "cluster",
+        "sync_rate": 0});
+    for (plugin, config) in [
+        ("rate-limiting", json!({"year": 3, "policy": "cluster"})),
+        ("rate-limiting-advanced", advanced),
+    ] {
+        let upstream = Upstream::start("ok");
+        let mut node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin(plugin, config);
+        for statuses in [&[200, 200][..], &[], &[200, 429], &[429]] {
+            for status in statuses {
+                assert_eq!(node.proxy.get("/").status, *status, "{plugin}");
+            }
+            node.signal(nix::sys::signal::Signal::SIGTERM);
+            node.exit_code();
+            node = node.restart();
+        }
+    }
+}

@@ -213,7 +213,7 @@ impl StoredEntries {
     }
 
     async fn wait_for_others(&self) {
-        if self.0.quota.get().is_some() {
+        if self.0.quota.get().is_some_and(|quota| quota.is_shared()) {
             tokio::time::sleep(REPLICATION).await;
         }
     }

@@ -35,7 +35,7 @@
 //! A body with a `Content-Length` that stalls for longer than `read_timeout` counts as aborted.
 //! A stream without one that is idle for that long hasn't failed.
 //! The statuses 501 and 505 don't count, as clients can cause them with unusual requests. Nor do
-//! WebSocket handshakes that the upstream receives but ignores.
+//! WebSocket handshakes that the upstream receives but ignores, or aborted 4xx responses.
 //! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
 //! The plugin has no effect with `aws-lambda` and `azure-functions`, which don't use the service.
 //!
