@@ -1,5 +1,6 @@
 //! Keeps what plugins have fetched from other servers, in case these are unavailable after a
-//! restart, and open alerts. Each node has its own files. Callers must encrypt any secrets.
+//! restart. Also keeps open alerts and rate limit counters. Each node has its own files. Callers
+//! must encrypt any secrets.
 
 use std::io;
 use std::path::PathBuf;
@@ -38,6 +39,9 @@ impl DiskCache {
         let path = directory.join(file_name(key));
         let unfinished = path.with_extension("new");
         tokio::fs::write(&unfinished, serde_json::to_vec(value)?).await?;
+        // otherwise, a power cut can leave an empty file
+        let file = tokio::fs::File::open(&unfinished).await?;
+        file.sync_data().await?;
         tokio::fs::rename(unfinished, path).await
     }
 }
