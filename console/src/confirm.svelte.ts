@@ -215,10 +215,11 @@ async function drained(rows: Row[]): Promise<string[]> {
 export async function effectsOf(tried: Row): Promise<string[]> {
   const { rows, total } = tried;
   const moved = new Set(tried.bypassed?.map(({ route }: Row) => route));
+  const isMoved = (row: Row) => moved.has(labelOf(row)) || moved.has(row.id);
   const texts = await Promise.all([
     lockedOut(rows),
     unrestricted(tried),
-    stopped(rows.filter((row: Row) => row.entity !== "routes" || !moved.has(labelOf(row)))),
+    stopped(rows.filter((row: Row) => row.entity !== "routes" || !isMoved(row))),
     drained(rows),
     brokenReferences(tried),
     dangling(tried),

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`authority`] | decides which changes of the configuration are made |
 //! | [`catalog`] | the configuration: the only one that puts changes into effect |
-//! | [`database_limits`] | rate limits that nodes share through PostgreSQL, or that one saves |
+//! | [`database_limits`] | `policy: cluster` with PostgreSQL or on a single node |
 //! | [`entity_writer`] | lets plugins change entities |
 //! | [`health_checker`] | active health checks of an upstream |
 //! | [`probe`] | a single health check |

@@ -276,12 +276,18 @@ impl Row {
             .find_map(|name| Some(fields.get(*name)?.as_str()?.to_owned()))
     }
 
-    /// The name, or the methods and the first host and path of a route without one.
+    /// The first host and path, if this is a route that has either.
+    pub fn route_address(&self) -> Option<String> {
+        let fields = (self.schema.name == "routes").then(|| self.object())?;
+        let first = |field: &str| fields.get(field)?.get(0)?.as_str();
+        let address = String::from_iter(["hosts", "paths"].into_iter().filter_map(first));
+        (!address.is_empty()).then_some(address)
+    }
+
+    /// The name. For an unnamed route, its methods and address.
     pub fn display_name(&self) -> Option<String> {
         self.name().or_else(|| {
-            let route = Value::Object((self.schema.name == "routes").then(|| self.object())?);
-            let address = ["hosts", "paths"].map(|list| route[list][0].as_str().unwrap_or(""));
-            let address = Some(address.concat()).filter(|address| !address.is_empty())?;
+            let (address, route) = (self.route_address()?, Value::Object(self.object()));
             let methods = route["methods"].as_array().into_iter().flatten();
             let methods = Vec::from_iter(methods.filter_map(Value::as_str)).join(",");
             Some(format!("{methods} {address}").trim_start().to_owned())

@@ -50,8 +50,8 @@ pub fn run(command: &MigrationsCommand, name: Program) -> CommandResult {
     let settings = settings(&options.location)?;
     if matches!(command, MigrationsCommand::Bootstrap(_)) && settings.password.is_some() {
         print_error(
-            "warning: bootstrap doesn't create the user kong_admin; a node does, if it also has \
-             the setting password (KONG_PASSWORD), and then requires tokens",
+            "warning: bootstrap doesn't create the user kong_admin; to create it and require \
+             tokens, also set password (KONG_PASSWORD) when you start the node",
         );
     }
     match settings.database {

@@ -187,7 +187,7 @@ pub fn check_changed_query(query: &str) -> Result<(), Reply> {
 /// Fails if an upstream may read other parameters than a plugin. Django decodes the query with the
 /// charset of the body, even if there is no body.
 pub fn require_readable_query(x: &Exchange) -> Result<(), Reply> {
-    // `file --mime` calls uploads `binary`
+    // `file --mime` reports these charsets, and upload scripts pass them on
     let is_safe =
         |charset: &str| keeps_ascii(charset) || ["", "binary", "unknown-8bit"].contains(&charset);
     if !x.query().is_empty() && !all_charsets(&x.request.headers, is_safe) {

@@ -83,7 +83,7 @@ impl Leases {
     pub(super) fn return_quota(&mut self, windows: impl IntoIterator<Item = WindowId>, now: u64) {
         let mut next = self.staying();
         if next.is_empty() {
-            // they store it for their next start
+            // all nodes are stopping, and save the totals for their next start
             next.extend(others(&self.live, self.node));
         }
         let mut returned: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();

@@ -187,16 +187,12 @@ pub struct AlertEntity {
 impl AlertEntity {
     fn of(row: &Row) -> Self {
         let name = row.name();
-        let address = (name.is_none() && row.schema.name == "routes").then(|| {
-            let fields = row.object();
-            let first = |field: &str| fields.get(field)?.get(0)?.as_str();
-            String::from_iter(["hosts", "paths"].into_iter().filter_map(first))
-        });
+        let address = name.is_none().then(|| row.route_address()).flatten();
         Self {
             kind: row.schema.path().to_owned(),
             id: row.id.to_string(),
             name,
-            address: address.filter(|address| !address.is_empty()),
+            address,
         }
     }
 

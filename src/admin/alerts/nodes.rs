@@ -129,7 +129,8 @@ pub fn canaries(
         alert.message = format!("{} was rolled back", label(row, catalog));
         alert.detail = Some(format!(
             "too many requests of the new version failed on {}; to continue the release, change \
-             the plugin's configuration; to end it, disable the plugin, as a restart continues it",
+             the plugin's configuration; to end it, disable the plugin, or a restart will \
+             resume it",
             nodes.join(", ")
         ));
         alert.extent = json!({"nodes": nodes});

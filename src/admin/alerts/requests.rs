@@ -60,7 +60,7 @@ struct UnusualRoute<'a> {
     is_new: bool,
     /// Whether the problem had ended when it was last looked at.
     had_ended: bool,
-    /// Whether it is only a problem if requests worked until a change, which isn't known yet.
+    /// A suspected lockout. It is dropped unless [`find_starts`] finds the change that caused it.
     is_unconfirmed: bool,
 }
 
