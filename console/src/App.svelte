@@ -15,9 +15,7 @@
     pageAge,
     startClock,
   } from "./live.svelte";
-  import Entity from "./pages/Entity.svelte";
   import Overview from "./pages/Overview.svelte";
-  import Services from "./pages/Services.svelte";
   import SignIn from "./pages/SignIn.svelte";
   import Confirm from "./parts/Confirm.svelte";
   import Icon, { type IconName } from "./parts/Icon.svelte";
@@ -55,7 +53,7 @@
   ]);
   /** Pages that read the query only when they open. */
   const PREFILLED = ["explain", "create", "edit"];
-  /** The pages in `forms.ts`, besides the forms and the lists of entities. */
+  /** The pages in `lazy.ts`, besides forms and entities. */
   const LOADED_LATER = ["changes", "cluster", "explain", "new", "requests"];
   const DOCK = ["", "services", "changes", "cluster"];
 
@@ -270,25 +268,25 @@
       <Pending />
       {#key page}
         {#if first === ""}<Overview />
-        {:else if first === "services" && isList}<Services />
         {:else if first === "changes" && !connection.includesAllRows}
           <Top title="Changes" />
           <div class="void">
             <h2>Your role doesn't include the history</h2>
             <p class="mid">It covers all entities, and your role only includes some.</p>
           </div>
-        {:else if form || LOADED_LATER.includes(first) || (kindOf(first) && isList)}
-          {#await import("./forms") then forms}
-            {#if first === "explain"}<forms.Explain />
-            {:else if first === "changes"}<forms.Changes />
-            {:else if first === "cluster"}<forms.Cluster />
-            {:else if first === "new"}<forms.New />
-            {:else if first === "plugins"}<forms.Plugins />
-            {:else if first === "requests"}<forms.Request />
-            {:else if kindOf(first)}<forms.Collection kind={kindOf(first)!} />
-            {:else if form}<forms.Create {form} />{/if}
+        {:else if form || LOADED_LATER.includes(first) || kindOf(first)}
+          {#await import("./lazy") then pages}
+            {#if first === "explain"}<pages.Explain />
+            {:else if first === "changes"}<pages.Changes />
+            {:else if first === "cluster"}<pages.Cluster />
+            {:else if first === "new"}<pages.New />
+            {:else if first === "plugins" && isList}<pages.Plugins />
+            {:else if first === "services" && isList}<pages.Services />
+            {:else if first === "requests"}<pages.Request />
+            {:else if kindOf(first) && isList}<pages.Collection kind={kindOf(first)!} />
+            {:else if kindOf(first)}<pages.Entity kind={kindOf(first)!} />
+            {:else if form}<pages.Create {form} />{/if}
           {:catch}{@render outdated()}{/await}
-        {:else if kindOf(first)}<Entity kind={kindOf(first)!} />
         {:else}
           <div class="void">
             <h1>There is no such page</h1>

@@ -72,6 +72,19 @@ function filter(page, query, text) {
   );
 }
 
+test("the overview transfers less than 150 KB, including its data", async (t) => {
+  const page = await open(browser, node, "/");
+  await page.locator(".lanes .plot canvas").first().waitFor();
+  const entries = await page.evaluate(() =>
+    performance.getEntries().map((entry) => [entry.name, entry.encodedBodySize ?? 0]),
+  );
+  // polls count once
+  const size = [...new Map(entries).values()].reduce((sum, each) => sum + each);
+  t.diagnostic(`${size} bytes`);
+  assert.ok(size > 50_000 && size < 150_000, JSON.stringify(entries));
+  await close(page);
+});
+
 test("filters respond within 100 ms", async () => {
   const page = await open(browser, node, "/services?flat=1");
   await page.getByText("50 services, 500 routes").waitFor();

@@ -261,6 +261,7 @@ test("long forms show the fields of Redis, and can be filtered", async () => {
     const page = await open(browser, node, `/create/plugins/${plugin}`);
     await page.getByRole("radio", { name: "redis" }).check();
     await page.locator("[id$='.redis.host']").waitFor();
+    assert.equal(await page.locator("[id$='.consul.host']").isVisible(), false);
     await close(page);
   }
   const page = await open(browser, node, "/create/plugins/openid-connect");
@@ -268,7 +269,21 @@ test("long forms show the fields of Redis, and can be filtered", async () => {
   await page.getByRole("searchbox", { name: "Find a field" }).fill("leeway");
   await page.locator("[id='config.timeout']").waitFor({ state: "hidden" });
   await page.locator("[id='config.leeway']").waitFor();
+  await page.getByRole("searchbox", { name: "Find a field" }).fill("server_name");
+  await page.locator("[id='config.redis.server_name']").waitFor();
   assert.deepEqual(await problems(page), []);
+  await close(page);
+});
+
+test("a link can name the route, and nested lists have distinct names", async () => {
+  const route = await node.add("/routes", { name: "by-name", paths: ["/by-name"] });
+  const page = await open(browser, node, "/create/plugins/request-transformer?route=by-name");
+  await page.getByRole("button", { name: "Add Headers (Remove)" }).click();
+  await page.getByRole("textbox", { name: "Headers (Remove) 1" }).fill("Cookie");
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByText("Added request-transformer").waitFor();
+  const [plugin] = (await node.get(`/routes/${route.id}/plugins`)).data;
+  assert.deepEqual(plugin.config.remove.headers, ["Cookie"]);
   await close(page);
 });
 

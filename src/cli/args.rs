@@ -315,7 +315,7 @@ pub struct ChangesOptions {
     #[arg(long)]
     pub user: Option<String>,
     /// Only changes since this time: `2h`, `1d`, or `2026-12-24T18:00:00Z`.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, visible_alias = "since", value_name = "TIME")]
     pub after: Option<String>,
     /// Maximum number of lines.
     #[arg(short = 'n', long, default_value_t = 20)]
@@ -488,7 +488,7 @@ pub enum ConfigCommand {
     /// Export the configuration to a file.
     #[command(name = "db_export")]
     DbExport {
-        /// File to write. - is standard output.
+        /// File to write: JSON if its name ends in .json, otherwise YAML. - is standard output.
         #[arg(default_value = "kong.yml")]
         file: PathBuf,
         #[command(flatten)]

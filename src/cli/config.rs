@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use schema::ValidationContext;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
 use super::changes::print_warnings_of;
@@ -270,8 +270,27 @@ fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult 
         let stored = stored_rows(&with_store(location)?, name)?;
         stored.iter().map(Row::adjusted).collect()
     };
-    write(file, &declarative::export(&rows))?;
+    write_rows(file, &rows)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Exports rows as YAML, or as JSON if the file's name ends in `.json`.
+pub fn write_rows(file: &Path, rows: &[Arc<Row>]) -> anyhow::Result<()> {
+    let yaml = declarative::export(rows);
+    if !is_json(file) {
+        return write(file, &yaml);
+    }
+    let (document, _) = declarative::read_value(&yaml).or_else(|error| fail(error.listing()))?;
+    write(file, &json_text(&document))
+}
+
+pub fn is_json(file: &Path) -> bool {
+    file.extension().is_some_and(|end| end == "json")
+}
+
+/// A document as the text of a JSON file.
+pub fn json_text(document: &Value) -> String {
+    declarative::escape_variables(&format!("{document:#}\n"))
 }
 
 /// The rows in PostgreSQL, or in the store of a node that isn't running.

@@ -11,14 +11,15 @@ use serde_json::Value;
 use super::args::KongMigration;
 use super::config::{
     all_schemas, import_document, must_accept_import, read_text, stored_rows, with_store, write,
+    write_rows,
 };
 use super::connection::NodeConnection;
 use super::{
     CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
 };
 use crate::catalog::{Catalog, Row};
+use crate::declarative::diff::Ownership;
 use crate::declarative::import::{must_not_merge_consumers, must_not_take_plugins};
-use crate::declarative::{self, diff::Ownership};
 use crate::node;
 use crate::settings::Settings;
 use crate::settings::value::Database;
@@ -77,7 +78,7 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         print_line("the configuration is valid; nothing was copied");
         not_in_kong(&present, &document.rows, name);
     } else if let Some(file) = &options.output {
-        write(file, &declarative::export(&document.rows))?;
+        write_rows(file, &document.rows)?;
         print_line(&format!("saved to {}", file.display()));
         not_exported(&kong, file);
     } else {

@@ -30,7 +30,9 @@ pub fn change(
         notes.extend(restored_access(present, &document.rows));
         Ok((Change::Restore(document.rows), notes))
     } else if conflicts.is_empty() {
-        Ok((Change::Import(document.rows), kept))
+        let mut notes = kept;
+        notes.extend(overwritten(present, &document.rows));
+        Ok((Change::Import(document.rows), notes))
     } else {
         Err(format!(
             "{}\nTo replace an entity, give it the ID from the store in the file, or use \
@@ -107,6 +109,20 @@ pub fn must_not_take_plugins(present: &Catalog, rows: &[Arc<Row>]) -> Result<(),
             taken.join("\n")
         )),
     }
+}
+
+/// Names the entities whose values the import changes.
+fn overwritten(present: &Catalog, rows: &[Arc<Row>]) -> Option<String> {
+    let changed = rows.iter().filter(|row| !present.has_same_values(row));
+    let mut old = changed.filter_map(|row| present.get(row.schema.name, &row.id));
+    let first = label_in_file(old.next()?, present);
+    let others = match old.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "this changes the existing {first}{others}; see 'troop changes'"
+    ))
 }
 
 /// Warns about credentials and permissions that a backup brings back into a store that is in use.

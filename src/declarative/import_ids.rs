@@ -1,4 +1,4 @@
-//! IDs for imported entities that have none. An entity gets the ID from its earlier import, and
+//! IDs for imported entities that have none. An entity gets the ID that it has in the store, and
 //! never that of another entity. None is random: a cluster only knows by its ID that a key in the
 //! store of a joining node was revoked.
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use schema::{EntitySchema, Field, Object, ValidationContext, Value};
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use uuid::{Uuid, Version};
+use uuid::Uuid;
 
 use super::ids::id_of_content;
 use super::load::{ids, written_id, written_ids};
@@ -31,10 +31,8 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
                 continue;
             }
             let parents = known.parents(&tree.items, at);
-            let dumped = || dumped_row(item, &parents, present).filter(|_| !tree.transform);
-            let earlier = earlier_row(item, &parents, present).or_else(dumped);
-            let earlier = earlier.filter(|row| !known.is_used(row));
-            let id = earlier.map(|row| row.id).or_else(|| {
+            let stored = stored_row(item, &parents, present).filter(|row| !known.is_used(row));
+            let id = stored.map(|row| row.id).or_else(|| {
                 let values = stored_values(item);
                 let (_, key) = credential_key(entity, &values)?;
                 repeat_with(|| credential_id(item, key, &parents, &mut same_content)).find(|id| {
@@ -57,43 +55,18 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
     }
 }
 
-/// The row of an entity whose derived ID can change with the file: a consumer that only has a
-/// `custom_id`, a plugin that gets another `instance_name`, or a credential in another position.
-fn earlier_row<'a>(
-    item: &DocumentEntity,
-    parents: &Object,
-    present: &'a Catalog,
-) -> Option<&'a Arc<Row>> {
-    let has_username = |values: &Object| values.get("username").is_some_and(Value::is_string);
-    match item.entity.name {
-        "consumers" if !has_username(&item.input) => present
-            .find(
-                "consumers",
-                "custom_id",
-                item.input.get("custom_id")?.as_str()?,
-            )
-            .filter(|row| !has_username(&row.object())),
-        "plugins" => present
-            .find_compound("plugins", &compound(item, parents)?)
-            // not one that was created in the Admin API
-            .filter(|row| row.id.get_version() == Some(Version::Sha1)),
-        _ => {
-            let (entity, values) = (item.entity, stored_values(item));
-            let (field, key) = credential_key(entity, &values)?;
-            let row = present.find(entity.name, field.name, key);
-            row.filter(|row| has_parents(entity, &row.object(), parents))
-        }
-    }
-}
-
-/// The row that an entity of a dump stands for. With a new ID, it would lose its tokens and
-/// passwords.
-fn dumped_row<'a>(
+/// The row with the same names and parents as an entity. With a new ID, a consumer would lose its
+/// tokens and passwords.
+fn stored_row<'a>(
     item: &DocumentEntity,
     parents: &Object,
     present: &'a Catalog,
 ) -> Option<&'a Arc<Row>> {
     let (entity, values) = (item.entity, stored_values(item));
+    // its instance_name is only a label
+    if entity.name == "plugins" {
+        return present.find_compound(entity.name, &compound(item, parents)?);
+    }
     let row = match unique_key(entity, &values) {
         Some((field, key)) => present.find(entity.name, field.name, key),
         None => present.find_compound(entity.name, &compound(item, parents)?),

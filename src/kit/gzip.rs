@@ -73,19 +73,16 @@ pub fn ask_for_readable(request: &mut Headers) {
     // an old name that Apache still understands
     request.remove("request-range");
     request.remove("if-range");
-    if accepts_gzip(request) {
+    if is_accepted(request.get_all("accept-encoding")) {
         request.set("Accept-Encoding", "gzip");
     } else {
         request.remove("accept-encoding");
     }
 }
 
-/// Whether the client accepts gzip (RFC 9110, section 12.5.3).
-fn accepts_gzip(headers: &Headers) -> bool {
-    let mut codings = headers
-        .get_all("accept-encoding")
-        .flat_map(connection_options);
-    codings.any(|coding| {
+/// Whether the values of `Accept-Encoding` allow gzip (RFC 9110, section 12.5.3).
+pub fn is_accepted<'a>(values: impl Iterator<Item = &'a [u8]>) -> bool {
+    values.flat_map(connection_options).any(|coding| {
         let coding = String::from_utf8_lossy(coding).to_ascii_lowercase();
         let (name, weight) = coding.split_once(';').unwrap_or((&coding, ""));
         let weight = weight.trim().strip_prefix("q=").unwrap_or("1");

@@ -117,3 +117,17 @@ fn every_export_can_be_imported() {
         assert_eq!(changed[entity], expected[entity]);
     }
 }
+
+#[test]
+fn files_that_end_in_json_contain_json() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    node.admin.add("/consumers", json!({"username": "007"}));
+    for command in [&["config", "db_export"][..], &["config", "dump", "-o"]] {
+        let file = folder.path(&format!("{}.json", command[1]));
+        assert!(node.run(&[command, &[file.as_str()]].concat()).success);
+        let text = std::fs::read_to_string(&file).expect("a file");
+        let document: Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!(document["consumers"][0]["username"], "007");
+        assert!(node.run(&["config", "db_import", &file]).success);
+    }
+}

@@ -40,6 +40,19 @@ fn the_page_and_the_admin_api_have_the_same_address() {
 }
 
 #[test]
+fn large_responses_are_compressed() {
+    let (_node, console) = node(&[]);
+    for (path, accepted, expected) in [
+        ("/api/schemas/routes", "br, gzip", Some("gzip")),
+        ("/api/schemas/routes", "gzip;q=0", None),
+        ("/api/routes", "gzip", None),
+    ] {
+        let response = console.send("GET", path, &[("Accept-Encoding", accepted)], "");
+        assert_eq!(response.header("content-encoding"), expected, "{path}");
+    }
+}
+
+#[test]
 fn without_users_only_this_machine_can_use_the_console() {
     let (_node, console) = node(&[]);
     assert_eq!(console.get("/session").expect(200)["needs_token"], false);

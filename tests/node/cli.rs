@@ -426,7 +426,8 @@ fn an_import_adds_everything_or_nothing_to_a_running_node() {
     };
     let id = "11111111-1111-4111-8111-111111111111";
     let ben = format!("{{username: ben, id: {id}}}");
-    let failed = import(&format!("{ben}, {{username: anna}}"));
+    let anna = "{username: anna, id: 22222222-2222-4222-8222-222222222222}";
+    let failed = import(&format!("{ben}, {anna}"));
     assert!(failed.stderr.contains("already has it"), "{failed:?}");
     assert_eq!(node.admin.get("/consumers/ben").status, 404);
 
@@ -484,7 +485,6 @@ fn a_settings_file_and_the_address_of_deck_are_ambiguous() {
     );
 }
 
-/// An entity without an ID gets another one than the same entity from the Admin API.
 #[test]
 fn an_import_lists_all_conflicts_with_their_lines() {
     let folder = Folder::create();
@@ -497,9 +497,8 @@ fn an_import_lists_all_conflicts_with_their_lines() {
             {{id: {two}, username: anna}}\n"
     );
     assert!(import(&folder, &first).success);
-    let second = "_format_version: '3.0'\nservices:\n- {name: new, host: a}\n- {name: demo, host: \
-        b}\nconsumers:\n- username: anna\n";
-    let done = import(&folder, second);
+    let second = first.replace("services:\n", "services:\n- {name: new, host: a}\n");
+    let done = import(&folder, &second.replace("-4", "-5"));
     let said = done.stderr;
     assert!(!done.success);
     assert!(

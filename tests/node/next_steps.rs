@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::{Folder, Node, Output, program, shell, troop};
+use crate::support::{Folder, Node, Output, PostgresServer, program, shell, troop};
 
 #[track_caller]
 fn fails_with(output: &Output, text: &str) {
@@ -208,4 +208,25 @@ fn undo_names_the_command_that_reverts_the_earlier_calls() {
     let group = undone.split_whitespace().last().expect("an ID");
     assert!(node.run(&["revert", group]).success);
     node.admin.get("/services/s").expect(404);
+}
+
+#[test]
+fn filters_of_changes_say_what_they_expect() {
+    let node = Node::start(&[]);
+    let by_name = node.run(&["changes", "--id", "shop"]);
+    fails_with(&by_name, "expected an entity's ID; to find it");
+    let by_time = node.run(&["changes", "--since", "lunch"]);
+    fails_with(&by_time, "expected a time such as");
+}
+
+#[test]
+fn postgres_errors_name_the_setting_to_check() {
+    let (server, folder) = (PostgresServer::start(), Folder::create());
+    let (correct, prefix) = (server.settings(), folder.path("prefix"));
+    for wrong in ["pg_port", "pg_database", "pg_password"] {
+        let settings = correct.iter().map(|(name, value)| (*name, value.as_str()));
+        let settings = Vec::from_iter(settings.chain([(wrong, "1")]));
+        let listed = troop(&["migrations", "list", "-p", &prefix], &settings);
+        fails_with(&listed, wrong);
+    }
 }

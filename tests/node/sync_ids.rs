@@ -273,3 +273,18 @@ fn importing_a_dump_with_hashes_keeps_all_ids() {
     );
     assert_eq!(ids(), before);
 }
+
+#[test]
+fn an_import_updates_entities_from_the_admin_api() {
+    let node = Node::start(&[]);
+    let service = (node.admin).add("/services", json!({"name": "s", "host": "a.test"}));
+    (node.admin).add("/services/s/plugins", json!({"name": "cors"}));
+    let file =
+        json!({"services": [{"name": "s", "host": "b.test", "plugins": [{"name": "cors"}]}]});
+    let done = import(&node, file.clone());
+    assert!(done.stderr.contains("existing service 's';"), "{done:?}");
+    let stored = node.admin.get("/services/s").expect(200);
+    assert_eq!(stored["id"], service["id"]);
+    assert_eq!(stored["host"], "b.test");
+    assert!(!import(&node, file).stderr.contains("existing"));
+}

@@ -6,6 +6,7 @@
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy, health } from "../live.svelte";
   import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
+  import Conflicts from "../parts/Conflicts.svelte";
   import Diff from "../parts/Diff.svelte";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
@@ -256,7 +257,7 @@
 <PastConfig bind:this={past} />
 <Tabs {tabs} label="Views" />
 {#if showsConflicts}
-  {#await import("../forms") then { Conflicts }}<Conflicts {conflicts} />{/await}
+  <Conflicts {conflicts} />
 {/if}
 <div class={["cols wide-left fill", { selected: place.segments[1] }]} hidden={showsConflicts}>
   <div class="master">

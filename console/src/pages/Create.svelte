@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { apiPath, get, type Row } from "../api.svelte";
   import { labelOf } from "../format";
+  import { UUID } from "../keys";
   import { kindOf, kinds, noun, pageOf, type FormSubject } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import { entryOf } from "../parts/export";
@@ -31,14 +32,15 @@
   const targets = isBulk ? selection.all : [];
   const targetText = counted(targets.map((target) => target.path));
 
-  /** Foreign keys in the address, such as `?route=ID`. */
+  /** Foreign keys in the address, such as `?route=ID` or `?route=NAME`. */
   const preset: Row = Object.fromEntries(
     ["service", "route", "consumer", "consumer_group"]
       .filter((name) => !id && place.query[name])
-      .map((name) => [name, { id: place.query[name] }]),
+      .map((name) => [name, place.query[name]])
+      .map(([name, key]) => [name, UUID.test(key) ? { id: key } : { name: key }]),
   );
   const scope = kinds.find((other) => preset[other.schema.replace(/s$/, "")]);
-  const scopeId = scope && preset[scope.schema.replace(/s$/, "")].id;
+  const scopeId = scope ? place.query[scope.schema.replace(/s$/, "")] : "";
   const back = isBulk
     ? to(kindOf(targets[0]?.path ?? "")?.section ?? "services")
     : parent && owner

@@ -9,7 +9,9 @@
   import Balancing from "../parts/Balancing.svelte";
   import Callers from "../parts/Callers.svelte";
   import Credentials from "../parts/Credentials.svelte";
+  import Declared from "../parts/Declared.svelte";
   import Delete from "../parts/Delete.svelte";
+  import Editor from "../parts/Editor.svelte";
   import EntityTabs from "../parts/EntityTabs.svelte";
   import Facts from "../parts/Facts.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -19,8 +21,10 @@
   import Members from "../parts/Members.svelte";
   import PluginTable from "../parts/PluginTable.svelte";
   import Range from "../parts/Range.svelte";
+  import Replace from "../parts/Replace.svelte";
   import ServiceRoutes from "../parts/ServiceRoutes.svelte";
   import Status from "../parts/Status.svelte";
+  import Targets from "../parts/Targets.svelte";
   import Top from "../parts/Top.svelte";
   import Waiting from "../parts/Waiting.svelte";
   import { pending } from "../pending.svelte";
@@ -164,7 +168,7 @@
         </button>
       {/if}
       {#if kind.path === "certificates" && !isEdited}
-        {#await import("../forms") then { Replace }}<Replace {row} />{/await}
+        <Replace {row} />
       {/if}
       {#if !isEdited && restriction("update", path) && SHARED.includes(kind.path)}
         <a class="btn" href={to(kind.path, key, "edit")}><Icon name="edit" />Suggest an edit</a>
@@ -182,29 +186,25 @@
   {/if}
   {#if hasTabs}<EntityTabs path={kind.path} {row} />{/if}
   {#if isEdited}
-    {#await import("../forms") then { Editor }}
-      <Editor
-        {kind}
-        path="/{kind.path}/{row.id}"
-        plugin={isPlugin ? row.name : undefined}
-        done={saved}
-        cancel={() => go(isPlugin ? back : to(kind.path, key))}
-      />
-    {/await}
+    <Editor
+      {kind}
+      path="/{kind.path}/{row.id}"
+      plugin={isPlugin ? row.name : undefined}
+      done={saved}
+      cancel={() => go(isPlugin ? back : to(kind.path, key))}
+    />
   {:else if hasTabs && action === "plugins"}
     <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
   {:else if hasTabs && action === "consumers"}<Callers scope={SCOPES[kind.path]} id={row.id} />
   {:else if hasTabs && action === "changes"}<History {row} size={100} isAlone />
   {:else if hasTabs && action === "yaml"}
-    {#await import("../forms") then { Declared }}<Declared path={kind.path} {row} />{/await}
+    <Declared path={kind.path} {row} />
   {:else}
     {#if hasTraffic}
       <div class="rule"><Activity scope={SCOPES[kind.path]} {row} /></div>
     {/if}
     {#if kind.path === "upstreams"}
-      {#await import("../forms") then { Targets }}
-        <div class="rule"><Targets upstream={row} /></div>
-      {/await}
+      <div class="rule"><Targets upstream={row} /></div>
     {/if}
     <div class="cols wide-left rule fill">
       <div>

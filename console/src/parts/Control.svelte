@@ -13,7 +13,7 @@
     type Field,
   } from "../schema";
   import Control from "./Control.svelte";
-  import Fields from "./Fields.svelte";
+  import Fields, { type Outer } from "./Fields.svelte";
   import Icon from "./Icon.svelte";
   import MapInput from "./MapInput.svelte";
   import NumberInput, { numberProblem } from "./NumberInput.svelte";
@@ -32,8 +32,9 @@
     saved?: any;
     /** Whether it is an element of a list. */
     isElement?: boolean;
+    outer?: Outer;
   }
-  let { id, field, label, value = $bindable(), errors, saved, isElement }: Props = $props();
+  let { id, field, label, value = $bindable(), errors, saved, isElement, outer }: Props = $props();
 
   /** Lists of plain names. In others, such as paths, URLs and secrets, a comma can be meant. */
   const NAME_LIST =
@@ -143,6 +144,8 @@
         bind:value
         errors={errors as Record<string, unknown>}
         {saved}
+        {label}
+        {outer}
       />
       {#if isOptional}
         <button type="button" class="link small" onclick={() => (value = null)}>Remove</button>

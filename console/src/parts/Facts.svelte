@@ -9,6 +9,7 @@
   import { to } from "../router.svelte";
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
   import { nameBy, saySaved } from "../state.svelte";
+  import Editor from "./Editor.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
   import Waiting from "./Waiting.svelte";
@@ -98,9 +99,7 @@
   {const kind = $derived(kindOf(schema)!)}
   <dt class="hidden">{title}</dt>
   <dd class="whole">
-    {#await import("../forms") then { Editor }}
-      <Editor {kind} path="/{kind.path}/{row.id}" only={edited} done={saved} cancel={close} />
-    {/await}
+    <Editor {kind} path="/{kind.path}/{row.id}" only={edited} done={saved} cancel={close} />
   </dd>
 {/snippet}
 

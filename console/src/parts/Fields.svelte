@@ -1,3 +1,12 @@
+<script lang="ts" module>
+  /** What a nested record needs from the record that contains it. */
+  export interface Outer {
+    /** The text in the filter. */
+    search?: string;
+    usesRedis: boolean;
+  }
+</script>
+
 <script lang="ts">
   import { untrack } from "svelte";
   import type { Row } from "../api.svelte";
@@ -16,13 +25,21 @@
     errors?: Row;
     /** The values that are saved, to mark the edited ones. */
     saved?: Row;
+    /** Of a nested record. It tells apart lists with the same title. */
+    label?: string;
+    outer?: Outer;
   }
-  let { id, fields, value = $bindable(), errors = {}, saved }: Props = $props();
+  let { id, fields, value = $bindable(), errors = {}, saved, label, outer }: Props = $props();
 
   /** Records with fewer fields than this aren't folded. */
   const FEW = 8;
   /** More folded fields than this have a filter. */
   const MANY = 20;
+
+  const isRedis = ({ name }: Field) => name === "redis";
+  /** Whether each field configures a storage. Only one of them is used. */
+  const areStorages = $derived(fields.some(isRedis) && fields.every((field) => field.fields));
+  const isShort = $derived(fields.length <= FEW && !areStorages);
 
   // decided once, so that nothing moves while people type
   const chosen = untrack(() =>
@@ -32,7 +49,7 @@
       const isChanged = !!saved && !same(field, value[field.name], saved[field.name]);
       const isForRedis = /\.redis\.(host|port|password)$/.test(`${id}.${field.name}`);
       const isListed = isForRedis || field.isAlternative || field.order !== undefined;
-      return fields.length <= FEW || isSet || isChanged || isNeeded(field) || isListed;
+      return isShort || isSet || isChanged || isNeeded(field) || isListed;
     }),
   );
   /** Groups of numbers share a row, such as limits for several periods. */
@@ -49,28 +66,32 @@
     .filter((field) => chosen.includes(field))
     .sort((a, b) => position(a) - position(b) || 0);
   const folded = others.filter((field) => !chosen.includes(field));
-  const isRedis = ({ name }: Field) => name === "redis";
+  const usesRedis = $derived(
+    outer?.usesRedis || always.some((field) => field.one_of && value[field.name] === "redis"),
+  );
   /** The settings of Redis appear below the other fields when one of those selects it. */
   const revealed = $derived(
-    always.some((field) => field.one_of && value[field.name] === "redis")
-      ? folded.filter((field) => [field, ...(field.fields ?? [])].some(isRedis))
-      : [],
+    folded.filter((field) => usesRedis && [field, ...(field.fields ?? [])].some(isRedis)),
   );
   const first = $derived([...always, ...revealed]);
   const rest = $derived(folded.filter((field) => !revealed.includes(field)));
-  let isOpen = $state(untrack(() => id === "config" && !chosen.length));
+  let sought = $state("");
+  const search = $derived(sought.trim().toLowerCase());
+  const hasOuterMatch = $derived(
+    rest.some((field) => outer?.search && matches(field, outer.search)),
+  );
+  let isOpen = $derived(hasOuterMatch || untrack(() => id === "config" && !chosen.length));
   /** Inputs stay when they are folded again, with what is typed into them. */
   let hasBeenOpen = $state(false);
   $effect(() => {
     if (isOpen) hasBeenOpen = true;
   });
   const isWrong = $derived(rest.some((field) => errors?.[field.name]));
-  let sought = $state("");
-  function isSought(field: Field): boolean {
+  function matches(field: Field, part: string): boolean {
     const text = `${field.name} ${field.title} ${field.group ?? ""}`.toLowerCase();
-    return text.includes(sought.trim().toLowerCase()) || !!field.fields?.some(isSought);
+    return text.includes(part) || !!field.fields?.some((inner) => matches(inner, part));
   }
-  const found = $derived(rest.filter((field) => isSought(field) || errors?.[field.name]));
+  const found = $derived(rest.filter((field) => matches(field, search) || errors?.[field.name]));
   const defaults = $derived(
     rest
       .filter((field) => field.type !== "record" && shown(initial(field)) !== "none")
@@ -122,7 +143,8 @@
       <Control
         {field}
         id="{id}.{field.name}"
-        label={field.title}
+        label={label && field.elements ? `${field.title} (${label})` : field.title}
+        outer={{ search: search || outer?.search, usesRedis }}
         errors={problem}
         saved={saved?.[field.name]}
         bind:value={value[field.name]}

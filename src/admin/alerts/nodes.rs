@@ -380,7 +380,7 @@ impl UnreachableNodes {
         self.gone = gone;
         let mut lags: BTreeMap<NodeId, Option<u64>> = BTreeMap::new();
         for (node, since) in &self.gone {
-            if now.abs_diff(*since) >= MAX_LAG {
+            if is_overdue(&node.to_string(), now.abs_diff(*since), known) {
                 lags.insert(*node, None);
             }
         }
@@ -416,6 +416,13 @@ impl UnreachableNodes {
         }
         alerts
     }
+}
+
+/// Whether a node that has been unreachable for `gone_for` milliseconds gets an alert. An open
+/// alert continues without a gap, although a new coordinator counts from 0.
+fn is_overdue(id: &str, gone_for: u64, known: &AlertList) -> bool {
+    let open = known.find(&super::alert_id(AlertRule::Lag, id));
+    gone_for >= MAX_LAG || open.is_some_and(|alert| alert.extent["reachable"] == false)
 }
 
 /// Entities that were changed on several nodes at the same time.
@@ -632,6 +639,17 @@ mod tests {
             nodes.note_silence(std::iter::once("a".to_owned()), &reports, &known);
             assert_eq!(nodes.last_heard.get("a").copied(), expected, "{at}");
         }
+    }
+
+    #[test]
+    fn a_new_coordinator_keeps_the_alert_of_an_unreachable_node() {
+        let mut known = AlertList::default();
+        let mut alert = Alert::new(AlertRule::Lag, AlertEntity::node(&node("a")), &known);
+        alert.extent = json!({"reachable": false});
+        known.alerts.push(alert);
+        assert!(is_overdue("a", 0, &known));
+        assert!(!is_overdue("b", 0, &known));
+        assert!(is_overdue("b", MAX_LAG, &known));
     }
 
     #[test]

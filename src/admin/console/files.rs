@@ -7,6 +7,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use flate2::read::GzDecoder;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::compression::accepts_gzip;
 use crate::admin::transport::header_text;
 
 /// The page. Its links are relative to the base path.
@@ -26,9 +27,9 @@ const FILES: [(&str, &str, &[u8]); 5] = [
         include_bytes!("../../../console/dist/chart.js.gz"),
     ),
     (
-        "forms.js",
+        "lazy.js",
         "text/javascript; charset=utf-8",
-        include_bytes!("../../../console/dist/forms.js.gz"),
+        include_bytes!("../../../console/dist/lazy.js.gz"),
     ),
     (
         "app.css",
@@ -61,8 +62,7 @@ pub fn respond(request: &HttpRequest, name: &str, base: &str) -> HttpResponse {
         return response.status(StatusCode::NOT_MODIFIED).finish();
     }
     response.insert_header((header::CONTENT_TYPE, *media_type));
-    let encodings = header_text(request, header::ACCEPT_ENCODING).unwrap_or_default();
-    if encodings.contains("gzip") {
+    if accepts_gzip(request) {
         response.insert_header((header::CONTENT_ENCODING, "gzip"));
         return response.body(*content);
     }

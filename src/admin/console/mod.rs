@@ -5,10 +5,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`compression`] | compresses responses |
 //! | [`files`] | the files of the page |
 //! | [`restrictions`] | what the signed-in user may not do, and who may |
 //! | [`session`] | keeps users signed in |
 
+mod compression;
 mod files;
 mod restrictions;
 mod session;
@@ -72,7 +74,7 @@ pub async fn handle(
                     response
                         .headers_mut()
                         .insert(header::CACHE_CONTROL, no_store);
-                    return Ok(response);
+                    return Ok(compression::compress(response));
                 }
                 Err(rejection) => {
                     let log = RequestLog::begin(request.request(), &service, path).needing_user();

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use schema::Object;
 
 use super::args::{DumpCommand, NodeAccess, SyncOptions};
-use super::config::all_schemas;
+use super::config::{all_schemas, is_json, json_text};
 use super::connection::NodeConnection;
 use super::missing_plugins::{accepting_kept, add_from_node, lacking_files};
 use super::output::label;
@@ -407,10 +407,8 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
     let context = state.schemas.context();
     let document = dump(&state.catalog, &rows, dump_options, &context);
     let file = &options.output;
-    let text = match options.json || file.extension().is_some_and(|end| end == "json") {
-        true => {
-            declarative::escape_variables(&format!("{:#}\n", serde_json::Value::Object(document)))
-        }
+    let text = match options.json || is_json(file) {
+        true => json_text(&serde_json::Value::Object(document)),
         false => yaml(&document),
     };
     let is_printed = super::config::is_standard_output(file);

@@ -1,5 +1,6 @@
 //! Why PostgreSQL cannot be used. Each message says what to do.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use sqlx::postgres::PgDatabaseError;
@@ -98,7 +99,14 @@ impl PostgresError {
         let server = server.to_owned();
         let sqlx::Error::Database(error) = error else {
             let reason = match error {
-                sqlx::Error::Io(error) => error.to_string(),
+                // such as an untrusted certificate
+                sqlx::Error::Io(error) if error.kind() == ErrorKind::InvalidData => {
+                    error.to_string()
+                }
+                sqlx::Error::Io(error) => format!(
+                    "{error}; check that the server is running and that the address is correct \
+                     (pg_host, pg_port)"
+                ),
                 sqlx::Error::PoolTimedOut => "no connection".to_owned(),
                 error => error.to_string(),
             };
@@ -119,10 +127,14 @@ impl PostgresError {
                 Self::Rejected { server, reason }
             }
             (_, "28") => Self::Refused { server, reason },
-            // connections, missing databases, resources, shutdown and timeouts
-            (_, "08" | "3D" | "53" | "57" | "58") | ("25P03", _) => {
+            (_, "3D") => {
+                let reason = format!(
+                    "{reason}; check its name (pg_database), or create it with CREATE DATABASE"
+                );
                 Self::Unavailable { server, reason }
             }
+            // connections, resources, shutdown and timeouts
+            (_, "08" | "53" | "57" | "58") | ("25P03", _) => Self::Unavailable { server, reason },
             _ => {
                 // the detail can contain rows
                 let table = error

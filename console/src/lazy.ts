@@ -1,15 +1,12 @@
-// Forms and other parts that most views don't need: a file of their own, loaded with the first.
+// All pages but the overview. They are a separate file, so that the overview loads quickly.
 
 export { default as Changes } from "./pages/Changes.svelte";
 export { default as Cluster } from "./pages/Cluster.svelte";
 export { default as Collection } from "./pages/Collection.svelte";
 export { default as Create } from "./pages/Create.svelte";
+export { default as Entity } from "./pages/Entity.svelte";
 export { default as Explain } from "./pages/Explain.svelte";
 export { default as New } from "./pages/New.svelte";
 export { default as Plugins } from "./pages/Plugins.svelte";
 export { default as Request } from "./pages/Request.svelte";
-export { default as Conflicts } from "./parts/Conflicts.svelte";
-export { default as Declared } from "./parts/Declared.svelte";
-export { default as Editor } from "./parts/Editor.svelte";
-export { default as Replace } from "./parts/Replace.svelte";
-export { default as Targets } from "./parts/Targets.svelte";
+export { default as Services } from "./pages/Services.svelte";

@@ -1,0 +1,36 @@
+//! Compresses the Admin API's responses to the page, which polls long lists.
+
+use actix_web::HttpRequest;
+use actix_web::body::{BoxBody, MessageBody};
+use actix_web::dev::ServiceResponse;
+use actix_web::http::header::{self, HeaderValue};
+
+use crate::kit::gzip;
+
+/// Smaller bodies fit into a packet anyway.
+const MIN_SIZE: usize = 1024;
+
+pub fn accepts_gzip(request: &HttpRequest) -> bool {
+    let accepted = request.headers().get_all(header::ACCEPT_ENCODING);
+    gzip::is_accepted(accepted.map(HeaderValue::as_bytes))
+}
+
+/// Leaves event streams as they are.
+pub fn compress(response: ServiceResponse) -> ServiceResponse {
+    if !accepts_gzip(response.request()) {
+        return response;
+    }
+    response.map_body(|head, body| match body.try_into_bytes() {
+        Ok(plain) => {
+            if plain.len() >= MIN_SIZE
+                && let Ok(compressed) = gzip::compress(&plain)
+            {
+                let coding = HeaderValue::from_static("gzip");
+                head.headers.insert(header::CONTENT_ENCODING, coding);
+                return BoxBody::new(compressed);
+            }
+            BoxBody::new(plain)
+        }
+        Err(stream) => stream,
+    })
+}
