@@ -177,7 +177,14 @@ impl ResolverActor {
     fn finish_lookup(&mut self, name: Arc<str>, result: DnsResult) {
         let now = Instant::now();
         let options = &self.client.options;
-        let result = match (result, self.cache.entry(&name)) {
+        let known = self.cache.entry(&name);
+        let was_failing = known.as_deref().is_some_and(CachedName::is_failing);
+        match (&result, was_failing) {
+            (Err(error), false) => tracing::warn!(%name, %error, "name resolution failed"),
+            (Ok(_), true) => tracing::info!(%name, "name resolution works again"),
+            _ => {}
+        }
+        let result = match (result, known) {
             (Ok(resolved), _) if resolved.transient => {
                 self.cache.remove(&name);
                 Ok(resolved)
@@ -195,7 +202,6 @@ impl ResolverActor {
             }
             (Err(error), known) => {
                 self.cache.counts.failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(%name, %error, "name resolution failed");
                 let ttl = match error {
                     DnsError::NameError | DnsError::Empty => options.not_found_ttl,
                     DnsError::Failed(_) | DnsError::Busy => options.error_ttl,

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ahash::RandomState;
@@ -181,6 +181,7 @@ pub struct CachedName {
     /// clock.
     used: AtomicU64,
     refresh_at: AtomicU64,
+    refresh_failed: AtomicBool,
 }
 
 /// How long to wait for a refresh before requesting another one.
@@ -194,12 +195,19 @@ impl CachedName {
             stale_until,
             used: nanos(now).into(),
             refresh_at: nanos(expires).into(),
+            refresh_failed: false.into(),
         }
     }
 
     /// The entry after a failed refresh. The next refresh is not requested before `at`.
     pub fn postpone_refresh(&self, at: Instant) {
         self.refresh_at.store(nanos(at), Ordering::Relaxed);
+        self.refresh_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the last lookup failed, even if a stale result is still used.
+    pub fn is_failing(&self) -> bool {
+        self.result.is_err() || self.refresh_failed.load(Ordering::Relaxed)
     }
 
     fn fresh(&self, now: Instant) -> bool {

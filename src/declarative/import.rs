@@ -30,8 +30,7 @@ pub fn change(
         notes.extend(restored_access(present, &document.rows));
         Ok((Change::Restore(document.rows), notes))
     } else if conflicts.is_empty() {
-        let mut notes = kept;
-        notes.extend(overwritten(present, &document.rows));
+        let notes = [overwritten(present, &document.rows), kept].concat();
         Ok((Change::Import(document.rows), notes))
     } else {
         Err(format!(
@@ -111,18 +110,25 @@ pub fn must_not_take_plugins(present: &Catalog, rows: &[Arc<Row>]) -> Result<(),
     }
 }
 
-/// Names the entities whose values the import changes.
-fn overwritten(present: &Catalog, rows: &[Arc<Row>]) -> Option<String> {
-    let changed = rows.iter().filter(|row| !present.has_same_values(row));
-    let mut old = changed.filter_map(|row| present.get(row.schema.name, &row.id));
-    let first = label_in_file(old.next()?, present);
-    let others = match old.count() {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
-    Some(format!(
-        "this changes the existing {first}{others}; see 'troop changes'"
-    ))
+/// Lists the entities that the import changes, with the fields that differ.
+fn overwritten(present: &Catalog, rows: &[Arc<Row>]) -> Vec<String> {
+    let changed = rows.iter().filter_map(|row| {
+        let old = present.get(row.schema.name, &row.id)?;
+        let new = Arc::clone(row).in_place_of(old);
+        if new.same_content(old) {
+            return None;
+        }
+        let (before, after) = (old.object(), new.object());
+        let fields = row.schema.record.fields.iter();
+        let mut names: Vec<_> = fields
+            .filter(|field| !field.timestamp && before.get(field.name) != after.get(field.name))
+            .map(|field| field.name)
+            .collect();
+        names.extend((old.ttl() != new.ttl()).then_some("ttl"));
+        let label = label_in_file(old, present);
+        (!names.is_empty()).then(|| format!("changes the existing {label}: {}", names.join(", ")))
+    });
+    changed.collect()
 }
 
 /// Warns about credentials and permissions that a backup brings back into a store that is in use.

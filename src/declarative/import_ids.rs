@@ -15,7 +15,7 @@ use super::ids::id_of_content;
 use super::load::{ids, written_id, written_ids};
 use super::present::{KnownEntities, compound, stored_values};
 use super::tree::{DocumentEntity, Tree};
-use crate::catalog::{Catalog, Row};
+use crate::catalog::{Catalog, Row, is_access_control};
 use crate::entities::ENTITIES;
 
 /// Writes the missing IDs into a document.
@@ -25,13 +25,16 @@ pub(super) fn assign(tree: &mut Tree, present: &Catalog, context: &ValidationCon
     // parents come first, as other IDs are derived from theirs
     for entity in ENTITIES.iter() {
         let mut derived = Vec::new();
+        // a new token must not get the roles of a user with the same name
+        let matches_by_name = !(tree.transform && is_access_control(entity));
         for at in 0..tree.items.len() {
             let item = &tree.items[at];
             if item.entity.name != entity.name || !item.input.get("id").is_none_or(Value::is_null) {
                 continue;
             }
             let parents = known.parents(&tree.items, at);
-            let stored = stored_row(item, &parents, present).filter(|row| !known.is_used(row));
+            let stored = stored_row(item, &parents, present)
+                .filter(|row| matches_by_name && !known.is_used(row));
             let id = stored.map(|row| row.id).or_else(|| {
                 let values = stored_values(item);
                 let (_, key) = credential_key(entity, &values)?;

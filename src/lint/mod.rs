@@ -11,6 +11,7 @@
 //! | [`plugins`] | plugins that never run |
 //! | [`routes`] | routes without requests or limits, services and upstreams that can't work |
 //! | [`secrets`] | secrets that are easy to guess |
+//! | [`templates`] | typos in the templates of transformers |
 //! | [`vaults`] | references to vaults that don't work |
 
 mod certificates;
@@ -21,6 +22,7 @@ mod lua;
 mod plugins;
 mod routes;
 mod secrets;
+mod templates;
 mod vaults;
 
 use std::collections::HashMap;
@@ -120,6 +122,7 @@ pub fn lint(
     linter.paths_taken_as_names();
     linter.unmatched_origins();
     linter.misspelled_keywords();
+    linter.unknown_variables();
     linter.unavailable_functions();
     if let Some(allowed) = lua_modules {
         linter.forbidden_modules(allowed);

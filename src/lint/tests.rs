@@ -485,6 +485,22 @@ fn typos_in_json_schemas_are_found() {
 }
 
 #[test]
+fn typos_in_templates_are_found() {
+    for (value, expected) in [
+        ("a:$(header.x)", Some("did you mean 'headers'?")),
+        ("a:$(uri_capture[1])", Some("did you mean 'uri_captures'?")),
+        ("a:$(headers.x) $(os.time()) $('header.x') header.x", None),
+        ("a:$(header and header.x)", None),
+        ("a:$((function(h) return h.x end)(headers))", None),
+    ] {
+        let config = json!({"add": {"headers": [value]}});
+        let found = linted(json!({"plugins": [{"name": "request-transformer", "config": config}]}));
+        let found = found.iter().find(|one| one.rule == "unknown-variable");
+        assert_eq!(found.map(|one| one.fix.as_str()), expected, "{value}");
+    }
+}
+
+#[test]
 fn disabled_services_have_no_errors() {
     let service = json!({"name": "off", "host": "old", "protocol": "grpc", "enabled": false});
     let found = findings(json!({"services": [service], "upstreams": [{"name": "old"}]}));

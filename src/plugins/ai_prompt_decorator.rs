@@ -118,7 +118,7 @@ impl Plugin for AiPromptDecorator {
         let mut request = llm::read(x, self.max_size, llm::NOT_JSON).await?;
         let Some(Value::Array(messages)) = request.get_mut("messages") else {
             let message = "this LLM route only supports llm/chat type requests";
-            return Err(llm::error(400, message));
+            return Err(llm::rejection(400, message));
         };
         messages.splice(0..0, self.prepend.iter().cloned());
         messages.extend_from_slice(&self.append);
@@ -186,6 +186,7 @@ mod tests {
             let reply = run(plugin.access(&mut x)).expect_err(error);
             assert!(message(&reply).contains(error), "{}", message(&reply));
             assert_eq!(reply.status, status);
+            assert!(reply.reason.is_some_and(|reason| reason.contains(error)));
         }
     }
 

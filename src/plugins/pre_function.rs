@@ -64,8 +64,8 @@
 //!   `host`, `http_*`, `http2`, `https`, `is_args`, `kong_request_id`, `query_string`, `request`,
 //!   `request_body`, `request_id`, `request_length` (0 before the `log` phase), `request_method`,
 //!   `request_uri`, `scheme`, `uri`
-//! - Client: `binary_remote_addr`, `realip_remote_addr`, `realip_remote_port`, `remote_addr`,
-//!   `remote_port`, `remote_user`
+//! - Client: `binary_remote_addr`, `proxy_add_x_forwarded_for`, `realip_remote_addr`,
+//!   `realip_remote_port`, `remote_addr`, `remote_port`, `remote_user`
 //! - TLS: `ssl_cipher`, `ssl_protocol`, `ssl_server_name`, and `ssl_client_` with `cert`,
 //!   `escaped_cert`, `fingerprint`, `i_dn`, `raw_cert`, `s_dn`, `serial` or `verify`
 //! - Upstream: `upstream_` with `addr`, `header_time`, `host`, `http_*`, `prefix`, `response_time`,

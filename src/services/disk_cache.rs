@@ -3,7 +3,7 @@
 //! must encrypt any secrets.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,10 +19,14 @@ impl DiskCache {
         Self(Some(directory))
     }
 
-    /// The value that was last saved with this key, if it can be read.
+    /// The value that was last saved with this key, if it can be read. Errors are logged.
     pub async fn load<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        let text = tokio::fs::read(self.0.as_ref()?.join(file_name(key))).await;
-        serde_json::from_slice(&text.ok()?).ok()
+        let path = self.0.as_ref()?.join(file_name(key));
+        read(&path).await.unwrap_or_else(|error| {
+            // not the key: it can contain a URL with a secret
+            tracing::warn!(path = %path.display(), %error, "cannot read saved data; ignoring it");
+            None
+        })
     }
 
     /// Replaces the value with this key.
@@ -46,7 +50,29 @@ impl DiskCache {
     }
 }
 
+/// The value in a file; `None` if the file doesn't exist.
+async fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match tokio::fs::read(path).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => Ok(Some(serde_json::from_slice(&text?)?)),
+    }
+}
+
 fn file_name(key: &str) -> String {
     let id = Uuid::new_v5(&Uuid::NAMESPACE_OID, key.as_bytes());
     format!("{id}.json")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::read;
+
+    #[actix_rt::test]
+    async fn a_damaged_file_is_an_error_but_a_missing_one_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
+        assert_eq!(read::<u8>(&path).await.unwrap(), None);
+        std::fs::write(&path, "{").unwrap();
+        assert!(read::<u8>(&path).await.is_err());
+    }
 }

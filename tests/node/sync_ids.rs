@@ -282,9 +282,23 @@ fn an_import_updates_entities_from_the_admin_api() {
     let file =
         json!({"services": [{"name": "s", "host": "b.test", "plugins": [{"name": "cors"}]}]});
     let done = import(&node, file.clone());
-    assert!(done.stderr.contains("existing service 's';"), "{done:?}");
+    assert!(
+        done.stderr.contains("existing service 's': host\n"),
+        "{done:?}"
+    );
     let stored = node.admin.get("/services/s").expect(200);
     assert_eq!(stored["id"], service["id"]);
     assert_eq!(stored["host"], "b.test");
     assert!(!import(&node, file).stderr.contains("existing"));
+}
+
+#[test]
+fn an_imported_user_does_not_take_over_one_with_the_same_name() {
+    let (node, folder) = (
+        Node::start(&[("password", "first-token")]),
+        Folder::create(),
+    );
+    let text = "_format_version: '3.0'\nrbac_users: [{name: kong_admin, user_token: other-token}]";
+    let done = node.run(&["config", "db_import", &folder.write("users.yml", text)]);
+    assert!(done.stderr.contains("already has it"), "{done:?}");
 }

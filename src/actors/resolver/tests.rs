@@ -12,7 +12,7 @@ use hickory_resolver::proto::rr::{Name, RData, Record as WireRecord, RecordType 
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 
-use super::{DnsOptions, DnsOrder, start};
+use super::{DnsOptions, DnsOrder, ResolverActor, start};
 use crate::balancer::dns::{DnsError, DnsRecordType, ResolvedName, Resolver};
 
 /// Records by name; whether the server answers at all, and with which code where it has nothing.
@@ -358,4 +358,17 @@ async fn hosts_file_and_search_domains() {
         Some(DnsError::NameError),
         "a full name is not searched"
     );
+}
+
+#[actix_rt::test]
+async fn failures_are_remembered_until_a_lookup_succeeds() {
+    let mut actor = ResolverActor::new(DnsOptions::default(), Arc::default());
+    let address = ResolvedName::literal(IpAddr::from([10, 0, 0, 1]), Instant::now());
+    let (good, bad) = (Ok(Arc::new(address)), Err(DnsError::NameError));
+    // the second failure keeps the stale address
+    for result in [&bad, &good, &bad, &good] {
+        actor.finish_lookup("a.test".into(), result.clone());
+        let entry = actor.cache.entry("a.test").expect("cached");
+        assert_eq!(entry.is_failing(), result.is_err());
+    }
 }

@@ -36,6 +36,11 @@ pub fn error(status: u16, message: &str) -> Reply {
     Reply::json(status, &json!({"error": {"message": message}}))
 }
 
+/// An [`error`] whose message is also shown in `/requests`, so it must not quote the body.
+pub fn rejection(status: u16, message: &str) -> Reply {
+    error(status, message).because(message)
+}
+
 /// Reads the JSON object in the body of a request. `not_json` is the message for other bodies.
 pub async fn read(
     x: &mut Exchange,
@@ -43,17 +48,17 @@ pub async fn read(
     not_json: &str,
 ) -> Result<Map<String, Value>, Reply> {
     if FormKind::of(&x.request.headers) != Some(FormKind::Json) {
-        return Err(error(400, not_json));
+        return Err(rejection(400, not_json));
     }
     let max_size = usize::try_from(max_size).unwrap_or(usize::MAX);
     let Some(body) = form::bytes(x, max_size, Need::Required).await? else {
         let text = format!("the request body is larger than {max_size} bytes");
-        return Err(error(413, &text));
+        return Err(rejection(413, &text));
     };
-    form::require_readable(&x.request.headers).map_err(|text| error(415, text))?;
-    let request = unique_json::parse_object(&body).ok_or_else(|| error(400, not_json))?;
+    form::require_readable(&x.request.headers).map_err(|text| rejection(415, text))?;
+    let request = unique_json::parse_object(&body).ok_or_else(|| rejection(400, not_json))?;
     if is_ambiguous(&request) {
-        return Err(error(400, "names of fields must be in lower case"));
+        return Err(rejection(400, "names of fields must be in lower case"));
     }
     Ok(request)
 }

@@ -111,6 +111,10 @@ fn value<'x>(current: &'x CurrentRequest, name: &str) -> Option<Cow<'x, [u8]>> {
             shown(format_args!("{}.{:03}", now.as_secs(), now.subsec_millis()))
         }
         "pid" => shown(std::process::id()),
+        "proxy_add_x_forwarded_for" => match header(&x.request.headers, "x-forwarded-for") {
+            Some(chain) => [chain, shown(client.ip)].join(b", ".as_slice()).into(),
+            None => shown(client.ip),
+        },
         "realip_remote_addr" => shown(client.peer.ip()),
         "realip_remote_port" | "remote_port" => shown(client.peer.port()),
         "remote_addr" => shown(client.ip),

@@ -184,6 +184,14 @@ fn code_sees_the_token_that_was_verified() {
 }
 
 #[test]
+fn the_client_is_added_to_the_forwarded_addresses() {
+    let (mut x, variable) = (routed(), "ngx.var.proxy_add_x_forwarded_for");
+    shows(&mut x, variable, "127.0.0.1");
+    x.request.headers.append("X-Forwarded-For", "10.0.0.1");
+    shows(&mut x, variable, "10.0.0.1, 127.0.0.1");
+}
+
+#[test]
 fn code_sees_and_replaces_forwarded_headers() {
     let mut x = routed();
     shows(&mut x, "ngx.var.upstream_x_forwarded_for", "127.0.0.1");
