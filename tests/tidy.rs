@@ -136,14 +136,14 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("actors", &["clock", "store", "catalog", "entities", "snapshot", "balancer",
             "declarative", "kit", "metrics", "plugin", "plugins", "services", "model"]),
         ("admin", &["catalog", "clock", "declarative", "entities", "plugin", "plugins", "services",
-            "actors", "balancer", "http", "model", "router", "settings", "snapshot"]),
+            "actors", "balancer", "http", "kit", "model", "router", "settings", "snapshot"]),
         ("node", &["actors", "admin", "balancer", "catalog", "clock", "declarative", "entities",
             "http", "metrics", "model", "plugin", "plugins", "proxy", "router", "services",
             "settings", "snapshot", "store"]),
         ("cli", &["actors", "admin", "balancer", "catalog", "declarative", "entities", "http",
             "lint", "model",
             "node", "plugin", "plugins", "router", "services", "settings", "snapshot", "store"]),
-        ("lint", &["catalog", "declarative", "entities", "http", "lua", "model", "plugin",
+        ("lint", &["catalog", "declarative", "entities", "http", "kit", "lua", "model", "plugin",
             "plugins", "services", "snapshot"]),
     ])
 }

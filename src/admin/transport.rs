@@ -25,6 +25,7 @@ use crate::admin::body::DecodedBody;
 use crate::admin::changes::groups::COMMAND_HEADER;
 use crate::admin::connections::AdminConnection;
 use crate::admin::consistency;
+use crate::admin::console::compression::compress;
 use crate::admin::context::{AdminContext, AdminOptions, KONG_VERSION, TROOP_VERSION};
 use crate::admin::draft;
 use crate::admin::events::EventSubscription;
@@ -127,15 +128,18 @@ async fn handle(
         // a crash must not lose the entries of an acknowledged change
         service.context.audit.flush().await;
     }
-    respond(
+    let mut response = respond(
         &request,
         &service.context,
         api_response,
         allow,
         readable,
         took,
-    )
-    .map_body(|_, body| {
+    );
+    if service.console.is_some() {
+        response = compress(&request, response);
+    }
+    response.map_body(|_, body| {
         BoxBody::new(HoldRequestBody {
             body,
             _request: payload,

@@ -1,9 +1,8 @@
 //! Compresses the Admin API's responses to the page, which polls long lists.
 
-use actix_web::HttpRequest;
 use actix_web::body::{BoxBody, MessageBody};
-use actix_web::dev::ServiceResponse;
 use actix_web::http::header::{self, HeaderValue};
+use actix_web::{HttpRequest, HttpResponse};
 
 use crate::kit::gzip;
 
@@ -16,8 +15,8 @@ pub fn accepts_gzip(request: &HttpRequest) -> bool {
 }
 
 /// Leaves event streams as they are.
-pub fn compress(response: ServiceResponse) -> ServiceResponse {
-    if !accepts_gzip(response.request()) {
+pub fn compress(request: &HttpRequest, response: HttpResponse) -> HttpResponse {
+    if !accepts_gzip(request) {
         return response;
     }
     response.map_body(|head, body| match body.try_into_bytes() {

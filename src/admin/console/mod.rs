@@ -10,7 +10,7 @@
 //! | [`restrictions`] | what the signed-in user may not do, and who may |
 //! | [`session`] | keeps users signed in |
 
-mod compression;
+pub mod compression;
 mod files;
 mod restrictions;
 mod session;
@@ -74,7 +74,7 @@ pub async fn handle(
                     response
                         .headers_mut()
                         .insert(header::CACHE_CONTROL, no_store);
-                    return Ok(compression::compress(response));
+                    return Ok(response);
                 }
                 Err(rejection) => {
                     let log = RequestLog::begin(request.request(), &service, path).needing_user();
