@@ -152,6 +152,8 @@ test("a failure stays first after a revert, with the changes before that one", a
   await confirm.click();
   await incident.getByText(/^Reverted .* ago$/).waitFor();
   assert.deepEqual(await problems(page), []);
+  const creations = incident.getByRole("button", { name: /^Revert (Route|Service) .*created/ });
+  assert.equal(await creations.count(), 0);
   await incident.getByRole("button", { name: "Revert pay read_timeout 60,000 → 100 ms" }).click();
   await confirm.click();
   await incident.getByText("Reverted", { exact: true }).waitFor();

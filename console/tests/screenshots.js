@@ -91,7 +91,7 @@ async function configure(node) {
 
 /** Sends requests to all nodes, at a rate per second that depends on the minute. */
 async function traffic(nodes, method, path, rate, consumer) {
-  for (let due = 0; ; ) {
+  for (let due = 0; ;) {
     const before = Date.now();
     await pause(100 + 200 * Math.random());
     due += (rate(before / MINUTE) * (Date.now() - before)) / 1_000;

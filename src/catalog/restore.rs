@@ -29,6 +29,7 @@ impl CatalogDraft<'_> {
                 }
             }
             let row = match before.get(row.schema.name, &row.id) {
+                Some(present) if row.same_content(present) => Arc::clone(present),
                 Some(present) => row.in_place_of(present),
                 None => row,
             };
@@ -212,8 +213,8 @@ mod tests {
 
     #[test]
     fn an_unchanged_catalog_stays_as_it_is() {
-        let rows = vec![service(1, "a"), route(2, "r", 1), plugin(3, 1)];
-        assert!(restore(rows.clone(), rows).edits.is_empty());
+        let rows = || vec![service(1, "a"), route(2, "r", 1), plugin(3, 1)];
+        assert!(restore(rows(), rows()).edits.is_empty());
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
 use super::changes::print_warnings_of;
 use super::connection::NodeConnection;
 use super::missing_plugins::{LEAVE_OUT, print_kept};
-use super::output::label;
+use super::output::{error_message, label};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, api, fail, lint, print_error, print_line, process,
@@ -152,14 +152,18 @@ pub fn import_document(
     let reset = advice::command(name, "migrations reset", settings);
     if settings.database == Database::Postgres {
         let store = node::connect(settings, None)?;
-        return import_to(
+        import_to(
             &store,
             text,
             missing,
             schemas,
             settings.router_flavor,
             &reset,
-        );
+        )?;
+        if !store.wait_for_nodes() {
+            print_error("warning: the import is stored, but not all nodes have confirmed it yet");
+        }
+        return Ok(());
     }
     if process::running(settings)?.is_some() {
         return import_to_node(text, printed, missing, settings, schemas);
@@ -252,7 +256,10 @@ fn import_to(
             print_warnings_of(&access_effects(&present, &after, &rows, flavor, None).into());
             Ok(())
         }
-        Err(e) => fail(format!("Failed importing:\n{e}")),
+        Err(error) => {
+            let message = error_message(&error.body()).unwrap_or_default();
+            fail(format!("Failed importing:\n{message}"))
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::api::{self, ApiResponse};
 use super::args::{AdminTlsOptions, NodeAccess};
+use super::output::error_message;
 use super::{Program, fail, print_error, process, running_settings};
 use crate::model::pem;
 use crate::settings::Settings;
@@ -363,7 +364,7 @@ impl ApiResponse {
     }
 
     fn error(&self, body: &Value, what: &str) -> String {
-        let message = body["message"].as_str().unwrap_or("no further information");
+        let message = error_message(body).unwrap_or_else(|| "no further information".to_owned());
         let text = format!("{what} failed with {}: {message}", self.status);
         // the responses of the status API and of the proxy
         let is_unknown = message == "Not found" || message.starts_with("no Route matched");

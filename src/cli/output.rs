@@ -3,9 +3,13 @@
 
 use std::io::Write;
 
-use crate::catalog::{Catalog, Row};
+use serde_json::Value;
+
+use crate::catalog::{Catalog, Row, WriteError};
 use crate::declarative::present;
 use crate::services::printable::one_line;
+use crate::services::redact::Redactor;
+use crate::services::secret_fields::{HIDDEN, hide_any};
 
 /// Prints exactly one line to standard output.
 pub fn print_line(text: &str) {
@@ -35,4 +39,52 @@ pub fn label(row: &Row, catalog: &Catalog) -> String {
 fn escaped_lines(text: &str) -> String {
     let lines: Vec<_> = text.split('\n').map(one_line).collect();
     lines.join("\n")
+}
+
+/// The message of an Admin API error, without the credentials that Kong's messages about duplicates
+/// contain. The output of commands ends up in CI logs.
+pub fn error_message(body: &Value) -> Option<String> {
+    const DECLARED: &str = "' already declared";
+    let (message, redactor) = (body["message"].as_str()?, Redactor::default());
+    if body["name"] == "unique constraint violation" {
+        let mut fields = body["fields"].clone();
+        hide_any(false, &mut fields, &redactor);
+        return Some(WriteError::unique_violation(fields.as_object()?.clone()).message);
+    }
+    // `POST /config` only has the values in its text
+    let parts = message.split_inclusive(DECLARED).map(|part| {
+        if let Some((start, _)) = part.split_once(" set to '")
+            && let Some((_, field)) = start.rsplit_once(" entity with ")
+            && redactor.is_secret(field)
+        {
+            return format!("{start} set to '{HIDDEN}{DECLARED}");
+        }
+        part.to_owned()
+    });
+    Some(parts.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn errors_about_duplicates_show_names_but_no_credentials() {
+        for (field, shown) in [("key", HIDDEN), ("username", "hunter2")] {
+            let fields = [(field.to_owned(), json!("hunter2"))].into_iter().collect();
+            let declared = format!("'x' entity with {field} set to 'hunter2' already declared");
+            for body in [
+                WriteError::unique_violation(fields).body(),
+                json!({"message": declared.repeat(2)}),
+            ] {
+                let message = body["message"].as_str().expect("a message");
+                assert_eq!(
+                    error_message(&body),
+                    Some(message.replace("hunter2", shown))
+                );
+            }
+        }
+    }
 }

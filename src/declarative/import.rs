@@ -24,7 +24,7 @@ pub fn change(
     must_not_take_plugins(present, &document.rows)?;
     let conflicts = conflicts(present, &document, text);
     let kept = kept_routes(present, &document.rows);
-    if document.is_export {
+    if document.has_stored_values {
         must_not_merge_consumers(present, &document.rows)?;
         let mut notes = [conflicts, kept].concat();
         notes.extend(restored_access(present, &document.rows));
@@ -206,7 +206,7 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
             .filter(|other| !imported.contains(&(other.schema.name, other.id)))
         {
             let id = other.id;
-            if !document.is_export {
+            if !document.has_stored_values {
                 let message = format!("the store already has it with the ID {id}");
                 conflicts.push((row.schema.name, *nth, message));
             } else if row.schema.admin_api {

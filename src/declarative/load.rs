@@ -75,7 +75,7 @@ pub(super) fn load_tree(
             .chain(hashes_as_passwords(&tree))
             .chain(expired_authorities(&tree, context.now))
             .collect(),
-        is_export: !tree.transform,
+        has_stored_values: !tree.transform,
         secrets: HashMap::new(),
         rows: rows(checked),
     })

@@ -63,8 +63,8 @@ pub struct Document {
     pub rows: Vec<Arc<Row>>,
     /// Warnings for the author of the document.
     pub warnings: Vec<String>,
-    /// Whether it was exported, by this program or Kong, and not written by hand.
-    pub is_export: bool,
+    /// Whether it has `_transform: false`, as backups do: passwords are already hashed.
+    pub has_stored_values: bool,
     /// The passwords and the like of rows that only have their hashes, by entity and ID. Null if
     /// the document has the stored hash. Only from [`load_onto`].
     pub secrets: HashMap<(&'static str, Uuid), Object>,

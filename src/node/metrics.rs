@@ -21,6 +21,7 @@ use crate::plugin::unusable::PluginProblems;
 use crate::plugins::PLUGINS;
 use crate::proxy::server::ConnectionCounters;
 use crate::services::counters::Counters as RateLimits;
+use crate::services::disk_cache::DiskCache;
 use crate::services::redis::RedisClients;
 use crate::services::tasks;
 use crate::store::StoreHealth;
@@ -46,6 +47,7 @@ pub struct NodeMetrics {
     pub certificate: Option<Arc<Tls>>,
     /// The state of the store.
     pub store: Arc<StoreHealth>,
+    pub disk_cache: DiskCache,
     /// Weak because the snapshot's plugins refer to the metrics.
     pub running: Weak<LocalNode>,
 }
@@ -207,7 +209,7 @@ impl Collector for NodeMetrics {
             counter(
                 "troop_store_errors_total",
                 "Failed writes to disk",
-                [(vec![], self.store.errors())],
+                [(vec![], self.store.errors() + self.disk_cache.errors())],
             ),
             counter(
                 "troop_task_restarts_total",

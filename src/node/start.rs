@@ -377,6 +377,7 @@ impl Node {
                 // others are renewed every day
                 .filter(|_| settings.cluster_secret.is_empty()),
             store: writing,
+            disk_cache: services.disk_cache.clone(),
             running: Arc::downgrade(&running),
         }));
 

@@ -110,6 +110,9 @@
 //! also an [alert](../operations.md#alerts). Each node decides by itself, and forgets its decision
 //! when it restarts, or when the plugin is disabled or created again.
 //!
+//! **A restart continues the release** until enough requests have failed again. To end it for good,
+//! disable or delete the plugin.
+//!
 //! # Scope
 //! Global, service or route.
 

@@ -4,6 +4,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,17 +13,28 @@ use uuid::Uuid;
 
 /// A directory with a JSON file for each key. The default keeps nothing.
 #[derive(Clone, Default)]
-pub struct DiskCache(Option<PathBuf>);
+pub struct DiskCache {
+    directory: Option<PathBuf>,
+    errors: Arc<AtomicU64>,
+}
 
 impl DiskCache {
     /// The directory is created when it is first needed.
     pub fn new(directory: PathBuf) -> Self {
-        Self(Some(directory))
+        Self {
+            directory: Some(directory),
+            errors: Arc::default(),
+        }
+    }
+
+    /// Number of failed saves.
+    pub fn errors(&self) -> u64 {
+        self.errors.load(Ordering::Relaxed)
     }
 
     /// The value that was last saved with this key, if it can be read. Errors are logged.
     pub async fn load<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        let path = self.0.as_ref()?.join(file_name(key));
+        let path = self.directory.as_ref()?.join(file_name(key));
         read(&path).await.unwrap_or_else(|error| {
             // not the key: it can contain a URL with a secret
             tracing::warn!(path = %path.display(), %error, "cannot read saved data; ignoring it");
@@ -31,7 +44,15 @@ impl DiskCache {
 
     /// Replaces the value with this key.
     pub async fn save(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
-        let Some(directory) = &self.0 else {
+        let result = self.write(key, value).await;
+        if result.is_err() {
+            self.errors.fetch_add(1, Ordering::Relaxed);
+        }
+        result
+    }
+
+    async fn write(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
+        let Some(directory) = &self.directory else {
             return Ok(());
         };
         // not its parent: a node whose data directory was deleted must notice that
@@ -65,7 +86,7 @@ fn file_name(key: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::read;
+    use super::{DiskCache, read};
 
     #[actix_rt::test]
     async fn a_damaged_file_is_an_error_but_a_missing_one_is_not() {
@@ -74,5 +95,15 @@ mod tests {
         assert_eq!(read::<u8>(&path).await.unwrap(), None);
         std::fs::write(&path, "{").unwrap();
         assert!(read::<u8>(&path).await.is_err());
+    }
+
+    #[actix_rt::test]
+    async fn failed_saves_are_counted() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DiskCache::new(directory.path().join("cache"));
+        disk.save("a", &1).await.unwrap();
+        directory.close().unwrap();
+        assert!(disk.clone().save("a", &2).await.is_err());
+        assert_eq!(disk.errors(), 1);
     }
 }

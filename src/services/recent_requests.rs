@@ -33,7 +33,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RequestOutcome {
-    /// The response has a status of 500 or more, or it is incomplete.
+    /// The response has a status of 500 or more, or it is incomplete and not an upstream's 4xx.
     Failed,
     /// The gateway has responded with a status of 400 to 499.
     Rejected,

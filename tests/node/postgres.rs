@@ -318,9 +318,8 @@ fn files_are_imported_and_exported() {
     let (prefix, exported) = (folder.path("prefix"), folder.path("out.yml"));
     let imported = troop(&["config", "db_import", &file, "-p", &prefix], &settings);
     assert!(imported.success, "{}", imported.stderr);
-    wait_for("the running node has the service", || {
-        node.admin.is_ok("/services/s")
-    });
+    assert!(!imported.stderr.contains("warning"), "{imported:?}");
+    assert!(node.admin.is_ok("/services/s"));
     let done = troop(
         &["config", "db_export", &exported, "-p", &prefix],
         &settings,

@@ -128,7 +128,7 @@
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
-    {#if change && !reverted}<Revert id={change.id} about={problem} />{/if}
+    {#if change && !change.is_creation && !reverted}<Revert id={change.id} about={problem} />{/if}
   </span>
   <div class="about">
     <div class="stack">
@@ -193,7 +193,9 @@
           <span class="dim">Before that, at {timeOfDay(other.at)}:</span>
           <a href={to("changes", other.id)}>{summary(other)}</a>
           {#if revertOf(other)}<span class="chip ok">Reverted</span>
-          {:else}<Revert id={other.id} about={problem} summary={summary(other)} />{/if}
+          {:else if !other.is_creation}
+            <Revert id={other.id} about={problem} summary={summary(other)} />
+          {/if}
         </div>
       {/each}
     </div>

@@ -240,7 +240,23 @@ impl EarlierChange {
         let row = summary::main_row(&self.rows[*at], |_, id| {
             self.rows.iter().find(|row| row.id == id).cloned()
         });
-        Some(described(&self.change, &row, catalog, schemas))
+        let mut shown = described(&self.change, &row, catalog, schemas);
+        if self.is_creation(scope) {
+            shown["is_creation"] = true.into();
+        }
+        Some(shown)
+    }
+
+    /// Whether it created the route or its service, so that a revert can't repair the route. If it
+    /// also moved the route to the new service, a revert moves it back.
+    fn is_creation(&self, scope: &RouteScope) -> bool {
+        let own = [Route::entity(), Service::entity()]
+            .into_iter()
+            .find_map(|entity| {
+                let mut rows = self.rows.iter();
+                rows.find(|row| row.entity.name == entity.name && scope.ids.contains(&row.id))
+            });
+        own.is_some_and(|row| row.before.is_none() && !row.missed)
     }
 }
 
@@ -571,5 +587,21 @@ mod tests {
             let change = change(after, Some(before), &Catalog::default());
             assert_eq!(affects_requests(&change.rows[0]), was_on || is_on);
         }
+    }
+
+    #[test]
+    fn a_new_service_is_a_creation_unless_the_route_was_moved_to_it() {
+        let [before, route] = [2, 3].map(|service| {
+            let body = json!({"id": id(1), "service": {"id": id(service)}});
+            row(Route::entity(), body)
+        });
+        let service = row(Service::entity(), json!({"id": id(3), "host": "up"}));
+        let catalog = Catalog::of([&route, &service].map(Arc::clone));
+        let scope = RouteScope::of(&route, &catalog);
+        assert!(change(Arc::clone(&route), None, &catalog).is_creation(&scope));
+        let mut sync = change(service, None, &catalog);
+        assert!(sync.is_creation(&scope));
+        sync.rows.extend(change(route, Some(before), &catalog).rows);
+        assert!(!sync.is_creation(&scope));
     }
 }

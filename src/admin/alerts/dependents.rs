@@ -1,10 +1,11 @@
-//! Finds the plugins that need a row, although they don't belong to it.
+//! Finds the plugins that need a Redis server, or a row that they don't belong to.
 
 use std::cell::OnceCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use schema::EntityType;
+use serde_json::Value;
 use uuid::Uuid;
 
 use crate::catalog::{Catalog, Row};
@@ -13,6 +14,14 @@ use crate::snapshot::references::named_entities;
 
 /// No plugin names these, so their changes are no reason to read all plugins.
 const NEVER_NAMED: [&str; 3] = ["plugins", "routes", "services"];
+/// The fields with which plugins choose Redis, each with the place of its options.
+const REDIS_FIELDS: [(&str, &str); 5] = [
+    ("/config/policy", "/config/redis"),
+    ("/config/strategy", "/config/redis"),
+    ("/config/session_storage", "/config/redis"),
+    ("/config/storage", "/config/storage_config/redis"),
+    ("/config/cache/strategy", "/config/cache/redis"),
+];
 
 /// The plugins of a configuration, by what they need.
 pub struct DependentPlugins<'a> {
@@ -78,4 +87,58 @@ fn key(entity: &'static str, name: &str) -> (&'static str, String) {
         Err(_) => name.to_owned(),
     };
     (entity, name)
+}
+
+/// The names of the enabled plugins that may use one of these Redis servers.
+pub fn redis_plugins(catalog: &Catalog, servers: &BTreeSet<&String>) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for row in catalog.rows(PluginRow::entity().name) {
+        // avoids parsing most plugins
+        if !row.text().contains("\"redis\"") || row.is_disabled() {
+            continue;
+        }
+        let plugin = Value::Object(row.object());
+        for (choice, options) in REDIS_FIELDS {
+            let server = plugin.pointer(options).and_then(fixed_server);
+            if plugin.pointer(choice).and_then(Value::as_str) == Some("redis")
+                && server.is_none_or(|server| servers.contains(&server))
+            {
+                names.extend(plugin["name"].as_str().map(str::to_owned));
+            }
+        }
+    }
+    names
+}
+
+/// Host and port. `None` if they are only known at runtime.
+fn fixed_server(options: &Value) -> Option<String> {
+    let (host, port) = (options["host"].as_str()?, options["port"].as_u64()?);
+    let is_single = options["cluster_nodes"].is_null() && options["sentinel_master"].is_null();
+    (is_single && !host.starts_with("{vault://")).then(|| format!("{host}:{port}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_plugins_that_may_use_a_redis_server_are_named() {
+        for (enabled, policy, host, is_named) in [
+            (true, "redis", "db", true),
+            (true, "redis", "{vault://env/host}", true),
+            (true, "redis", "other", false),
+            (true, "local", "db", false),
+            (false, "redis", "db", false),
+        ] {
+            let id = Uuid::from_u128(1);
+            let body = json!({"id": id, "name": "rate-limiting", "enabled": enabled,
+                "config": {"policy": policy, "redis": {"host": host, "port": 1}}});
+            let row = Row::new(PluginRow::entity(), id, body.as_object().unwrap());
+            let (catalog, server) = (Catalog::of([Arc::new(row)]), "db:1".to_owned());
+            let names = redis_plugins(&catalog, &BTreeSet::from([&server]));
+            assert_eq!(names.contains("rate-limiting"), is_named, "{body}");
+        }
+    }
 }

@@ -19,7 +19,7 @@
 //! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
 //! | [`reasons`] | the fields that the reason of a failure points to |
-//! | [`dependents`] | the plugins that need an entity |
+//! | [`dependents`] | the plugins that need an entity or a Redis server |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`expiry`] | certificates and credentials that expire |
 
@@ -467,7 +467,7 @@ async fn evaluate(
     alerts.extend(nodes::canaries(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
-    alerts.extend(nodes::redis(&all.responses, known));
+    alerts.extend(nodes::redis(&catalog, &all.responses, known));
     for (mut alert, worked) in nodes::vaults(&catalog, &all.responses, known) {
         if known.find(&alert.id).is_none() {
             alert.change = cause::last_change_of(context, &catalog, &alert.entity.id, worked).await;

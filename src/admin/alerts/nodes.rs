@@ -8,6 +8,7 @@ use schema::EntityType;
 use serde_json::json;
 use uuid::Uuid;
 
+use super::dependents::redis_plugins;
 use super::expiry::certificate_user;
 use super::report::{NodeReport, UnhealthyUpstream};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity};
@@ -140,7 +141,11 @@ pub fn canaries(
 }
 
 /// Nodes that can't connect to a Redis server, or whose commands keep failing.
-pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+pub fn redis(
+    catalog: &Catalog,
+    reports: &[(NodeLabel, NodeReport)],
+    known: &AlertList,
+) -> Vec<Alert> {
     let alerts = reports.iter().filter_map(|(node, report)| {
         let (missing, failing) = (&report.missing_redis, &report.failing_redis);
         let mut problems = Vec::new();
@@ -163,9 +168,13 @@ pub fn redis(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Aler
         let mut alert = Alert::new(AlertRule::Redis, AlertEntity::node(node), known);
         alert.message = format!("{} {}", node.name, problems.join(" and "));
         let effect = "rate limits that use it may not be enforced, and other plugins may fail";
-        alert.detail = Some(effect.to_owned());
         let servers: BTreeSet<&String> = missing.iter().chain(failing.keys()).collect();
-        alert.extent = json!({"servers": servers});
+        let plugins = Vec::from_iter(redis_plugins(catalog, &servers));
+        alert.detail = Some(match plugins.is_empty() {
+            true => effect.to_owned(),
+            false => format!("may affect {}: {effect}", plugins.join(", ")),
+        });
+        alert.extent = json!({"servers": servers, "plugins": plugins});
         Some(alert)
     });
     alerts.collect()
@@ -572,7 +581,7 @@ mod tests {
             ..NodeReport::default()
         };
         let reports = [(node("a"), report), (node("b"), NodeReport::default())];
-        let alerts = redis(&reports, &AlertList::default());
+        let alerts = redis(&Catalog::default(), &reports, &AlertList::default());
         let messages = Vec::from_iter(alerts.iter().map(|alert| alert.message.as_str()));
         assert_eq!(messages, ["gw-a gets errors from Redis (db:6379: OOM)"]);
     }
@@ -584,7 +593,11 @@ mod tests {
             failing_redis: [("db:1".to_owned(), "timeout".to_owned())].into(),
             ..NodeReport::default()
         };
-        let alerts = redis(&[(node("a"), report)], &AlertList::default());
+        let alerts = redis(
+            &Catalog::default(),
+            &[(node("a"), report)],
+            &AlertList::default(),
+        );
         assert_eq!(
             alerts[0].message,
             "gw-a can't connect to Redis (db:1: timeout)"

@@ -104,9 +104,9 @@ pub fn escape(text: &str) -> String {
 
 /// The text of a row. Most are returned as they are stored.
 pub fn text<'a>(call: &AdminRequest, row: &'a Row) -> Cow<'a, str> {
-    // exports of the node's own user contain the hashes of tokens
-    let is_export = call.client.is_none();
-    if row.schema.name == "certificates" || row.schema.name == "rbac_users" && !is_export {
+    // `db_export` needs the hashes of tokens
+    let is_control_socket = call.client.is_none();
+    if row.schema.name == "certificates" || row.schema.name == "rbac_users" && !is_control_socket {
         return serde_json::Value::Object(call.catalog.shown(row))
             .to_string()
             .into();

@@ -13,6 +13,7 @@ use super::progress::Progress;
 use super::requests::{ApplyRequest, requests};
 use crate::cli::api::ApiResponse;
 use crate::cli::connection::NodeConnection;
+use crate::cli::output::error_message;
 use crate::cli::{fail, print_error};
 use crate::declarative;
 use crate::declarative::diff::{Ownership, RowDifference};
@@ -137,7 +138,7 @@ fn send(batch: &RequestBatch, state: &ConfiguredNode) -> Result<(), ApplyError> 
     Err(match rejected {
         Some((_, request)) => {
             let result = &body["results"][0]["body"];
-            let reason = one_line(result["message"].as_str().unwrap_or_default());
+            let reason = one_line(&error_message(result).unwrap_or_default());
             let hint = result["hint"].as_str().map(one_line);
             let hint = hint.map_or_else(String::new, |hint| format!("; {hint}"));
             ApplyError::Rejected(format!(

@@ -140,7 +140,7 @@ impl StateDocument {
             rows: document.rows,
             tags: self.deck.select_tags.clone(),
             secrets: document.secrets,
-            has_hashes: document.is_export,
+            has_hashes: document.has_stored_values,
             warnings: document.warnings,
         })
     }

@@ -134,6 +134,7 @@ use crate::kit::openapi::parameter::{ParameterError, ParameterLocation};
 use crate::kit::openapi::specification::Specification;
 use crate::kit::{form, json_schema, unique_json};
 use crate::plugin::listing::Listing;
+use crate::plugin::reply::ReplyBody;
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use body::{BodyFormat, BodyType};
 use form::{Form, FormBody};
@@ -490,7 +491,10 @@ impl OasValidation {
 impl From<Reply> for InvalidRequest {
     fn from(reply: Reply) -> Self {
         Self {
-            details: format!("cannot read the request body (status {})", reply.status),
+            details: match &reply.body {
+                ReplyBody::Message(message) => message.clone(),
+                _ => format!("cannot read the request body (status {})", reply.status),
+            },
             reply,
             is_broken: false,
         }

@@ -497,3 +497,13 @@ fn an_empty_schema_allows_text_that_starts_like_json() {
     let log = exchange_with_body("POST", "/", &[("Content-Type", "text/plain")], "[INFO] a");
     check(&validator(&specification, json!({})), vec![(log, "")]);
 }
+
+#[test]
+fn the_details_of_a_rejected_charset_say_why() {
+    let specification = json!({"openapi": "3.0.3", "paths": {"/a": {"get": {}}}});
+    let plugin = validator(&specification, json!({}));
+    let headers = [("Content-Type", "text/plain; charset=utf-7")];
+    let mut x = exchange("GET", "/a?b=1", &headers);
+    let invalid = run(plugin.validate_request(&mut x)).unwrap_err();
+    assert_eq!(invalid.details, "Requests with a query must be in UTF-8");
+}

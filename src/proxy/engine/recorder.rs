@@ -192,6 +192,7 @@ fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
     let is_incomplete = matches!(end, ExchangeEnd::Truncated | ExchangeEnd::UpstreamGone);
     match end {
         _ if has_failed(status, is_incomplete) => RequestOutcome::Failed,
+        ExchangeEnd::Truncated if x.failed_body_filter.is_some() => RequestOutcome::Failed,
         ExchangeEnd::ClientGone if status != 101 => RequestOutcome::Canceled,
         ExchangeEnd::Complete if status >= 400 && x.error.is_some() => RequestOutcome::Rejected,
         _ => RequestOutcome::Ok,
@@ -414,6 +415,8 @@ mod tests {
             (200, ExchangeEnd::ClientGone, RequestOutcome::Canceled),
             (499, ExchangeEnd::ClientGone, RequestOutcome::Canceled),
             (200, ExchangeEnd::UpstreamGone, RequestOutcome::Failed),
+            (413, ExchangeEnd::UpstreamGone, RequestOutcome::Ok),
+            (404, ExchangeEnd::ClientGone, RequestOutcome::Canceled),
             (503, ExchangeEnd::Complete, RequestOutcome::Failed),
         ] {
             assert_eq!(

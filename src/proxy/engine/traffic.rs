@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn aborted_responses_count_as_failed() {
-        for (status, failed) in [(101, 0), (200, 1), (404, 1), (502, 1)] {
+        for (status, failed) in [(101, 0), (200, 1), (404, 0), (502, 1)] {
             let traffic = Arc::new(TrafficHistory::new(1 << 20));
             let recorder = TrafficRecorder::new(Arc::clone(&traffic));
             let mut x = exchange("GET", "/", &[]);

@@ -20,8 +20,9 @@ const UPSTREAM_BUCKETS: usize = UPSTREAM_BOUNDS.len() + 1;
 
 /// Whether a request has failed. `has_aborted` is true if the upstream has aborted its response.
 pub fn has_failed(status: u16, has_aborted: bool) -> bool {
-    // after 101, the connection ends when one side closes it
-    status >= 500 || has_aborted && status != 101
+    // After 101, the connection ends when one side closes it. A 4xx response can end with a reset
+    // if the upload is left unread, which any client can cause.
+    status >= 500 || has_aborted && !matches!(status, 101 | 400..500)
 }
 
 /// Numbers of requests.

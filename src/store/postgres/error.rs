@@ -13,10 +13,7 @@ pub enum PostgresError {
     #[error("cannot use PostgreSQL at {server}: {reason}")]
     Unavailable { server: String, reason: String },
     /// The server responds, but doesn't let this node log in.
-    #[error(
-        "cannot use PostgreSQL at {server}, which refuses this node: {reason}; check pg_user, \
-            pg_password and pg_hba.conf"
-    )]
+    #[error("cannot use PostgreSQL at {server}, which refuses this node: {reason}")]
     Refused { server: String, reason: String },
     #[error("PostgreSQL at {server} did not respond within {} ms", .limit.as_millis())]
     Timeout { server: String, limit: Duration },
@@ -93,9 +90,40 @@ pub enum PostgresError {
     Rejected { server: String, reason: String },
 }
 
+/// Where users set the parameters of a connection, for error messages.
+#[derive(Clone, Copy)]
+pub struct ConnectionHints {
+    address: &'static str,
+    login: &'static str,
+    database: &'static str,
+}
+
+impl ConnectionHints {
+    pub const PRIMARY: Self = Self {
+        address: "pg_host, pg_port",
+        login: "pg_user, pg_password",
+        database: "pg_database",
+    };
+    pub const REPLICA: Self = Self {
+        address: "pg_ro_host, pg_ro_port",
+        login: "pg_ro_user, pg_ro_password",
+        database: "pg_ro_database",
+    };
+    pub const URL: Self = Self {
+        address: "in the URL",
+        login: "the URL's user, the password",
+        database: "in the URL",
+    };
+}
+
 impl PostgresError {
     /// Converts an error of a server.
-    pub fn of(server: &str, error: &sqlx::Error) -> Self {
+    pub(super) fn of(server: &str, hints: ConnectionHints, error: &sqlx::Error) -> Self {
+        let ConnectionHints {
+            address,
+            login,
+            database,
+        } = hints;
         let server = server.to_owned();
         let sqlx::Error::Database(error) = error else {
             let reason = match error {
@@ -105,7 +133,7 @@ impl PostgresError {
                 }
                 sqlx::Error::Io(error) => format!(
                     "{error}; check that the server is running and that the address is correct \
-                     (pg_host, pg_port)"
+                     ({address})"
                 ),
                 sqlx::Error::PoolTimedOut => "no connection".to_owned(),
                 error => error.to_string(),
@@ -126,10 +154,13 @@ impl PostgresError {
                 let reason = format!("{reason}; with PgBouncer, set pool_mode to session");
                 Self::Rejected { server, reason }
             }
-            (_, "28") => Self::Refused { server, reason },
+            (_, "28") => {
+                let reason = format!("{reason}; check {login} and pg_hba.conf");
+                Self::Refused { server, reason }
+            }
             (_, "3D") => {
                 let reason = format!(
-                    "{reason}; check its name (pg_database), or create it with CREATE DATABASE"
+                    "{reason}; check its name ({database}), or create it with CREATE DATABASE"
                 );
                 Self::Unavailable { server, reason }
             }
@@ -185,5 +216,23 @@ impl PostgresError {
     /// Whether another attempt may succeed on a new connection, which may lead to another server.
     pub fn is_transient(&self) -> bool {
         self.is_lost_connection() || matches!(self, Self::ReadOnly { .. })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_say_where_the_server_is_configured() {
+        let refused = sqlx::Error::Io(ErrorKind::ConnectionRefused.into());
+        for (hints, end) in [
+            (ConnectionHints::PRIMARY, "(pg_host, pg_port)"),
+            (ConnectionHints::REPLICA, "(pg_ro_host, pg_ro_port)"),
+            (ConnectionHints::URL, "(in the URL)"),
+        ] {
+            let message = PostgresError::of("db:5432", hints, &refused).to_string();
+            assert!(message.ends_with(end), "{message}");
+        }
     }
 }

@@ -7,16 +7,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sqlx::postgres::PgListener;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::server::PostgresServer;
 use super::watch::{CHECK_INTERVAL, RECONNECT_DELAY, subscribe};
 use super::{PostgresError, PostgresHealth};
+use crate::store::embedded::position::Position;
 
 const CHANNEL: &str = "troop_versions";
 /// Maximum number of nodes to wait for.
 const MAX_NODES: usize = 1_024;
+/// How long a command waits for nodes to report, as there is no list of them.
+const DISCOVERY_TIME: Duration = Duration::from_millis(250);
 
 #[derive(Serialize, Deserialize)]
 struct VersionNotice {
@@ -26,6 +31,18 @@ struct VersionNotice {
     version: i64,
     /// Asks the others for their versions.
     is_first: bool,
+}
+
+impl VersionNotice {
+    async fn send(
+        &self,
+        server: &PostgresServer,
+        listener: &mut PgListener,
+    ) -> Result<(), PostgresError> {
+        let query = sqlx::query("SELECT pg_notify($1, $2)").bind(CHANNEL);
+        let query = query.bind(json!(self).to_string());
+        server.within(query.execute(listener)).await.map(drop)
+    }
 }
 
 /// The versions of the other nodes.
@@ -48,6 +65,38 @@ impl Followers {
                     "other nodes haven't confirmed a change; they are slow or have stopped"
                 );
             }
+        }
+    }
+
+    /// Asks the nodes for their versions, and returns whether all reach `position` in time.
+    pub async fn confirm(
+        &self,
+        server: &PostgresServer,
+        position: Position,
+    ) -> Result<bool, PostgresError> {
+        let mut listener = subscribe(server, CHANNEL).await?;
+        let notice = VersionNotice {
+            database: position.database,
+            node: Uuid::nil(),
+            // so that no node ever waits for a command
+            version: i64::MAX,
+            is_first: true,
+        };
+        notice.send(server, &mut listener).await?;
+        let asked = Instant::now();
+        loop {
+            let is_confirmed = self.0.borrow().values().all(|own| *own >= position.version);
+            let limit = match is_confirmed {
+                true => DISCOVERY_TIME,
+                false => server.timeout,
+            };
+            let Ok(received) = timeout_at(asked + limit, listener.try_recv()).await else {
+                return Ok(is_confirmed);
+            };
+            let Some(message) = received.map_err(|error| server.error(&error))? else {
+                return Ok(false);
+            };
+            self.record(message.payload(), notice.database, notice.node);
         }
     }
 
@@ -82,9 +131,7 @@ impl Followers {
                     version: own.version,
                     is_first: std::mem::take(&mut is_first),
                 };
-                let query = sqlx::query("SELECT pg_notify($1, $2)").bind(CHANNEL);
-                let query = query.bind(json!(notice).to_string());
-                server.within(query.execute(&mut listener)).await?;
+                notice.send(server, &mut listener).await?;
             }
             is_due = tokio::select! {
                 _ = positions.changed() => true,
@@ -94,7 +141,7 @@ impl Followers {
                     false
                 }
                 received = listener.try_recv() => {
-                    let failure = |error| PostgresError::of(&server.name, &error);
+                    let failure = |error| server.error(&error);
                     let Some(message) = received.map_err(failure)? else {
                         return Ok(());
                     };

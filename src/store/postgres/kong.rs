@@ -125,7 +125,7 @@ async fn within<T>(
     query: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, PostgresError> {
     let done = server.within(async { Ok(query.await) }).await?;
-    done.map_err(|error| match PostgresError::of(&server.name, &error) {
+    done.map_err(|error| match server.error(&error) {
         PostgresError::NeedsBootstrap | PostgresError::NeedsMigrations => PostgresError::Rejected {
             server: server.name.clone(),
             reason: error.to_string(),

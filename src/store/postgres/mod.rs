@@ -46,6 +46,7 @@ use tokio::runtime::{Builder, Runtime};
 use uuid::Uuid;
 
 use self::copy::LocalCopy;
+use self::error::ConnectionHints;
 use self::followers::Followers;
 use self::server::PostgresServer;
 use super::embedded::position::Position;
@@ -129,8 +130,9 @@ impl PostgresStore {
         replica: Option<&PostgresOptions>,
         copy: Option<Arc<Embedded>>,
     ) -> Result<Self, StoreError> {
-        let replica = replica.map(PostgresServer::new);
-        Self::with(PostgresServer::new(options), replica, copy)
+        let replica = replica.map(|replica| PostgresServer::new(replica, ConnectionHints::REPLICA));
+        let server = PostgresServer::new(options, ConnectionHints::PRIMARY);
+        Self::with(server, replica, copy)
     }
 
     /// A database at an address such as `postgres://kong@host/kong`.
@@ -206,6 +208,14 @@ impl PostgresStore {
         self.wait(async {
             let connection = connected(&mut session.connection, &self.server).await?;
             kong::read(&self.server, connection, workspace).await
+        })
+    }
+
+    /// For commands: waits until the running nodes have what was written, for up to `pg_timeout`.
+    /// Returns whether they have confirmed it.
+    pub fn wait_for_nodes(&self) -> bool {
+        self.health.position().is_none_or(|position| {
+            self.wait(self.followers.confirm(&self.server, position)) == Ok(true)
         })
     }
 

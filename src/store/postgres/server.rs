@@ -7,6 +7,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
 use super::PostgresError;
+use super::error::ConnectionHints;
 use crate::store::Encryption;
 
 /// How long a transaction can be idle before PostgreSQL ends it, in milliseconds: for nodes that
@@ -48,12 +49,13 @@ pub struct PostgresServer {
     pub name: String,
     pub timeout: Duration,
     pub encryption: Encryption,
+    hints: ConnectionHints,
     options: PgConnectOptions,
     schema: Option<String>,
 }
 
 impl PostgresServer {
-    pub fn new(options: &PostgresOptions) -> Self {
+    pub fn new(options: &PostgresOptions, hints: ConnectionHints) -> Self {
         let mut connect = PgConnectOptions::new_without_pgpass()
             .host(&options.host)
             .port(options.port)
@@ -71,6 +73,7 @@ impl PostgresServer {
             name: format!("{}:{}", options.host, options.port),
             timeout: options.timeout,
             encryption: options.encryption.clone(),
+            hints,
             options: with_common_options(connect),
             schema: options.schema.clone(),
         }
@@ -98,9 +101,15 @@ impl PostgresServer {
             name: format!("{}:{}", options.get_host(), options.get_port()),
             timeout,
             encryption: Encryption::default(),
+            hints: ConnectionHints::URL,
             options: with_common_options(options),
             schema: None,
         })
+    }
+
+    /// Converts an error of this server.
+    pub fn error(&self, error: &sqlx::Error) -> PostgresError {
+        PostgresError::of(&self.name, self.hints, error)
     }
 
     /// Waits for a server's response, for up to `pg_timeout`.
@@ -117,7 +126,7 @@ impl PostgresServer {
         work: impl Future<Output = Result<T, sqlx::Error>>,
     ) -> Result<T, PostgresError> {
         match tokio::time::timeout(limit, work).await {
-            Ok(done) => done.map_err(|error| PostgresError::of(&self.name, &error)),
+            Ok(done) => done.map_err(|error| self.error(&error)),
             Err(_) => Err(PostgresError::Timeout {
                 server: self.name.clone(),
                 limit,

@@ -105,7 +105,7 @@ pub async fn wait(
         Err(_) => {}
         Ok(Ok(Some(_))) => while listener.next_buffered().is_some() {},
         Ok(Ok(None)) => return Ok(false),
-        Ok(Err(error)) => return Err(PostgresError::of(&server.name, &error)),
+        Ok(Err(error)) => return Err(server.error(&error)),
     }
     Ok(true)
 }
