@@ -171,7 +171,7 @@ type Diversion = (
 export const writes: { divert: Diversion | null } = $state({ divert: null });
 
 function onlyReads(method: string, path: string): boolean {
-  return method === "GET" || READING.includes(path) || path.includes("dry_run=1");
+  return method === "GET" || READING.includes(path) || /dry_run=1|^\/schemas\//.test(path);
 }
 
 /** Sends a request and returns its JSON body, and the response for its headers. */

@@ -2,7 +2,7 @@
 
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
-import { DAY, axisValues, minuteOf, weekday } from "./format";
+import { DAY, minuteOf, weekday } from "./format";
 
 export interface Line {
   label: string;
@@ -39,6 +39,8 @@ export interface Hover {
 
 /** As in charts.css. */
 const [AXIS, TOP] = [56, 8];
+/** Has room for `8,000/min`. */
+const WIDE_AXIS = 72;
 /** Half the width of a time, in pixels. Others would be cut at the edge. */
 const HALF_TIME = 16;
 /** The shortest time that can be chosen with the mouse, in seconds. */
@@ -51,6 +53,20 @@ function interval(max: number, parts: number): number {
   const least = max / parts;
   const power = 10 ** Math.floor(Math.log10(least));
   return power * ROUND.find((digit) => digit * power >= least * 0.999)!;
+}
+
+/** The values of an axis. Only the largest has its unit. */
+function axisValues(values: number[], unit: Drawing["unit"]): string[] {
+  const max = values.at(-1) ?? 0;
+  const isLong = unit === "ms" && max >= 1000;
+  return values.map((value) => {
+    const text = (isLong ? value / 1000 : value).toLocaleString("en-US", {
+      maximumFractionDigits: 3,
+      notation: max >= 10_000 ? "compact" : "standard",
+    });
+    if (value !== max) return text;
+    return unit !== "ms" ? text + unit : `${text} ${isLong ? "s" : "ms"}`;
+  });
 }
 
 /** The indexes of values without neighbors, which no line or area shows. */
@@ -118,7 +134,7 @@ export class Chart {
     return (this.#colors[name] = getComputedStyle(this.#probe).color);
   }
 
-  #options({ lines, height, hasTimes }: Drawing): uPlot.Options {
+  #options({ lines, height, hasTimes, unit }: Drawing): uPlot.Options {
     const axis = {
       font: `11px ${getComputedStyle(this.root).fontFamily}`,
       stroke: () => this.#color("--ink-3"),
@@ -156,7 +172,7 @@ export class Chart {
         {
           ...axis,
           side: 1,
-          size: AXIS,
+          size: unit === "/min" ? WIDE_AXIS : AXIS,
           gap: 8,
           grid: { stroke: () => this.#color("--line"), width: 1 },
           splits: (_, __, ___, max) =>

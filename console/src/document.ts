@@ -1,44 +1,4 @@
-// The same document as YAML, JSON, a curl command and a file for decK, and what has changed in it.
-
-import { dump, load } from "js-yaml";
-import type { Row } from "./api.svelte";
-
-export function yaml(value: unknown): string {
-  const isEmpty = value && typeof value === "object" && !Object.keys(value).length;
-  return isEmpty ? "" : dump(value, { noRefs: true, lineWidth: -1 });
-}
-
-/** Stands for the password in a file. It is random, so that no stored value contains it. */
-export const PASSWORD = `password${crypto.getRandomValues(new BigUint64Array(1))}`;
-
-/** A file for decK, which must not take stored values for variables and fill in secrets. */
-export function deckFile(content: Row): string {
-  let text = yaml(content);
-  // JSON is valid YAML, and has escape sequences in all strings
-  if (text.includes("${{")) text = JSON.stringify(content, null, 2).replaceAll("${{", "\\u0024{{");
-  return text.replaceAll(PASSWORD, () => '${{ env "DECK_PASSWORD" }}');
-}
-
-/** Throws an error with a message for people. A list called `kind` may be around the entity. */
-export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
-  const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : load(text);
-  // an entry that was copied from a file
-  const isWrapped = Array.isArray(read?.[kind]) && Object.keys(read).length === 1;
-  const entries = isWrapped ? read[kind] : read;
-  if (isWrapped && entries.length > 1) throw new Error(`Enter only one of the ${kind} at a time`);
-  const value = Array.isArray(entries) && entries.length === 1 ? entries[0] : entries;
-  if (typeof value !== "object" || Array.isArray(value) || value === null) {
-    throw new Error("Expected fields, such as name: value");
-  }
-  return value as Row;
-}
-
-/** A version of an entity, without empty fields and those that change by themselves. */
-export function plain(version: Row | null): string {
-  const { id, created_at, updated_at, ...own } = version ?? {};
-  const text = JSON.stringify(own, (_, value) => (value === null ? undefined : value));
-  return yaml(JSON.parse(text));
-}
+// Texts to read, copy or download: CSV, diffs and curl commands.
 
 /** A table for spreadsheets. */
 export function csv(headings: string[], rows: unknown[][]): string {
@@ -160,46 +120,6 @@ export function curl(method: string, url: string, body: unknown, needsToken: boo
     lines.push("-H 'Content-Type: application/json'", `-d ${quoted(JSON.stringify(body))}`);
   }
   return lines.join(" \\\n  ");
-}
-
-const SCOPES = ["service", "route", "consumer", "consumer_group"];
-
-/** Whether decK can only identify an entity by its ID. */
-export function needsId(path: string, entity: Row): boolean {
-  return ["services", "routes", "certificates"].includes(path) && !usableName(entity);
-}
-
-/** A name that looks like an ID could refer to another entity. */
-export function usableName({ name }: Row): string | undefined {
-  return name && !/^[\da-f]{32}$/i.test(name.replaceAll("-", "")) ? name : undefined;
-}
-
-/** An entity whose references are `{ name }` or `{ id }`, in the forms that decK expects. */
-export function forDeck(path: string, entity: Row): Row {
-  const own = { ...entity };
-  const asText = { plugins: SCOPES, services: ["client_certificate"] }[path] ?? [];
-  for (const field of asText) if (own[field]) own[field] = own[field].name ?? own[field].id;
-  if (path === "certificates" && own.snis) own.snis = own.snis.map((name: string) => ({ name }));
-  // decK requires what is a default here
-  if (path === "jwt") own.algorithm ??= "HS256";
-  return own;
-}
-
-/** An entity that others are in. decK resets the fields that its `entry` lacks. */
-export interface Parent {
-  path: string;
-  entry: Row;
-}
-
-/** A file for `deck gateway apply`, with the entities where decK expects them. */
-export function deck(
-  kind: { path: string; schema: string },
-  entities: Row[],
-  parent?: Parent,
-): string {
-  const own = { [kind.schema]: entities.map((entity) => forDeck(kind.path, entity)) };
-  const content = parent ? { [parent.path]: [{ ...parent.entry, ...own }] } : own;
-  return deckFile({ _format_version: "3.0", ...content });
 }
 
 export async function copy(text: string): Promise<void> {

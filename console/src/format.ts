@@ -123,19 +123,6 @@ export function rate(value: number): string {
   return value > 0 && value < 0.05 ? "<0.1" : number(value);
 }
 
-/** The values of an axis. Only the largest has its unit. */
-export function axisValues(values: number[], unit: "/s" | "/min" | "ms"): string[] {
-  const max = values.at(-1) ?? 0;
-  const isLong = unit === "ms" && max >= 1000;
-  return values.map((value) => {
-    const text = (isLong ? value / 1000 : value).toLocaleString("en-US", {
-      maximumFractionDigits: 3,
-    });
-    if (value !== max) return text;
-    return unit !== "ms" ? text + unit : `${text} ${isLong ? "s" : "ms"}`;
-  });
-}
-
 /** Names at the start stay as they are, such as in `key-auth: no API key`. */
 export function capitalized(text: string): string {
   return text.replace(/^(?!\w+[-_.][\w.-]+[: ])./, (letter) => letter.toUpperCase());

@@ -2,7 +2,6 @@
 // `{ id }`, so that it is never saved as if it had no reference.
 
 import { ApiError, apiPath, get, type Row } from "./api.svelte";
-import { plain } from "./document";
 import { labelOf, nameOf, utc } from "./format";
 import { kindOf, noun } from "./kinds";
 import { keyBy, nameBy } from "./state.svelte";
@@ -78,10 +77,10 @@ function described([first, ...chain]: Row[]): Row {
 }
 
 /** A version of an entity with the names of those it refers to. Deleted ones are in `rows`. */
-export function readableVersion(version: Row | null, rows: Row[] = []): string {
+export function readableVersion(version: Row | null, rows: Row[] = []): Row {
   const fields = Object.entries(withCertificates(version ?? {})).map(([field, value]) => [
     field,
     withNames(field, value, rows),
   ]);
-  return plain(Object.fromEntries(fields));
+  return Object.fromEntries(fields);
 }

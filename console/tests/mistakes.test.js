@@ -271,6 +271,13 @@ test("long forms show the fields of Redis, and can be filtered", async () => {
   await page.locator("[id='config.leeway']").waitFor();
   await page.getByRole("searchbox", { name: "Find a field" }).fill("server_name");
   await page.locator("[id='config.redis.server_name']").waitFor();
+  const filter = page.getByRole("searchbox", { name: "Find a field" }).first();
+  for (const path of ["redis.host", "config.redis.host"]) {
+    await filter.fill("config.leeway");
+    await page.locator("[id='config.leeway']").waitFor();
+    await filter.fill(path);
+    await page.locator("[id='config.redis.host']").waitFor();
+  }
   assert.deepEqual(await problems(page), []);
   await close(page);
 });
@@ -518,6 +525,80 @@ test("the form of a route warns of a regular expression without ~", async () => 
   await page.getByText("This is one literal prefix").waitFor({ state: "detached" });
   await page.locator(".diff", { hasText: "~/users/" }).waitFor();
   await page.close();
+});
+
+test("the picker only offers plugins that fit the scope", async () => {
+  const page = await open(browser, node, "/plugins?route=hooks&consumer=anna");
+  const link = await page.locator(".plug").first().getAttribute("href");
+  assert.ok(link.endsWith("?route=hooks&consumer=anna"), link);
+  await page.getByText("service-protection can't be added to a route").waitFor();
+  await page.goto(`${node.console}/plugins?consumer=anna&q=basic-auth`);
+  await page.getByText(/can't be added to a consumer.*credentials/).waitFor();
+  assert.equal(await page.locator(".plug", { hasText: "basic-auth" }).count(), 0);
+  assert.deepEqual(await problems(page), []);
+  await close(page);
+});
+
+test("a form doesn't widen the scope of a plugin", async () => {
+  await node.add("/consumers", { username: "scoped" });
+  const page = await open(browser, node, "/");
+  for (const form of [
+    "basic-auth?consumer=scoped",
+    "basic-auth?consumers=scoped",
+    "basic-auth?consumer_group=gold",
+    "service-protection?route=hooks",
+  ]) {
+    await page.goto(`${node.console}/create/plugins/${form}`);
+    await page.getByText("can't be added to a").waitFor();
+    assert.ok(await page.getByRole("button", { name: "Add plugin" }).isDisabled());
+  }
+  await page.goto(`${node.console}/create/plugins/correlation-id?route=hooks&consumer=scoped`);
+  await page.getByText("Applies to").waitFor();
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.getByLabel("The plugin as YAML").fill("route: hooks");
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByText("no longer limited to the consumer").waitFor();
+  await close(page);
+});
+
+test("a misspelled field in YAML gets a suggestion", async () => {
+  const page = await open(browser, node, "/create/plugins/http-log");
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.getByLabel("The plugin as YAML").fill("config:\n  timout: 5");
+  await page.getByText("did you mean 'config.timeout'?").waitFor();
+  await close(page);
+});
+
+test("the impact preview has room for its axis", async () => {
+  const page = await open(browser, node, "/", { width: 1400 });
+  const json = {
+    from: new Date().toISOString(),
+    requests: 9000,
+    rejected: 2000,
+    clients: [],
+    notes: [],
+    points: { rejected: [0, 2000] },
+  };
+  await page.route("**/api/plugins/dry-run", (route) => route.fulfill({ json }));
+  await page.addInitScript(() => {
+    CanvasRenderingContext2D.prototype.fillText = function (text, x) {
+      if (text === "2,000/min") window.room = this.canvas.width - x - this.measureText(text).width;
+    };
+  });
+  await page.goto(`${node.console}/create/plugins/rate-limiting`);
+  await page.waitForFunction(() => window.room >= 0);
+  await close(page);
+});
+
+test("a node's start in the future is blamed on its clock", async () => {
+  const page = await open(browser, node, "/plugins");
+  await fetch(`${node.proxy}/hooks`);
+  const json = await node.get("/series?of=all&measure=requests");
+  json.complete_since = new Date(Date.now() + 7_200_000).toISOString();
+  await page.route("**/api/series?of=all*", (route) => route.fulfill({ json }));
+  await page.goto(node.console);
+  await page.getByText("a node's clock is ahead").waitFor();
+  await close(page);
 });
 
 test("readers see their role and who may change things, and signing out is final", async () => {

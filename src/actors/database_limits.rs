@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::future::ready;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
@@ -21,6 +21,8 @@ use crate::store::postgres::{PostgresStore, SharedWindow};
 const SHARDS: usize = 64;
 /// Maximum number of windows per shard.
 const MAX_WINDOWS: usize = 4096;
+/// How many windows a full shard drops at once, so that it is rarely searched.
+const EVICTED: usize = MAX_WINDOWS / 8;
 
 type WindowShard = HashMap<CounterKey, OpenWindow, BuildHasherDefault<KeyHasher>>;
 
@@ -38,6 +40,7 @@ pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<HashMap<u128, (u64, i64)>>,
+    evictions: AtomicUsize,
 }
 
 impl Default for DatabaseLimits {
@@ -45,6 +48,7 @@ impl Default for DatabaseLimits {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             restored: None,
+            evictions: AtomicUsize::new(0),
         }
     }
 }
@@ -90,6 +94,24 @@ impl DatabaseLimits {
         OpenWindow {
             limit: window.limit,
             counts,
+        }
+    }
+
+    /// Drops the windows with the fewest requests, so that a flood of new clients can't reset the
+    /// quotas of others.
+    fn evict(&self, shard: &mut WindowShard) {
+        let mut totals = Vec::from_iter(shard.iter().map(|(key, OpenWindow { counts, .. })| {
+            let [own, others] = [&counts.own, &counts.others].map(|n| n.load(Ordering::Relaxed));
+            (own.saturating_add(others), *key)
+        }));
+        let (lowest, ..) = totals.select_nth_unstable_by_key(EVICTED, |(total, _)| *total);
+        for (_, key) in lowest {
+            shard.remove(key);
+        }
+        // all shards fill up at about the same time
+        let earlier = self.evictions.fetch_add(1, Ordering::Relaxed);
+        if earlier.is_multiple_of(SHARDS) {
+            tracing::warn!("too many rate-limit counters; dropping those with the fewest requests");
         }
     }
 
@@ -174,7 +196,7 @@ impl Quota for DatabaseLimits {
     ) -> QuotaFuture<'_> {
         let mut shard = self.shard(key).write();
         if shard.len() >= MAX_WINDOWS && !shard.contains_key(&key) {
-            return Box::pin(ready(QuotaOutcome::TooManyWindows));
+            self.evict(&mut shard);
         }
         let open = shard.entry(key).or_insert_with(|| self.open(&window));
         // the configuration may have changed
@@ -196,7 +218,7 @@ impl Quota for DatabaseLimits {
         self.add(key, cost);
     }
 
-    /// Other nodes aren't known, so windows that don't fit into memory have the whole limit.
+    /// Limits are never split among the nodes.
     fn nodes(&self) -> usize {
         1
     }
@@ -220,17 +242,23 @@ mod tests {
         Salt::new(&[]).key(&[name.as_bytes()])
     }
 
-    fn spend(limits: &DatabaseLimits, limit: u64) -> QuotaOutcome {
-        let window = LimitWindow {
+    fn window(limit: u64) -> LimitWindow {
+        LimitWindow {
             name: 7,
             limit,
             since: NOW.start(Period::Minute),
             until: NOW.end(Period::Minute),
-        };
+        }
+    }
+
+    fn spend(limits: &DatabaseLimits, limit: u64) -> QuotaOutcome {
         match limits.attempt(key("a"), limit, QuotaAction::Spend(1), NOW) {
-            QuotaOutcome::Unknown => {
-                run(limits.request(key("a"), window, QuotaAction::Spend(1), Duration::ZERO))
-            }
+            QuotaOutcome::Unknown => run(limits.request(
+                key("a"),
+                window(limit),
+                QuotaAction::Spend(1),
+                Duration::ZERO,
+            )),
             known => known,
         }
     }
@@ -249,6 +277,24 @@ mod tests {
         limits.refund(key("a"), 1);
         assert_eq!(spend(&limits, 5), QuotaOutcome::Left(0));
         assert_eq!(spend(&limits, 9), QuotaOutcome::Left(3), "a higher limit");
+    }
+
+    #[test]
+    fn a_flood_of_clients_neither_resets_quotas_nor_keeps_new_ones_out() {
+        let limits = DatabaseLimits::default();
+        spend(&limits, 2);
+        spend(&limits, 2);
+        let shard = key("a").shard_of(SHARDS);
+        let keys = (0..).map(|client: u32| key(&client.to_string()));
+        for key in keys
+            .filter(|key| key.shard_of(SHARDS) == shard)
+            .take(2 * MAX_WINDOWS)
+        {
+            let request = limits.request(key, window(5), QuotaAction::Spend(1), Duration::ZERO);
+            assert_eq!(run(request), QuotaOutcome::Left(4));
+        }
+        assert!(limits.shards[shard].read().len() <= MAX_WINDOWS);
+        assert_eq!(spend(&limits, 2), QuotaOutcome::UsedUp(0));
     }
 
     #[test]

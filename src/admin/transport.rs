@@ -368,7 +368,11 @@ async fn api_response(
     let access = &service.context.options.access;
     let warning = match reads {
         true => None,
-        false => access.removal_warning(&before, &service.context.catalog.load()),
+        false => {
+            let after = service.context.catalog.load();
+            let removal = access.removal_warning(&before, &after);
+            removal.or_else(|| access.first_user_warning(&before, &after))
+        }
     };
     let outcome = match warning {
         Some(warning) => {

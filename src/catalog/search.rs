@@ -61,6 +61,8 @@ struct RowCondition {
     path: String,
     operator: ConditionOperator,
     value: String,
+    /// The field is named like a secret, so values of other types must not affect the result.
+    only_booleans: bool,
 }
 
 /// Which rows to find, and in which order.
@@ -101,7 +103,7 @@ impl RowSearch {
                 Some(path) => (path, true),
                 None => (sort, false),
             };
-            check_field(entity, path, "sort")?;
+            check_field(entity, path, "sort", false)?;
             search.sort = Some((path.to_owned(), is_reversed));
         }
         Ok(search)
@@ -296,12 +298,18 @@ fn value_at(row: &Row, path: &str) -> Value {
     schema::check::at(&fields, path).clone()
 }
 
-/// Rejects unknown fields, and secrets: what a client filters by is in logs.
-fn check_field(entity: &EntitySchema, path: &str, option: &str) -> Result<(), WriteError> {
+/// Rejects unknown fields, and secrets: what a client filters by is in logs. Booleans
+/// aren't secret, whatever their name is.
+fn check_field(
+    entity: &EntitySchema,
+    path: &str,
+    option: &str,
+    only_booleans: bool,
+) -> Result<(), WriteError> {
     let first = path.split('.').next().unwrap_or_default();
     let names = entity.record.fields.iter().map(|field| field.name);
     match entity.record.get(first) {
-        Some(field) if field.encrypted || is_secret(path) => {
+        Some(field) if field.encrypted || is_secret(path) && !only_booleans => {
             let text = format!("'{path}' is secret");
             Err(WriteError::invalid_option(option, &text))
         }
@@ -336,17 +344,23 @@ fn condition(entity: &EntitySchema, text: &str) -> Result<RowCondition, WriteErr
         return Err(WriteError::invalid_option("where", text));
     };
     let path = text[..at].trim();
-    check_field(entity, path, "where")?;
+    let value = text[at + sign.len()..].trim();
+    let only_booleans = is_secret(path) && matches!(value, "true" | "false");
+    check_field(entity, path, "where", only_booleans)?;
     Ok(RowCondition {
         path: path.to_owned(),
         operator,
-        value: text[at + sign.len()..].trim().to_owned(),
+        value: value.to_owned(),
+        only_booleans,
     })
 }
 
 impl RowCondition {
     fn holds(&self, row: &Row) -> bool {
         let value = value_at(row, &self.path);
+        if self.only_booleans && !value.is_boolean() {
+            return false;
+        }
         // a foreign key is compared by its ID, a list by its elements
         let value = value.get("id").cloned().unwrap_or(value);
         let mut values = match &value {
@@ -415,7 +429,7 @@ mod tests {
     use schema::{EntityType, json};
 
     use super::*;
-    use crate::model::Service;
+    use crate::model::{PluginRow, Service};
     use crate::plugin::testing::row as valid;
 
     fn names(q: &str, filters: &[&str], sort: Option<&str>) -> Result<Vec<String>, String> {
@@ -478,6 +492,26 @@ mod tests {
         let error = names("", &["retires>1"], None).expect_err("a typo");
         assert!(error.contains("did you mean 'retries'?"), "{error}");
         assert!(names("", &["retries"], None).is_err());
+    }
+
+    #[test]
+    fn fields_named_like_secrets_only_match_as_booleans() {
+        let entity = PluginRow::entity();
+        let body = json!({"name": "a", "config": {"reuse_token": true, "token": "true"}});
+        let row = Row::new(entity, Uuid::nil(), body.as_object().expect("an object"));
+        for (filter, expected) in [
+            ("config.reuse_token=true", Some(true)),
+            ("config.reuse_token=false", Some(false)),
+            ("config.reuse_token!=false", Some(true)),
+            ("config.token=true", Some(false)),
+            ("config.token!=false", Some(false)),
+            ("config.token~true", Some(false)),
+            ("config.token>false", Some(false)),
+            ("config.token=x", None),
+        ] {
+            let holds = condition(entity, filter).map(|found| found.holds(&row));
+            assert_eq!(holds.ok(), expected, "{filter}");
+        }
     }
 
     #[test]

@@ -117,7 +117,14 @@ fn list(options: &ChangesOptions, name: Program) -> CommandResult {
             filter.push_str(&format!("&{parameter}={}", escape(value)));
         }
     }
-    let groups = newest(&node, &filter, options.limit.max(1))?;
+    let groups = newest(&node, &filter, options.limit.max(1)).or_else(|error| {
+        // the Admin API names its parameters, not the options
+        match error.to_string().split_once(": ") {
+            Some(("after", why)) => fail(format!("--after (--since): {why}")),
+            Some((option @ ("entity" | "id"), why)) => fail(format!("--{option}: {why}")),
+            _ => Err(error),
+        }
+    })?;
     if groups.is_empty() {
         print_error(match filter.is_empty() {
             true => "there are no changes yet",

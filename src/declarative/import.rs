@@ -22,15 +22,16 @@ pub fn change(
     text: &str,
 ) -> Result<(Change, Vec<String>), String> {
     must_not_take_plugins(present, &document.rows)?;
+    must_not_merge_consumers(present, &document.rows)?;
+    let changed = overwritten(present, &document.rows);
     let conflicts = conflicts(present, &document, text);
     let kept = kept_routes(present, &document.rows);
     if document.has_stored_values {
-        must_not_merge_consumers(present, &document.rows)?;
-        let mut notes = [conflicts, kept].concat();
+        let mut notes = [conflicts, changed, kept].concat();
         notes.extend(restored_access(present, &document.rows));
         Ok((Change::Restore(document.rows), notes))
     } else if conflicts.is_empty() {
-        let notes = [overwritten(present, &document.rows), kept].concat();
+        let notes = [changed, kept].concat();
         Ok((Change::Import(document.rows), notes))
     } else {
         Err(format!(
@@ -210,7 +211,7 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
                 let message = format!("the store already has it with the ID {id}");
                 conflicts.push((row.schema.name, *nth, message));
             } else if row.schema.admin_api {
-                // the IDs of others, such as a group's members, are unknown to everyone
+                // users never see the IDs of entities without endpoints, such as group memberships
                 let mut message = format!("replaces the one with the ID {id}");
                 let mut passwords = present.children(PASSWORDS, "consumer", id);
                 if passwords.any(|own| !replaced.contains(&own.id)) {

@@ -11,7 +11,7 @@
 //! | [`plugins`] | plugins that never run |
 //! | [`routes`] | routes without requests or limits, services and upstreams that can't work |
 //! | [`secrets`] | secrets that are easy to guess |
-//! | [`templates`] | typos in the templates of transformers |
+//! | [`templates`] | typos in the templates of plugins |
 //! | [`vaults`] | references to vaults that don't work |
 
 mod certificates;
@@ -123,6 +123,7 @@ pub fn lint(
     linter.unmatched_origins();
     linter.misspelled_keywords();
     linter.unknown_variables();
+    linter.unclosed_templates();
     linter.unavailable_functions();
     if let Some(allowed) = lua_modules {
         linter.forbidden_modules(allowed);

@@ -485,6 +485,20 @@ fn typos_in_json_schemas_are_found() {
 }
 
 #[test]
+fn unclosed_templates_are_found() {
+    for (value, expected) in [
+        ("X-A:$(query_params.a", true),
+        ("X-A:$(headers.a) $(os.time()", true),
+        ("X-A:$(os.time()) $5 (", false),
+    ] {
+        let config = json!({"add": {"headers": [value]}});
+        let found = linted(json!({"plugins": [{"name": "request-transformer", "config": config}]}));
+        let is_found = found.iter().any(|one| one.rule == "unclosed-template");
+        assert_eq!(is_found, expected, "{value}");
+    }
+}
+
+#[test]
 fn typos_in_templates_are_found() {
     for (value, expected) in [
         ("a:$(header.x)", Some("did you mean 'headers'?")),
@@ -497,6 +511,27 @@ fn typos_in_templates_are_found() {
         let found = linted(json!({"plugins": [{"name": "request-transformer", "config": config}]}));
         let found = found.iter().find(|one| one.rule == "unknown-variable");
         assert_eq!(found.map(|one| one.fix.as_str()), expected, "{value}");
+    }
+}
+
+#[test]
+fn typos_are_found_in_the_templates_of_all_plugins() {
+    let rename = json!({"rename": {"querystring": ["a:$(header.x)"]}});
+    let tracing = json!({"traces_endpoint": "http://a.test/",
+        "resource_attributes": {"a": "$(header.x)", "b": "$(headers.x)"}});
+    let request = json!({"url": "http://a.test/$(one.x)",
+        "headers": {"custom": {"a": "$(two.x)", "b": "$(kong.request.get_path())"}},
+        "error": {"error_response_msg": "$(three.x)"}});
+    let callout = json!({"callouts": [{"name": "c", "request": request}],
+        "upstream": {"query": {"custom": {"a": "$(four.x)", "b": "$(callouts.c.response.body)"}}}});
+    for (name, config, expected) in [
+        ("request-transformer", rename, 1),
+        ("opentelemetry", tracing, 1),
+        ("request-callout", callout, 4),
+    ] {
+        let found = linted(json!({"plugins": [{"name": name, "config": config}]}));
+        let found = found.iter().filter(|one| one.rule == "unknown-variable");
+        assert_eq!(found.count(), expected, "{name}");
     }
 }
 

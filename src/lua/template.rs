@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use mlua::LuaString;
-use schema::Violations;
+use schema::{Value, Violations};
 
 use super::current::{LuaOwner, LuaPhase};
 use super::source::{LuaChunk, LuaScope, LuaSource};
@@ -97,6 +97,12 @@ impl Template {
         split(source).into_iter().filter_map(Result::err)
     }
 
+    /// Whether a `$(` lacks its `)`, which makes it plain text.
+    pub fn is_unclosed(source: &str) -> bool {
+        let mut texts = split(source).into_iter().flatten();
+        texts.any(|text| text.contains("$("))
+    }
+
     /// The text if all expressions had this value.
     pub fn filled(source: &str, value: &str) -> String {
         let parts = split(source).into_iter();
@@ -137,6 +143,11 @@ impl Template {
         }
         Ok(out)
     }
+}
+
+/// [`Template::check`] as the rule of a field.
+pub fn check_template(text: &Value) -> Result<(), String> {
+    Template::check(text.as_str().unwrap_or_default()).map_err(|error| error.to_string())
 }
 
 /// Keeps a value from beginning the query or fragment of a URI: for [`Template::render_with`].

@@ -87,6 +87,9 @@ pub fn ignored_settings(settings: &Settings) {
             );
         }
     }
+    for (setting, format) in settings.ignored_log_formats() {
+        tracing::warn!(setting, format, "an access log format is not supported");
+    }
     for version in settings.unsupported_tls_versions() {
         tracing::warn!(version, "a TLS version in ssl_protocols is not supported");
     }

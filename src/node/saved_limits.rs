@@ -11,8 +11,10 @@ use crate::plugin::Services;
 use crate::services::disk_cache::DiskCache;
 
 const KEY: &str = "rate limits";
-/// A crash loses the counts of this period.
-const SAVE_EVERY: Duration = Duration::from_secs(5);
+/// The time between two saves, whose counts a crash loses. Large files are saved less often.
+const MIN_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+const WINDOWS_PER_SECOND: usize = 2_000;
 /// How long a node that stops waits for its disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -39,9 +41,11 @@ impl SavedLimits {
         });
         let own = Arc::clone(&saved);
         actix_rt::spawn(async move {
+            let mut written = 0;
             loop {
-                sleep(SAVE_EVERY).await;
-                own.save().await;
+                let interval = Duration::from_secs((written / WINDOWS_PER_SECOND) as u64);
+                sleep(interval.clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
+                written = own.save().await;
             }
         });
         saved
@@ -54,16 +58,19 @@ impl SavedLimits {
         }
     }
 
-    async fn save(&self) {
+    /// Returns the number of windows that it had to write.
+    async fn save(&self) -> usize {
         let mut is_failing = self.is_failing.lock().await;
         let now = SystemTime::now().into();
         if self.limits.take_used(now).is_empty() && !*is_failing {
-            return;
+            return 0;
         }
-        let result = self.disk.save(KEY, &self.limits.all_counts(now)).await;
+        let counts = self.limits.all_counts(now);
+        let result = self.disk.save(KEY, &counts).await;
         if let (Err(error), false) = (&result, *is_failing) {
             tracing::warn!(%error, "cannot save the counts of rate limits; will retry");
         }
         *is_failing = result.is_err();
+        counts.len()
     }
 }

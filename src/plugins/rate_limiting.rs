@@ -57,7 +57,7 @@
 //! per node are checked with the owner on every request. The `Remaining` headers show this node's
 //! view and may be too low. With `database = postgres`, nodes
 //! [exchange their counts](../postgres.md#limits) through the database every 200 ms. A single node
-//! with the embedded store saves its counts every 5 seconds and when it stops. With
+//! with the embedded store saves its counts every 5 to 60 seconds and when it stops. With
 //! `database = off`, this policy works like `local`, whose counts end with a restart.
 //!
 //! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally and

@@ -489,6 +489,16 @@ impl Settings {
             .filter(|version| !matches!(*version, "TLSv1.2" | "TLSv1.3"))
     }
 
+    /// Access log settings, each with the unknown format that it names after the path.
+    pub fn ignored_log_formats(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let logs = self.access_log_settings().into_iter();
+        logs.filter_map(|(name, _)| {
+            let format = self.texts.get(name)?.split_whitespace().nth(1)?;
+            // Kong's default format is the combined one with the request ID
+            (!matches!(format, "combined" | "kong_log_format")).then_some((name, format))
+        })
+    }
+
     /// All warnings about the settings.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings_about(|_| true);
@@ -510,6 +520,11 @@ impl Settings {
                     "plugins: '{name}' uses {used}, which Troop doesn't have; it fails there"
                 ));
             }
+        }
+        for (name, format) in self.ignored_log_formats() {
+            warnings.push(format!(
+                "{name}: '{format}' has no effect: access logs always have the combined format"
+            ));
         }
         for version in self.unsupported_tls_versions() {
             warnings.push(format!(

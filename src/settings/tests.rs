@@ -647,3 +647,15 @@ fn the_port_of_postgres_is_a_setting_of_its_own() {
     );
     assert!(Settings::from_pairs(&[("pg_host", "::1")]).is_ok());
 }
+
+#[test]
+fn unknown_formats_of_access_logs_cause_a_warning() {
+    for listener in ["proxy", "admin", "admin_gui", "status"] {
+        let name = format!("{listener}_access_log");
+        for (value, warns) in [("a json", true), ("a combined", false), ("a", false)] {
+            let settings = Settings::from_pairs(&[(name.as_str(), value)]);
+            let warnings = settings.expect("valid settings").warnings().concat();
+            assert_eq!(warnings.contains(&format!("{name}: '")), warns, "{value}");
+        }
+    }
+}

@@ -78,6 +78,15 @@ fn schemas_have_no_details_by_default() {
 }
 
 #[test]
+fn details_say_what_a_plugin_can_be_added_to() {
+    let node = InMemoryNode::start();
+    let path = "/schemas/plugins/basic-auth?details=1";
+    let schema = node.admin.get(path).expect(200);
+    assert_eq!(schema["scopes"]["route"], true);
+    assert_eq!(schema["scopes"]["consumer"], false);
+}
+
+#[test]
 fn every_plugin_has_a_group() {
     let node = InMemoryNode::start();
     let enabled = node.admin.get("/plugins/enabled?details=1").expect(200);

@@ -21,6 +21,16 @@ fn an_unknown_role_lists_the_roles() {
 }
 
 #[test]
+fn the_first_user_is_told_that_tokens_are_now_required() {
+    let (node, open) = (Node::start(&[]), Node::start(&[("enforce_rbac", "off")]));
+    for (node, user, warns) in [(&node, "a", true), (&node, "b", false), (&open, "a", false)] {
+        let created = node.run(&["admin", "create", user, "--role", "read-only"]);
+        assert_eq!(created.stdout.lines().count(), 1, "{created:?}");
+        assert_eq!(created.stderr.contains("now require a token"), warns);
+    }
+}
+
+#[test]
 fn commands_say_how_to_send_a_token() {
     let node = Node::start(&[]);
     node.run(&["admin", "create", "anna", "--role", "admin"]);
@@ -214,9 +224,9 @@ fn undo_names_the_command_that_reverts_the_earlier_calls() {
 fn filters_of_changes_say_what_they_expect() {
     let node = Node::start(&[]);
     let by_name = node.run(&["changes", "--id", "shop"]);
-    fails_with(&by_name, "expected an entity's ID; to find it");
+    fails_with(&by_name, "--id: expected an entity's ID; to find it");
     let by_time = node.run(&["changes", "--since", "lunch"]);
-    fails_with(&by_time, "expected a time such as");
+    fails_with(&by_time, "--after (--since): expected a time such as");
 }
 
 #[test]
@@ -229,4 +239,15 @@ fn postgres_errors_name_the_setting_to_check() {
         let listed = troop(&["migrations", "list", "-p", &prefix], &settings);
         fails_with(&listed, wrong);
     }
+}
+
+#[test]
+fn a_header_that_yaml_reads_as_a_map_needs_quotes() {
+    let folder = Folder::create();
+    let file = folder.path("kong.yml");
+    let text = "_format_version: '3.0'\n\
+                plugins: [{name: request-transformer, config: {add: {headers: [X-A: b]}}}]";
+    std::fs::write(&file, text).expect("written");
+    let parsed = troop(&["config", "parse", &file], &[]);
+    fails_with(&parsed, "expected a string; in YAML, put text");
 }

@@ -183,9 +183,30 @@ fn a_backup_does_not_merge_different_consumers() {
     assert!(!done.success && done.stderr.contains(expected), "{done:?}");
     let namesake = json!({"username": "anna", "custom_id": "8"});
     node.admin.patch("/consumers/mallory", namesake).expect(200);
+    let text = "{_format_version: '3.0', consumers: [{username: anna, custom_id: '7'}]}";
+    for file in [backup, folder.write("plain.yml", text)] {
+        let done = node.run(&["config", "db_import", &file]);
+        assert!(
+            !done.success && done.stderr.contains("but another custom_id"),
+            "{done:?}"
+        );
+    }
+}
+
+#[test]
+fn a_restore_lists_what_it_overwrites() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let backup = folder.path("backup.yml");
+    node.admin
+        .add("/services", json!({"name": "s", "host": "a"}));
+    assert!(node.run(&["config", "db_export", &backup]).success);
+    node.admin
+        .patch("/services/s", json!({"retries": 1}))
+        .expect(200);
     let done = node.run(&["config", "db_import", &backup]);
     assert!(
-        !done.success && done.stderr.contains("but another custom_id"),
+        done.stderr
+            .contains("changes the existing service 's': retries"),
         "{done:?}"
     );
 }

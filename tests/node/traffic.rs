@@ -175,6 +175,29 @@ fn an_open_alert_names_the_change_before_the_next_problem() {
 }
 
 #[test]
+fn an_open_alert_names_a_bad_fix() {
+    let upstream = slow_upstream();
+    let node = Node::with_route_to(&upstream, &[]);
+    let blame = |fields: Value, expected: &str| {
+        node.admin.patch("/services/s", fields).expect(200);
+        let mut alert = Value::Null;
+        wait_for("an alert names the change", || {
+            node.proxy.get("/");
+            node.proxy.get("/slow");
+            alert = node.admin.get("/alerts").expect(200)["data"][0].clone();
+            alert["change"]["summary"].to_string().contains(expected)
+        });
+        alert
+    };
+    let minor = blame(json!({"read_timeout": 50}), "read_timeout");
+    for _ in 0..5 {
+        assert_eq!(node.proxy.get("/slow").status, 504);
+    }
+    let outage = blame(json!({"port": 1}), "port");
+    assert_eq!(outage["other_changes"][0], minor["change"], "{outage}");
+}
+
+#[test]
 fn requests_are_unanswered_if_the_upstream_hangs_but_not_if_uploads_are_slow() {
     let (upstream, received) = Upstream::manual();
     let node = Node::with_route_to(&upstream, &[]);

@@ -7,7 +7,7 @@
   import { causedBy, health } from "../live.svelte";
   import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
   import Conflicts from "../parts/Conflicts.svelte";
-  import Diff from "../parts/Diff.svelte";
+  import VersionDiff from "../parts/VersionDiff.svelte";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -17,7 +17,7 @@
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Top from "../parts/Top.svelte";
-  import { nameOfChanged, readableVersion } from "../references";
+  import { nameOfChanged } from "../references";
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, node, sayError } from "../state.svelte";
 
@@ -387,10 +387,7 @@
             {#if row.place}<span class="mid cut" title={row.place}>{row.place}</span>{/if}
             <span class="dim small end">{row.action}</span>
           </div>
-          <Diff
-            before={readableVersion(row.before, shown.rows)}
-            after={readableVersion(row.after, shown.rows)}
-          />
+          <VersionDiff before={row.before} after={row.after} rows={shown.rows} />
         </section>
       {/each}
       {#key shown.id}<Impact change={first} rows={shown.rows} />{/key}

@@ -13,7 +13,7 @@
     type Row,
   } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { curl, quoted, yaml } from "../document";
+  import { curl, quoted } from "../document";
   import { capitalized, duration, grouped } from "../format";
   import { HOST_ERROR, hostError, lacksTilde, pathHint } from "../hints";
   import { newSecret } from "../keys";
@@ -30,6 +30,7 @@
   import { protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
   import { adminUrl, labelBy, node, proxyUrl, saySaved } from "../state.svelte";
+  import { yaml } from "../yaml";
 
   /** What clients need to send, with the plugin that checks it. */
   const ACCESS: Record<string, string | null> = {

@@ -6,6 +6,7 @@
   import Filter from "../parts/Filter.svelte";
   import List, { type Column } from "../parts/List.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
+  import { SCOPE, unsupportedScope } from "../parts/scopes";
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";
@@ -16,15 +17,19 @@
   import { counted, selection } from "../selection.svelte";
   import { keepFresh, nameBy } from "../state.svelte";
 
-  const SCOPES = ["route", "service", "consumer", "consumer_group"];
   /** What a new plugin applies to, if the page was opened from there. */
-  const scope = $derived(SCOPES.find((name) => place.query[name]));
+  const given = $derived(SCOPE.filter((name) => place.query[name]));
+  const scope = $derived(given.at(0));
   const target = $derived(kindOf(`${scope}s`));
   const isList = $derived(place.query.view === "used");
   /** For the selected rows of another list. */
   const isBulk = $derived(place.query.for === "selection");
   const query = $derived(
-    isBulk ? "?for=selection" : scope ? `?${scope}=${encodeURIComponent(place.query[scope])}` : "",
+    isBulk
+      ? "?for=selection"
+      : scope
+        ? `?${new URLSearchParams(given.map((name) => [name, place.query[name]]))}`
+        : "",
   );
 
   let used: Row[] = $state.raw([]);
@@ -36,7 +41,14 @@
   const uses = $derived(Map.groupBy(used, (plugin) => plugin.name));
 
   const found = $derived(matchingPlugins(available, place.query.q ?? ""));
-  const shelves = $derived([...Map.groupBy(found, (plugin) => plugin.group)]);
+  const needed = $derived(isBulk ? selection.all.map(({ path }) => path.slice(0, -1)) : given);
+  /** The plugins by the needed scope that they don't support, if any. */
+  const byUnsupported = $derived(
+    Map.groupBy(found, (plugin) => needed.find((name) => !plugin.scopes[name])),
+  );
+  const shelves = $derived([
+    ...Map.groupBy(byUnsupported.get(undefined) ?? [], (plugin) => plugin.group),
+  ]);
 
   const columns: Column[] = [
     { title: "Plugin", field: "name", cell: name },
@@ -54,7 +66,7 @@
   </span>
 {/snippet}
 {#snippet applies(row: Row)}
-  {const own = $derived(SCOPES.filter((each) => row[each]))}
+  {const own = $derived(SCOPE.filter((each) => row[each]))}
   {#each own as each}
     {const kind = $derived(kindOf(`${each}s`)!)}
     <span class="dim">{each.replace("consumer_", "")}</span>
@@ -82,6 +94,7 @@
       ],
     ]}
   />
+  <h1 class="hidden">Add plugin</h1>
 {:else}
   <Top title="Plugins" />
 {/if}
@@ -131,6 +144,14 @@
         {/each}
       </div>
     </section>
+  {/each}
+  {#each byUnsupported as [unsupported, plugins]}
+    {#if unsupported}
+      {const reason = $derived(
+        unsupportedScope(plugins.map(({ name }) => name).sort(), unsupported),
+      )}
+      <div class="region"><p class="note" role="status">{reason.message} {reason.hint}</p></div>
+    {/if}
   {:else}
     <div class="void">
       <h2>No plugins match “{place.query.q}”</h2>

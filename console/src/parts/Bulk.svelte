@@ -2,12 +2,12 @@
   import { request, type Row } from "../api.svelte";
   import { deleted, refreshed, rejection, retagged, switched, type BatchedRequest } from "../bulk";
   import { CHANGED, effectsOf, gistOf } from "../confirm.svelte";
-  import { plain } from "../document";
   import { capitalized, count, labelOf } from "../format";
   import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { counted, selection, type Selected } from "../selection.svelte";
   import { saySaved } from "../state.svelte";
+  import { plain } from "../yaml";
   import Diff from "./Diff.svelte";
   import Icon from "./Icon.svelte";
 

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Chart, Drawing, Hover } from "../chart";
-  import { axisValues, minuteOf, number } from "../format";
+  import { minuteOf, number } from "../format";
   import { showRange } from "../range";
 
   /** A chart over time. Choosing a part of it with the mouse sets the time range of all pages. */
@@ -29,7 +29,7 @@
 
   function text(value: number | null | undefined): string {
     if (value === null || value === undefined) return "–";
-    if (drawing.unit === "ms" && value >= 1000) return axisValues([value], "ms")[0];
+    if (drawing.unit === "ms" && value >= 1000) return `${Math.round(value) / 1000} s`;
     return `${number(value)}${drawing.unit === "ms" ? " ms" : drawing.unit}`;
   }
 

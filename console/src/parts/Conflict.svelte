@@ -4,11 +4,10 @@
   import { capitalized, labelOf } from "../format";
   import { kindOf, noun } from "../kinds";
   import { health } from "../live.svelte";
-  import { readableVersion } from "../references";
   import { to } from "../router.svelte";
   import { sayError, saySaved } from "../state.svelte";
   import Delete from "./Delete.svelte";
-  import Diff from "./Diff.svelte";
+  import VersionDiff from "./VersionDiff.svelte";
   import Status from "./Status.svelte";
 
   /** An entry of `/cluster/conflicts`, with a button for each way to resolve it. */
@@ -66,7 +65,7 @@
   </p>
   {#if current && isReplaced}
     <p class="dim small">How the version of {nodeOf(conflict)} differs from the active one:</p>
-    <Diff before={readableVersion(current.body)} after={readableVersion(conflict.body)} />
+    <VersionDiff before={current.body} after={conflict.body} />
     {#if hasSecrets}
       <p class="note warn">
         Secrets are hidden, and may differ too. To keep the version of {nodeOf(conflict)}, edit the
@@ -96,7 +95,7 @@
     </div>
   {:else if current !== undefined && conflict.body}
     <p class="dim small">It no longer exists. This was the version of {nodeOf(conflict)}:</p>
-    <Diff before="" after={readableVersion(conflict.body)} />
+    <VersionDiff before={null} after={conflict.body} />
     {#if hasSecrets}
       <p class="note warn">
         Secrets are hidden. To restore the {noun(conflict.kind)}, create it and type them again.

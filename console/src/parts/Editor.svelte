@@ -4,7 +4,7 @@
   import { UNCONFIRMED, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed, reachOf } from "../confirm.svelte";
-  import { curl, deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../document";
+  import { curl } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
@@ -37,14 +37,16 @@
   import type { Selected } from "../selection.svelte";
   import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
   import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
+  import { deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../yaml";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
+  import FieldHint from "./FieldHint.svelte";
   import Fields from "./Fields.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import OtherScopes from "./OtherScopes.svelte";
   import RouteHints from "./RouteHints.svelte";
-  import { SCOPE } from "./scopes";
+  import { SCOPE, unsupportedScope } from "./scopes";
   import Status from "./Status.svelte";
   import Verbatim from "./Verbatim.svelte";
 
@@ -94,6 +96,7 @@
   let format: "form" | "yaml" | "json" = $state("form");
   let text = $state("");
   let textError = $state("");
+  let unknownField = $state<string>();
   let errors: Row = $state({});
   /** The document that the errors are about. */
   let rejected: Row = $state.raw({});
@@ -115,7 +118,7 @@
   /** Whether the user has left the form, for example while it was saving. */
   let isGone = false;
   /** The name of the plugin or saved vault, which can't be changed. */
-  let fixedName: string | undefined;
+  let fixedName = $state<string>();
   /** The name of a new vault, which decides the fields of `config`. */
   let vaultName: unknown = null;
   /** The IDs of the references that the YAML has shown, by field and name. */
@@ -204,12 +207,17 @@
     version = response?.headers.get("ETag") ?? "";
     fixedName = isVault ? row.name : plugin;
     const schema = await schemaOf(kind.schema, fixedName);
+    // without the field for its scope, a plugin would be saved as a global one
+    const owners = [parent, ...targets].map((owner) => owner?.path.slice(0, -1));
+    const scopes = SCOPE.filter((name) => preset[name] || owners.includes(name));
+    const unsupported = scopes.find((name) => !schema.some((field) => field.name === name));
+    if (plugin && unsupported) return void (problem = unsupportedScope([plugin], unsupported));
     // the parent in the path can't be changed either
     fields = schema.filter(
       (field) =>
         (!only || field.name === only) &&
         !(fixedName && field.name === "name") &&
-        !(targets.length && SCOPE.includes(field.name)) &&
+        !(targets.length && SCOPE.includes(field.name) && !preset[field.name]) &&
         !(parent && field.reference && kindOf(field.reference)?.path === parent.path),
     );
     before = complete(fields, row);
@@ -338,6 +346,7 @@
   }
 
   function readText() {
+    unknownField = undefined;
     try {
       const value = parse(text, format === "json" ? "json" : "yaml", kind.schema);
       // as in the entries of a file
@@ -352,6 +361,9 @@
       if (nested) {
         throw new Error(`Create ${nested} separately, or load the file with troop config sync`);
       }
+      const scope = choosesScope && names.find((name) => SCOPE.includes(name) && value[name]);
+      if (scope) throw new Error(unsupportedScope([plugin!], scope).message);
+      unknownField = names[0];
       if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
       const read = unmasked(fields, value, before);
       for (const field of fields) read[field.name] = shaped(field, read[field.name], field.name);
@@ -399,6 +411,9 @@
       // a limited role can't count all routes
       reach = connection.includesAllRows ? await reachOf({}) : "This plugin applies to all routes.";
     }
+    // pasted YAML easily replaces the scope that the form was opened for
+    const lost = plugin && SCOPE.find((name) => preset[name] && !doc[name]);
+    if (lost) reach ||= `This plugin is no longer limited to the ${lost.replace("_", " ")}.`;
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
       if (kind.path === "acls") return confirmed("Add to group", change);
@@ -712,6 +727,11 @@
           bind:value={text}
           oninput={readText}></textarea>
         {#if textError}<p class="err" role="alert">{textError}</p>{/if}
+        {#if unknownField}<FieldHint
+            schema={kind.schema}
+            name={plugin ?? (isVault ? (fixedName ?? doc.name) : undefined)}
+            field={unknownField}
+          />{/if}
         <p class="hint">Fields that are missing here have their defaults.</p>
       {/if}
     </section>

@@ -87,9 +87,11 @@
     if (isOpen) hasBeenOpen = true;
   });
   const isWrong = $derived(rest.some((field) => errors?.[field.name]));
-  function matches(field: Field, part: string): boolean {
+  function matches(field: Field, part: string, parent = id): boolean {
+    const path = `${parent}.${field.name}`.toLowerCase();
+    if (part.includes(".") && path.includes(part)) return true;
     const text = `${field.name} ${field.title} ${field.group ?? ""}`.toLowerCase();
-    return text.includes(part) || !!field.fields?.some((inner) => matches(inner, part));
+    return text.includes(part) || !!field.fields?.some((inner) => matches(inner, part, path));
   }
   const found = $derived(rest.filter((field) => matches(field, search) || errors?.[field.name]));
   const defaults = $derived(

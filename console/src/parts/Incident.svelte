@@ -190,7 +190,11 @@
     <div class="stack other-changes">
       {#each problem.otherChanges as other (other.id)}
         <div>
-          <span class="dim">Before that, at {timeOfDay(other.at)}:</span>
+          <span class="dim">
+            {seconds(other.at) > seconds(change.at) ? "After" : "Before"} that, at {timeOfDay(
+              other.at,
+            )}:
+          </span>
           <a href={to("changes", other.id)}>{summary(other)}</a>
           {#if revertOf(other)}<span class="chip ok">Reverted</span>
           {:else if !other.is_creation}

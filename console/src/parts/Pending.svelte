@@ -6,10 +6,9 @@
   import { noun } from "../kinds";
   import { health, loadHealth } from "../live.svelte";
   import { pending } from "../pending.svelte";
-  import { readableVersion } from "../references";
   import { needsWholeConfig } from "../roles";
   import { node, say, sayError } from "../state.svelte";
-  import Diff from "./Diff.svelte";
+  import VersionDiff from "./VersionDiff.svelte";
   import Icon from "./Icon.svelte";
 
   /** Changes that aren't in effect yet, as the node has its configuration from a file. */
@@ -140,7 +139,7 @@
     {#each effects as effect}<p class="note warn">{effect}</p>{/each}
     {#each rows.slice(0, SHOWN) as row (row.id)}
       <p>{capitalized(noun(row.entity))} <b class="m">{labelOf(row)}</b> is {row.action}</p>
-      <Diff before={readableVersion(row.before, rows)} after={readableVersion(row.after, rows)} />
+      <VersionDiff before={row.before} after={row.after} {rows} />
     {:else}<p class="mid">These changes cancel each other out.</p>{/each}
     {#if total > SHOWN}<p class="dim">and {count(total - SHOWN, "other")}</p>{/if}
     <div class="row wrap">

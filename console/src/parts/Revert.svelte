@@ -4,12 +4,12 @@
   import { CHANGED, effectsOfRevert, gistOf } from "../confirm.svelte";
   import { capitalized, timeOfDay } from "../format";
   import { noun } from "../kinds";
-  import { nameOfChanged, readableVersion } from "../references";
+  import { nameOfChanged } from "../references";
   import { blocked, restriction } from "../roles";
   import { to } from "../router.svelte";
   import { saySaved } from "../state.svelte";
   import { author, summary as summaryOf } from "./changes";
-  import Diff from "./Diff.svelte";
+  import VersionDiff, { loadFormat } from "./VersionDiff.svelte";
   import Icon from "./Icon.svelte";
 
   /** A button that shows what a revert restores, and does it with a second click. */
@@ -95,7 +95,11 @@
         newer = await described(failure.body);
         return post(`${path}?dry_run=1&force=1`, {});
       });
-      const [texts, rows] = await Promise.all([effectsOfRevert(tried), closestFirst(tried.rows)]);
+      const [texts, rows] = await Promise.all([
+        effectsOfRevert(tried),
+        closestFirst(tried.rows),
+        loadFormat(),
+      ]);
       if (own !== turn) return false;
       [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
       return !!dialog?.open;
@@ -165,10 +169,7 @@
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
   {#each restored.slice(0, shown) as row (row.id)}
     <p>{capitalized(noun(row.entity))} <b class="m">{nameOfChanged(row)}</b> {row.place}</p>
-    <Diff
-      before={readableVersion(row.before, restored)}
-      after={readableVersion(row.after, restored)}
-    />
+    <VersionDiff before={row.before} after={row.after} rows={restored} />
   {/each}
   {#if total > Math.min(shown, restored.length)}
     <p class="row">

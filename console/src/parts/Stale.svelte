@@ -13,6 +13,8 @@
 
 {#if traffic.missing.length}
   <p class="small warn">Without the requests to {traffic.missing.join(", ")}</p>
+{:else if traffic.completeSince > Math.max(clock.now, traffic.until) + MAX_AGE}
+  <p class="small warn">Requests may be missing, as a node's clock is ahead</p>
 {:else if traffic.completeSince > traffic.from}
   {const since = $derived(traffic.completeSince)}
   <p class="small dim">

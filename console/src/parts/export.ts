@@ -2,12 +2,13 @@
 
 import { all, allowed, type Row } from "../api.svelte";
 import { refreshed } from "../bulk";
-import { deckFile, download, forDeck, needsId, usableName } from "../document";
+import { download } from "../document";
 import { kindOf } from "../kinds";
 import { hides } from "../roles";
 import { compact, masked, schemaOf, type Field } from "../schema";
 import type { Selected } from "../selection.svelte";
 import { say, sayError } from "../state.svelte";
+import { deckFile, forDeck, needsId, usableName } from "../yaml";
 
 /** What can be exported. Certificates and keys would be incomplete. */
 export const EXPORTED = ["services", "routes", "upstreams", "consumers", "consumer_groups"];

@@ -1,7 +1,8 @@
-// The scopes of effective plugins.
+// The scopes of plugins.
 
 import type { Row } from "../api.svelte";
 import { capitalized } from "../format";
+import { formKinds } from "../kinds";
 import { labelBy } from "../state.svelte";
 
 /** `Global`, `Service payments`, or `This route` for the entity with this ID. */
@@ -15,3 +16,17 @@ export function scopeOf(plugin: Row, id: string): string {
 
 /** The fields that say what a plugin applies to. */
 export const SCOPE = ["route", "service", "consumer", "consumer_group"];
+
+/** Says that plugins don't support a scope, and what to do instead. */
+export function unsupportedScope(plugins: string[], scope: string) {
+  const usesCredentials = formKinds.some(
+    ({ path, parents }) => plugins.includes(path) && parents.includes("consumers"),
+  );
+  return {
+    message: `${plugins.join(", ")} can't be added to a ${scope.replace("_", " ")}.`,
+    hint:
+      usesCredentials && scope.startsWith("consumer")
+        ? "Add authentication to a route or service, and credentials on the consumer's page."
+        : undefined,
+  };
+}

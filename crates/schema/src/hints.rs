@@ -156,6 +156,10 @@ fn written(field: &Field, path: &str, given: &Value) -> Option<String> {
             if matches!(of.kind, FieldKind::String) && elements.any(is_unquoted) {
                 return Some(QUOTES.to_owned());
             }
+            let mut elements = given.as_array().into_iter().flatten();
+            if matches!(of.kind, FieldKind::String) && elements.any(is_unquoted_pair) {
+                return Some("in YAML, put text that contains a colon in quotes".to_owned());
+            }
             if matches!(field.name, "methods" | "request_method")
                 && given.as_array().is_some_and(|list| {
                     list.iter()
@@ -210,6 +214,11 @@ fn written(field: &Field, path: &str, given: &Value) -> Option<String> {
 /// Whether a value would be text in quotes.
 fn is_unquoted(value: &Value) -> bool {
     value.is_boolean() || value.is_number()
+}
+
+/// YAML reads `- name: value` as a map with one entry.
+fn is_unquoted_pair(value: &Value) -> bool {
+    value.as_object().is_some_and(|map| map.len() == 1)
 }
 
 /// Whether texts have the format `name:value`.

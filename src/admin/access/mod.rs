@@ -196,6 +196,14 @@ impl AccessControl {
         (self.options.is_public && !self.is_enforced(catalog)).then_some(text)
     }
 
+    /// Says so if a change has added the first user, which locks out clients without a token.
+    pub fn first_user_warning(&self, before: &Catalog, after: &Catalog) -> Option<&'static str> {
+        (!self.is_enforced(before) && self.is_enforced(after)).then_some(
+            "the Admin API and the console now require a token; troop commands on the node still \
+             work without one",
+        )
+    }
+
     /// Says so if a change has removed the last user.
     pub fn removal_warning(&self, before: &Catalog, after: &Catalog) -> Option<&'static str> {
         (self.is_enforced(before) && !self.is_enforced(after)).then_some(

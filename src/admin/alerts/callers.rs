@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::cause::MAX_DISTANCE;
+use super::escalation::{self, Escalation};
 use super::reasons;
 use super::report::WINDOW;
 use crate::admin::all_nodes::{self, NodeQuery};
@@ -34,6 +35,8 @@ pub struct RouteCallers {
     /// Why the last requests of the problem have failed.
     #[serde(default)]
     reasons: Vec<String>,
+    #[serde(default)]
+    new_reasons: Vec<Escalation>,
 }
 
 /// The consumers whose changes can have caused a problem.
@@ -45,6 +48,8 @@ pub struct ProblemCallers {
     pub unidentified: HashSet<Uuid>,
     /// The fields of a service that the reasons of its requests point to.
     pub suspect_fields: &'static [&'static str],
+    /// When its main reason changed, for each node on which it did.
+    pub new_reasons: Vec<Escalation>,
 }
 
 /// Asks nodes for the callers of routes whose requests have these outcomes.
@@ -64,10 +69,16 @@ impl NodeQuery for CallerQuery {
             let found = context.services.recent_requests.of_route(route, outcome);
             let recent = found.iter().filter(|request| request.at >= from);
             let reasons = recent.clone().filter_map(|request| request.reason.clone());
+            let kinds = recent.clone().map(|request| {
+                let kind = request.reason.as_deref().and_then(reasons::kind);
+                let time = request.at..request.at + request.latency.total;
+                (time, (request.status, request.plugin, kind))
+            });
             let mut callers = RouteCallers {
                 affected: recent.map(|request| request.consumer).collect(),
                 accepted: Vec::new(),
                 reasons: reasons.take(MAX_REASONS).collect(),
+                new_reasons: Vec::from_iter(escalation::new_reason(kinds.collect())),
             };
             if is_rejection(outcome) {
                 let mut counts = accepted.remove(&route).unwrap_or_default();
@@ -128,6 +139,7 @@ impl ProblemCallers {
             },
             affected: counts.into_keys().flatten().collect(),
             suspect_fields: reasons::fields(&callers.reasons),
+            new_reasons: callers.new_reasons,
         }
     }
 }
@@ -145,6 +157,7 @@ pub async fn of_problems(
             sum.affected.extend(callers.affected);
             sum.accepted.extend(callers.accepted);
             sum.reasons.extend(callers.reasons);
+            sum.new_reasons.extend(callers.new_reasons);
         }
     }
     let sums = sums.into_iter();
@@ -165,7 +178,7 @@ mod tests {
             let callers = RouteCallers {
                 affected,
                 accepted: vec![former],
-                reasons: Vec::new(),
+                ..RouteCallers::default()
             };
             let found = ProblemCallers::of(callers, &Catalog::default());
             assert_eq!(found.affected, HashSet::from([busy]));

@@ -16,6 +16,7 @@
 //! | [`saved`] | keeps alerts open across a restart |
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
+//! | [`escalation`] | the later change that made a problem worse |
 //! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
 //! | [`reasons`] | the fields that the reason of a failure points to |
@@ -27,6 +28,7 @@ pub mod callers;
 mod cause;
 mod client_errors;
 mod dependents;
+mod escalation;
 mod expiry;
 mod lost;
 mod nodes;
@@ -229,7 +231,7 @@ pub struct Alert {
     pub extent: Value,
     /// The last change before the problem that can have caused it.
     pub change: Option<Value>,
-    /// Such changes before that one, newest first.
+    /// Other such changes, including the cause from before the problem got worse.
     #[serde(default)]
     pub other_changes: Vec<Value>,
     /// Only for the next coordinator, not for clients.

@@ -41,6 +41,11 @@ const FIELDS: [(&str, &[&str]); 9] = [
     ("no healthy target", &["host"]),
 ];
 
+/// The same for reasons that only differ in details, such as an address.
+pub fn kind(reason: &str) -> Option<usize> {
+    FIELDS.iter().position(|(part, _)| reason.contains(*part))
+}
+
 /// The fields that most of these reasons point to. Can be empty.
 pub fn fields(reasons: &[String]) -> &'static [&'static str] {
     let found = FIELDS.into_iter().find(|(part, _)| {

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::callers;
 use super::cause::{self, RouteScope};
+use super::escalation;
 use super::onset::{self, Onset};
 use super::pause::{self, Pause};
 use super::report::{self, MIN_USUAL, NodeReport, RouteTraffic};
@@ -25,7 +26,7 @@ use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 
 /// Fewer requests say nothing about a route, and neither do fewer failures.
 const MIN_REQUESTS: u64 = 10;
-const MIN_FAILED: u64 = 3;
+pub const MIN_FAILED: u64 = 3;
 /// Fewer rejections are often a coincidence.
 const MIN_REJECTED: u64 = 50;
 /// How many periods are looked at for the extent of problems.
@@ -43,7 +44,7 @@ const MAX_FAILED_SHARE: f64 = 0.25;
 /// More are an outage, which says nothing about what is usual.
 const OUTAGE_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
-const CLOCK_TOLERANCE: u64 = 100;
+pub const CLOCK_TOLERANCE: u64 = 100;
 /// Between how many of the last changes of a route pauses are looked for.
 const MAX_PAUSES: usize = 4;
 /// The field of an alert's extent with the usual part. It is read again while the alert is open.
@@ -93,7 +94,7 @@ impl UnusualRoute<'_> {
 }
 
 /// How many of these requests the rule is about.
-fn counted(rule: AlertRule, totals: &RequestTotals) -> u64 {
+pub fn counted(rule: AlertRule, totals: &RequestTotals) -> u64 {
     match rule {
         AlertRule::Rejections => totals.rejected,
         AlertRule::Unanswered => totals.unanswered,
@@ -103,14 +104,14 @@ fn counted(rule: AlertRule, totals: &RequestTotals) -> u64 {
 
 /// How many requests a rule's count is compared with. Rejected requests can't fail, and are left
 /// out for failed and unanswered ones, so that a flood of them doesn't hide failures.
-fn relevant(rule: AlertRule, requests: u64, rejected: u64) -> u64 {
+pub fn relevant(rule: AlertRule, requests: u64, rejected: u64) -> u64 {
     match rule {
         AlertRule::Rejections => requests,
         _ => requests.saturating_sub(rejected),
     }
 }
 
-fn share(rule: AlertRule, totals: &RequestTotals) -> f64 {
+pub fn share(rule: AlertRule, totals: &RequestTotals) -> f64 {
     match relevant(rule, totals.requests, totals.rejected) {
         0 => 0.0,
         requests => counted(rule, totals) as f64 / requests as f64,
@@ -292,12 +293,13 @@ async fn find_starts(
     }
     let step = RESOLUTIONS[0].step;
     let last = (traffic::now() / step) as u32;
+    let first = last.saturating_sub(RESOLUTIONS[0].steps as u32);
     let query = TrafficQuery {
         of: TrafficSubject::Route,
         ids: Some(ids),
         upstream: None,
         resolution: 0,
-        first: last.saturating_sub(RESOLUTIONS[0].steps as u32),
+        first,
         last,
         steps_before: u32::MAX,
     };
@@ -334,7 +336,7 @@ async fn find_starts(
         let onset = onset_after(route, &changed);
         pauses.extend(possible_pauses(route, &onset, &changed));
         onsets.push(onset);
-        candidates.push(affecting);
+        candidates.push((affecting, scope.callers.new_reasons));
     }
     let pauses = pause::confirmed(context, pauses).await;
     let last_pause = |onset: &Onset| {
@@ -348,21 +350,23 @@ async fn find_starts(
     }
     let times = onset::times(context, &onsets).await;
     let examined = unusual.iter_mut().filter(|route| is_examined(route));
-    for (((route, onset), time), affecting) in examined.zip(&onsets).zip(times).zip(candidates) {
+    let examined = examined.zip(&onsets).zip(times).zip(&candidates);
+    for (((route, onset), time), (affecting, _)) in examined {
         // without its first request, the problem can have begun anywhere in the step
         let (start, end) = match time {
             Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),
             None => (onset.period.end - step * 1000, onset.period.end),
         };
         let period = start.saturating_sub(cause::MAX_DISTANCE)..end;
-        let mut earlier = affecting;
+        let mut earlier = affecting.clone();
         earlier.retain(|(at, ..)| period.contains(at));
         let found = series.get(&route.row.id.to_string());
         let (known, began) = (route.alert.since, onset.period.start);
         let had_worked =
             found.is_some_and(|found| worked_before(found, route.rule, route.usual, began));
-        // after a restart, a problem also seems to begin with the first counts
-        let is_real_start = known >= restored_at || last_pause(onset).is_some() || had_worked;
+        // a problem also seems to begin with the oldest counts, or the first after a restart
+        let is_counted = known >= restored_at && began > u64::from(first + 1) * step * 1000;
+        let is_real_start = is_counted || last_pause(onset).is_some() || had_worked;
         // another problem: requests have succeeded in between, and there is another change
         let is_another =
             is_real_start && began > known && earlier.first().is_some_and(|(at, ..)| *at > known);
@@ -392,6 +396,12 @@ async fn find_starts(
             route.alert.change = Some(shown);
             let others = earlier.take(MAX_OTHER_CHANGES);
             route.alert.other_changes = others.map(|(_, shown, _)| shown).collect();
+        }
+    }
+    let examined = unusual.iter_mut().filter(|route| is_examined(route));
+    for (route, (affecting, new_reasons)) in examined.zip(&candidates) {
+        if let Some(found) = series.get(&route.row.id.to_string()) {
+            escalation::update_cause(&mut route.alert, found, new_reasons, affecting);
         }
     }
 }

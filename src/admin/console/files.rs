@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("../../../console/dist/index.html");
 const BASE: &str = "<base href=\"/\"";
 
 /// Name, media type, and the content compressed with gzip.
-const FILES: [(&str, &str, &[u8]); 5] = [
+const FILES: [(&str, &str, &[u8]); 6] = [
     (
         "app.js",
         "text/javascript; charset=utf-8",
@@ -30,6 +30,11 @@ const FILES: [(&str, &str, &[u8]); 5] = [
         "lazy.js",
         "text/javascript; charset=utf-8",
         include_bytes!("../../../console/dist/lazy.js.gz"),
+    ),
+    (
+        "yaml.js",
+        "text/javascript; charset=utf-8",
+        include_bytes!("../../../console/dist/yaml.js.gz"),
     ),
     (
         "app.css",

@@ -77,4 +77,10 @@ pub fn add_details(described: &mut Value, plugin: &Descriptor) {
     described["keywords"] = keywords.flat_map(|(_, words)| words.split(' ')).collect();
     described["dry_run"] = plugin.limits.is_some().into();
     described["restricts"] = plugin.restricts_access().into();
+    described["scopes"] = json!({
+        "route": plugin.scopes.route,
+        "service": plugin.scopes.service,
+        "consumer": plugin.scopes.consumer,
+        "consumer_group": plugin.scopes.consumer_group,
+    });
 }

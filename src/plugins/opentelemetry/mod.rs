@@ -82,6 +82,7 @@ use crate::kit::logs::queue::{OldQueueSettings, QueueConfig};
 use crate::kit::tracing::collector::Collector;
 use crate::kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use crate::kit::tracing::{IncomingTrace, OutgoingSpan, TraceId, add_trace_id_header};
+use crate::lua::template::check_template;
 use crate::plugin::listing::Listing;
 use crate::plugin::timed::{PluginRun, PluginRuns};
 use crate::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, RequestState, Services};
@@ -138,6 +139,7 @@ pub struct Config {
     /// Attributes that describe this gateway. By default, `service.name` is `kong`,
     /// `service.version` is Troop's version, and `service.instance.id` is the node's ID. Values can
     /// be templates.
+    #[field(values(|value| value.check("template", check_template)))]
     resource_attributes: Option<BTreeMap<String, String>>,
     #[field(default(json!({"max_batch_size": 200})))]
     queue: QueueConfig,

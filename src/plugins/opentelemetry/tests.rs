@@ -250,6 +250,23 @@ fn resource_attributes_can_depend_on_the_request() {
 }
 
 #[test]
+fn invalid_templates_are_rejected_unless_they_are_stored() {
+    let config = json!({"traces_endpoint": "http://collector.test/",
+        "resource_attributes": {"a": "$(a +)"}});
+    let errors = rejected_config::<OpenTelemetry>(config.clone()).to_string();
+    assert!(errors.contains("resource_attributes"), "{errors}");
+
+    let record = <Config as schema::RecordType>::record();
+    let mut input = config.as_object().cloned().expect("an object");
+    let attributes = input.remove_entry("resource_attributes");
+    let stored = schema::validate::record(record, input, &schema::ValidationContext::bare());
+    let mut stored = stored.expect("a valid configuration");
+    stored.extend(attributes);
+    let config = schema::read(record, Value::Object(stored)).expect("a readable configuration");
+    assert!(OpenTelemetry::new(config, &env()).is_ok());
+}
+
+#[test]
 fn the_old_name_of_the_endpoint_works() {
     let config = json!({"endpoint": "http://collector.test/v1/traces"});
     let plugin: OpenTelemetry = plugin_with(config, &env());

@@ -14,7 +14,7 @@ use serde_json::Map;
 
 use crate::http::syntax::is_host;
 use crate::kit::redis_options::RedisOptions;
-use crate::lua::template::Template;
+use crate::lua::template::{Template, check_template};
 
 /// Maximum number of callouts for a request.
 const MAX_CALLOUTS: usize = 50;
@@ -268,10 +268,6 @@ impl FieldType for CustomFields {
 fn template_reach(text: &Value) -> Option<Reach> {
     let mut expressions = Template::expressions(text.as_str()?);
     expressions.next().map(|_| Reach::AllServices)
-}
-
-fn check_template(text: &Value) -> Result<(), String> {
-    Template::check(text.as_str().unwrap_or_default()).map_err(|error| error.to_string())
 }
 
 fn check_url(url: &Value) -> Result<(), String> {

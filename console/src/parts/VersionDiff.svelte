@@ -1,0 +1,28 @@
+<script lang="ts" module>
+  import type { Row } from "../api.svelte";
+
+  let format = $state<(version: Row) => string>();
+
+  /** Falls back to JSON, so that a failed download can't prevent a revert. */
+  export async function loadFormat(): Promise<void> {
+    const yaml = await import("../yaml").catch(() => null);
+    format ??= yaml?.plain ?? ((version) => JSON.stringify(version, null, 2));
+  }
+</script>
+
+<script lang="ts">
+  import { readableVersion } from "../references";
+  import Diff from "./Diff.svelte";
+
+  /** How two versions of an entity differ. Deleted entities that they refer to are in `rows`. */
+  let { before, after, rows }: { before: Row | null; after: Row | null; rows?: Row[] } = $props();
+
+  void loadFormat();
+</script>
+
+{#if format}
+  <Diff
+    before={format(readableVersion(before, rows))}
+    after={format(readableVersion(after, rows))}
+  />
+{/if}

@@ -1,0 +1,207 @@
+//! Finds the change after which a problem got clearly worse, or got another main reason.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::cause::MAX_DISTANCE;
+use super::requests::{CLOCK_TOLERANCE, MAX_OTHER_CHANGES, MIN_FAILED, counted, relevant, share};
+use super::{Alert, AlertRule};
+use crate::admin::node::series::FoundSeries;
+use crate::services::traffic;
+use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
+
+/// The length of a step, and how late requests can be counted, in milliseconds.
+const STEP: u64 = RESOLUTIONS[0].step * 1000;
+const DELAY: u64 = traffic::MAX_DELAY.as_millis() as u64;
+/// How many earlier steps a step is compared with.
+const STEPS_BEFORE: usize = 6;
+/// How many requests are needed before and after an escalation.
+const MIN_BEFORE: usize = 5;
+const MIN_AFTER: usize = 20;
+/// By how much the share of affected requests must exceed that of the worst earlier step.
+const MIN_RISE: f64 = 0.25;
+
+/// When a problem escalated. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Escalation {
+    at: u64,
+    /// When a change must have been made to be the cause.
+    causes: Range<u64>,
+}
+
+/// When a new reason appeared that three quarters of the last requests have. `requests` has the
+/// duration and the reason of each.
+pub fn new_reason<R: PartialEq>(mut requests: Vec<(Range<u64>, R)>) -> Option<Escalation> {
+    requests.sort_by_key(|(time, _)| Reverse(time.end));
+    let last = requests.get(..MIN_AFTER)?;
+    let (_, main) = last.iter().find(|(_, reason)| {
+        let same = last.iter().filter(|(_, other)| other == reason);
+        same.count() * 4 >= MIN_AFTER * 3
+    })?;
+    // by their start, as a timeout expires long after its cause
+    let same = requests.iter().filter(|(_, reason)| reason == main);
+    let at = same.map(|(time, _)| time.start).min()?;
+    let starts = requests.iter().map(|(time, _)| time.start);
+    let before: Vec<u64> = starts.filter(|start| *start < at).collect();
+    let causes = before.iter().max()?.saturating_sub(DELAY)..at + CLOCK_TOLERANCE;
+    (before.len() >= MIN_BEFORE).then_some(Escalation { at, causes })
+}
+
+/// Names the change that has escalated the problem, if any. `changes` are those of the route: the
+/// time, the description, and whether it fits the current reason.
+pub fn update_cause(
+    alert: &mut Alert,
+    series: &FoundSeries,
+    new_reasons: &[Escalation],
+    changes: &[(u64, Value, bool)],
+) {
+    let (rule, since) = (alert.rule, alert.since);
+    let steps = series.steps.iter();
+    let steps = steps.map(|(step, all)| (u64::from(*step) * STEP, RequestTotals::from(all)));
+    let mut steps: Vec<_> = steps.collect();
+    steps.retain(|(_, all)| relevant(rule, all.requests, all.rejected) > 0);
+    // reasons come first, as their times are exact
+    let mut escalations = new_reasons.to_vec();
+    escalations.retain(|new| new.at > since && persists(rule, &steps, new.at));
+    // the start of the problem must not look like a rise
+    steps.retain(|(start, _)| *start >= since + DELAY);
+    escalations.extend((1..steps.len()).filter_map(|index| rise(rule, &steps, index)));
+    for Escalation { at, causes } in escalations {
+        let oldest = since.max(at.saturating_sub(MAX_DISTANCE));
+        let mut suspects = Vec::from_iter(changes);
+        suspects.retain(|(time, ..)| *time > oldest && causes.contains(time));
+        suspects.sort_by_key(|(time, _, fits)| (!*fits, time.abs_diff(at)));
+        let mut suspects = suspects.into_iter();
+        if let Some((time, shown, _)) = suspects.next() {
+            let others = suspects.map(|(_, shown, _)| shown.clone());
+            let earlier = alert.change.replace(shown.clone()).into_iter();
+            let all = earlier.chain(others).chain(alert.other_changes.clone());
+            alert.other_changes = all.take(MAX_OTHER_CHANGES).collect();
+            alert.since = at.max(*time);
+            return;
+        }
+    }
+}
+
+/// The share of affected requests in the first steps after `time`, once there are enough.
+fn share_after(rule: AlertRule, steps: &[(u64, RequestTotals)], time: u64) -> Option<f64> {
+    let mut sum = RequestTotals::default();
+    for (_, step) in steps.iter().filter(|(start, _)| *start > time) {
+        sum.add(*step);
+        if relevant(rule, sum.requests, sum.rejected) >= MIN_AFTER as u64 {
+            return Some(share(rule, &sum));
+        }
+    }
+    None
+}
+
+/// Whether the problem is about as large after `time`. A fix that helps can uncover another reason.
+fn persists(rule: AlertRule, steps: &[(u64, RequestTotals)], time: u64) -> bool {
+    let before = steps.iter().rev().filter(|(start, _)| *start <= time);
+    let before = before.take(2).map(|(_, step)| share(rule, step));
+    let worst = before.fold(0.0, f64::max);
+    share_after(rule, steps, time.saturating_add(DELAY)).is_some_and(|after| after >= worst * 0.75)
+}
+
+/// The escalation in the step at `index`, if the share of affected requests jumps and stays high.
+fn rise(rule: AlertRule, steps: &[(u64, RequestTotals)], index: usize) -> Option<Escalation> {
+    let earlier = &steps[index.saturating_sub(STEPS_BEFORE)..index];
+    let (mut sum, mut worst) = (RequestTotals::default(), 0.0_f64);
+    for (_, step) in earlier {
+        sum.add(*step);
+        if counted(rule, step) >= MIN_FAILED {
+            worst = worst.max(share(rule, step));
+        }
+    }
+    let (start, step) = steps[index];
+    let (before, during) = (share(rule, &sum), share(rule, &step));
+    let after = share_after(rule, steps, start)?;
+    let halfway = (before + after) / 2.0;
+    let is_jump = relevant(rule, sum.requests, sum.rejected) >= MIN_BEFORE as u64
+        && after >= (before * 2.0).min((1.0 + before) / 2.0)
+        && after >= worst.max(before) + MIN_RISE
+        && (worst..during).contains(&halfway);
+    if !is_jump {
+        return None;
+    }
+    // the higher the shares of this step and the one before, the earlier it began
+    let (previous_start, previous) = earlier.last()?;
+    let parts = [share(rule, previous), during].map(|part| (part - before) / (after - before));
+    let length: f64 = parts.iter().map(|part| part.clamp(0.0, 1.0)).sum();
+    Some(Escalation {
+        at: (start + STEP).saturating_sub((length * STEP as f64) as u64),
+        causes: previous_start.saturating_sub(DELAY)..start + STEP,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::admin::alerts::{AlertEntity, AlertList};
+
+    /// Checks the second of the change that each rule blames. The problem began with one at 5.
+    #[track_caller]
+    fn check(percents: &[u64], reasons: &[Escalation], changed: &[u64], expected: u64) {
+        use AlertRule::{Failures, Rejections, Unanswered};
+        for rule in [Failures, Rejections, Unanswered] {
+            let mut series = FoundSeries::default();
+            for (step, percent) in (0..).zip(percents) {
+                let counts = series.steps.entry(step).or_default();
+                counts.requests = 100;
+                match rule {
+                    Rejections => counts.rejected = *percent,
+                    Unanswered => counts.unanswered = *percent,
+                    _ => counts.failed = *percent,
+                }
+            }
+            let entity = AlertEntity {
+                kind: "routes".to_owned(),
+                id: "7".to_owned(),
+                name: None,
+                address: None,
+            };
+            let mut alert = Alert::new(rule, entity, &AlertList::default());
+            (alert.since, alert.change) = (5_000, Some(json!(5)));
+            let changes = Vec::from_iter(changed.iter().map(|at| (at * 1000, json!(at), false)));
+            for _round in 0..2 {
+                update_cause(&mut alert, &series, reasons, &changes);
+                assert_eq!(alert.change, Some(json!(expected)), "{rule:?}");
+                assert_eq!(alert.other_changes.contains(&json!(5)), expected != 5);
+                assert!(alert.since >= expected * 1000);
+            }
+        }
+    }
+
+    #[test]
+    fn the_change_that_makes_a_problem_worse_is_named() {
+        check(&[4, 9, 9, 73, 100, 100], &[], &[45, 38, 33, 27], 33);
+        check(&[4, 9, 9, 27, 100, 100], &[], &[45, 38, 33, 27], 38);
+        check(&[25, 50, 50, 100, 100], &[], &[30], 30);
+    }
+
+    #[test]
+    fn a_fix_without_effect_is_not_named() {
+        check(&[4, 9, 9, 14, 12], &[], &[30], 5);
+        check(&[30, 100, 100, 100], &[], &[12, 8], 5);
+        // a spike, a steady rise, and a jump at another time
+        check(&[4, 9, 9, 100, 9], &[], &[30], 5);
+        check(&[4, 10, 20, 30, 40, 50, 60, 70], &[], &[45], 5);
+        check(&[4, 9, 9, 9, 9, 100, 100, 100], &[], &[65, 20], 5);
+    }
+
+    #[test]
+    fn a_change_of_the_reason_counts_unless_it_has_helped() {
+        let times = (5..60_u64).map(|second| second * 1000);
+        let mixed = times.clone().map(|at| (at..at, at % 7 == 0));
+        assert!(new_reason(mixed.collect()).is_none());
+        let replaced = times.map(|at| (at..at, at >= 30_000));
+        let reasons = Vec::from_iter(new_reason(replaced.collect()));
+        check(&[50, 100, 100, 100, 100], &reasons, &[32, 30, 20], 30);
+        check(&[50, 100, 100, 9, 9], &reasons, &[30], 5);
+    }
+}
