@@ -239,3 +239,26 @@ test("an interrupted group takes one line, and its plugins have their place", as
   await page.getByRole("dialog").getByText("Plugin cors on service pay").first().waitFor();
   await close(page);
 });
+
+test("the flow has earlier reasons too, or says that it is an estimate", async (t) => {
+  const node = await gateway(t);
+  const add = (path, fields) =>
+    fetch(node.admin + path, { method: "POST", body: new URLSearchParams(fields) });
+  await add("/routes", { name: "shop", "paths[]": "/" });
+  const send = async (size) => {
+    for (let at = 0; at < size; at++) await (await fetch(node.proxy)).text();
+  };
+  await add("/plugins", { name: "request-termination", "config.status_code": 429 });
+  await send(12);
+  await add("/plugins", { name: "key-auth" });
+  await send(4);
+  const page = await open(browser, node, "/routes/shop");
+  await page
+    .locator(".flow")
+    .getByText(/75(\.0)?%\s+429/)
+    .waitFor();
+  assert.equal(await page.getByText("Estimated from").count(), 0);
+  await send(1_200);
+  await page.getByText(/Estimated from [\d,]+ of 1,216 rejected requests/).waitFor();
+  await close(page);
+});

@@ -35,6 +35,16 @@ struct OpenWindow {
     counts: Arc<SharedWindow>,
 }
 
+impl OpenWindow {
+    /// The count times its share of the limit. Both large quotas and small ones that are used up
+    /// are worth keeping.
+    fn weight(&self) -> f64 {
+        let counts = [&self.counts.own, &self.counts.others];
+        let [own, others] = counts.map(|count| count.load(Ordering::Relaxed) as f64);
+        (own + others).powi(2) / self.limit.max(1) as f64
+    }
+}
+
 /// The windows of all limits that this node has used.
 pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
@@ -97,21 +107,17 @@ impl DatabaseLimits {
         }
     }
 
-    /// Drops the windows with the fewest requests, so that a flood of new clients can't reset the
-    /// quotas of others.
+    /// Drops the least used windows, which in a flood of new clients are usually theirs.
     fn evict(&self, shard: &mut WindowShard) {
-        let mut totals = Vec::from_iter(shard.iter().map(|(key, OpenWindow { counts, .. })| {
-            let [own, others] = [&counts.own, &counts.others].map(|n| n.load(Ordering::Relaxed));
-            (own.saturating_add(others), *key)
-        }));
-        let (lowest, ..) = totals.select_nth_unstable_by_key(EVICTED, |(total, _)| *total);
+        let mut all = Vec::from_iter(shard.iter().map(|(key, window)| (window.weight(), *key)));
+        let (lowest, ..) = all.select_nth_unstable_by(EVICTED, |a, b| a.0.total_cmp(&b.0));
         for (_, key) in lowest {
             shard.remove(key);
         }
         // all shards fill up at about the same time
         let earlier = self.evictions.fetch_add(1, Ordering::Relaxed);
         if earlier.is_multiple_of(SHARDS) {
-            tracing::warn!("too many rate-limit counters; dropping those with the fewest requests");
+            tracing::warn!("too many rate-limit counters; dropping the least used");
         }
     }
 
@@ -290,8 +296,8 @@ mod tests {
             .filter(|key| key.shard_of(SHARDS) == shard)
             .take(2 * MAX_WINDOWS)
         {
-            let request = limits.request(key, window(5), QuotaAction::Spend(1), Duration::ZERO);
-            assert_eq!(run(request), QuotaOutcome::Left(4));
+            let request = limits.request(key, window(100), QuotaAction::Spend(4), Duration::ZERO);
+            assert_eq!(run(request), QuotaOutcome::Left(96));
         }
         assert!(limits.shards[shard].read().len() <= MAX_WINDOWS);
         assert_eq!(spend(&limits, 2), QuotaOutcome::UsedUp(0));

@@ -13,6 +13,8 @@ use crate::entities::ENTITIES;
 
 /// Their hashes are only valid for the ID of their consumer.
 const PASSWORDS: &str = "basicauth_credentials";
+/// How many replaced entities are listed, besides those that need attention.
+const MAX_REPLACEMENTS: usize = 20;
 
 /// The change that imports a document, and notes for the user, such as which entities it replaces
 /// although the IDs differ. Only an export may do that. `text` is that of the document.
@@ -200,8 +202,11 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
         .map(|row| present.conflicting(row).map_or(row.id, |other| other.id))
         .collect();
     let (mut conflicts, mut counted) = (Vec::new(), HashMap::<&str, usize>::new());
+    let mut unlisted = 0;
     for row in rows {
-        let nth = counted.entry(row.schema.name).or_default();
+        let count = counted.entry(row.schema.name).or_default();
+        let nth = *count;
+        *count += 1;
         if let Some(other) = present
             .conflicting(row)
             .filter(|other| !imported.contains(&(other.schema.name, other.id)))
@@ -209,24 +214,27 @@ fn conflicts(present: &Catalog, document: &Document, text: &str) -> Vec<String> 
             let id = other.id;
             if !document.has_stored_values {
                 let message = format!("the store already has it with the ID {id}");
-                conflicts.push((row.schema.name, *nth, message));
+                conflicts.push((row.schema.name, nth, message));
             } else if row.schema.admin_api {
                 // users never see the IDs of entities without endpoints, such as group memberships
                 let mut message = format!("replaces the one with the ID {id}");
                 let mut passwords = present.children(PASSWORDS, "consumer", id);
                 if passwords.any(|own| !replaced.contains(&own.id)) {
                     message.push_str("; set its newer basic-auth passwords again");
+                } else if conflicts.len() >= MAX_REPLACEMENTS {
+                    unlisted += 1;
+                    continue;
                 }
-                conflicts.push((row.schema.name, *nth, message));
+                conflicts.push((row.schema.name, nth, message));
             }
         }
-        *nth += 1;
     }
     if conflicts.is_empty() {
-        Vec::new()
-    } else {
-        located(text, conflicts)
+        return Vec::new();
     }
+    let mut notes = located(text, conflicts);
+    notes.extend((unlisted > 0).then(|| format!("replaces {unlisted} more with other IDs")));
+    notes
 }
 
 /// A warning for each hash of a password that these rows move to another consumer.

@@ -323,3 +323,16 @@ fn an_imported_user_does_not_take_over_one_with_the_same_name() {
     let done = node.run(&["config", "db_import", &folder.write("users.yml", text)]);
     assert!(done.stderr.contains("already has it"), "{done:?}");
 }
+
+#[test]
+fn a_restore_only_lists_the_first_replaced_entities() {
+    let node = Node::start(&[]);
+    let consumers = (1..=25).map(|at| {
+        let name = format!("c{at}");
+        node.admin.add("/consumers", json!({"username": name}));
+        json!({"id": format!("00000000-0000-4000-8000-{at:012}"), "username": name})
+    });
+    let backup = json!({"_transform": false, "consumers": Vec::from_iter(consumers)});
+    let done = import(&node, backup);
+    assert!(done.stderr.contains("replaces 5 more"), "{done:?}");
+}

@@ -22,7 +22,7 @@
   /** The requests of a route, service or consumer. */
   let { scope, row }: { scope: string; row: Row } = $props();
 
-  const MEASURE = "requests,client_errors,failed,p50,p95,p99";
+  const MEASURE = "requests,client_errors,rejected,failed,p50,p95,p99";
   const HEIGHT = 150;
 
   let traffic = $state.raw<Traffic | null>(null);

@@ -1,6 +1,15 @@
 <script lang="ts">
   import { allowed, apiPath, get, type Row } from "../api.svelte";
-  import { count, mostFrequent, number, percent, rate, seconds, targetHealth } from "../format";
+  import {
+    count,
+    mostFrequent,
+    number,
+    percent,
+    rate,
+    seconds,
+    targetHealth,
+    timeOfDay,
+  } from "../format";
   import { timeRange } from "../range";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
@@ -55,7 +64,7 @@
   keepFresh(async () => {
     // an offset is a time in milliseconds and an ID
     const offset = end ? `&offset=${end * 1000}.0` : "";
-    const address = `/requests?${scope}=${row.id}${offset}&size=200&outcome=`;
+    const address = `/requests?${scope}=${row.id}${offset}&size=1000&outcome=`;
     const [rejected, failed] = await Promise.all(
       ["rejected", "failed"].map((outcome) => allowed(get(address + outcome), { data: [] })),
     );
@@ -81,6 +90,23 @@
 
   const total = $derived(traffic.data[0]?.total);
 
+  /** How many requests have failed or were rejected, and those whose reasons are known. */
+  function ofOutcome(isFailure: boolean): { all: number; alike: Row[]; isEstimate: boolean } {
+    const alike = sample.filter((request) => (request.outcome === "failed") === isFailure);
+    const all = isFailure ? total.failed - total.unanswered : total.rejected;
+    // the two are loaded at different times
+    return { all, alike, isEstimate: alike.length > 0 && alike.length < 0.9 * all };
+  }
+
+  /** Nodes keep few requests per second, so each stands for others in the same interval. */
+  function scaleOf(alike: Row[], isFailure: boolean): (requests: Row[]) => number {
+    const stepOf = ({ at }: Row) => Math.floor((seconds(at) - traffic.from) / traffic.step);
+    const steps = Map.groupBy(alike, stepOf);
+    const counts = traffic.data[0].points[isFailure ? "failed" : "rejected"];
+    const weight = (step: number) => Math.max(1, (counts?.[step] ?? 0) / steps.get(step)!.length);
+    return (requests) => requests.reduce((sum, request) => sum + weight(stepOf(request)), 0);
+  }
+
   /** The user may not see single requests, or none are kept any longer. */
   function unexplained(size: number, isFailure: boolean): Loss {
     const reason = isFailure ? "failed" : "rejected";
@@ -92,19 +118,19 @@
   function lossesAt(plugin: string | null): Loss[] {
     if (!total?.requests) return [];
     const losses: Loss[] = [false, true].flatMap((isFailure) => {
-      const alike = sample.filter((request) => (request.outcome === "failed") === isFailure);
+      const { all, alike } = ofOutcome(isFailure);
       const own = alike.filter((request) => request.plugin === plugin);
-      const all = isFailure ? total.failed - total.unanswered : total.rejected;
       if (all && !alike.length && isFailure && !plugin) return [unexplained(all, true)];
       if (!own.length || !all) return [];
-      const share = (size: number) => (size / alike.length) * (all / total.requests);
+      const weigh = scaleOf(alike, isFailure);
+      const share = (requests: Row[]) => (weigh(requests) / weigh(alike)) * (all / total.requests);
       const usual = mostFrequent(own, "status");
       const [{ status, reason }] = mostFrequent(usual, "reason");
       const rest = own.filter((request) => request.status !== status);
       const statuses = [...new Set(rest.map((request) => request.status))].join(", ");
       return [
-        { share: share(usual.length), status, reason, isFailure },
-        { share: share(rest.length), status: 0, reason: statuses, isFailure },
+        { share: share(usual), status, reason, isFailure },
+        { share: share(rest), status: 0, reason: statuses, isFailure },
       ].filter((loss) => loss.share);
     });
     if (plugin || !total.unanswered) return losses;
@@ -223,5 +249,15 @@
         </svg>
       </li>
     </ol>
+    {#each ["rejected", "failed"] as outcome}
+      {const { all, alike, isEstimate } = $derived(ofOutcome(outcome === "failed"))}
+      {#if isEstimate}
+        <p class="mid small">
+          Estimated from {number(alike.length)} of {count(all, `${outcome} request`)}, the first at {timeOfDay(
+            alike.at(-1)!.at,
+          )}. The others may have had different reasons.
+        </p>
+      {/if}
+    {/each}
   </section>
 {/if}

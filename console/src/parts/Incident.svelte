@@ -128,7 +128,7 @@
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
-    {#if change && !change.is_creation && !reverted}<Revert id={change.id} about={problem} />{/if}
+    {#if change && !reverted}<Revert id={change.id} about={problem} />{/if}
   </span>
   <div class="about">
     <div class="stack">

@@ -1,6 +1,7 @@
 //! Finds the change after which a problem got clearly worse, or got another main reason.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -79,6 +80,8 @@ pub fn update_cause(
             let others = suspects.map(|(_, shown, _)| shown.clone());
             let earlier = alert.change.replace(shown.clone()).into_iter();
             let all = earlier.chain(others).chain(alert.other_changes.clone());
+            let mut seen = HashSet::from([shown["id"].clone()]);
+            let all = all.filter(|other| seen.insert(other["id"].clone()));
             alert.other_changes = all.take(MAX_OTHER_CHANGES).collect();
             alert.since = at.max(*time);
             return;
@@ -166,12 +169,19 @@ mod tests {
                 address: None,
             };
             let mut alert = Alert::new(rule, entity, &AlertList::default());
-            (alert.since, alert.change) = (5_000, Some(json!(5)));
-            let changes = Vec::from_iter(changed.iter().map(|at| (at * 1000, json!(at), false)));
+            (alert.since, alert.change) = (5_000, Some(json!({"id": 5})));
+            let changes = Vec::from_iter(
+                changed
+                    .iter()
+                    .map(|at| (at * 1000, json!({"id": at}), false)),
+            );
             for _round in 0..2 {
                 update_cause(&mut alert, &series, reasons, &changes);
-                assert_eq!(alert.change, Some(json!(expected)), "{rule:?}");
-                assert_eq!(alert.other_changes.contains(&json!(5)), expected != 5);
+                assert_eq!(alert.change, Some(json!({"id": expected})), "{rule:?}");
+                assert_eq!(
+                    alert.other_changes.contains(&json!({"id": 5})),
+                    expected != 5
+                );
                 assert!(alert.since >= expected * 1000);
             }
         }

@@ -50,9 +50,9 @@
 //! is. If Redis doesn't respond, the node counts by itself. If the node that owns a counter in the
 //! cluster doesn't respond, the node also counts by itself, and allows its proportion of the limit.
 //!
-//! With a `sync_rate` above 0, a client's first request in a window waits for Redis, and so does
-//! the first one after a pause, for at most 100 ms. Without Redis, the node continues from the last
-//! counts that it knows. With 0, it knows none and starts again.
+//! With a `sync_rate` above 0, a client's first request in a window waits for Redis, for up to
+//! twice its timeout. The first one after a pause waits for at most 100 ms. Without Redis, the node
+//! continues from the last counts that it knows. With 0, it knows none and starts again.
 //!
 //! With `cluster` and sliding windows, a client's first request in a window waits until the node
 //! knows how many it sent in the previous one. Close to the limit, further requests wait for a
