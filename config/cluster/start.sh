@@ -24,7 +24,7 @@ trap 'kill $nodes 2>/dev/null || true; wait' INT TERM EXIT
 for n in 1 2 3; do
     "$program" start -c "$here/node-$n.conf" -p "$folder/node-$n" > "$folder/node-$n.log" 2>&1 &
     nodes="$nodes $!"
-    echo "node $n: proxy http://localhost:8${n}00, Admin API http://localhost:8${n}01, log $folder/node-$n.log"
+    echo "node $n: proxy http://localhost:8${n}00, Admin API http://localhost:8${n}01, console http://localhost:8${n}02, log $folder/node-$n.log"
 done
 echo "Waiting for the nodes to find each other..."
 for n in 1 2 3; do

@@ -265,7 +265,11 @@ export function gistOf(effects: string[], items: unknown[] = []): string {
   const texts = [
     ...effects.map((effect) => effect.replace(/\([^()]*\/s in the last [^()]*\)/, "")),
     ...items.map((item) =>
-      JSON.stringify(item, (field, value) => (TIMES.includes(field) ? undefined : value)),
+      JSON.stringify(item, (field, value) => {
+        // a plugin's own fields can have the same names
+        if (field === "config") return JSON.stringify(value);
+        return TIMES.includes(field) ? undefined : value;
+      }),
     ),
   ];
   return texts.sort().join("\n");

@@ -2,6 +2,7 @@
 
 import { apiPath, get, type Row } from "./api.svelte";
 import { duration, grouped } from "./format";
+import { isSecretName, secretStart } from "./secrets";
 
 export interface Field {
   name: string;
@@ -14,6 +15,8 @@ export interface Field {
   len_min?: number;
   /** Whether it has a secret. Also set for those that the gateway calls `sensitive`. */
   encrypted?: boolean;
+  /** Whether it is a nested field with a name such as `client_secret`. */
+  hasSecretName?: boolean;
   /** Whether the gateway makes up a value if there is none. */
   auto?: boolean;
   referenceable?: boolean;
@@ -48,11 +51,12 @@ interface Checked {
   alternatives: string[];
 }
 
-const FIXED = ["id", "created_at", "updated_at", "cert_digest"];
+/** The gateway sets these fields of entities. Nested fields can have the same names. */
+const FIXED = ["id", "created_at", "updated_at", "cert_digest", "user_token_ident"];
 
 /** Fields that people can't set, and those that this gateway doesn't support. */
-function isFixed(name: string, definition: Row): boolean {
-  return FIXED.includes(name) || "eq" in definition || name.endsWith("_ident");
+function isFixed(path: string, definition: Row): boolean {
+  return FIXED.includes(path) || "eq" in definition;
 }
 
 /** The ends of the names of fields for which spaces around a value are never meant. */
@@ -79,6 +83,7 @@ function read(name: string, definition: Row, checked: Checked, path: string): Fi
     type: definition.type ?? "any",
     fields: definition.fields && fieldsOf(definition, checked, below),
     elements: elements && read("", { ...inherited, ...elements }, checked, below),
+    hasSecretName: !!path && isSecretName(name),
     isAlternative: checked.alternatives.includes(own),
     isChecked: checked.all.includes(own),
   };
@@ -94,7 +99,7 @@ function fieldsOf(record: Row, above: Checked = { all: [], alternatives: [] }, p
   };
   return record.fields.flatMap((entry: Row) =>
     Object.entries(entry)
-      .filter(([name, definition]) => !isFixed(name, definition as Row))
+      .filter(([name, definition]) => !isFixed(path + name, definition as Row))
       .map(([name, definition]) => read(name, definition as Row, checked, path)),
   );
 }
@@ -275,19 +280,33 @@ export function isVaultReference(value: unknown): boolean {
   return typeof value === "string" && value.startsWith("{vault://");
 }
 
-type Replace = (secret: unknown, field: Field) => unknown;
+/** `lead` is the start of a text that isn't secret, such as the name of a header. */
+type Replace = (secret: unknown, field: Field, lead?: string) => unknown;
 
 /** A value with each secret replaced, including those in its records, lists and maps. */
-function withSecrets(field: Field | undefined, value: any, replace: Replace): unknown {
+function withSecrets(
+  field: Field | undefined,
+  value: any,
+  replace: Replace,
+  isNamed = field?.hasSecretName,
+): unknown {
   if (!field || !value || isVaultReference(value)) return value;
   const { encrypted, fields, elements } = field;
-  if (typeof value === "object" && elements) {
-    const each = (item: unknown) => withSecrets(elements, item, replace);
-    if (Array.isArray(value)) return value.map(each);
-    return Object.fromEntries(Object.entries(value).map(([name, own]) => [name, each(own)]));
+  const isNested = typeof value === "object";
+  if (encrypted && !(isNested && elements)) return replace(value, field);
+  if (fields) return value.constructor === Object ? withAllSecrets(fields, value, replace) : value;
+  if (isNested) {
+    const each = (item: unknown, name = "") =>
+      withSecrets(elements ?? field, item, replace, isNamed || isSecretName(name));
+    if (Array.isArray(value)) return value.map((item) => each(item));
+    return Object.fromEntries(Object.entries(value).map(([name, own]) => [name, each(own, name)]));
   }
-  if (encrypted) return replace(value, field);
-  return fields && value.constructor === Object ? withAllSecrets(fields, value, replace) : value;
+  if (typeof value !== "string" || field.one_of) return value;
+  // a mask that was moved or renamed must not be saved as text
+  if (isNamed || value.includes(MASK)) return replace(value, field);
+  // a mask would hide the rest of a script
+  const start = field.multiline ? undefined : secretStart(value);
+  return start ? replace(value, field, value.slice(0, start)) : value;
 }
 
 function withAllSecrets(fields: Field[], value: Row, replace: Replace): Row {
@@ -300,12 +319,16 @@ function withAllSecrets(fields: Field[], value: Row, replace: Replace): Row {
 
 /** The secrets of a document. Several in a field are numbered, as people can move or delete some. */
 function masksOf(fields: Field[], stored: Row): { field: Field; secret: unknown; mask: string }[] {
-  const found = new Map<Field, unknown[]>();
-  withAllSecrets(fields, stored, (secret, field) =>
-    found.set(field, [...(found.get(field) ?? []), secret]),
+  const found = new Map<Field, [unknown, string][]>();
+  withAllSecrets(fields, stored, (secret, field, lead = "") =>
+    found.set(field, [...(found.get(field) ?? []), [secret, lead + MASK]]),
   );
   return [...found].flatMap(([field, own]) =>
-    own.map((secret, at) => ({ field, secret, mask: own.length > 1 ? `${MASK} ${at + 1}` : MASK })),
+    own.map(([secret, mask], at) => ({
+      field,
+      secret,
+      mask: own.length > 1 ? `${mask} ${at + 1}` : mask,
+    })),
   );
 }
 
@@ -343,7 +366,7 @@ const MAX_LENGTH = 200;
 
 /** A value as people read it, without secrets. */
 export function readable(field: Field, value: unknown): string {
-  value = withSecrets(field, value, () => MASK);
+  value = withSecrets(field, value, (_secret, _field, lead = "") => lead + MASK);
   if (typeof value === "number" && field.unit) {
     return field.unit === "ms"
       ? duration(value)
@@ -460,14 +483,17 @@ export function located(errors: unknown, path: string[] = []): string[] {
   return [...new Set(lines)];
 }
 
-/** Whether one of these values belongs to a field for secrets. */
+/** Whether one of these values belongs to a field for secrets, or looks like a secret. */
 export function hasSecrets(fields: Field[], value: Row): boolean {
   return fields.some((field) => {
     const { encrypted, referenceable, fields: inner } = { ...field.elements, ...field };
     const nested = inner ?? field.elements?.fields;
     if (value[field.name] == null) return false;
     if (encrypted || referenceable) return true;
-    return !!nested && [value[field.name]].flat().some((each) => hasSecrets(nested, each ?? {}));
+    const items = [value[field.name]].flat();
+    let isFound = items.some((each) => typeof each === "string" && secretStart(each));
+    withSecrets(field, value[field.name], () => (isFound = true));
+    return isFound || (!!nested && items.some((each) => hasSecrets(nested, each ?? {})));
   });
 }
 

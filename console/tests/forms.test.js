@@ -383,11 +383,17 @@ test("a certificate and its key can be chosen one after the other", async () => 
   const page = await open(browser, node, `/certificates/${id}`);
   await page.getByRole("button", { name: "Replace" }).click();
   const input = page.getByLabel("Certificate and private key", { exact: true });
-  for (const [name, text] of Object.entries(certificate(["files.test"], 90))) {
+  const files = certificate(["files.test"], 90);
+  for (const [name, text] of Object.entries(files)) {
     await input.setInputFiles({ name, mimeType: "text/plain", buffer: Buffer.from(text) });
   }
   await page.getByRole("row", { name: "Names" }).waitFor();
   assert.equal(await input.inputValue(), "");
+  const sent = page.waitForRequest((request) => request.method() === "PATCH");
+  await page.getByRole("button", { name: "Replace certificate" }).click();
+  assert.deepEqual((await sent).postDataJSON(), files);
+  await page.getByText("Replaced the certificate").waitFor();
+  assert.equal((await node.get(`/certificates/${id}`)).cert, files.cert);
   await close(page);
 });
 

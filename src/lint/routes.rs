@@ -2,8 +2,9 @@
 //! without limits; upstreams without targets; services whose protocol is not supported.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use regex::Regex;
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
@@ -19,6 +20,10 @@ use crate::snapshot::{RouteEntry, Snapshot};
 
 /// Maximum number of a service's hosts to try for each route.
 const MAX_HOSTS: usize = 32;
+
+/// What only regular expressions have. The same as `REGEX` in `console/src/hints.ts`.
+static REGEX_SYNTAX: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"[\\|]|\[.+\]|\.[*+]|\(\?|\)[?*+]|\$$").expect("a valid pattern"));
 
 type HostsByService<'a> = HashMap<Uuid, BTreeSet<&'a str>>;
 
@@ -449,11 +454,8 @@ fn may_respond(plugin: &Descriptor) -> bool {
 
 /// A path of a route that looks like a regular expression, but doesn't start with `~`.
 fn unmarked_pattern(route: &Route) -> Option<&String> {
-    let signs = ["(?", ".*", ".+", "\\", "[^", "]+", "]*", "]{", "|"];
-    route.paths.iter().flatten().find(|path| {
-        !path.starts_with('~')
-            && (path.ends_with('$') || signs.iter().any(|sign| path.contains(sign)))
-    })
+    let mut paths = route.paths.iter().flatten();
+    paths.find(|path| !path.starts_with('~') && REGEX_SYNTAX.is_match(path))
 }
 
 fn has_placeholder(path: &str) -> bool {

@@ -42,6 +42,20 @@ fn limited(mut document: Value) -> Value {
 }
 
 #[test]
+fn classes_and_repeated_groups_need_a_tilde() {
+    for (path, expected) in [
+        ("/v[12]/users", true),
+        ("/(ab)+", true),
+        ("/items(1)", false),
+        ("~/v[12]", false),
+    ] {
+        let found = linted(json!({"routes": [{"name": "r", "paths": [path]}]}));
+        let is_found = found.iter().any(|each| each.rule == "regex-without-tilde");
+        assert_eq!(is_found, expected, "{path}");
+    }
+}
+
+#[test]
 fn routes_behind_others_are_found() {
     let routes = json!([
         {"name": "all", "paths": ["/"]},

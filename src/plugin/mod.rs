@@ -85,7 +85,7 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// Whether the plugin lets a consumer through, if its configuration alone decides that. Used
     /// for `GET /consumers/{consumer}/access`, and to know whether routes are public.
     const ADMISSION: Option<AdmissionCheck> = None;
-    /// Whether the plugin can set the consumer, although it requires no credential.
+    /// Whether the plugin can set the consumer or groups, although it requires no credential.
     const MAY_IDENTIFY: bool = false;
     /// Whether the plugin responds to requests itself, such as those for tokens. Its route is then
     /// useful without a service.

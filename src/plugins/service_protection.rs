@@ -56,8 +56,8 @@ pub struct Config {
     window_type: Option<String>,
     /// Maximum number of requests for each window.
     limit: Vec<f64>,
-    /// Seconds between syncs with Redis. 0 counts each request there, -1 none. With `cluster`, all
-    /// values except -1 mean the same.
+    /// Seconds between syncs with Redis. 0 syncs on every request, and -1 never syncs. The
+    /// `cluster` strategy shares counts unless this is -1.
     sync_rate: Option<f64>,
     /// Plugins with the same namespace share the counters of a service.
     #[field(derived)]

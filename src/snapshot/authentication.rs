@@ -4,7 +4,7 @@ use schema::Value;
 
 use crate::catalog::Catalog;
 use crate::model::PluginRow;
-use crate::plugin::{ConfigView, Descriptor, Purpose};
+use crate::plugin::{ConfigView, Descriptor, Phases, Purpose};
 use crate::snapshot::{RouteEntry, Snapshot};
 
 /// The anonymous consumer. Plugins that have one are alternatives to each other.
@@ -29,13 +29,12 @@ pub fn accepts_oauth2_tokens(row: &PluginRow) -> bool {
     methods.any(|method| method == "kong_oauth2")
 }
 
-/// Whether a plugin provides groups from a token, a directory or a certificate.
+/// Whether an authentication plugin provides groups from a token, a directory or a certificate.
 pub fn provides_groups(row: &PluginRow) -> bool {
     match row.name.as_str() {
         "openid-connect" => ["authenticated_groups_claim", "consumer_groups_claim"]
             .iter()
             .any(|claim| row.config[claim].get(0).is_some()),
-        "pre-function" => row.config.to_string().contains("authenticated_groups"),
         "ldap-auth-advanced" => true,
         _ => row.config["skip_consumer_lookup"] == true,
     }
@@ -61,8 +60,8 @@ pub(super) fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Ca
 }
 
 impl Snapshot {
-    /// Whether a plugin of a route may check the groups that an authentication plugin provides,
-    /// instead of a consumer's own.
+    /// Whether a plugin of a route may check groups that another plugin provides, instead of
+    /// those of a known consumer.
     pub fn checks_external_groups(
         &self,
         entry: &RouteEntry,
@@ -80,9 +79,21 @@ impl Snapshot {
             .filter_map(|each| each.pick(None, &[]))
             .any(|each| matches!(each.descriptor.purpose, Purpose::Authentication(_)));
         plugin.name == "acl"
-            && running().any(|row| provides_groups(&row))
+            && (running().any(|row| provides_groups(&row))
+                || self.may_identify_before(entry, plugin))
             && (!has_consumer
                 || !authenticates
                 || running().any(|row| row.config["always_use_authenticated_groups"] == true))
+    }
+
+    /// Whether Lua code or a session can set the consumer or groups before a plugin runs.
+    fn may_identify_before(&self, entry: &RouteEntry, plugin: &Descriptor) -> bool {
+        let planned = entry.plan.plugins.iter();
+        planned
+            .filter_map(|each| each.pick(None, &[]))
+            .take_while(|each| each.descriptor.name != plugin.name)
+            .filter(|each| each.phases.has(Phases::ACCESS))
+            .chain(self.rewriters())
+            .any(|each| each.descriptor.may_identify)
     }
 }

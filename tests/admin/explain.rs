@@ -711,6 +711,23 @@ fn acl_is_not_tried_with_groups_from_lua() {
 }
 
 #[test]
+fn acl_is_not_tried_after_lua_that_may_set_the_consumer() {
+    let code = "kong.client.authenticate(kong.client.load_consumer('anna', true), { id = 'u' })";
+    for (plugin, phase, status) in [
+        ("pre-function", "access", None),
+        ("pre-function", "rewrite", None),
+        ("pre-function", "log", Some(401)),
+        ("post-function", "access", Some(401)),
+    ] {
+        let node = Node::with_route_to(&Upstream::start("ok"), &[]);
+        node.add_plugin(plugin, json!({phase: [code]}));
+        node.add_plugin("acl", json!({"allow": ["staff"]}));
+        let explained = node.admin.post("/explain", json!({"url": "/"})).expect(200);
+        assert_eq!(explained["response"]["status"], json!(status), "{phase}");
+    }
+}
+
+#[test]
 fn oauth2_rejects_a_consumer_without_a_credential() {
     let (explained, access) = for_anna(&[("oauth2", json!({"enable_client_credentials": true}))]);
     assert_eq!(explained["response"]["status"], 401);

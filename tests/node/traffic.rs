@@ -189,12 +189,15 @@ fn an_open_alert_names_a_bad_fix() {
         });
         alert
     };
+    let port = node.admin.get("/services/s").expect(200)["port"].clone();
     let minor = blame(json!({"read_timeout": 50}), "read_timeout");
     for _ in 0..5 {
         assert_eq!(node.proxy.get("/slow").status, 504);
     }
     let outage = blame(json!({"port": 1}), "port");
     assert_eq!(outage["other_changes"][0], minor["change"], "{outage}");
+    let undone = blame(json!({"port": port}), "read_timeout");
+    assert_eq!(undone["since"], minor["since"], "{undone}");
 }
 
 #[test]

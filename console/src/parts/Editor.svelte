@@ -34,6 +34,7 @@
     withoutSolved,
     type Field,
   } from "../schema";
+  import { repeatsPairs } from "../secrets";
   import type { Selected } from "../selection.svelte";
   import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
   import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
@@ -160,7 +161,9 @@
   const unsolved = $derived(withoutSolved(errors, rejected, $state.snapshot(doc)));
   const invalid = $derived(messagesOf(unsolved).length);
   const takesLinks = $derived(!isNew && !only && SHARED.includes(kind.path));
-  const canShare = $derived(takesLinks && changed > 0 && !hasSecrets(fields, body));
+  const canShare = $derived(
+    takesLinks && changed > 0 && !hasSecrets(fields, body) && !repeatsPairs(body, before),
+  );
 
   const choosesScope = $derived(!!plugin && isReady && !targets.length && !parent);
   const isGlobal = $derived(choosesScope && !SCOPE.some((name) => doc[name]));

@@ -129,7 +129,7 @@
       const rest = own.filter((request) => request.status !== status);
       const statuses = [...new Set(rest.map((request) => request.status))].join(", ");
       return [
-        { share: share(usual), status, reason, isFailure },
+        { share: share(usual), status, reason: reason?.replace(`${plugin}: `, ""), isFailure },
         { share: share(rest), status: 0, reason: statuses, isFailure },
       ].filter((loss) => loss.share);
     });

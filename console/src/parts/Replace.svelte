@@ -51,10 +51,13 @@
     dialog.showModal();
   }
 
-  /** The blocks of a PEM file: private keys, or everything else. */
+  /** The blocks of a PEM file: private keys, or everything else. Each ends its last line. */
   function blocks(pem: string, isKey: boolean): string {
     const found = pem.match(/-----BEGIN ([\w ]+)-----[^]*?-----END \1-----/g) ?? [];
-    return found.filter((block) => /PRIVATE KEY/.test(block) === isKey).join("\n");
+    return found
+      .filter((block) => /PRIVATE KEY/.test(block) === isKey)
+      .map((block) => block + (block.includes("\r\n") ? "\r\n" : "\n"))
+      .join("");
   }
 
   const body = $derived({ cert: blocks(text, false), key: blocks(text, true) });
@@ -66,7 +69,7 @@
     const chosen = (await Promise.all(files.map((file) => file.text()))).join("\n");
     const [cert, key] = [blocks(chosen, false), blocks(chosen, true)];
     // the certificate and its key can be chosen one after the other
-    text = cert || key ? `${cert || body.cert}\n${key || body.key}` : chosen;
+    text = cert || key ? (cert || body.cert) + (key || body.key) : chosen;
     await preview();
   }
 

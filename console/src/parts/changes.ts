@@ -178,7 +178,7 @@ export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit
   const names = [...new Set([...Object.keys(before), ...Object.keys(after)])];
   return names.flatMap((name) => {
     const [old, now] = [before[name] ?? null, after[name] ?? null];
-    if (BY_ITSELF.includes(name) || JSON.stringify(old) === JSON.stringify(now)) return [];
+    if (BY_ITSELF.includes(path + name) || JSON.stringify(old) === JSON.stringify(now)) return [];
     const field = path + name;
     const known = fields.find((each) => each.name === name);
     const [from, to] = [old, now].map((value) => withNames(field, value));

@@ -43,11 +43,12 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
   // those of consumers would need the consumers too
   const plugins = found.filter((plugin) => !plugin.consumer && !plugin.consumer_group);
   const names = new Map([...services, ...routes].map((row) => [row.id, usableName(row)]));
+  const visible = (fields: Field[], row: Row) => (masks ? masked(fields, row, row) : row);
 
   async function listed(own: Row[]): Promise<Row> {
     const entries = own.map(async (plugin) => {
       const fields = await schemaOf("plugins", plugin.name);
-      return entryOf("plugins", fields, masks ? masked(fields, plugin, plugin) : plugin);
+      return entryOf("plugins", fields, visible(fields, plugin));
     });
     return own.length ? { plugins: await Promise.all(entries) } : {};
   }
@@ -61,7 +62,7 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
     const own = routes.filter((route) => route.service?.id === service);
     return Promise.all(
       own.map(async (route) => ({
-        ...entryOf("routes", forRoutes, { ...route, service: null }),
+        ...entryOf("routes", forRoutes, { ...visible(forRoutes, route), service: null }),
         ...(await pluginsOf("route", route.id)),
       })),
     );

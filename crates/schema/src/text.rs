@@ -192,7 +192,9 @@ pub fn percent_encoded(text: &str) -> Result<(), String> {
 fn url(value: &Value) -> Result<(), String> {
     let url = crate::url::Url::parse(of(value));
     require(url.host.is_some(), || "missing host in url".to_owned())?;
-    require(url.scheme.is_some(), || "missing scheme in url".to_owned())
+    require(url.scheme.is_some(), || "missing scheme in url".to_owned())?;
+    let is_valid = url.port.is_none_or(|port| port.parse::<u16>().is_ok());
+    require(is_valid, || "invalid port in url".to_owned())
 }
 
 /// The rule of [`HttpUrl`].
@@ -295,6 +297,8 @@ mod tests {
         );
         assert_eq!(refused(url, "foo"), "missing host in url");
         assert_eq!(refused(url, "//a/"), "missing scheme in url");
+        assert_eq!(refused(url, "http://a:99999"), "invalid port in url");
+        assert!(url(&"http://u:p@[::1]:65535".into()).is_ok());
         assert!(url(&"http://a/".into()).is_ok());
     }
 

@@ -1,5 +1,6 @@
 //! Finds the change that came before a problem.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use actix_web::rt::task::spawn_blocking;
@@ -247,6 +248,20 @@ impl EarlierChange {
         Some(shown)
     }
 
+    /// Whether it does the opposite of an earlier change, as a revert or by hand.
+    pub fn undoes(&self, earlier: &Self) -> bool {
+        if self.rows.len() != earlier.rows.len() {
+            return false;
+        }
+        let results = self.rows.iter().map(|row| (row.id, &row.after));
+        let results: HashMap<_, _> = results.collect();
+        let fields = |version: &Option<Arc<Row>>| version.as_deref().map(without_labels);
+        earlier.rows.iter().all(|row| {
+            let result = results.get(&row.id);
+            result.is_some_and(|result| fields(result) == fields(&row.before))
+        })
+    }
+
     /// Whether it created the route or its service, so that a revert can't repair the route. If it
     /// also moved the route to the new service, a revert moves it back.
     fn is_creation(&self, scope: &RouteScope) -> bool {
@@ -292,14 +307,15 @@ fn affects_requests(changed: &ChangedRow) -> bool {
     let (Some(before), Some(after)) = (&changed.before, &changed.after) else {
         return true;
     };
-    let [before, after] = [before, after].map(|row| {
-        // services refer to upstreams by name
-        let is_label = [Route::entity().name, Service::entity().name].contains(&row.schema.name);
-        let mut fields = row.object();
-        fields.retain(|name, _| !(LABELS.contains(&name.as_str()) || is_label && name == "name"));
-        fields
-    });
-    before != after
+    without_labels(before) != without_labels(after)
+}
+
+fn without_labels(row: &Row) -> schema::Object {
+    // services refer to upstreams by name
+    let is_label = [Route::entity().name, Service::entity().name].contains(&row.schema.name);
+    let mut fields = row.object();
+    fields.retain(|name, _| !(LABELS.contains(&name.as_str()) || is_label && name == "name"));
+    fields
 }
 
 /// Whether the change of a service can make the gateway reject requests.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::cause::MAX_DISTANCE;
+use super::cause::{EarlierChange, MAX_DISTANCE};
 use super::requests::{CLOCK_TOLERANCE, MAX_OTHER_CHANGES, MIN_FAILED, counted, relevant, share};
 use super::{Alert, AlertRule};
 use crate::admin::node::series::FoundSeries;
@@ -31,6 +31,57 @@ pub struct Escalation {
     at: u64,
     /// When a change must have been made to be the cause.
     causes: Range<u64>,
+}
+
+/// What an alert said before its problem escalated.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DisplacedCause {
+    /// The time of the change that is named instead.
+    pub displaced_at: u64,
+    since: u64,
+    change: Option<Value>,
+    other_changes: Vec<Value>,
+}
+
+/// The periods from a change to the one that undid it, starting with the last change before the
+/// problem. The newest of `changes` comes first.
+pub fn undone(alert: &Alert, changes: &[&EarlierChange]) -> Vec<Range<u64>> {
+    let first = alert.displaced.first();
+    let since = first.map_or(alert.since, |cause| cause.since);
+    let later = changes.iter().filter(|change| change.at() > since).count();
+    let (mut in_effect, mut periods) = (Vec::<&EarlierChange>::new(), Vec::new());
+    for change in changes.iter().take(later + 1).rev() {
+        match in_effect.iter().rposition(|earlier| change.undoes(earlier)) {
+            Some(index) => periods.push(in_effect.remove(index).at()..change.at()),
+            None => in_effect.push(change),
+        }
+    }
+    periods
+}
+
+/// Names the earlier cause again if the later one was undone, but the share of affected requests
+/// is still above `limit`.
+pub fn restore_cause(alert: &mut Alert, series: &FoundSeries, undone: &[Range<u64>], limit: f64) {
+    let (rule, steps) = (alert.rule, steps_with_requests(alert.rule, series));
+    let is_back = |cause: &mut DisplacedCause| {
+        let period = undone.iter().find(|each| each.start == cause.displaced_at);
+        let after = period.and_then(|period| share_after(rule, &steps, period.end + DELAY));
+        after.is_some_and(|share| share > limit)
+    };
+    while let Some(cause) = alert.displaced.pop_if(is_back) {
+        alert.since = cause.since;
+        alert.change = cause.change;
+        alert.other_changes = cause.other_changes;
+    }
+}
+
+/// Each with its start.
+fn steps_with_requests(rule: AlertRule, series: &FoundSeries) -> Vec<(u64, RequestTotals)> {
+    let steps = series.steps.iter();
+    steps
+        .map(|(step, all)| (u64::from(*step) * STEP, RequestTotals::from(all)))
+        .filter(|(_, all)| relevant(rule, all.requests, all.rejected) > 0)
+        .collect()
 }
 
 /// When a new reason appeared that three quarters of the last requests have. `requests` has the
@@ -58,12 +109,10 @@ pub fn update_cause(
     series: &FoundSeries,
     new_reasons: &[Escalation],
     changes: &[(u64, Value, bool)],
+    undone: &[Range<u64>],
 ) {
     let (rule, since) = (alert.rule, alert.since);
-    let steps = series.steps.iter();
-    let steps = steps.map(|(step, all)| (u64::from(*step) * STEP, RequestTotals::from(all)));
-    let mut steps: Vec<_> = steps.collect();
-    steps.retain(|(_, all)| relevant(rule, all.requests, all.rejected) > 0);
+    let mut steps = steps_with_requests(rule, series);
     // reasons come first, as their times are exact
     let mut escalations = new_reasons.to_vec();
     escalations.retain(|new| new.at > since && persists(rule, &steps, new.at));
@@ -76,7 +125,19 @@ pub fn update_cause(
         suspects.retain(|(time, ..)| *time > oldest && causes.contains(time));
         suspects.sort_by_key(|(time, _, fits)| (!*fits, time.abs_diff(at)));
         let mut suspects = suspects.into_iter();
-        if let Some((time, shown, _)) = suspects.next() {
+        if let Some((time, shown, _)) = suspects.next()
+            // a change and its revert cancel out
+            && !undone.iter().any(|each| [each.start, each.end].contains(time))
+        {
+            if alert.displaced.len() >= MAX_OTHER_CHANGES {
+                alert.displaced.remove(0);
+            }
+            alert.displaced.push(DisplacedCause {
+                displaced_at: *time,
+                since,
+                change: alert.change.clone(),
+                other_changes: alert.other_changes.clone(),
+            });
             let others = suspects.map(|(_, shown, _)| shown.clone());
             let earlier = alert.change.replace(shown.clone()).into_iter();
             let all = earlier.chain(others).chain(alert.other_changes.clone());
@@ -176,13 +237,20 @@ mod tests {
                     .map(|at| (at * 1000, json!({"id": at}), false)),
             );
             for _round in 0..2 {
-                update_cause(&mut alert, &series, reasons, &changes);
+                update_cause(&mut alert, &series, reasons, &changes, &[]);
                 assert_eq!(alert.change, Some(json!({"id": expected})), "{rule:?}");
                 assert_eq!(
                     alert.other_changes.contains(&json!({"id": 5})),
                     expected != 5
                 );
                 assert!(alert.since >= expected * 1000);
+            }
+            // after a revert, the first cause is only back if the problem goes on
+            let undone = [0..1, expected * 1000..expected * 1000 + 1];
+            for (limit, expected) in [(1.0, expected), (0.01, 5)] {
+                restore_cause(&mut alert, &series, &undone, limit);
+                update_cause(&mut alert, &series, reasons, &changes, &undone);
+                assert_eq!(alert.change, Some(json!({"id": expected})), "{rule:?}");
             }
         }
     }

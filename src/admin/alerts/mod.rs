@@ -237,6 +237,9 @@ pub struct Alert {
     /// Only for the next coordinator, not for clients.
     #[serde(default)]
     loss: Option<lost::RouteLoss>,
+    /// Likewise. The latest is the last.
+    #[serde(default)]
+    displaced: Vec<escalation::DisplacedCause>,
 }
 
 impl Alert {
@@ -256,6 +259,7 @@ impl Alert {
             detail: None,
             extent: json!({}),
             loss: None,
+            displaced: before.map_or_else(Vec::new, |before| before.displaced.clone()),
         }
     }
 
@@ -534,6 +538,7 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let mut shown = json!(alert);
     if let Some(fields) = shown.as_object_mut() {
         fields.remove("loss");
+        fields.remove("displaced");
     }
     let other = alert.extent["route"].as_str().and_then(uuid);
     if other.is_some_and(|id| call.catalog.get("routes", &id).is_none()) {

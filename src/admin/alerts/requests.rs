@@ -313,6 +313,9 @@ async fn find_starts(
     let earliest = examined
         .clone()
         .map(|route| onset_after(route, &[]).period.start);
+    // a bad fix can be undone much later
+    let displaced = examined.clone().flat_map(|route| &route.alert.displaced);
+    let earliest = earliest.chain(displaced.map(|cause| cause.displaced_at));
     let from = earliest.min().unwrap_or_default();
     let changes = cause::changes(context, from.saturating_sub(cause::MAX_DISTANCE), u64::MAX).await;
     let problems = examined
@@ -329,14 +332,14 @@ async fn find_starts(
         }
         let affecting = changes.iter().filter_map(|change| {
             let shown = change.affecting(&scope, catalog, &context.schemas)?;
-            Some((change.at(), shown, change.fits_reasons(&scope)))
+            Some((change, (change.at(), shown, change.fits_reasons(&scope))))
         });
-        let affecting: Vec<_> = affecting.take(MAX_CANDIDATES).collect();
+        let (own, affecting): (Vec<_>, Vec<_>) = affecting.take(MAX_CANDIDATES).unzip();
         let changed: Vec<u64> = affecting.iter().map(|(at, ..)| *at).collect();
         let onset = onset_after(route, &changed);
         pauses.extend(possible_pauses(route, &onset, &changed));
         onsets.push(onset);
-        candidates.push((affecting, scope.callers.new_reasons));
+        candidates.push((affecting, scope.callers.new_reasons, own));
     }
     let pauses = pause::confirmed(context, pauses).await;
     let last_pause = |onset: &Onset| {
@@ -351,7 +354,7 @@ async fn find_starts(
     let times = onset::times(context, &onsets).await;
     let examined = unusual.iter_mut().filter(|route| is_examined(route));
     let examined = examined.zip(&onsets).zip(times).zip(&candidates);
-    for (((route, onset), time), (affecting, _)) in examined {
+    for (((route, onset), time), (affecting, ..)) in examined {
         // without its first request, the problem can have begun anywhere in the step
         let (start, end) = match time {
             Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),
@@ -374,6 +377,7 @@ async fn find_starts(
             continue;
         }
         route.alert.since = start;
+        route.alert.displaced.clear();
         // of the changes since requests last worked, one that fits the reason comes first
         let steps = found.into_iter().flat_map(|found| &found.steps);
         let steps = steps.filter(|(_, counts)| counts.requests > counts.rejected);
@@ -399,9 +403,12 @@ async fn find_starts(
         }
     }
     let examined = unusual.iter_mut().filter(|route| is_examined(route));
-    for (route, (affecting, new_reasons)) in examined.zip(&candidates) {
+    for (route, (affecting, new_reasons, own)) in examined.zip(&candidates) {
         if let Some(found) = series.get(&route.row.id.to_string()) {
-            escalation::update_cause(&mut route.alert, found, new_reasons, affecting);
+            let limit = limit(route.rule, route.usual);
+            let undone = &escalation::undone(&route.alert, own);
+            escalation::restore_cause(&mut route.alert, found, undone, limit);
+            escalation::update_cause(&mut route.alert, found, new_reasons, affecting, undone);
         }
     }
 }

@@ -353,6 +353,8 @@ fn the_region_can_be_in_the_environment() {
 fn proxies_are_http_servers() {
     let found = rejected_config::<AwsLambda>(json!({"proxy_url": "https://a.test"}));
     assert_eq!(found["@entity"][0], "proxy_url scheme must be http");
+    let found = rejected_config::<AwsLambda>(json!({"proxy_url": "http://a.test:99999"}));
+    assert!(found.to_string().contains("invalid port in url"), "{found}");
     rejected_config::<AwsLambda>(json!({"aws_key": "a"}));
     let proxy = HttpProxy::at("http://ann:p%20w@p.test:3128");
     assert_eq!((proxy.host.as_str(), proxy.port), ("p.test", 3128));

@@ -72,8 +72,8 @@ pub struct Config {
     pub window_type: Option<String>,
     /// Maximum number of requests for each window.
     pub limit: Vec<f64>,
-    /// Seconds between syncs with Redis. 0 counts each request there, -1 none. With `cluster`, all
-    /// values except -1 mean the same.
+    /// Seconds between syncs with Redis. 0 syncs on every request, and -1 never syncs. The
+    /// `cluster` strategy shares counts unless this is -1.
     pub sync_rate: Option<f64>,
     /// Plugins with the same namespace share their counters.
     #[field(derived, shared_name)]

@@ -100,8 +100,19 @@ impl PostgresHealth {
         self.behind().or_else(|| self.refusal())
     }
 
-    /// The node has failed to look for changes.
+    /// The node has failed to look for changes. The error replaces earlier reasons for that.
     pub(super) fn failed_to_check(&self, error: &PostgresError) {
+        for reason in [&self.behind, &self.refusal] {
+            if let Some(reason) = &mut *reason.lock() {
+                reason.clone_from(error);
+            }
+        }
+        // the server has responded to the queries, and the node knows whether it is behind
+        let is_compared = *error == PostgresError::LostChanges
+            || (error.prevents_following() && !error.is_refusal() && self.behind().is_some());
+        if is_compared {
+            *self.refusal.lock() = None;
+        }
         if error.is_refusal()
             && self.is_watched.load(Ordering::Relaxed)
             && self.refusal.lock().replace(error.clone()).is_none()
@@ -131,7 +142,9 @@ impl PostgresHealth {
         if refusal.is_some() {
             self.recover_from(PostgresError::is_refusal);
         }
-        if self.behind.lock().take().is_some() || refusal.is_some() {
+        let behind = self.behind.lock().take();
+        if let Some(reason) = behind.or(refusal) {
+            self.recover_from(|error| *error == reason && error.prevents_following());
             tracing::info!("following the changes of other nodes again");
         }
     }
@@ -202,7 +215,7 @@ impl PostgresHealth {
         self.recover_from(|_| true);
     }
 
-    fn recover_from(&self, recovered: fn(&PostgresError) -> bool) {
+    fn recover_from(&self, recovered: impl Fn(&PostgresError) -> bool) {
         let ended = self
             .outage
             .lock()
@@ -270,6 +283,48 @@ mod tests {
         assert_eq!(known, Some(unavailable()));
         health.reached();
         assert_eq!(health.known_outage(Duration::ZERO), None);
+    }
+
+    /// Reports an error as `PostgresStore::follow` does.
+    fn fail(health: &PostgresHealth, error: &PostgresError) {
+        health.watch();
+        if error.prevents_following() && !error.is_refusal() {
+            health.fell_behind(error);
+        }
+        health.failed(error);
+        health.failed_to_check(error);
+    }
+
+    #[test]
+    fn the_latest_error_is_the_reason() {
+        use PostgresError::{Diverged, LostChanges, NeedsBootstrap, NeedsMigrations};
+        for first in [NeedsBootstrap, NeedsMigrations, Diverged] {
+            for (last, is_reachable) in [
+                (NeedsBootstrap, false),
+                (unavailable(), false),
+                (NeedsMigrations, true),
+                (LostChanges, true),
+                (Diverged, true),
+            ] {
+                let health = PostgresHealth::default();
+                fail(&health, &first);
+                fail(&health, &last);
+                // a restore alone doesn't close the Admin API
+                let is_restore = first == NeedsBootstrap && last == LostChanges;
+                let case = format!("{first:?}, {last:?}");
+                assert_eq!(
+                    health.outdated(),
+                    (!is_restore).then(|| last.clone()),
+                    "{case}"
+                );
+                assert_eq!(health.problem(), Some(last), "{case}");
+                assert_eq!(health.is_reachable(), is_reachable, "{case}");
+                health.caught_up();
+                health.matches();
+                health.reached();
+                assert_eq!(health.outdated().or(health.problem()), None, "{case}");
+            }
+        }
     }
 
     #[test]
