@@ -43,15 +43,20 @@ fn changes_reach_all_nodes_and_can_be_read_with_sql() {
     wait_for("the route is gone", || other.proxy.responds_with(404, "/"));
 }
 
+/// Changes only wait for nodes that report their versions.
+fn wait_for_reporting_nodes(server: &PostgresServer, count: usize) {
+    let notifying = "SELECT count(*) FROM pg_stat_activity WHERE query ~ '^SELECT (1$|pg_notify)'";
+    wait_for("the nodes report their versions", || {
+        server.query(notifying) == count.to_string()
+    });
+}
+
 #[test]
 fn a_change_is_in_effect_on_the_other_nodes_when_the_call_returns() {
     let server = PostgresServer::start();
     let (mut other, one) = (server.node(&[]), server.node(&[]));
     let add = |name: &str| one.admin.add("/consumers", json!({"username": name}));
-    let notifying = "SELECT count(*) FROM pg_stat_activity WHERE query ~ '^SELECT (1$|pg_notify)'";
-    wait_for("the nodes know each other", || {
-        server.query(notifying) == "2"
-    });
+    wait_for_reporting_nodes(&server, 2);
     for at in 0..30 {
         add(&format!("a{at}"));
         other.admin.get(&format!("/consumers/a{at}")).expect(200);
@@ -316,6 +321,7 @@ fn files_are_imported_and_exported() {
         "_format_version: '3.0'\nservices:\n- name: s\n  host: h.test\n",
     );
     let (prefix, exported) = (folder.path("prefix"), folder.path("out.yml"));
+    wait_for_reporting_nodes(&server, 1);
     let imported = troop(&["config", "db_import", &file, "-p", &prefix], &settings);
     assert!(imported.success, "{}", imported.stderr);
     assert!(!imported.stderr.contains("warning"), "{imported:?}");

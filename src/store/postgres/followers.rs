@@ -21,7 +21,7 @@ const CHANNEL: &str = "troop_versions";
 /// Maximum number of nodes to wait for.
 const MAX_NODES: usize = 1_024;
 /// How long a command waits for nodes to report, as there is no list of them.
-const DISCOVERY_TIME: Duration = Duration::from_millis(250);
+const DISCOVERY_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 struct VersionNotice {
