@@ -22,7 +22,8 @@
 //!
 //! All messages of the user are checked together. With `allow_all_conversation_history`, only the
 //! latest one is. With `match_all_roles`, those of the system and the assistant are checked too.
-//! For completions, `prompt` and `suffix` are checked together.
+//! For completions, `prompt` and `suffix` are checked together. Requests with more than one of
+//! `messages`, `prompt` and `input` are rejected.
 //!
 //! The patterns can't have look-around and backreferences. Clients can express the same in many
 //! ways, so don't rely on patterns alone to protect data.
@@ -167,6 +168,11 @@ impl Plugin for AiPromptGuard {
 impl AiPromptGuard {
     /// The text to check. `None` if the request has no prompt.
     fn prompt(&self, request: &Map<String, Value>) -> Option<String> {
+        // upstreams could use another one than the gateway
+        let fields = ["messages", "prompt", "input"].into_iter();
+        if fields.filter(|name| request.contains_key(*name)).count() > 1 {
+            return None;
+        }
         let Some(messages) = request.get("messages") else {
             let prompt = request.get("prompt")?.as_str()?;
             return Some(match request.get("suffix").map(llm::text) {
@@ -174,10 +180,6 @@ impl AiPromptGuard {
                 _ => prompt.to_owned(),
             });
         };
-        // upstreams could use the other one
-        if request.contains_key("prompt") {
-            return None;
-        }
         let mut texts = Vec::new();
         for message in messages.as_array()?.iter().rev() {
             // some providers treat unknown roles like the user
@@ -275,6 +277,8 @@ mod tests {
         for request in [
             json!({"messages": [{"role": "user", "content": parts}]}),
             json!({"messages": [{"role": "user", "content": "a"}], "prompt": "secret"}),
+            json!({"messages": [{"role": "user", "content": "a"}], "input": "secret"}),
+            json!({"prompt": "a", "input": "secret"}),
             json!({"messages": {"role": "user", "content": "secret"}}),
             json!({"messages": [{"content": "secret"}]}),
             json!({"messages": [{"role": "User", "content": "secret"}]}),

@@ -258,7 +258,7 @@ pub async fn alerts(
             }
         }
     }
-    find_starts(context, catalog, &mut unusual, known.restored_at).await;
+    find_starts(context, catalog, &mut unusual).await;
     unusual.retain(|route| !route.is_unconfirmed);
     let totals = totals(context, &unusual).await;
     let described = unusual.into_iter().map(|route| {
@@ -280,7 +280,6 @@ async fn find_starts(
     context: &Arc<AdminContext>,
     catalog: &Catalog,
     unusual: &mut [UnusualRoute<'_>],
-    restored_at: u64,
 ) {
     // after a change, an open alert may be about another problem
     let has_changed =
@@ -303,7 +302,7 @@ async fn find_starts(
         last,
         steps_before: u32::MAX,
     };
-    let (series, _) = series::collect(context, query).await;
+    let (series, coverage) = series::collect(context, query).await;
     let onset_after = |route: &UnusualRoute<'_>, changed: &[u64]| {
         let found = series.get(&route.row.id.to_string());
         let start = found.and_then(|series| start(series, route.rule, route.usual, changed));
@@ -368,7 +367,8 @@ async fn find_starts(
         let had_worked =
             found.is_some_and(|found| worked_before(found, route.rule, route.usual, began));
         // a problem also seems to begin with the oldest counts, or the first after a restart
-        let is_counted = known >= restored_at && began > u64::from(first + 1) * step * 1000;
+        let is_counted =
+            coverage.is_complete_since(known) && began > u64::from(first + 1) * step * 1000;
         let is_real_start = is_counted || last_pause(onset).is_some() || had_worked;
         // another problem: requests have succeeded in between, and there is another change
         let is_another =

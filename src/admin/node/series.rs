@@ -177,6 +177,13 @@ pub struct SeriesCoverage {
     starts: Vec<u64>,
 }
 
+impl SeriesCoverage {
+    /// Whether no node has started after a time, in milliseconds since the Unix epoch.
+    pub fn is_complete_since(&self, time: u64) -> bool {
+        self.starts.iter().all(|start| start * 1000 <= time)
+    }
+}
+
 /// Adds up the series of all nodes, by ID.
 pub async fn collect(
     context: &Arc<AdminContext>,

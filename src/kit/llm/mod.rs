@@ -65,7 +65,7 @@ pub async fn read(
 
 /// Whether some upstreams would use another prompt or model than the one that the gateway sees.
 fn is_ambiguous(request: &Map<String, Value>) -> bool {
-    let names = ["messages", "model", "prompt", "suffix"];
+    let names = ["input", "messages", "model", "prompt", "suffix"];
     if unique_json::has_other_case(request, &names) {
         return true;
     }
