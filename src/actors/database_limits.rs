@@ -107,7 +107,7 @@ impl DatabaseLimits {
         }
     }
 
-    /// Drops the least used windows, which in a flood of new clients are usually theirs.
+    /// Drops the least used windows, so that a flood of new clients mostly evicts itself.
     fn evict(&self, shard: &mut WindowShard) {
         let mut all = Vec::from_iter(shard.iter().map(|(key, window)| (window.weight(), *key)));
         let (lowest, ..) = all.select_nth_unstable_by(EVICTED, |a, b| a.0.total_cmp(&b.0));

@@ -11,7 +11,7 @@ use crate::plugin::Services;
 use crate::services::disk_cache::DiskCache;
 
 const KEY: &str = "rate limits";
-/// The time between two saves, whose counts a crash loses. Large files are saved less often.
+/// Large files are saved less often. A crash loses the counts since the last save.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 const WINDOWS_PER_SECOND: usize = 2_000;

@@ -168,7 +168,7 @@ impl Plugin for AiPromptGuard {
 impl AiPromptGuard {
     /// The text to check. `None` if the request has no prompt.
     fn prompt(&self, request: &Map<String, Value>) -> Option<String> {
-        // upstreams could use another one than the gateway
+        // the upstream could read a field that wasn't checked
         let fields = ["messages", "prompt", "input"].into_iter();
         if fields.filter(|name| request.contains_key(*name)).count() > 1 {
             return None;

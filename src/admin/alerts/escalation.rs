@@ -75,7 +75,7 @@ pub fn restore_cause(alert: &mut Alert, series: &FoundSeries, undone: &[Range<u6
     }
 }
 
-/// Each with its start.
+/// The steps that had requests, each with its start time.
 fn steps_with_requests(rule: AlertRule, series: &FoundSeries) -> Vec<(u64, RequestTotals)> {
     let steps = series.steps.iter();
     steps
@@ -206,9 +206,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admin::alerts::{AlertEntity, AlertList};
+    use crate::admin::alerts::tests::route_alert;
 
-    /// Checks the second of the change that each rule blames. The problem began with one at 5.
+    /// Checks which change each rule blames. Times are in seconds; the first cause is at 5.
     #[track_caller]
     fn check(percents: &[u64], reasons: &[Escalation], changed: &[u64], expected: u64) {
         use AlertRule::{Failures, Rejections, Unanswered};
@@ -223,13 +223,7 @@ mod tests {
                     _ => counts.failed = *percent,
                 }
             }
-            let entity = AlertEntity {
-                kind: "routes".to_owned(),
-                id: "7".to_owned(),
-                name: None,
-                address: None,
-            };
-            let mut alert = Alert::new(rule, entity, &AlertList::default());
+            let mut alert = route_alert(rule);
             (alert.since, alert.change) = (5_000, Some(json!({"id": 5})));
             let changes = Vec::from_iter(
                 changed

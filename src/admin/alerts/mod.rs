@@ -237,7 +237,7 @@ pub struct Alert {
     /// Only for the next coordinator, not for clients.
     #[serde(default)]
     loss: Option<lost::RouteLoss>,
-    /// Likewise. The latest is the last.
+    /// Earlier causes, oldest first. Not shown to clients.
     #[serde(default)]
     displaced: Vec<escalation::DisplacedCause>,
 }
@@ -568,6 +568,16 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
 mod tests {
     use super::*;
 
+    pub fn route_alert(rule: AlertRule) -> Alert {
+        let entity = AlertEntity {
+            kind: "routes".to_owned(),
+            id: "7".to_owned(),
+            name: None,
+            address: None,
+        };
+        Alert::new(rule, entity, &AlertList::default())
+    }
+
     #[test]
     fn alerts_are_only_current_for_a_short_time() {
         let now = row::now();
@@ -615,13 +625,7 @@ mod tests {
         ];
         let mut alerts = Vec::new();
         for (since, (rule, severity, extent)) in (0..).zip(expected.iter().rev().cloned()) {
-            let entity = AlertEntity {
-                kind: "routes".to_owned(),
-                id: "7".to_owned(),
-                name: None,
-                address: None,
-            };
-            let mut alert = Alert::new(rule, entity, &AlertList::default());
+            let mut alert = route_alert(rule);
             (alert.since, alert.severity, alert.extent) = (since, severity, extent);
             alerts.push(alert);
         }
