@@ -84,9 +84,9 @@
       if (!connection.needsToken) await loadNode();
       [isReady, problem] = [true, null];
     } catch (error) {
-      const { message, body } = error as ApiError;
+      const { message, body, status } = error as ApiError;
       problem = { message, hint: body?.hint };
-      if (connection.lostAt) retry = window.setTimeout(start, RETRY);
+      if (connection.lostAt || status >= 500) retry = window.setTimeout(start, RETRY);
     }
   }
 
@@ -107,10 +107,22 @@
 
   // when the gateway is back, nothing on the page may be old
   let wasLost = false;
+  let reloadAt = 0;
+  let hadOutage = $state(false);
   $effect(() => {
-    if (wasLost && !connection.lostAt) connection.changes++;
+    if (wasLost && !connection.lostAt && reloadAt <= performance.now()) {
+      // without a pause, a proxy that blocks one of the requests would cause a busy loop
+      reloadAt = Math.max(performance.now(), reloadAt + RETRY);
+      setTimeout(() => connection.changes++, reloadAt - performance.now());
+    }
     wasLost = connection.lostAt > 0;
+    if (wasLost) hadOutage = true;
   });
+
+  /** Browsers remember a failed import until the page is reloaded. */
+  function reloadAfterOutage() {
+    if (hadOutage && !connection.lostAt && !pending.size) location.reload();
+  }
 
   /** The problems of a section of the navigation. The overview has all. */
   function problemsIn(section: string) {
@@ -161,7 +173,7 @@
 {/snippet}
 
 {#snippet outdated()}
-  <div class="void">
+  <div class="void" {@attach reloadAfterOutage}>
     <h1>This page can't be loaded</h1>
     <p>
       <button type="button" class="btn" onclick={() => location.reload()}>Load it again</button>
@@ -257,6 +269,8 @@
           {timeOfDay(connection.respondedAt / 1000)}<span aria-hidden="true">
             {` (${elapsed(pageAge())} ago)`}
           </span>. Your edits are kept.
+          {#if connection.isIntercepted}A proxy responds instead. Try signing in to it in another
+            tab.{/if}
           {const other = $derived(otherConsole())}
           {#if other}<a class="btn" href={other.address}>Switch to {other.name}</a>{/if}
         </p>

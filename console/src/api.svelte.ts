@@ -19,6 +19,8 @@ const POLL_TIMEOUT = 7_000;
  * of ticks without any response, and has the second one to give it.
  */
 const [TICK, QUIET_TICKS, PATIENT_TICKS] = [450, 4, 5];
+/** How soon the page is loaded again after a server error, in milliseconds. */
+const RELOAD_PAUSE = 10_000;
 /** How a node says that its Admin API is closed, and what it responds to even then. */
 const OUTDATED = "the node may not have the current configuration: ";
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
@@ -40,6 +42,8 @@ export const connection = $state({
   lostAt: 0,
   /** Why it has closed it, for example because it is joining its cluster. */
   closedFor: "",
+  /** Whether a proxy has responded instead, in a way that suggests that it wants a sign-in. */
+  isIntercepted: false,
   respondedAt: 0,
   /** Whether the sign-in page is needed. */
   needsToken: false,
@@ -116,6 +120,24 @@ export function watchConnection(): () => void {
   return () => clearInterval(timer);
 }
 
+/** False for what a proxy sends instead of the gateway, such as a 502 or a sign-in page. */
+export function isFromGateway({ ok, headers }: Response): boolean {
+  return headers.has("X-Troop-Console") || (ok && hasJson(headers));
+}
+
+function hasJson(headers: Headers): boolean {
+  return !!headers.get("content-type")?.startsWith("application/json");
+}
+
+let reload = 0;
+
+function reloadLater(): void {
+  reload ||= window.setTimeout(() => {
+    reload = 0;
+    if (!document.hidden && !connection.lostAt) connection.changes++;
+  }, RELOAD_PAUSE);
+}
+
 async function exchange(
   url: string,
   options: RequestInit,
@@ -127,7 +149,10 @@ async function exchange(
   const late = new AbortController();
   const timer = setTimeout(() => late.abort(), timeout);
   try {
-    response = await fetch(url, { signal: late.signal, ...options });
+    response = await fetch(url, { signal: late.signal, redirect: "manual", ...options });
+    // a redirect has status 0
+    connection.isIntercepted = !isFromGateway(response) && response.status <= 403;
+    if (!isFromGateway(response)) throw new Error();
     silence = 0;
     text = await response.text();
   } catch {
@@ -137,13 +162,14 @@ async function exchange(
   } finally {
     clearTimeout(timer);
   }
-  const isJson = response.headers.get("content-type")?.startsWith("application/json");
+  const isJson = hasJson(response.headers);
   let body: Row = isJson ? JSON.parse(text) : { text };
   if (response.status === 503 && body.message?.startsWith(OUTDATED)) {
     connection.lostAt ||= Date.now();
     connection.closedFor = body.message.slice(OUTDATED.length);
   } else if (!ALWAYS_OPEN.test(url)) {
     [connection.lostAt, connection.closedFor, connection.respondedAt] = [0, "", Date.now()];
+    if (response.status >= 500 && options.method === "GET") reloadLater();
   }
   // Kong returns a group together with its members
   if (!body.id && body.consumer_group?.id) body = body.consumer_group;

@@ -17,7 +17,7 @@ export const asked = $state({ question: null as Question | null });
 const NAMED = 5;
 
 /** Names each once, as plugins and credentials share their names. */
-function listed(repeated: string[]): string {
+export function listed(repeated: string[]): string {
   const names = [...new Set(repeated)];
   return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
 }
@@ -50,7 +50,12 @@ function stops({ before, after }: Row): boolean {
 
 /** Says which requests stop, because their service, route or consumer is deleted or disabled. */
 async function stopped(rows: Row[]): Promise<string[]> {
-  const gone = rows.filter(stops);
+  // a service whose routes have all moved to another one has no requests to lose
+  const isVacated = ({ id, after }: Row) => {
+    const routes = rows.filter((row) => row.entity === "routes" && row.before?.service?.id === id);
+    return !after && routes.length > 0 && routes.every((route) => route.after);
+  };
+  const gone = rows.filter((row) => stops(row) && !isVacated(row));
   const ids = new Set(gone.map(({ id }) => id));
   const texts = ["service", "route", "consumer"].map(async (one) => {
     // the requests of a service include those of its routes
@@ -182,6 +187,14 @@ async function areFailing(upstream: string, targets: Row[]): Promise<boolean> {
   });
 }
 
+/** The total weight of targets. Each address has that of its target. */
+function weightOf(targets: Row[]): number {
+  return targets.reduce(
+    (sum, { weight, nodes }) => sum + weight * (nodes[0]?.addresses.length ?? 1),
+    0,
+  );
+}
+
 /** Says which upstreams lose their last target that can get requests, or that answers them. */
 async function drained(rows: Row[]): Promise<string[]> {
   const targets = rows.filter(({ entity }) => entity === "targets");
@@ -198,12 +211,22 @@ async function drained(rows: Row[]): Promise<string[]> {
     const left = usable.filter(({ id }) => !own.some((row) => row.id === id));
     if (!upstream || left.length === usable.length) return "";
     if (left.length) {
+      const { threshold } = upstream.healthchecks;
+      const kept = upstream.health.targets.filter(
+        ({ id }: Row) => !own.some((row) => row.id === id && !row.isMarked),
+      );
+      if (threshold && 100 * weightOf(left) <= threshold * weightOf(kept)) {
+        const need = `${upstream.name} needs more than ${threshold}% of its weight to be healthy`;
+        return `${need}. After this, all its requests can fail with 503.`;
+      }
       if (!(await areFailing(id, left))) return "";
       const names = listed(left.map(({ target }) => target));
       return `This leaves ${upstream.name} only with targets that have been failing: ${names}`;
     }
     const services: Row[] = await allowed(all("/services"), []);
-    const users = services.filter(({ host }) => host === upstream.name).map(nameOf);
+    const users = services
+      .filter(({ host, enabled }) => enabled !== false && host === upstream.name)
+      .map(nameOf);
     const whose = users.length ? `${count(users.length, "service")} (${listed(users)})` : "it";
     const result = `Requests to ${whose} will fail with 503.`;
     return `This leaves ${upstream.name} without a healthy target. ${result}`;
@@ -236,6 +259,30 @@ export async function effectsOf(tried: Row): Promise<string[]> {
   );
 }
 
+/** The entities that clients and users authenticate with. */
+const CREDENTIAL = /_credentials$|^(jwt_secrets|oauth2_tokens|rbac_users)$/;
+
+/** Says which deleted credentials come back. They may have been revoked because they leaked. */
+function revived(rows: Row[]): string {
+  const own = rows.filter(({ entity, before }) => !before && CREDENTIAL.test(entity));
+  if (!own.length) return "";
+  const names = listed(own.map(({ entity, place }) => `${noun(entity)} ${place ?? ""}`.trim()));
+  const [what, it] =
+    own.length > 1
+      ? [`${count(own.length, "deleted credential")} (${names})`, "one"]
+      : [`The deleted ${names}`, "it"];
+  return (
+    `${what} will work again, for anyone who has ${it}. ` +
+    `If ${it} was leaked or stolen, create a new one instead.`
+  );
+}
+
+/** Says which routes come back unprotected. Their plugins may have been deleted before them. */
+function restoredPublic({ created_public: names = [] }: Row): string {
+  if (!names.length) return "";
+  return `This restores ${count(names.length, "route")} without authentication: ${listed(names)}`;
+}
+
 /** The same for a revert, which doesn't say by its name that it deletes something. */
 export async function effectsOfRevert(tried: Row): Promise<string[]> {
   const rows: Row[] = tried.rows;
@@ -248,6 +295,8 @@ export async function effectsOfRevert(tried: Row): Promise<string[]> {
   );
   const unseen = tried.total - rows.length;
   return [
+    revived(rows),
+    restoredPublic(tried),
     texts.length ? `This deletes ${unseen ? "at least " : ""}${texts.join(", ")}.` : "",
     ...(await effectsOf(tried)),
     unseen ? `It also changes or deletes ${count(unseen, "other entity", "other entities")}.` : "",

@@ -29,8 +29,15 @@ export function count(value: number, one: string, many = `${one}s`): string {
   return `${number(value)} ${value === 1 ? one : many}`;
 }
 
+/** Whether an upstream gets no requests because of its threshold, although targets are left. */
+export function isBelowThreshold(details?: Row): boolean {
+  return details?.healthy === false && details.available_targets > 0;
+}
+
 /** `1 of 2 targets healthy`, from an upstream's details. Only checks tell what is healthy. */
-export function targetHealth({ targets, available_targets: available, checks }: Row): string {
+export function targetHealth(details: Row): string {
+  const { targets, available_targets: available, checks } = details;
+  if (isBelowThreshold(details)) return `Down: only ${available} of ${targets} healthy`;
   if (!targets) return "No active targets";
   const all = count(targets, "target");
   if (checks) return `${available} of ${all} healthy`;

@@ -2,6 +2,7 @@
 // browser's history.
 
 import { ApiError, post, type Row } from "./api.svelte";
+import { isSecretName } from "./secrets";
 
 export const UUID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
 
@@ -10,6 +11,20 @@ export function maybeSecret(text: string): boolean {
   return (
     /^[\w+/=.~$-]{16,}$/.test(text) && /\d/.test(text) && /[a-z]/i.test(text) && !UUID.test(text)
   );
+}
+
+/** Addresses also leave out names such as `auth_code` and `appkey`. */
+function hasSecretWord(name: string): boolean {
+  return [name, ...name.split(/[_-]|(?=[A-Z][a-z]|key$)/)].some(isSecretName);
+}
+
+/** The key in a text such as `apikey: KEY`, `?apikey=KEY` or `Bearer KEY`. Ports aren't keys. */
+export function labeledKey(text: string): string | undefined {
+  const pairs = /(?<![\w-])([\w-]+)["']? *[:=]\s*["']?(?=(?:basic +)?([^\s"'&;,]+))/gi;
+  const pair = [...text.matchAll(pairs)].find(
+    ([, name, value]) => hasSecretWord(name) && !/^\d{1,5}$/.test(value),
+  );
+  return text.match(/\bbearer +([^\s"']+)/i)?.[1] ?? pair?.[2];
 }
 
 /** Whether a text is a curl command, possibly after a prompt. */
@@ -26,7 +41,6 @@ export function shareable(request: string): string {
   return request.replace(/[?#][^]*/, "").replace(/^(\w+:\/\/)?[^/]*@/, "$1");
 }
 
-const SECRET_NAME = /key|token|secret|pass|pw|pin|otp|auth|sig|jwt|code|sess|cred/i;
 /** A word, a small number or a version. */
 const PLAIN_VALUE = /^([a-z]{0,12}|v?\d{1,4})$/i;
 
@@ -35,7 +49,7 @@ export function plainQuery(request: string): string {
   const query = request.match(/^[^?#\s]*\?([^#]*)/)?.[1] ?? "";
   const plain = query.split("&").filter((parameter) => {
     const [, name, value] = parameter.match(/^([a-z_.-]{1,24})=(.*)$/i) ?? [];
-    return name && !SECRET_NAME.test(name) && PLAIN_VALUE.test(value);
+    return name && !hasSecretWord(name) && PLAIN_VALUE.test(value);
   });
   return plain.length ? `?${plain.join("&")}` : "";
 }

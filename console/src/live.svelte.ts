@@ -1,10 +1,11 @@
 // What is wrong now: alerts, nodes that don't respond, and plugins that can't be used.
 
-import { allowed, base, connection, ofAllRows, poll, sessionHeader, type Row } from "./api.svelte";
+import { allowed, base, connection, ofAllRows, poll, sessionHeader } from "./api.svelte";
+import { isFromGateway, type Row } from "./api.svelte";
 import { seconds } from "./format";
 import { kindOf, pageOf } from "./kinds";
 import { to } from "./router.svelte";
-import { node } from "./state.svelte";
+import { mayHavePeers, node } from "./state.svelte";
 
 /** An alert of the Admin API, or something else that the overview shows like one. */
 export interface Problem {
@@ -86,7 +87,7 @@ export async function loadHealth(): Promise<void> {
   ]);
   if (alerts.at) offset = seconds(alerts.at) - Date.now() / 1000;
   health.differsFromFile = !!status.differs_from_file;
-  health.isLocal = !isClustered && alerts.missing_nodes?.length > 0;
+  health.isLocal = !isClustered && mayHavePeers();
   const nodes: Row[] = cluster.nodes ?? [];
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
@@ -218,6 +219,10 @@ export function problemOf(id: string): Problem | undefined {
  * lost, and if the gateway has too many followers. */
 const SHORT_PAUSE = 2_000;
 const LATER = 60_000;
+/** The same if a proxy only blocks the events. */
+const BLOCKED_PAUSE = 10_000;
+/** The gateway sends something every 15 seconds. A silent stream is broken, or a proxy buffers it. */
+const MAX_SILENCE = 20_000;
 /** Lists are loaded again at most this often, in milliseconds. */
 const PAUSE = 3_000;
 
@@ -227,42 +232,56 @@ export function followEvents(): () => void {
   let retry = 0;
   let reload = 0;
 
+  function reloadSoon() {
+    reload ||= window.setTimeout(() => {
+      reload = 0;
+      if (!connection.lostAt) connection.changes++;
+    }, PAUSE);
+  }
+
+  function reconnectIn(pause: number) {
+    clearTimeout(retry);
+    retry = window.setTimeout(() => {
+      connected?.abort();
+      // events may have been missed
+      reloadSoon();
+      void connect();
+    }, pause);
+  }
+
   function receive(text: string) {
     if (/^event: ?(alert|health|node)/m.test(text)) void loadHealth().catch(() => {});
-    if (/^event: ?(alert|change|health|missed)/m.test(text)) {
-      reload ||= window.setTimeout(() => {
-        reload = 0;
-        connection.changes++;
-      }, PAUSE);
-    }
+    if (/^event: ?(alert|change|health|missed)/m.test(text)) reloadSoon();
   }
 
   async function follow(signal: AbortSignal): Promise<number> {
     if (!connection.includesAllRows) return LATER;
     const headers = { ...sessionHeader(), Accept: "text/event-stream" };
-    const response = await fetch(`${base}api/events`, { headers, signal });
+    const response = await fetch(`${base}api/events`, { headers, signal, redirect: "manual" });
+    if (!response.ok && connection.lostAt) return SHORT_PAUSE;
+    if (!isFromGateway(response)) return BLOCKED_PAUSE;
     if (!response.ok || !response.body) return LATER;
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
       const { done, value } = await reader.read();
       if (done) return SHORT_PAUSE;
+      reconnectIn(MAX_SILENCE);
       const events = (rest + value).split("\n\n");
       rest = events.pop() ?? "";
       events.forEach(receive);
     }
   }
 
-  async function connect(isRetry = false) {
+  async function connect() {
     const own = new AbortController();
     connected = own;
+    reconnectIn(MAX_SILENCE);
     const pause = await follow(own.signal).catch(() => SHORT_PAUSE);
     if (own.signal.aborted) return;
     // says at once that the gateway doesn't respond any more
     if (pause === SHORT_PAUSE) void loadHealth().catch(() => {});
-    // without events, lists would never show other users' changes
-    else if (isRetry) connection.changes++;
-    retry = window.setTimeout(() => connect(true), pause);
+    reconnectIn(pause);
   }
 
   function stop() {

@@ -166,6 +166,12 @@ export const MAX_BUTTONS = 6;
 
 export const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 
+/** Whether a list has HTTP methods. Its name doesn't tell: there are also payment methods. */
+export function hasHttpMethods({ type, elements }: Field): boolean {
+  const isMethod = elements?.description?.startsWith("A string representing an HTTP method");
+  return type !== "map" && !!isMethod;
+}
+
 /** Whether people have to enter a value. */
 export function isNeeded(field: Field): boolean {
   return !!field.required && field.default === undefined && !field.auto && field.type !== "record";
@@ -177,8 +183,9 @@ export function optionsOf(field: Field): (string | number | boolean)[] | undefin
 }
 
 /** Whether a field is a list with a text field for each element. */
-export function isTextList({ name, type, elements }: Field): boolean {
-  const hasChoices = name === "methods" || !!elements?.one_of;
+export function isTextList(field: Field): boolean {
+  const { type, elements } = field;
+  const hasChoices = hasHttpMethods(field) || !!elements?.one_of;
   return ["array", "set"].includes(type) && elements?.type === "string" && !hasChoices;
 }
 
@@ -232,7 +239,7 @@ export function complete(fields: Field[], value: Row): Row {
   );
 }
 
-/** Only the fields that differ from their defaults, and the lists that differ in `other`. */
+/** Only the fields that differ from their defaults, or whose default is replaced in `other`. */
 export function compact(fields: Field[], value: Row, other: Row = value): Row {
   const kept: Row = {};
   for (const field of fields) {
@@ -240,8 +247,9 @@ export function compact(fields: Field[], value: Row, other: Row = value): Row {
     const theirs = cleaned(other[field.name]);
     const isRecord = field.type === "record" && field.fields && own;
     const inner = isRecord && compact(field.fields!, own as Row, (theirs ?? own) as Row);
-    const hasItems = Object.keys(inner || (Array.isArray(own) ? own : [])).length > 0;
-    if (same(field, own, initial(field)) && (!hasItems || same(field, own, theirs))) continue;
+    const hasValue =
+      typeof own === "object" ? Object.keys(inner || own || {}).length > 0 : own !== undefined;
+    if (same(field, own, initial(field)) && (!hasValue || same(field, own, theirs))) continue;
     kept[field.name] = inner || own;
   }
   return kept;
@@ -364,9 +372,14 @@ export function shown(value: unknown): string {
 /** Longer texts, such as scripts, are only in the form. */
 const MAX_LENGTH = 200;
 
+/** A value with a mask for each secret, only to be shown. */
+export function withoutSecrets(field: Field | undefined, value: unknown): unknown {
+  return withSecrets(field, value, (_secret, _field, lead = "") => lead + MASK);
+}
+
 /** A value as people read it, without secrets. */
 export function readable(field: Field, value: unknown): string {
-  value = withSecrets(field, value, (_secret, _field, lead = "") => lead + MASK);
+  value = withoutSecrets(field, value);
   if (typeof value === "number" && field.unit) {
     return field.unit === "ms"
       ? duration(value)

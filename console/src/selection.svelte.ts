@@ -23,6 +23,11 @@ class Selection {
     return [...this.rows.values()];
   }
 
+  /** What gets a new plugin. That of a service also runs on its routes, so they need no copy. */
+  get pluginTargets(): Selected[] {
+    return this.all.filter(({ path, row }) => path !== "routes" || !this.has(row.service?.id));
+  }
+
   has(id: string): boolean {
     return this.rows.has(id);
   }

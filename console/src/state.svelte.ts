@@ -20,6 +20,12 @@ export async function loadNode(): Promise<void> {
   node.info = await get("/");
 }
 
+/** Whether other nodes may have the same configuration: in a cluster, or through PostgreSQL. */
+export function mayHavePeers(): boolean {
+  const { cluster, troop_store: store } = node.info?.configuration ?? {};
+  return cluster === true || store === "postgres";
+}
+
 const COUNTED = ["routes", "upstreams", "consumers", "plugins", "certificates"];
 
 export async function loadCounts(): Promise<void> {

@@ -2,7 +2,7 @@
 
 import { get, type Row } from "./api.svelte";
 import { capitalized, rate, seconds } from "./format";
-import { author, loadChanges, summary } from "./parts/changes";
+import { author, loadGroups, summary } from "./parts/changes";
 import { timeRange, type TimeRange } from "./range";
 import { to } from "./router.svelte";
 
@@ -206,15 +206,8 @@ function inRange(): string {
 /** The latest changes, by default in the time range: all, or those of an entity. */
 export async function loadMarks(row?: Row, times = inRange()): Promise<Mark[]> {
   const shared = row ? "&with_shared=1" : "";
-  const marks = new Map<string, Mark>();
-  for (const change of (await loadChanges(MAX_MARKS, row, times + shared)) ?? []) {
-    // a sync is one mark
-    const id = change.group ?? change.id;
-    const known = marks.get(id);
-    if (known) known.ids.push(change.id);
-    else marks.set(id, markOf(change));
-  }
-  return [...marks.values()].sort((a, b) => a.at - b.at);
+  const groups = (await loadGroups(MAX_MARKS, row, times + shared)) ?? [];
+  return groups.map(markOf).sort((a, b) => a.at - b.at);
 }
 
 /** The marks with that of a problem's change, which takes the place of its group. */

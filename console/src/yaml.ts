@@ -19,9 +19,18 @@ export function deckFile(content: Row): string {
   return text.replaceAll(PASSWORD, () => '${{ env "DECK_PASSWORD" }}');
 }
 
+function loadYaml(text: string): unknown {
+  try {
+    return load(text);
+  } catch (error) {
+    const { reason, mark } = error as Row;
+    throw mark ? new Error(`Line ${mark.line + 1}, column ${mark.column + 1}: ${reason}`) : error;
+  }
+}
+
 /** Throws an error with a message for people. A list called `kind` may be around the entity. */
 export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
-  const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : load(text);
+  const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : loadYaml(text);
   // an entry that was copied from a file
   const isWrapped = Array.isArray(read?.[kind]) && Object.keys(read).length === 1;
   const entries = isWrapped ? read[kind] : read;
@@ -30,7 +39,8 @@ export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
   if (typeof value !== "object" || Array.isArray(value) || value === null) {
     throw new Error("Expected fields, such as name: value");
   }
-  return value as Row;
+  const { _comment, _ignore, ...fields } = value;
+  return fields;
 }
 
 /** A version of an entity, without empty fields and those that change by themselves. */

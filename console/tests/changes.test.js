@@ -262,3 +262,24 @@ test("the flow has earlier reasons too, or says that it is an estimate", async (
   await page.getByText(/Estimated from [\d,]+ of 1,216 rejected requests/).waitFor();
   await close(page);
 });
+
+test("an alert reverts the whole sync, and warns if a part would open a route", async (t) => {
+  const node = await gateway(t);
+  const route = await node.add("/routes", { name: "pay", paths: ["/pay"] });
+  const { id } = await node.add("/routes/pay/plugins", { name: "key-auth" });
+  for (const path of [`/plugins/${id}`, "/routes/pay"]) {
+    await fetch(node.admin + path, { method: "DELETE", headers: { "User-Agent": "decK/v1.49.0" } });
+  }
+  const [change] = (await node.get("/changes")).data;
+  const alert = { rule: "lost_requests", entity: { kind: "routes", ...route }, change };
+  const page = await openWithAlert(node, "/", alert);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByRole("button", { name: "All of them", pressed: true }).waitFor();
+  await page.getByRole("button", { name: "Only this one" }).click();
+  await page.getByText("This restores 1 route without authentication: pay").waitFor();
+  await page.getByRole("button", { name: "All of them" }).click();
+  await page.getByRole("button", { name: "Revert", exact: true }).click();
+  await page.locator(".alert .chip", { hasText: "Reverted" }).waitFor();
+  assert.equal((await fetch(`${node.proxy}/pay`)).status, 401);
+  await close(page);
+});

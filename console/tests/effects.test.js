@@ -183,7 +183,10 @@ test("a group is summarized as a whole, even if it is longer than a page", async
   const cell = await row.getByRole("cell").nth(1).boundingBox();
   assert.ok(size.x + size.width <= cell.x + cell.width, "the count isn't cut");
   await page.goto(node.console);
-  await page.getByText(/API key \w+ of consumer user-0 created/).waitFor();
+  await page
+    .getByText(/101 consumers.* 1 API key created/)
+    .last()
+    .waitFor();
   await close(page);
 });
 
@@ -453,6 +456,48 @@ test("deleting a route says who gets its requests without its protection", async
   await close(page);
 });
 
+test("a new or enabled service only takes protected requests after a question", async (t) => {
+  const node = await gateway(t);
+  await node.add("/services/pay/plugins", { name: "key-auth" });
+  const page = await open(browser, node, "/new");
+  const question = page.getByRole("dialog").getByText("Requests of checkout will go to free");
+  await page.getByRole("textbox", { name: "Service URL" }).fill("http://pool");
+  await page.getByRole("textbox", { name: "Path", exact: true }).fill("/checkout/free");
+  await page.getByRole("radio", { name: "Public" }).check();
+  await page.getByRole("button", { name: "Create service" }).click();
+  await question.waitFor();
+  assert.equal((await node.get("/services")).data.length, 1);
+  await page.getByRole("dialog").getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("link", { name: "Open route" }).waitFor();
+
+  await node.send("PATCH", "/services/free", { enabled: false });
+  await page.goto(`${node.console}/services/free`);
+  await page.getByRole("button", { name: "Enable" }).click();
+  await question.waitFor();
+  await close(page);
+});
+
+test("with PostgreSQL, a new limit is shared, and what is per node says so", async (t) => {
+  const node = await gateway(t);
+  const json = await node.get("/");
+  json.configuration.troop_store = "postgres";
+  const page = await open(browser, node, "/");
+  await page.route(/\/api\/$/, (route) => route.fulfill({ json }));
+  await page.goto(`${node.console}/new`);
+  await page.getByRole("textbox", { name: "Service URL" }).fill("http://pool");
+  await page.getByRole("textbox", { name: "Requests", exact: true }).fill("10");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("link", { name: "Open route" }).click();
+  await page.getByText("health checks are only those of").waitFor();
+  const limit = (await node.get("/plugins")).data.find(({ name }) => name === "rate-limiting");
+  assert.equal(limit.config.policy, "cluster");
+
+  await node.send("PATCH", `/plugins/${limit.id}`, { config: { policy: "local" } });
+  await page.goto(`${node.console}/plugins/${limit.id}`);
+  await page.getByText("Each node allows the full limit").waitFor();
+  await close(page);
+});
+
 test("a stored value is no variable in a file for decK", async (t) => {
   const node = await gateway(t);
   const consumer = { username: "anna", custom_id: '${{ env "DECK_HEADERS" }}' };
@@ -526,5 +571,52 @@ test("a secret that is hashed isn't generated", async (t) => {
   await page.keyboard.press("Control+Enter");
   await page.getByText("only its hash is stored").first().waitFor();
   assert.deepEqual((await node.get("/oauth2")).data, []);
+  await close(page);
+});
+
+test("a route leads to its own alert, whose revert warns of a revoked key", async (t) => {
+  const node = await gateway(t);
+  await node.add("/consumers", { username: "anna" });
+  const key = await node.add("/consumers/anna/key-auth", {});
+  const headers = { "X-Troop-Command": crypto.randomUUID() };
+  await fetch(`${node.admin}/key-auths/${key.id}`, { method: "DELETE", headers });
+  const [change] = (await node.get("/changes")).data;
+  await sendRequests(node);
+  const routes = [
+    await node.add("/routes", { name: "other", paths: ["/other"] }),
+    await node.get("/routes/checkout"),
+  ];
+  const data = routes.map(({ id, name }) => ({
+    id: `rejections:${id}`,
+    rule: "rejections",
+    severity: "failing",
+    entity: { kind: "routes", id, name },
+    message: `${name} rejects requests`,
+    since: change.at,
+    change,
+  }));
+  const page = await open(browser, node, "/");
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { data } }));
+  await page.goto(`${node.console}/routes/checkout`);
+  await page.locator(".mark.cause", { hasText: "anna" }).first().waitFor({ state: "attached" });
+  await page.getByRole("link", { name: "Failing since" }).click();
+  const incident = page.locator(".alert.first", { hasText: "checkout" });
+  await incident.getByRole("button", { name: "Revert change" }).click();
+  await page.getByText(/The deleted API key .*anna will work again/).waitFor();
+  await close(page);
+});
+
+test("a page that couldn't be loaded appears when the node is back", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/");
+  await settle(page);
+  // with DIST, the file doesn't come from the node
+  await page.route("**/lazy.js", (route) => route.abort(), { times: 1 });
+  node.kill();
+  await page.getByText("The gateway doesn't respond.").first().waitFor();
+  await page.getByRole("link", { name: "Upstreams" }).first().click();
+  await page.getByText("This page can't be loaded").waitFor();
+  await node.restart();
+  await page.getByRole("link", { name: "pool" }).waitFor();
   await close(page);
 });

@@ -314,6 +314,9 @@ test("the console waits for a node to join, and resolves a conflict", async (t) 
 
   const keep = page.getByRole("button", { name: "Keep gw-1 version" });
   await keep.waitFor();
+  // the node whose edit won may never have seen the other one
+  await page.goto(`${second.console}/cluster`);
+  await keep.waitFor();
   await page.getByRole("link", { name: "Changes" }).first().click();
   await page.getByRole("link", { name: /Conflicts\s1/ }).click();
   await keep.waitFor();

@@ -58,7 +58,7 @@ test("selected routes get a tag together, after a preview, and it can be undone"
 
 test("a plugin is added to all selected services, or to none", async () => {
   const page = await open(browser, node, "/services");
-  await select(page, ["payments", "search"]);
+  await select(page, ["payments", "checkout", "search"]);
   await page.getByRole("link", { name: "Add plugin" }).click();
   await page.getByRole("heading", { name: "Add plugin to 2 services" }).waitFor();
   await page.getByRole("link", { name: /^rate-limiting Limits per/ }).click();
@@ -298,5 +298,50 @@ test("an exported consumer keeps the ID that a plugin uses", async (t) => {
   await select(page, ["anna", "guest"]);
   const file = await downloaded(page, "Export YAML");
   assert.ok(file.includes(guest.id) && !file.includes(anna.id), file);
+  await close(page);
+});
+
+test("less usual routes are found, told apart and explained", async (t) => {
+  const own = await start({ KONG_ROUTER_FLAVOR: "expressions" });
+  t.after(() => own.stop());
+  await own.add("/services", { name: "old", host: "o.test", enabled: false });
+  await own.add("/services/old/routes", { name: "soap", paths: ["/soap"] });
+  await own.addAll("/routes", [
+    { name: "order", methods: ["POST"], paths: ["/orders"] },
+    { name: "beta", paths: ["/beta"], headers: { version: ["2"] } },
+    { name: "db", protocols: ["tcp"], destinations: [{ port: 5432 }] },
+    { name: "put", expression: 'http.path ^= "/put" && http.method == "PUT"' },
+  ]);
+  const page = await open(browser, own, "/");
+  for (const [path, text] of [
+    ["/services?q=http://localhost/orders", "POST /orders"],
+    ["/services", "header version"],
+    ["/routes/db", "db gets no traffic"],
+    ["/routes/soap", "its service old is disabled"],
+    ["/explain?route=soap", "its service old is disabled"],
+    ["/explain?route=put", "Matches the route put."],
+  ]) {
+    await page.goto(own.console + path);
+    await page.getByText(text).first().waitFor();
+  }
+  await close(page);
+});
+
+test("a selection says how many of its rows a search hides", async () => {
+  const page = await open(browser, node, "/services");
+  await select(page, ["checkout", "refunds"]);
+  await page.getByRole("searchbox").fill("suggest");
+  await page.getByText("2 are not in this view").waitFor();
+  assert.equal(await page.getByRole("checkbox", { name: "Select all" }).isChecked(), false);
+  await close(page);
+});
+
+test("lists that the gateway searches count hidden rows too", async () => {
+  for (const name of ["north", "south"]) await node.add("/key-sets", { name });
+  const page = await open(browser, node, "/key-sets");
+  await select(page, ["north"]);
+  await page.getByRole("searchbox").fill("south");
+  await page.getByText("1 is not in this view").waitFor();
+  assert.equal(await page.getByRole("checkbox", { name: "Select all" }).isChecked(), false);
   await close(page);
 });

@@ -377,7 +377,9 @@ test("an upstream only shows its own requests, and unhealthy targets have no sha
 
 test("nothing is called empty while it is loading, or if it can't be loaded", async () => {
   await node.add("/consumers", { username: "anna" });
-  const fail = (route) => route.fulfill({ status: 500, json: { message: "Out of order" } });
+  const headers = { "X-Troop-Console": "1" };
+  const fail = (route) =>
+    route.fulfill({ status: 500, headers, json: { message: "Out of order" } });
   for (const [path, pattern, empty] of [
     ["/consumers/anna", /\/key-auth\?/, "No credentials yet"],
     ["/consumers/anna", /\/acls\?/, "In no group"],

@@ -158,6 +158,7 @@ test("plugins have their pending values, until these are discarded", async (t) =
   assert.equal(await minute.inputValue(), "7");
   await press(page, "Cancel");
   await press(page, "Discard");
+  await press(page, "Discard 2 changes");
   await page.getByRole("row", { name: /rate-limiting 5\/min/ }).waitFor();
   await close(page);
 });

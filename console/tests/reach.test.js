@@ -103,8 +103,12 @@ test("links lead to a group, and to an explanation without its secrets", async (
   const fields = ["URL or curl command", "Client IP", "Consumer"].map((name) =>
     page.getByRole("textbox", { name }),
   );
-  const url = "http://localhost/cart?page=2";
-  const typed = [`${url}&apikey=hush&k=s3cret`, "10.0.0.7", "anna"];
+  const url = "http://localhost/cart?page=2&author=anna";
+  const typed = [
+    `${url}&apikey=hush&ticket=hush&sid=hush&appkey=hush&k=s3cret`,
+    "10.0.0.7",
+    "anna",
+  ];
   for (const field of fields) await field.fill(typed.shift());
   await page.keyboard.press("Enter");
   await page.waitForURL(/consumer=anna/);

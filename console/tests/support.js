@@ -147,7 +147,7 @@ export async function open(browser, node, path, { width = 1440, theme = "light",
     deviceScaleFactor: scale,
   });
   if (process.env.DIST) {
-    await context.route(/\/(app|chart|lazy|yaml)\.(js|css)$/, (route) => {
+    await context.route(/\/(app|chart|lazy|yaml)\.(js|css)(\?|$)/, (route) => {
       const name = new URL(route.request().url()).pathname.split("/").at(-1);
       return route.fulfill({ path: join(process.env.DIST, name) });
     });

@@ -42,6 +42,13 @@ test("tables fit their sections and show whole paths", async () => {
   }
 });
 
+test("the access of a route isn't cut off", async () => {
+  const page = await open(browser, node, "/services", { width: 1366 });
+  const cell = page.getByRole("cell", { name: "allow: partners" }).first();
+  assert.ok(await cell.evaluate((own) => own.scrollWidth <= own.clientWidth));
+  await close(page);
+});
+
 test("routes without a name are shown by their paths", async () => {
   for (const [path, role] of [
     ["/consumers/anna", "link"],

@@ -22,6 +22,7 @@ use crate::admin::alerts::report::ReportQuery;
 use crate::admin::alerts::strays::StrayQuery;
 use crate::admin::changes::copy::{HistoryPageQuery, HistoryStartQuery};
 use crate::admin::context::AdminContext;
+use crate::admin::node::cluster::history::LostVersionQuery;
 use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
 use crate::admin::node::dry_run::LimitQuery;
 use crate::admin::node::log_level::LogLevelChange;
@@ -56,6 +57,7 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<TargetHealthQuery>(),
     QueryEntry::of::<UsageQuery>(),
     QueryEntry::of::<NodeLoadQuery>(),
+    QueryEntry::of::<LostVersionQuery>(),
     QueryEntry::of::<DrainCommand>(),
     QueryEntry::of::<LogLevelChange>(),
     QueryEntry::of::<HistoryStartQuery>(),

@@ -263,7 +263,8 @@ pub fn access_effects(
     let change = AccessChange::between(before, after, flavor);
     let unrestricted = change.unrestricted.into_iter();
     lifted.extend(unrestricted.filter_map(|(route, plugin)| name(route, after).and(Some(plugin))));
-    let [opened, closed] = [change.opened, change.closed].map(|routes| {
+    let routes = [change.opened, change.created_public, change.closed];
+    let [opened, created, closed] = routes.map(|routes| {
         Vec::from_iter(
             routes
                 .into_iter()
@@ -275,6 +276,7 @@ pub fn access_effects(
     });
     let mut fields = [
         ("made_public", opened),
+        ("created_public", created),
         ("made_closed", closed),
         ("bypassed", bypassed.collect()),
         (
@@ -291,8 +293,8 @@ pub fn access_effects(
         .collect()
 }
 
-/// The names of restricting plugins that are deleted, disabled or moved while what they protect
-/// stays.
+/// The names of restricting plugins that are deleted, disabled, moved or loosened while what they
+/// protect stays.
 fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
     let is_gone = |row: &ChangedRow| row.after.as_ref().is_none_or(|after| after.is_disabled());
     let gone: BTreeSet<_> = rows
@@ -305,7 +307,13 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
     let written: BTreeSet<_> = written.map(|plugin| plugin.name.to_string()).collect();
     let lifted = rows.iter().filter_map(|row| {
         let before = row.before.as_ref().filter(|before| !before.is_disabled())?;
-        let kind = crate::plugins::plugin(&before.typed::<PluginRow>()?.name)?;
+        let old = before.typed::<PluginRow>()?;
+        let kind = crate::plugins::plugin(&old.name).filter(|kind| kind.restricts_access())?;
+        let new = row
+            .after
+            .as_ref()
+            .and_then(|after| after.typed::<PluginRow>());
+        let loosens = new.is_some_and(|new| may_admit_more(&old.config, &new.config));
         let scope = before.parents();
         let mut new_scope = row.after.iter().flat_map(|after| after.parents());
         let stops = is_gone(row) || new_scope.any(|parent| !scope.contains(&parent));
@@ -313,9 +321,23 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
         // then `AccessChange` tells whether a route loses it
         let may_be_replaced =
             written.contains(kind.name) && matches!(scope[..], [("routes" | "services", _)]);
-        (kind.restricts_access() && stops && is_needed && !may_be_replaced).then_some(kind.name)
+        (is_needed && (loosens || stops && !may_be_replaced)).then_some(kind.name)
     });
     lifted.collect()
+}
+
+/// Whether an allow list gains an entry or is removed, or a deny list loses an entry.
+fn may_admit_more(old: &Value, new: &Value) -> bool {
+    let lists = |field: &str| {
+        [old, new].map(|config| {
+            let entries = config[field].as_array().into_iter().flatten();
+            BTreeSet::from_iter(entries.filter_map(Value::as_str))
+        })
+    };
+    let mut allowed = ["allow", "allow_patterns"].into_iter().map(lists);
+    let mut denied = ["deny", "deny_patterns"].into_iter().map(lists);
+    allowed.any(|[was, is]| !was.is_empty() && (is.is_empty() || !is.is_subset(&was)))
+        || denied.any(|[was, is]| !was.is_subset(&is))
 }
 
 /// Whether a row is deleted or renamed.

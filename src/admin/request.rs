@@ -19,6 +19,7 @@ use crate::admin::body::DecodedBody;
 use crate::admin::context::AdminContext;
 use crate::admin::events::EventSubscription;
 use crate::admin::query::QueryParams;
+use crate::admin::response::AdminResponse;
 use crate::admin::table::PathParams;
 use crate::catalog::condition::Precondition;
 use crate::catalog::{Catalog, Change, RowKey, WriteError, Written};
@@ -127,6 +128,23 @@ impl AdminRequest {
             (Some(user), _) => user.name.clone(),
             (None, client) => client.map_or_else(String::new, |client| client.to_string()),
         }
+    }
+
+    /// Rejects the call if `?node_id=` names another node, as it can behind a load balancer.
+    pub fn require_intended_node(&self) -> Result<(), AdminResponse> {
+        let own = self.context.node.id;
+        if self
+            .query
+            .get("node_id")
+            .is_none_or(|id| uuid(id) == Some(own))
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "the request reached another node ({own}) and changed nothing; \
+             use the intended node's own address instead of a load balancer"
+        );
+        Err(AdminResponse::message(412, message))
     }
 
     /// Who makes the changes of this call.

@@ -399,7 +399,7 @@ pub fn is_local_request(request: &HttpRequest) -> bool {
 
 /// Whether a proxy on this machine has forwarded the request, such as the gateway itself.
 fn is_forwarded(request: &HttpRequest) -> bool {
-    ["via", "forwarded", "x-forwarded-for"]
+    ["via", "forwarded", "x-forwarded-for", "x-real-ip"]
         .iter()
         .any(|name| request.headers().contains_key(*name))
 }

@@ -72,7 +72,7 @@ pub struct RowSearch {
     words: Vec<String>,
     /// Patterns that the text of each matching row contains. Most rows need not be parsed.
     patterns: Vec<Regex>,
-    /// `tag:x`, `host:x`: words in a certain field.
+    /// `tag:x`, `host:x`: words in a certain field. Tags must match as a whole.
     field_words: Vec<(String, String)>,
     /// `plugin:x`: rows with such a plugin.
     plugins: Vec<String>,
@@ -194,9 +194,12 @@ impl RowSearch {
                 || row.id.to_string().starts_with(word.as_str())
         }) && self.field_words.iter().all(|(field, word)| {
             if row.schema.name == "consumers" && field == "group" {
-                // words can't contain spaces
                 let mut groups = group_names(catalog, row.id).into_iter();
-                return groups.any(|name| name.to_lowercase().replace(' ', "+") == *word);
+                return groups.any(|name| is_whole_name(&name, word));
+            }
+            if field == "tags" {
+                let mut tags = fields.get("tags").into_iter().flat_map(texts);
+                return tags.any(|tag| is_whole_name(tag, word));
             }
             let mut named = fields.iter().filter(|(name, _)| names(name, field));
             named.any(|(_, value)| contains(value, word))
@@ -239,6 +242,11 @@ impl RowSearch {
 /// Whether a field is meant by its singular: `host` also stands for `hosts`.
 fn names(field: &str, word: &str) -> bool {
     field == word || field.strip_suffix('s') == Some(word)
+}
+
+/// `word` must be in lower case, with `+` for each space.
+fn is_whole_name(name: &str, word: &str) -> bool {
+    name.to_lowercase().replace(' ', "+") == word
 }
 
 /// The text of a value, or those in a list.
@@ -436,7 +444,7 @@ mod tests {
         let rows = [
             json!({"name": "Payments", "host": "pay.test", "retries": 2, "tags": ["shop"]}),
             json!({"name": "search", "host": "search.test", "retries": 9, "path": "/pay"}),
-            json!({"host": "other.test", "retries": 5}),
+            json!({"host": "other.test", "retries": 5, "tags": ["non-shop", "shops", "Team A"]}),
         ];
         let rows = rows.map(|input| {
             let id = valid::<Service>(input.clone()).id;
@@ -465,6 +473,10 @@ mod tests {
             ("PAY", &["pay", "search"]),
             ("pay test", &["pay", "search"]),
             ("tag:shop", &["pay"]),
+            ("tags:shop", &["pay"]),
+            ("tag:sho", &[]),
+            ("tag:team+a", &["other"]),
+            ("shop", &["other", "pay"]),
             ("host:search", &["search"]),
             ("plugin:cors", &[]),
             ("nothing", &[]),

@@ -24,7 +24,8 @@ const STARTED_WITHIN: Duration = Duration::from_secs(60);
 /// Starts a process that stays in the foreground, and waits until it has started.
 pub fn start(location: &NodeLocation, settings: &Settings, name: Program) -> CommandResult {
     // the gateway's own warnings only go to its log file
-    for warning in settings.warnings() {
+    let console = check::console_warnings(settings);
+    for warning in settings.warnings().into_iter().chain(console) {
         print_error(&format!("warning: {warning}"));
     }
     let mut log = as_owner(&settings.prefix, || open_log(settings))?;

@@ -1,6 +1,6 @@
 //! The history of changes: lists, shows and reverts them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::args::{ChangesCommand, ChangesOptions, NodeAccess, RevertOptions};
 use super::connection::NodeConnection;
 use super::{CommandResult, Program, fail, print_error, print_line};
+use crate::admin::changes::summary;
 use crate::admin::entities::page::escape;
 use crate::entities;
 use crate::services::printable::one_line;
@@ -20,8 +21,6 @@ const PAGE: usize = 200;
 const MAX_OPEN: usize = 64;
 /// Digits of an ID that are shown. The Admin API accepts them instead of the whole ID.
 const DIGITS: usize = 8;
-/// Maximum number of kinds of entities that a line of the list names.
-const MAX_KINDS: usize = 4;
 /// Fields that say nothing about an entity.
 const LEFT_OUT: &[&str] = &["id", "created_at", "updated_at"];
 
@@ -242,7 +241,9 @@ fn revert_in(
 ) -> CommandResult {
     let path = format!("/changes/{}/revert?force={}", escape(id), options.force);
     let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
-    let warnings = Vec::from_iter(warning.into_iter().chain(warnings_of(&done)));
+    let text = "this restores these routes without authentication";
+    let public = with_names(text, &done["created_public"]).map(|text| one_line(&text));
+    let warnings = Vec::from_iter(warning.into_iter().chain(public).chain(warnings_of(&done)));
     if !warnings.is_empty() {
         for warning in warnings {
             print_error(&format!("warning: {warning}"));
@@ -286,6 +287,16 @@ fn revert_in(
     Ok(ExitCode::SUCCESS)
 }
 
+/// A text with the first names of a list. `None` if there is no list.
+fn with_names(text: &str, list: &Value) -> Option<String> {
+    let mut names = list.as_array()?.iter().filter_map(Value::as_str);
+    let shown = Vec::from_iter(names.by_ref().take(20)).join(", ");
+    Some(match names.count() {
+        0 => format!("{text}: {shown}"),
+        more => format!("{text}: {shown} and {more} more"),
+    })
+}
+
 /// What the change of a dry run means for requests.
 fn warnings_of(tried: &Value) -> Vec<String> {
     let texts = [
@@ -299,14 +310,9 @@ fn warnings_of(tried: &Value) -> Vec<String> {
             "this can let in requests that these plugins reject",
         ),
     ];
-    let lists = texts.into_iter().filter_map(|(field, text)| {
-        let mut names = tried[field].as_array()?.iter().filter_map(Value::as_str);
-        let shown = Vec::from_iter(names.by_ref().take(20)).join(", ");
-        Some(match names.count() {
-            0 => format!("{text}: {shown}"),
-            more => format!("{text}: {shown} and {more} more"),
-        })
-    });
+    let lists = texts
+        .into_iter()
+        .filter_map(|(field, text)| with_names(text, &tried[field]));
     let bypassed = tried["bypassed"]
         .as_array()
         .into_iter()
@@ -344,7 +350,7 @@ fn still_used(found: &Value) -> String {
     let [names, users] = [names, users].map(|set| Vec::from_iter(set).join(", "));
     let [entity, field, effect] =
         ["entity", "field", "effect"].map(|at| found[at].as_str().unwrap_or_default());
-    let kind = noun(entity, 1);
+    let kind = noun(entity);
     format!("others still use the {kind} {field} {names}: {users}. {effect}")
 }
 
@@ -420,41 +426,26 @@ fn described(row: &Value) -> String {
     let name = row["name"].as_str().unwrap_or(id);
     let place = row["place"].as_str().map(|place| format!(" {place}"));
     let place = place.unwrap_or_default();
-    format!("{} {name}{place} {action}", noun(entity, 1))
+    format!("{} {name}{place} {action}", noun(entity))
 }
 
-/// What this many rows of an entity are called.
-fn noun(entity: &str, count: u64) -> String {
-    let known = entities::entity(entity).map(EntitySchema::singular);
-    let one = known.unwrap_or_else(|| "entity".to_owned());
-    match one.strip_suffix("entity") {
-        _ if count == 1 => one,
-        Some(start) => format!("{start}entities"),
-        None => format!("{one}s"),
-    }
+/// What a row of an entity is called.
+fn noun(entity: &str) -> String {
+    entities::entity(entity).map_or_else(|| "entity".to_owned(), EntitySchema::singular)
 }
 
-/// `312 changes: 120 routes created, 5 plugins updated`
+/// `312 changes: 120 routes created; 5 plugins updated`
 fn counted(changes: &[Value]) -> String {
-    let mut total = std::collections::BTreeMap::new();
+    let mut total = BTreeMap::<&str, [u32; 3]>::new();
     for change in changes {
         for (entity, counts) in change["entities"].as_object().into_iter().flatten() {
-            for (action, count) in counts.as_object().into_iter().flatten() {
-                *total.entry((entity.clone(), action.clone())).or_default() +=
-                    count.as_u64().unwrap_or_default();
+            let sums = total.entry(entity.as_str()).or_default();
+            for (sum, action) in sums.iter_mut().zip(summary::ACTIONS) {
+                *sum += counts[action].as_u64().unwrap_or_default() as u32;
             }
         }
     }
-    total.retain(|_, count: &mut u64| *count > 0);
-    if total.len() > MAX_KINDS {
-        for ((_, action), count) in std::mem::take(&mut total) {
-            *total.entry(("entities".to_owned(), action)).or_default() += count;
-        }
-    }
-    let parts = total
-        .into_iter()
-        .map(|((entity, action), count)| format!("{count} {} {action}", noun(&entity, count)));
-    let parts = parts.collect::<Vec<_>>().join(", ");
+    let parts = summary::counted(&Vec::from_iter(total));
     match changes.len() {
         1 => parts,
         changes => format!("{changes} changes: {parts}"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{FindingLevel, Linter};
-use crate::model::PluginRow;
+use crate::model::{PluginRow, Route};
 use crate::plugin::{Descriptor, Phases};
 use crate::plugins;
 use crate::snapshot::authentication::{acl_groups, maps_consumers, provides_groups};
@@ -314,10 +314,24 @@ impl Linter<'_> {
                 service.is_some_and(|row| row.is_disabled())
             };
             let has_routes = |id| catalog.children("routes", "service", id).next().is_some();
+            let is_stream = |id: Uuid| {
+                let route = catalog
+                    .get("routes", &id)
+                    .and_then(|row| row.typed::<Route>());
+                route.is_some_and(|route| !route.is_http())
+            };
+            let has_only_streams = |id| {
+                catalog
+                    .children("routes", "service", id)
+                    .all(|row| is_stream(row.id))
+            };
+            let unsupported = "TCP, TLS and UDP routes aren't supported";
             let reason = match (plugin.route, plugin.service) {
+                (Some(route), _) if is_stream(route.id) => unsupported,
                 (Some(_), _) => "its route gets no requests, because the service is disabled",
                 (None, Some(service)) if is_disabled(service.id) => "its service is disabled",
                 (None, Some(service)) if !has_routes(service.id) => "its service has no routes",
+                (None, Some(service)) if has_only_streams(service.id) => unsupported,
                 _ => "more specific plugins replace it on all routes",
             };
             self.add(

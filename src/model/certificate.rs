@@ -21,6 +21,7 @@ use super::pem::{self, Leaf, check_certificate, check_key};
     })),
     check(Check::custom(&["cert", "cert_alt"], different_types)),
 )]
+#[record(important(&["cert", "key", "snis"]))]
 pub struct Certificate {
     #[field(auto)]
     pub id: Id,

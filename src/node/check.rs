@@ -65,6 +65,21 @@ pub fn problems(
     problems.iter().map(ToString::to_string).collect()
 }
 
+/// Warnings about default addresses of the console that can't be used. A start skips them.
+pub fn console_warnings(settings: &Settings) -> Vec<String> {
+    if settings.requires_console() {
+        return Vec::new();
+    }
+    let warnings = settings.console_listen().iter().filter_map(|listen| {
+        let (address, error) = (listen.address, BoundListener::probe(listen).err()?);
+        Some(format!(
+            "the console is not available at {address}: {error}; set admin_gui_listen to another \
+             address, or to off"
+        ))
+    });
+    warnings.collect()
+}
+
 /// Checks the directories and files that a start writes.
 fn directories(settings: &Settings) -> Result<(), StartError> {
     for path in [

@@ -200,7 +200,7 @@ impl Plugin for Jwt {
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[JwtSecret::entity];
-    const PURPOSE: Purpose = Purpose::Authentication("JSON Web Token");
+    const PURPOSE: Purpose = Purpose::Authentication("JWT");
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -14,7 +14,7 @@ use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
 use crate::snapshot::PluginPlan;
 use crate::snapshot::effective::RouteAccess;
 use crate::snapshot::plan::InstancesByScope;
-use crate::snapshot::probes::{COMMON_METHODS, probes};
+use crate::snapshot::probes::{COMMON_METHODS, examples};
 use crate::snapshot::reach::{add_placeholder, scope_of};
 
 /// How many sample requests of changed routes are also tried with the paths of the others.
@@ -25,6 +25,8 @@ const MAX_MIXED: usize = 16;
 pub struct AccessChange<'a> {
     /// The routes that no longer need a credential.
     pub opened: Vec<&'a Arc<Row>>,
+    /// The new routes that need no credential.
+    pub created_public: Vec<&'a Arc<Row>>,
     /// The routes that now reject everybody.
     pub closed: Vec<&'a Arc<Row>>,
     /// Routes, each with the name of a restricting plugin that no longer applies to it.
@@ -40,8 +42,12 @@ impl<'a> AccessChange<'a> {
             bypassed: bypassed(&old, &new, flavor),
             ..Self::default()
         };
-        for route in after.rows("routes") {
-            let Some(former) = before.get("routes", &route.id) else {
+        let is_http = |row: &&Arc<Row>| row.typed::<Route>().is_none_or(|route| route.is_http());
+        for route in after.rows("routes").filter(is_http) {
+            let Some(former) = before.get("routes", &route.id).filter(is_http) else {
+                if new.guards(route).access.is_public {
+                    change.created_public.push(route);
+                }
                 continue;
             };
             let (was, is) = (old.guards(former), new.guards(route));
@@ -80,7 +86,7 @@ fn bypassed<'a>(
     let samples = |route: &Arc<Row>| {
         route
             .typed()
-            .and_then(|route| probes(&route))
+            .and_then(|route| examples(&route))
             .unwrap_or_default()
     };
     let mut compare = |mut request: RouterInput<'_>| {
@@ -126,7 +132,7 @@ fn changed_routes<'a>(own: &'a Catalog, other: &'a Catalog) -> impl Iterator<Ite
     })
 }
 
-fn is_enabled(route: &Row, catalog: &Catalog) -> bool {
+pub(super) fn is_enabled(route: &Row, catalog: &Catalog) -> bool {
     let service = service_of(route).and_then(|id| catalog.get("services", &id)?.typed::<Service>());
     service.is_none_or(|service| service.enabled)
 }

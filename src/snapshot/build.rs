@@ -341,6 +341,9 @@ impl SnapshotBuilder {
             tracing::error!(route = %row.id, "route ignored: this version cannot read it");
             return None;
         };
+        if !route.is_http() {
+            return None;
+        }
         let service = match route.service {
             None => None,
             Some(parent) => Some(

@@ -10,8 +10,9 @@ use crate::model::{PluginRow, Route};
 use crate::plugin::{
     AccessPreview, ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply, unusable,
 };
-use crate::router::RouterInput;
 use crate::router::comparison::{Mismatch, RouteComparison};
+use crate::router::{RouterBuilder, RouterInput};
+use crate::snapshot::access_change::is_enabled;
 use crate::snapshot::authentication::anonymous_consumer;
 use crate::snapshot::effective::ClientScope;
 use crate::snapshot::{RouteEntry, Snapshot};
@@ -221,6 +222,24 @@ impl Snapshot {
         considered.sort_by_cached_key(|route| route.distance(&x.path));
         considered.truncate(limit);
         (count, considered)
+    }
+
+    /// The route that would get the request instead of `selected` if its service were enabled.
+    pub fn disabled_route(
+        &self,
+        x: &Exchange,
+        selected: Option<&RouteEntry>,
+    ) -> Option<Arc<Route>> {
+        let rows = self.catalog.rows("routes");
+        let disabled = rows.filter(|row| !is_enabled(row, &self.catalog));
+        let routes = Vec::from_iter(disabled.filter_map(|row| row.typed::<Route>()));
+        let selected = selected.map(|entry| &entry.route);
+        let mut builder = RouterBuilder::new(self.router.flavor());
+        for (index, route) in routes.iter().chain(selected).enumerate() {
+            builder.set(index, Some(&**route));
+        }
+        let found = builder.router().find(&RouterInput::of(x))?;
+        routes.get(found.route_index).cloned()
     }
 
     /// The route with this ID; `None` if it isn't served, for example because its service is

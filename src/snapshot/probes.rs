@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use regex_syntax::hir::{Class, Hir, HirKind};
+
 use crate::http::path::normalize;
 use crate::http::{Method, Request};
 use crate::model::Route;
@@ -14,6 +16,8 @@ pub const COMMON_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 const ANY: &str = "lint-q7x";
 /// Maximum number of requests to try for each route. Routes that need more aren't checked.
 const MAX_PROBES: usize = 256;
+/// Maximum length of a repetition in the example for a regular expression, in bytes.
+const MAX_REPEATED: usize = 1024;
 
 /// A request that a route matches.
 pub struct SampleRequest {
@@ -25,10 +29,49 @@ pub struct SampleRequest {
 /// Requests that represent everything that a route matches. `None` if this isn't known, because it
 /// has regular expressions, an expression, or too many combinations.
 pub fn probes(route: &Route) -> Option<Vec<SampleRequest>> {
+    with_paths(route, route.paths.as_deref().unwrap_or_default())
+}
+
+/// Like [`probes`], with one example for each path that is a regular expression. These requests
+/// don't represent everything that the route matches, and it may not match all of them.
+pub fn examples(route: &Route) -> Option<Vec<SampleRequest>> {
+    let paths = route.paths.iter().flatten();
+    let paths = paths.filter_map(|path| match path.strip_prefix('~') {
+        Some(pattern) => example(&regex_syntax::parse(pattern).ok()?),
+        None => Some(path.clone()),
+    });
+    with_paths(route, &Vec::from_iter(paths))
+}
+
+/// A text that a regular expression matches, if its assertions hold.
+fn example(part: &Hir) -> Option<String> {
+    match part.kind() {
+        HirKind::Empty | HirKind::Look(_) => Some(String::new()),
+        HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
+        HirKind::Class(Class::Bytes(_)) => None,
+        HirKind::Class(Class::Unicode(class)) => {
+            let mut letters = ('a'..='z').chain('0'..='9').chain('!'..='~');
+            let found = letters.find(|letter| {
+                class
+                    .iter()
+                    .any(|range| (range.start()..=range.end()).contains(letter))
+            });
+            found.map(String::from)
+        }
+        HirKind::Repetition(repeated) => {
+            let (text, times) = (example(&repeated.sub)?, repeated.min.max(1) as usize);
+            (text.len().saturating_mul(times) <= MAX_REPEATED).then(|| text.repeat(times))
+        }
+        HirKind::Capture(capture) => example(&capture.sub),
+        HirKind::Concat(parts) => parts.iter().map(example).collect(),
+        HirKind::Alternation(parts) => parts.iter().find_map(example),
+    }
+}
+
+fn with_paths(route: &Route, paths: &[String]) -> Option<Vec<SampleRequest>> {
     if route.expression.is_some() {
         return None;
     }
-    let paths = route.paths.as_deref().unwrap_or_default();
     let headers: Vec<_> = route.headers.iter().flatten().collect();
     let has_patterns = paths.iter().any(|path| path.starts_with('~'))
         || headers

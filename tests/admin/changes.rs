@@ -129,6 +129,9 @@ fn a_folded_page_continues_below_a_large_group() {
     let next = page["next"].as_str().expect("a link");
     let rest = node.admin.get(next).expect(200);
     assert_eq!(rest["data"][0]["first"][0]["name"], "user-1-0");
+    let page = node.admin.get("/changes?fold=all&size=2").expect(200);
+    assert_eq!(page["data"][0]["summary"], "25 consumers created");
+    assert_eq!(page["data"][1]["first"][0]["name"], "user-2-0");
 }
 
 #[test]
@@ -243,7 +246,7 @@ fn commands_list_show_and_revert_changes() {
     let (node, _) = node_with_consumer();
     let list = run(&node, &["changes"]).stdout;
     assert!(
-        list.contains("2 changes: 1 consumer created, 1 API key created"),
+        list.contains("2 changes: 1 consumer and 1 API key created"),
         "{list}"
     );
     let group = list.split(' ').next().expect("an ID");

@@ -40,6 +40,14 @@ fn the_page_and_the_admin_api_have_the_same_address() {
 }
 
 #[test]
+fn responses_can_be_told_from_those_of_a_proxy() {
+    let (_node, console) = node(&[]);
+    for path in ["/session", "/api/services", "/api/services/none"] {
+        assert_eq!(console.get(path).header("x-troop-console"), Some("1"));
+    }
+}
+
+#[test]
 fn large_responses_are_compressed() {
     let (_node, console) = node(&[]);
     for (path, accepted, expected) in [
@@ -326,6 +334,49 @@ fn a_dry_run_says_if_a_public_route_takes_over_from_a_protected_one() {
         admin.patch("/routes/staff?dry_run=1", json!({"tags": ["a"]})),
     ] {
         assert_eq!(tried.expect(200)["bypassed"], Value::Null);
+    }
+}
+
+#[test]
+fn a_dry_run_tries_examples_of_regular_expressions() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    admin.add(
+        "/services/s/routes",
+        json!({"name": "pay", "paths": ["/pay"]}),
+    );
+    admin.add("/routes/pay/plugins", json!({"name": "key-auth"}));
+    for (path, bypasses) in [
+        (r"~/pay/\d+", true),
+        (r"~/(pay|buy)/(?<id>[^/]{3})$", true),
+        (r"~/other/\d+", false),
+    ] {
+        let tried = admin.post("/services/s/routes?dry_run=1", json!({"paths": [path]}));
+        assert_eq!(tried.expect(200)["bypassed"].is_array(), bypasses, "{path}");
+    }
+}
+
+#[test]
+fn a_dry_run_says_if_a_restriction_is_loosened() {
+    let (node, _) = node(&[]);
+    let config = json!({"allow": ["10.0.0.0/8", "::1"], "deny": ["10.0.0.1"]});
+    let plugin = json!({"name": "ip-restriction", "instance_name": "office", "config": config});
+    node.admin.add("/plugins", plugin);
+    for (config, loosens) in [
+        (json!({"allow": ["10.0.0.0/8", "0.0.0.0/0"]}), true),
+        (json!({"allow": null}), true),
+        (json!({"deny": null}), true),
+        (json!({"allow": ["::1"]}), false),
+        (json!({"deny": ["10.0.0.1", "10.0.0.2"]}), false),
+        (json!({"message": "No"}), false),
+    ] {
+        let change = json!({"config": config});
+        let tried = node
+            .admin
+            .patch("/plugins/office?dry_run=1", change)
+            .expect(200);
+        assert_eq!(tried["lifted_restrictions"].is_array(), loosens, "{config}");
     }
 }
 

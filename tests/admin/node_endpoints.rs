@@ -155,6 +155,23 @@ fn the_log_level_can_be_changed() {
 }
 
 #[test]
+fn commands_for_another_node_are_rejected() {
+    let node = InMemoryNode::start();
+    let root = node.admin.get("/").expect(200);
+    let own = root["node_id"].as_str().expect("an ID");
+    let other = "12345678-0000-4000-8000-000000000000";
+    for (id, statuses, level) in [(other, [412, 412], "notice"), (own, [204, 200], "debug")] {
+        let path = format!("/status/ready?node_id={id}");
+        let drained = node.admin.post(&path, json!({"status": "draining"}));
+        let path = format!("/debug/node/log-level/debug?node_id={id}");
+        let changed = node.admin.put(&path, Value::Null);
+        assert_eq!([drained.status, changed.status], statuses);
+        let current = node.admin.get("/debug/node/log-level").expect(200);
+        assert_eq!(current["message"], format!("log level: {level}"));
+    }
+}
+
+#[test]
 fn the_log_level_of_the_cluster_can_be_changed() {
     let node = InMemoryNode::start();
     let path = "/debug/cluster/control-planes-nodes/log-level/info";

@@ -128,6 +128,46 @@ fn write_conflicts(node: &Node, consumer: &str, custom_id: &str) -> (Value, Valu
 }
 
 #[test]
+fn the_node_whose_edit_won_lists_and_resolves_the_conflict() {
+    let mut cluster = Cluster::start(2);
+    let admin = &cluster.nodes[0].admin;
+    admin.add("/consumers", json!({"username": "anna"}));
+    let key = admin.add("/consumers/anna/key-auth", json!({"key": "secret-0"}));
+    let path = format!("/key-auths/{}", id(&key));
+    cluster.meet();
+    separately(
+        &mut cluster,
+        |node| {
+            node.admin
+                .patch(&path, json!({"key": "secret-1"}))
+                .expect(200);
+        },
+        |node| {
+            node.admin
+                .patch(&path, json!({"key": "secret-2"}))
+                .expect(200);
+        },
+    );
+    for node in &cluster.nodes {
+        wait_for("the conflict is listed once", || {
+            let listed = node.admin.get("/cluster/conflicts").expect(200);
+            assert!(!listed.to_string().contains("secret-"), "{listed}");
+            listed["data"].as_array().map(Vec::len) == Some(1)
+        });
+        wait_for("it is an alert, whichever node looks for problems", || {
+            let alerts = node.admin.get("/alerts").expect(200);
+            alerts.to_string().contains("has conflicting versions")
+        });
+    }
+    cluster.nodes[1].admin.patch(&path, json!({})).expect(200);
+    cluster.meet();
+    for node in &cluster.nodes {
+        let listed = node.admin.get("/cluster/conflicts").expect(200);
+        assert_eq!(listed["data"], json!([]));
+    }
+}
+
+#[test]
 fn conflicts_are_shown_with_the_entity_until_they_are_resolved() {
     let mut cluster = Cluster::start(2);
     let consumer = cluster.nodes[0]
@@ -204,7 +244,8 @@ fn conflicts_are_shown_with_the_entity_until_they_are_resolved() {
     cluster.nodes.insert(seen, again.restart());
     cluster.meet();
     let seen = &cluster.nodes[seen];
-    assert_eq!(seen.admin.get("/cluster/conflicts").expect(200), before);
+    let after = seen.admin.get("/cluster/conflicts").expect(200);
+    assert_eq!(after["data"], before["data"]);
     let status = seen.admin.get("/cluster/status").expect(200);
     assert_eq!(status["conflicts"], 3);
     let versions = history(seen, "consumers", id(&consumer));

@@ -1,5 +1,7 @@
 //! Traffic and alerts of all nodes together.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::Cluster;
@@ -50,4 +52,43 @@ fn all_nodes_say_the_same_about_their_traffic() {
         after[0]["since"], before[0]["since"],
         "also if the coordinator is gone"
     );
+}
+
+#[test]
+fn an_alert_keeps_its_cause_through_a_rolling_restart() {
+    let cluster = &mut Cluster::start(2);
+    let edit = |node: &Node, fields: Value| node.admin.patch("/services/s", fields).expect(200);
+    let first = &cluster.nodes[0];
+    first
+        .admin
+        .add("/services", json!({"name": "s", "host": "127.0.0.1"}));
+    first
+        .admin
+        .add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+    edit(first, json!({"port": 1}));
+    cluster.meet();
+    // the route's alert, once it includes requests from now on
+    let next_alert = |node: &Node| {
+        let (mut rounds, mut alert) = (HashSet::new(), Value::Null);
+        wait_for("three rounds have found the problem", || {
+            assert_eq!(node.proxy.get("/").status, 502);
+            let list = node.admin.get("/alerts").expect(200);
+            alert = list["data"][0].clone();
+            if alert["rule"] == "failures" {
+                rounds.insert(list["at"].to_string());
+            }
+            rounds.len() == 3
+        });
+        alert
+    };
+    let before = next_alert(first);
+    edit(first, json!({"retries": 0}));
+    for _ in 0..2 {
+        let restarted = cluster.nodes.remove(0).restart();
+        cluster.nodes.push(restarted);
+        cluster.meet();
+        let after = next_alert(&cluster.nodes[1]);
+        assert_eq!(after["change"]["summary"], "s port 80 → 1", "{after}");
+        assert_eq!(after["since"], before["since"], "{after}");
+    }
 }

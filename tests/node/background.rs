@@ -1,5 +1,6 @@
 //! `kong start`, which runs the gateway in the background.
 
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
@@ -56,7 +57,9 @@ fn kong_start_prints_why_the_gateway_cannot_start() {
     let folder = Folder::create();
     let [taken] = free_ports();
     let _listener = std::net::TcpListener::bind(taken).expect("a free port");
-    let failed = kong(&folder, &["start"], &[("proxy_listen", &taken.to_string())]);
+    let listen = taken.to_string();
+    let settings = [("proxy_listen", &*listen), ("admin_gui_listen", "off")];
+    let failed = kong(&folder, &["start"], &settings);
     let reason = format!("Error: cannot listen on {taken} (proxy_listen)");
     assert!(
         !failed.success && failed.stderr.starts_with(&reason),
@@ -100,6 +103,22 @@ fn settings_of_postgresql_select_it_unless_database_is_set() {
     let embedded = [settings[0], ("database", "embedded")];
     let created = kong(&folder, &["migrations", "bootstrap"], &embedded);
     assert!(created.success, "{created:?}");
+}
+
+#[test]
+fn kong_start_warns_if_the_port_of_the_console_is_taken() {
+    let folder = Folder::create();
+    let [admin, proxy] = free_ports();
+    let (admin, proxy) = (admin.to_string(), proxy.to_string());
+    let settings = [("admin_listen", &*admin), ("proxy_listen", &*proxy)];
+    let warning = "warning: the console is not available at 127.0.0.1:8002";
+    wait_for("a start warns", || {
+        // another test may have the port, and release it at any time
+        let _taken = TcpListener::bind("127.0.0.1:8002");
+        let started = kong(&folder, &["start"], &settings);
+        kong(&folder, &["stop"], &[]);
+        started.success && started.stderr.contains(warning)
+    });
 }
 
 /// A gateway that `kong start -c` runs in the background. Stopped when it is dropped.

@@ -172,6 +172,30 @@ fn an_open_alert_names_the_change_before_the_next_problem() {
         node.proxy.is_ok("/") && fixed.elapsed() > Duration::from_secs(2)
     });
     fail_at(2);
+    let others = &node.admin.get("/alerts").expect(200)["data"][0]["other_changes"];
+    assert!(!others.to_string().contains("→ 1\""), "undone: {others}");
+}
+
+#[test]
+fn the_creation_of_a_route_that_has_worked_is_not_blamed() {
+    let upstream = Upstream::respond(|request| {
+        let mut response = Response::ok("");
+        if request.path == "/broken" {
+            response.status = 500;
+        }
+        response
+    });
+    let node = Node::with_route_to(&upstream, &[]);
+    let created = Instant::now();
+    wait_for("it has worked for two steps", || {
+        node.proxy.is_ok("/") && created.elapsed() > Duration::from_secs(21)
+    });
+    let alert = || node.admin.get("/alerts").expect(200)["data"][0].clone();
+    wait_for("there is an alert", || {
+        node.proxy.get("/broken");
+        alert()["rule"] == "failures"
+    });
+    assert_eq!(alert()["change"], Value::Null);
 }
 
 #[test]
@@ -198,6 +222,10 @@ fn an_open_alert_names_a_bad_fix() {
     assert_eq!(outage["other_changes"][0], minor["change"], "{outage}");
     let undone = blame(json!({"port": port}), "read_timeout");
     assert_eq!(undone["since"], minor["since"], "{undone}");
+    for _ in 0..20 {
+        assert_eq!(node.proxy.get("/slow").status, 504);
+    }
+    blame(json!({"port": 1}), "port");
 }
 
 #[test]

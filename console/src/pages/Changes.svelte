@@ -358,7 +358,7 @@
       <section class="region stack">
         <div class="row between">
           <h2 class="big cut">{titleOf(shown)}</h2>
-          <Revert id={shown.id} done={(made) => go(to("changes", made))} />
+          <Revert id={shown.id} group={first.group} done={(made) => go(to("changes", made))} />
         </div>
         <p class="dim">
           <time title={utc(first.at)}>{dayOf(first.at)}, {timeOfDay(first.at)}</time> by {author(
@@ -390,7 +390,7 @@
           <VersionDiff before={row.before} after={row.after} rows={shown.rows} />
         </section>
       {/each}
-      {#key shown.id}<Impact change={first} rows={shown.rows} />{/key}
+      {#key shown.id}<Impact change={first} rows={shown.rows} total={shown.total} />{/key}
       {#if shown.total > shown.rows.length}
         <p class="bar dim small">The first {shown.rows.length} of {shown.total}</p>
       {/if}

@@ -2,7 +2,7 @@
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
   import { capitalized, count, duration, number } from "../format";
-  import { outage, ownName } from "../live.svelte";
+  import { health, outage, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
   import NodeProblems from "../parts/NodeProblems.svelte";
@@ -37,13 +37,7 @@
   keepFresh(async () => {
     try {
       status = await get("/status");
-      if (isClustered) {
-        const found = await get("/cluster/status");
-        conflicts = found.conflicts
-          ? (await allowed(get("/cluster/conflicts"), { data: null })).data
-          : [];
-        cluster = found;
-      }
+      if (isClustered) cluster = await get("/cluster/status");
       error = "";
     } catch (failure) {
       // the page already says that the gateway doesn't respond
@@ -54,6 +48,19 @@
       (ready) => [true, ready.message],
       (failure) => [false, failure.message],
     );
+  }, SECONDS);
+
+  /** The status only counts those that this node has seen, while alerts come from all nodes. */
+  const knownConflicts = $derived(
+    Math.max(
+      cluster?.conflicts ?? 0,
+      health.problems.filter(({ rule }) => rule === "conflict").length,
+    ),
+  );
+  keepFresh(async () => {
+    conflicts = knownConflicts
+      ? (await allowed(get("/cluster/conflicts"), { data: null })).data
+      : [];
   }, SECONDS);
 
   let logLevel = $state("");
@@ -100,8 +107,10 @@
   );
 
   async function change(method: string, path: string, body: Row, done: string) {
+    // a load balancer may choose another node than the one that is shown
+    const condition = isClustered ? "" : `?node_id=${node.info?.node_id}`;
     try {
-      await request(method, path, body);
+      await request(method, path + condition, body);
       say({ text: done });
       return true;
     } catch (failure) {
@@ -115,7 +124,10 @@
     if (isDraining) return change("POST", path, { status: "ready" }, `Stopped draining ${name}`);
     const effect = "Load balancers stop sending requests to this node.";
     const isLast = reports.filter(({ ready }) => ready).length <= 1;
-    const effects = isLast ? [effect, "No other node is ready for requests."] : [effect];
+    const warning = isClustered
+      ? "No other node is ready for requests."
+      : "This node can't tell whether another one is ready for requests.";
+    const effects = isLast ? [effect, warning] : [effect];
     if (!(await accepted(`Drain ${name}`, effects))) return;
     return change("POST", path, { status: "draining" }, `Draining ${name}`);
   }
@@ -155,7 +167,7 @@
 <Top title={isClustered ? "Cluster" : "Node"}>
   {#if isClustered}<Range />{/if}
 </Top>
-<NodeProblems rules={["redis", "logs"]} />
+<NodeProblems rules={["redis", "logs", "store", "lag"]} />
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 <div class="pad">
   <div class="row between">
@@ -180,7 +192,8 @@
       {/if}
       <div class="figure">
         <dt>Unresolved conflicts</dt>
-        <dd class={{ warn: cluster.conflicts }}>{number(cluster.conflicts)}</dd>
+        {const unresolved = $derived(conflicts?.length ?? knownConflicts)}
+        <dd class={{ warn: unresolved }}>{number(unresolved)}</dd>
       </div>
       <div class="figure">
         <dt>Quarantined entities</dt>

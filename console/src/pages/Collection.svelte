@@ -9,6 +9,7 @@
     elapsed,
     expiry,
     hoursAgo,
+    isBelowThreshold,
     nameOf,
     percent,
     rate,
@@ -17,7 +18,6 @@
     utc,
     utcHour,
   } from "../format";
-  import { maybeSecret, ownerOf } from "../keys";
   import { kinds, pageOf, type Kind } from "../kinds";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
@@ -36,7 +36,8 @@
   import { unhealthyByNode } from "../parts/timeline";
   import Top from "../parts/Top.svelte";
   import { hides, mayFindKeys, needs, none, seesPart } from "../roles";
-  import { go, place, replace, to, withQuery } from "../router.svelte";
+  import { place, to, withQuery } from "../router.svelte";
+  import { matcher, searchedTexts } from "../search";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, loadOverview, type Series, type Traffic } from "../traffic";
 
@@ -126,23 +127,19 @@
   const SORTS: Record<string, (row: Row) => string | number> = {
     name: nameOf,
     expires: (row) => row.details?.not_after ?? Infinity,
-    health: ({ details }) => (details?.targets ? details.available_targets / details.targets : 1),
+    health: ({ details }) =>
+      !details?.targets ? 1 : details.healthy ? details.available_targets / details.targets : 0,
   };
   const own = $derived.by(() => {
     if (!isOwn) return undefined;
-    const words = (place.query.q ?? "").toLowerCase().split(/\s+/).filter(Boolean);
+    const hasWords = matcher(place.query.q ?? "");
     const sort = place.query.sort ?? firstSort;
     const field = sort.replace("-", "");
     const by = SORTS[field] ?? ((row: Row) => row[field] ?? "");
     const found = loaded?.filter((row) => {
+      if (isNear) return near.has(row.id);
       const { names, issuer, subject, fingerprint } = row.details ?? {};
-      const texts = [nameOf(row), row.custom_id, row.snis, row.tags, row.id];
-      const text = [...texts, names, issuer, subject, fingerprint].join(" ").toLowerCase();
-      const tags = (row.tags ?? []).join(" ").toLowerCase();
-      const isFound = words.every((word) =>
-        word.startsWith("tag:") ? tags.includes(word.replace("tag:", "")) : text.includes(word),
-      );
-      return isNear ? near.has(row.id) : isFound;
+      return hasWords(searchedTexts(row, { names, issuer, subject, fingerprint }));
     });
     const sorted = found?.sort((a, b) =>
       by(a) < by(b) ? -1 : by(a) > by(b) ? 1 : nameOf(a) < nameOf(b) ? -1 : 1,
@@ -188,7 +185,9 @@
   }
 
   function healthOf({ details }: Row): string {
-    if (!details?.targets || !details.checks) return targetHealth(details ?? {});
+    if (!details?.targets || !details.checks || isBelowThreshold(details)) {
+      return targetHealth(details ?? {});
+    }
     return `${details.available_targets} of ${details.targets} healthy`;
   }
 
@@ -202,20 +201,10 @@
     return is === "off" ? "" : is === "bad" ? "Expired" : count(days, "day");
   }
 
-  /** A pasted text that nobody has as a key, but that may be one. */
-  let unknown = $state("");
-
-  async function findOwner(text: string): Promise<boolean> {
-    unknown = "";
-    try {
-      const owner = await ownerOf(text);
-      if (owner) go(pageOf("consumers", { id: owner.id }));
-      else if (maybeSecret(text)) unknown = text;
-      return !!owner || !!unknown;
-    } catch (failure) {
-      sayError(failure);
-      return maybeSecret(text);
-    }
+  /** What stands in for the SNIs of a certificate that has none. */
+  function withoutSni(row: Row): string {
+    if (kind.path !== "certificates" || row.snis?.length) return "";
+    return row.details?.client_certificate ? "Client certificate" : "No SNI";
   }
 
   async function exportCsv() {
@@ -322,7 +311,7 @@
             title: kind.path === "certificates" ? "SNI" : "Certificate",
             field: "name",
             cell: certificate,
-            text: (row) => row.snis ?? nameOf(row),
+            text: (row) => withoutSni(row) || (row.snis ?? nameOf(row)),
           },
           {
             title: "Issuer",
@@ -425,9 +414,9 @@
 {#snippet health(row: Row)}
   {const own = $derived(row.details)}
   {#if !own?.targets}<span class="dim">{healthOf(row)}</span>
-  {:else if own.available_targets < own.targets}
+  {:else if own.available_targets < own.targets || !own.healthy}
     <span class="row warn">
-      <Status is={own.available_targets ? "warn" : "bad"} label="unhealthy" />
+      <Status is={own.healthy && own.available_targets ? "warn" : "bad"} label="unhealthy" />
       {healthOf(row)}
     </span>
   {:else}{healthOf(row)}{/if}
@@ -437,7 +426,10 @@
   {const validity = $derived(expiry(row))}
   <span class="row">
     <Status is={validity.is} label={validity.label} />
-    <a class="m cut" href={pageOf(kind.path, row)}>{nameOf(row)}</a>
+    <a class="m cut" href={pageOf(kind.path, row)}>
+      {withoutSni(row) || nameOf(row)}
+      {#if withoutSni(row)}<span class="dim">({nameOf(row)})</span>{/if}
+    </a>
     {#if row.snis?.length > 1}<span class="dim">and {row.snis.length - 1} more</span>{/if}
   </span>
 {/snippet}
@@ -509,7 +501,7 @@
           : isCertificates
             ? "Search by SNI, issuer, fingerprint or tag"
             : "Search by name or tag"}
-        takePasted={isConsumers ? findOwner : undefined}
+        expects={isConsumers ? "key" : isCertificates ? "fingerprint" : undefined}
       />
       <button type="button" class="btn plain end" disabled={total < 0} onclick={exportCsv}>
         <Icon name="download" />Export CSV
@@ -519,21 +511,6 @@
       <p class="note gap-x">These are all consumers: your role doesn't include that view.</p>
     {/if}
     {#if isConsumers || kind.path === "upstreams"}<Incomplete />{/if}
-    {#if unknown}
-      <p class="note gap-x" role="status">
-        {mayFindKeys() ? "No consumer has this key." : "Your role can't search by key."}
-        <button
-          type="button"
-          class="link"
-          onclick={() => {
-            replace(withQuery({ q: unknown }));
-            unknown = "";
-          }}
-        >
-          Search for it as a name
-        </button>
-      </p>
-    {/if}
     {#if own === null}<Empty {loading} title={kind.many} />{/if}
     {#key view}
       <List

@@ -29,7 +29,7 @@
   const owner = parent && place.query[parent.path];
 
   const isBulk = !!plugin && !parent && place.query.for === "selection";
-  const targets = isBulk ? selection.all : [];
+  const targets = isBulk ? selection.pluginTargets : [];
   const targetText = counted(targets.map((target) => target.path));
 
   /** Foreign keys in the address, such as `?route=ID` or `?route=NAME`. */

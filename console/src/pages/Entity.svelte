@@ -18,6 +18,7 @@
   import History from "../parts/History.svelte";
   import Icon from "../parts/Icon.svelte";
   import Incomplete from "../parts/Incomplete.svelte";
+  import Keys from "../parts/Keys.svelte";
   import Members from "../parts/Members.svelte";
   import PluginTable from "../parts/PluginTable.svelte";
   import Range from "../parts/Range.svelte";
@@ -26,6 +27,7 @@
   import Status from "../parts/Status.svelte";
   import Targets from "../parts/Targets.svelte";
   import Top from "../parts/Top.svelte";
+  import Unserved from "../parts/Unserved.svelte";
   import Waiting from "../parts/Waiting.svelte";
   import { pending } from "../pending.svelte";
   import { needs, needsAllRows, restriction } from "../roles";
@@ -102,7 +104,7 @@
   async function enable(enabled: boolean) {
     try {
       const change: [string, string, Row] = ["PATCH", `/${kind.path}/${id}`, { enabled }];
-      if (!enabled && !(await confirmed(`Disable ${name}`, change))) return;
+      if (!(await confirmed(`${enabled ? "Enable" : "Disable"} ${name}`, change))) return;
       const [, response] = await request(...change);
       await saySaved(enabled ? "Enabled" : "Disabled", row!.id, response);
     } catch (failure) {
@@ -141,7 +143,9 @@
       <Waiting id={row.id} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
       {#if problem && isFailing(problem)}
-        <a class="chip bad" href={to()}>Failing since {timeOfDay(problem.since)}</a>
+        <a class="chip bad" href="{to()}?alert={encodeURIComponent(problem.id)}">
+          Failing since {timeOfDay(problem.since)}
+        </a>
       {/if}
       {#if row.details?.targets && row.details.available_targets < row.details.targets}
         <span class="chip warn">{targetHealth(row.details)}</span>
@@ -180,10 +184,11 @@
       <Delete path="/{kind.path}/{row.id}" one={kind.one} {row} done={() => go(back)} />
     </div>
   </div>
-  {#if /^(services|routes|consumers)$/.test(kind.path) && !isEdited}<Incomplete />{/if}
-  {#if problem?.rule === "vault"}
+  {#if /^(services|routes|consumers|upstreams)$/.test(kind.path) && !isEdited}<Incomplete />{/if}
+  {#if problem?.rule === "vault" || problem?.rule === "canary"}
     <p class="note gap-x {problem.is}" role="status">{problem.message}: {problem.detail}</p>
   {/if}
+  {#if kind.path === "routes"}<Unserved route={row} />{/if}
   {#if hasTabs}<EntityTabs path={kind.path} {row} />{/if}
   {#if isEdited}
     <Editor
@@ -212,6 +217,7 @@
         {#if kind.path === "consumers"}<Credentials consumer={row} /><Access consumer={row} />{/if}
         {#if kind.path === "upstreams"}<Balancing upstream={row} />{/if}
         {#if kind.path === "consumer_groups"}<Members group={row} />{/if}
+        {#if kind.path === "key-sets"}<Keys set={row} />{/if}
         {#if SCOPES[kind.path]}
           <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
         {/if}

@@ -12,6 +12,7 @@
   import Status from "../parts/Status.svelte";
   import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
+  import Unserved from "../parts/Unserved.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { messagesOf, METHODS } from "../schema";
 
@@ -26,8 +27,8 @@
   let error = $state("");
 
   let turn = 0;
-  /** The name of the route that an example was made for, if it doesn't get it. */
-  let missed = $state("");
+  /** The route that an example was made for, if it doesn't get it. */
+  let missed = $state.raw<Row | null>(null);
 
   if (place.query.route) void fill(place.query.route);
   else if (asked) void explain();
@@ -37,19 +38,22 @@
     const { visits } = place;
     const route = await get(apiPath`/routes/${id}`).catch(() => null);
     if (!route || visits !== place.visits) return;
-    const paths: string[] = route.paths ?? ["/"];
+    /** The first text that an expression compares a field with. */
+    const compared = (field: string): string | undefined =>
+      route.expression?.match(`http\\.${field}\\s*[=^]=\\s*(?:r#)?"([^"]+)"`)?.[1];
+    const paths: string[] = route.paths ?? [compared("path") ?? "/"];
     const path = paths.find((each) => !each.startsWith("~")) ?? example(paths[0] ?? "/");
     const scheme = route.protocols.includes("http") ? "http" : "https";
-    const host = (route.hosts?.[0] ?? route.snis?.[0] ?? "localhost").replace("*", "www");
-    url = `${scheme}://${host}${path}`;
-    method = route.methods?.[0] ?? "GET";
+    const host = route.hosts?.[0] ?? route.snis?.[0] ?? compared("host") ?? "localhost";
+    url = `${scheme}://${host.replace("*", "www")}${path}`;
+    method = route.methods?.[0] ?? compared("method") ?? "GET";
     for (const [name, values] of Object.entries(
       (route.headers ?? {}) as Record<string, string[]>,
     )) {
       headers.push({ name, value: values[0] });
     }
     await explain();
-    if (found && found.route?.id !== route.id) missed = labelOf(route);
+    if (found && found.route?.id !== route.id) missed = route;
   }
 
   /** A path that the usual kinds of patterns match. */
@@ -64,7 +68,7 @@
 
   async function explain(event?: Event) {
     event?.preventDefault();
-    error = missed = "";
+    [error, missed] = ["", null];
     if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
     const named = headers.filter((header) => header.name);
     const body: Row = isCurl(url) ? { curl: url } : { url: url.trim(), method };
@@ -149,7 +153,7 @@
 <form class="pad" onsubmit={explain}>
   <div class="row url">
     <select class="input short" aria-label="Method" bind:value={method}>
-      {#each METHODS as each}<option>{each}</option>{/each}
+      {#each new Set([...METHODS, method]) as each}<option>{each}</option>{/each}
     </select>
     <!-- svelte-ignore a11y_autofocus -->
     <input
@@ -202,9 +206,12 @@
   {#if error}<p class="err" role="alert">{error}</p>{/if}
 </form>
 {#if missed}
-  <p class="note warn gap-x">
-    This example doesn't reach the route {missed}. Change it to a request that your clients send.
-  </p>
+  <Unserved route={missed}>
+    <p class="note warn gap-x">
+      This example doesn't reach the route {labelOf(missed)}. Change it to a request that your
+      clients send.
+    </p>
+  </Unserved>
 {/if}
 {#if found}
   <div class="cols wide-left rule fill">
@@ -283,7 +290,7 @@
           {@render step(
             first + 1,
             "Plugins",
-            found.access.summary,
+            found.route ? found.access.summary : "",
             !!responder || running.some((plugin) => plugin.problem),
           )}
           {#if running.length}

@@ -13,10 +13,11 @@
     type Row,
   } from "../api.svelte";
   import { rejection } from "../bulk";
+  import { confirmed } from "../confirm.svelte";
   import { curl, quoted } from "../document";
   import { capitalized, duration, grouped } from "../format";
   import { HOST_ERROR, hostError, lacksTilde, pathHint } from "../hints";
-  import { newSecret } from "../keys";
+  import { newId, newSecret } from "../keys";
   import { pageOf } from "../kinds";
   import { ownName as nodeName } from "../live.svelte";
   import Copy from "../parts/Copy.svelte";
@@ -29,7 +30,7 @@
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
-  import { adminUrl, labelBy, node, proxyUrl, saySaved } from "../state.svelte";
+  import { adminUrl, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
   import { yaml } from "../yaml";
 
   /** What clients need to send, with the plugin that checks it. */
@@ -93,6 +94,8 @@
   const fullUrl = $derived(/^\s*(\w+:\/\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
   const parsed = $derived(URL.canParse(fullUrl) ? new URL(fullUrl) : null);
   const hasUrl = $derived(!!parsed);
+  /** The gateway stores services with `grpc` or `tcp`, but only speaks HTTP to them. */
+  const isUnsupported = $derived(!!parsed && !/^https?:$/.test(parsed.protocol));
   const suggested = $derived(
     path
       .split("/")
@@ -170,7 +173,7 @@
     }
     if (limit) {
       const config: Row = { [period]: limit, limit_by: plugin ? "consumer" : "ip" };
-      if (node.info?.configuration.cluster) config.policy = "cluster";
+      if (mayHavePeers()) config.policy = "cluster";
       const text = `${grouped(limit)}/${period} per ${plugin ? "consumer" : "IP address"}`;
       const body = { name: "rate-limiting", config };
       list.push({ path: `${service}/plugins`, body, kind: "Plugin", text });
@@ -228,7 +231,7 @@
     };
   }
   $effect(() => {
-    const wanted = parsed ? fullUrl : "";
+    const wanted = parsed && !isUnsupported ? fullUrl : "";
     if (untrack(() => created)) return;
     [reached, urlProblem] = [null, ""];
     if (!wanted) return;
@@ -320,20 +323,41 @@
     });
   });
 
+  /** The last attempt, whose response may have been lost. The route's ID tells it from others'. */
+  let attempt = { text: "", id: "" };
+
+  /** Creates the entities, unless the last attempt has done so. Returns the route, if any. */
+  async function save(): Promise<[Row?, Response?]> {
+    const isRetry = attempt.text === JSON.stringify(body);
+    const own = isRetry && (await allowed(get(`/routes/${attempt.id}`), null));
+    if (own) return [own];
+    await findConsumer();
+    const text = JSON.stringify(body);
+    const batch = JSON.parse(text);
+    if (!writes.divert) {
+      if (text !== attempt.text) attempt = { text, id: newId() };
+      batch.requests[1].body.id = attempt.id;
+    }
+    const change: [string, string, Row] = ["POST", "/batch", batch];
+    if (!(await confirmed("Create service", change))) return [];
+    const [result, response] = await request(...change);
+    return [result.results[1].body, response];
+  }
+
   async function create(event: Event) {
     event.preventDefault();
     if (isSaving || created) return;
+    if (isUnsupported) return form.querySelector("input")?.focus();
     if (limitProblem) return form.querySelector<HTMLElement>("[aria-label=Requests]")?.focus();
     [isSaving, problem] = [true, null];
     try {
-      await findConsumer();
-      const [result, response] = await request("POST", "/batch", body);
-      const route = result.results[1].body;
+      const [route, response] = await save();
+      if (!route) return;
       const isKnown = !isPattern && !writes.divert;
       const found = isKnown ? await currentRoute(route.id).catch(() => null) : null;
       refusal = isKnown ? await tryTest().catch(() => null) : null;
       [created, rival] = [route, found?.id === route.id ? null : found];
-      await saySaved(`Created ${name}`, result.results[0].body.id, response);
+      await saySaved(`Created ${name}`, route.service.id, response);
     } catch (error) {
       problem = explained(error);
       await tick();
@@ -397,6 +421,7 @@
   const errors = $derived({
     ...failure?.errors,
     ...(urlProblem && { url: urlProblem }),
+    ...(isUnsupported && { url: URL_ERRORS.protocol }),
     ...(hostProblem && { host: hostProblem }),
     ...(limitProblem && { limit: limitProblem }),
   });

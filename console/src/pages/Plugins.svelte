@@ -12,7 +12,7 @@
   import Time from "../parts/Time.svelte";
   import Top from "../parts/Top.svelte";
   import { none } from "../roles";
-  import { place, to, withQuery } from "../router.svelte";
+  import { go, place, to, withQuery } from "../router.svelte";
   import { availablePlugins, matchingPlugins } from "../schema";
   import { counted, selection } from "../selection.svelte";
   import { keepFresh, nameBy } from "../state.svelte";
@@ -41,14 +41,28 @@
   const uses = $derived(Map.groupBy(used, (plugin) => plugin.name));
 
   const found = $derived(matchingPlugins(available, place.query.q ?? ""));
-  const needed = $derived(isBulk ? selection.all.map(({ path }) => path.slice(0, -1)) : given);
+  const needed = $derived(
+    isBulk ? selection.pluginTargets.map(({ path }) => path.slice(0, -1)) : given,
+  );
   /** The plugins by the needed scope that they don't support, if any. */
   const byUnsupported = $derived(
     Map.groupBy(found, (plugin) => needed.find((name) => !plugin.scopes[name])),
   );
-  const shelves = $derived([
-    ...Map.groupBy(byUnsupported.get(undefined) ?? [], (plugin) => plugin.group),
-  ]);
+  const shelves = $derived(
+    [...Map.groupBy(byUnsupported.get(undefined) ?? [], (plugin) => plugin.group)].map(
+      ([group, plugins]) => ({
+        group,
+        plugins: plugins.sort((a, b) => a.name.localeCompare(b.name)),
+      }),
+    ),
+  );
+
+  /** Opens the plugin with the name that was typed, or else the first match. */
+  function pick() {
+    const names = shelves.flatMap(({ plugins }) => plugins.map(({ name }) => name));
+    const picked = names.find((name) => name === place.query.q.trim().toLowerCase()) ?? names[0];
+    if (picked) go(to("create", "plugins", picked) + query);
+  }
 
   const columns: Column[] = [
     { title: "Plugin", field: "name", cell: name },
@@ -83,7 +97,7 @@
 {/snippet}
 
 {#if isBulk}
-  <Top title="Add plugin to {counted(selection.all.map(({ path }) => path))}" />
+  <Top title="Add plugin to {counted(selection.pluginTargets.map(({ path }) => path))}" />
 {:else if scope && target}
   <Top
     title="Add plugin"
@@ -125,16 +139,17 @@
       ? "Search by name or tag"
       : "Search by name or purpose, such as “token” or “header”"}
     isFocused={!!scope || isBulk}
+    submit={isList ? undefined : pick}
   />
 </div>
 {#if isList}
   <List path="/plugins" query="&details=1" {columns} one="plugin" sort="name" {empty} />
 {:else if available.length}
-  {#each shelves as [group, plugins]}
+  {#each shelves as { group, plugins }}
     <section class="shelf">
       <h2>{group}</h2>
       <div class="plugs">
-        {#each plugins.toSorted((a, b) => a.name.localeCompare(b.name)) as { name, title }}
+        {#each plugins as { name, title }}
           {const number = $derived(uses.get(name)?.length)}
           <a class="plug" data-row href={to("create", "plugins", name) + query}>
             <b class="m">{name}</b>

@@ -2,11 +2,12 @@
   import { apiPath, get, type Row } from "../api.svelte";
   import { capitalized, dayOf, number, timeOfDay, utc } from "../format";
   import { pageOf } from "../kinds";
+  import { health } from "../live.svelte";
   import Icon from "../parts/Icon.svelte";
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import { place, to } from "../router.svelte";
-  import { labelBy } from "../state.svelte";
+  import { keepFresh, labelBy } from "../state.svelte";
 
   /** A recent request: what happened to it, and why. */
   const [, id] = place.segments;
@@ -19,10 +20,13 @@
   let error = $state("");
   let isGone = $state(false);
 
-  get(apiPath`/requests/${id}`).then(
-    (found) => (request = found),
-    (failure) => ([error, isGone] = [failure.message, failure.status === 404]),
-  );
+  keepFresh(async () => {
+    if (request || isGone) return;
+    await get(apiPath`/requests/${id}`).then(
+      (found) => ([request, error] = [found, ""]),
+      (failure) => ([error, isGone] = [failure.message, failure.status === 404]),
+    );
+  });
 
   const title = $derived(request ? `${request.method} ${request.path}` : "Request");
   const explained = $derived(
@@ -43,6 +47,7 @@
   <div class="void">
     <h1>This request isn't known any more</h1>
     <p class="mid">The gateway remembers the latest requests that failed or were rejected.</p>
+    {#if health.isLocal}<p class="mid">Another node with the same database may know it.</p>{/if}
   </div>
 {:else if request}
   <div class="pad title">

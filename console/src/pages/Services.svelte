@@ -19,12 +19,13 @@
     utcHour,
   } from "../format";
   import { pageOf } from "../kinds";
-  import { problemOf } from "../live.svelte";
+  import { health, problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
   import { exported, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import Gap from "../parts/Gap.svelte";
   import Icon from "../parts/Icon.svelte";
+  import Incomplete from "../parts/Incomplete.svelte";
   import Pick from "../parts/Pick.svelte";
   import PickAll from "../parts/PickAll.svelte";
   import Range from "../parts/Range.svelte";
@@ -42,6 +43,8 @@
   import { rangeName } from "../range";
   import { needs, none } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
+  import { otherConditions } from "../routes";
+  import { matcher, searchedTexts } from "../search";
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
@@ -80,8 +83,9 @@
   let upstreams: Map<string, Row> = $state.raw(new Map());
   let isLoaded = $state(false);
   let error = $state("");
-  /** The route that gets the request with the URL in the search field. */
-  let matched = $state("");
+  /** The routes for the URL in the search field, with any method. Null until they are known. */
+  let matched = $state.raw<string[] | null>(null);
+  let urlError = $state("");
   const view = new RowWindow();
   selection.open("/services");
 
@@ -157,42 +161,34 @@
 
   $effect(() => {
     const url = q;
-    matched = "";
+    [matched, urlError] = [null, ""];
     if (!isUrl) return;
     post("/explain", { url }).then(
-      (explained) => {
-        if (url === q) matched = explained.route?.id ?? "none";
+      ({ route, other_routes: others }) => {
+        const ofOtherMethods = others.filter(({ reason }: Row) => reason === "different method");
+        if (url === q) matched = [route, ...ofOtherMethods].flatMap((each) => each?.id ?? []);
       },
-      () => (matched = "none"),
+      (failure) => {
+        if (url === q) urlError = capitalized(failure.message);
+      },
     );
   });
 
-  /** Everything that the search looks at, by route and by the prefix of a word. */
+  /** Everything that the search looks at, by route. */
   const searched = $derived(new Map(routes.map((route) => [route.id, textsOf(route)])));
 
-  function textsOf(route: Row): Record<string, string> {
-    const service = byId.get(route.service?.id);
-    const [tag, plugin, host, other] = [
-      [route.tags, service?.tags],
-      [route.details?.plugins],
-      [route.hosts, service?.host],
-      [route.name, route.id, route.paths, route.expression, service?.name],
-    ].map((texts) => texts.flat().join(" ").toLowerCase());
-    return { tag, plugin, host, any: [tag, plugin, host, other].join(" ") };
+  function textsOf(route: Row) {
+    const { name, host, tags } = byId.get(route.service?.id) ?? {};
+    return searchedTexts(route, { name, host, tags, plugin: route.details?.plugins });
   }
 
-  /** Words are like `tag:shop`, `plugin:cors`, `host:a`, or have no prefix. */
-  function matches(route: Row, words: string[]): boolean {
-    if (isUrl) return route.id === matched;
-    const texts = searched.get(route.id) ?? textsOf(route);
-    return words.every((word) => {
-      const [, kind = "any", text = word] = word.match(/^(tag|plugin|host):(.*)$/) ?? [];
-      return texts[kind].includes(text);
-    });
+  const hasWords = $derived(matcher(q));
+  function matches(route: Row): boolean {
+    if (isUrl) return !!matched?.includes(route.id);
+    return hasWords(searched.get(route.id) ?? textsOf(route));
   }
 
-  const words = $derived(q.toLowerCase().split(/\s+/).filter(Boolean));
-  const found = $derived(q ? routes.filter((route) => matches(route, words)) : routes);
+  const found = $derived(q ? routes.filter(matches) : routes);
   const chosen = $derived(views.find(([name]) => name === (place.query.view ?? "")) ?? views[0]);
   const sorted = $derived(place.query.sort ?? "name");
   const figure = $derived(FIGURES.get(sorted.replace(/^-/, "")));
@@ -221,12 +217,13 @@
       : ["above-1560", "above-1320"],
   );
 
+  const limitClass = $derived(routes.some((route) => route.details?.rate_limit) ? "limit" : "w2");
   const isWhole = $derived(!q && !chosen[0]);
 
   /** Whether a service is shown even without routes. */
   function isFound(service: Row): boolean {
     const isInView = !chosen[0] || (chosen[0] === "disabled" && !service.enabled);
-    return isWhole || (isInView && matches({ service }, words));
+    return isWhole || (isInView && matches({ service }));
   }
 
   /** The services whose routes are hidden. Another search or view shows them again. */
@@ -241,7 +238,8 @@
     if (isFlat) return shownRoutes.map((route) => ({ route }));
     const groups = new Map<string, Row[]>();
     for (const route of shownRoutes) {
-      const id = route.service?.id ?? "";
+      // a role can include a route without its service
+      const id = byId.get(route.service?.id)?.id ?? "";
       groups.set(id, [...(groups.get(id) ?? []), route]);
     }
     const headings = sortedServices
@@ -272,6 +270,15 @@
     return [...own, ...shownRoutes.map((row) => ({ path: "routes", row }))];
   }
 
+  /** The selection outlasts searches and views, so it can have rows that they hide. */
+  const hiddenRows = $derived.by(() => {
+    const shown = [...(isFlat ? [] : shownServices), ...shownRoutes];
+    return isLoaded ? selection.size - shown.filter(({ id }) => selection.has(id)).length : 0;
+  });
+  const unlisted = $derived(
+    selection.size - listed().filter(({ row }) => selection.has(row.id)).length,
+  );
+
   async function exportYaml() {
     try {
       download("services.yaml", await exported(shownServices, shownRoutes));
@@ -288,7 +295,7 @@
     const hidden = hasDetails ? "" : unknown;
     const rows = ordered.map((route) => [
       nameOf(route),
-      nameOf(byId.get(route.service?.id) ?? {}),
+      route.service && nameOf(byId.get(route.service.id) ?? { name: "Hidden" }),
       route.methods,
       route.hosts,
       route.expression ?? route.paths,
@@ -299,15 +306,20 @@
       route.updated_at && utc(route.updated_at),
       utcHour(usage.last.get(route.id)),
       ...figures(loads.get(route.id)),
+      otherConditions(route).join(", "),
+      route.id,
     ]);
     const others = ["Plugins", "Tags", "Changed", "Last used", "Requests/s", "Failed", "p95 (ms)"];
-    download("routes.csv", csv([...headings, ...others], rows));
+    download("routes.csv", csv([...headings, ...others, "Other conditions", "ID"], rows));
   }
 
   function figures(load?: Series): unknown[] {
     if (!load) return ["", "", ""];
     const { failed, requests, p95 } = load.total;
-    return [average(traffic!, load).toFixed(2), `${percent(failed, requests)}%`, p95];
+    const mean = average(traffic!, load);
+    // a route with few requests must not look unused
+    const perSecond = mean < 0.1 ? mean.toPrecision(2) : mean.toFixed(2);
+    return [perSecond, `${percent(failed, requests)}%`, p95];
   }
 </script>
 
@@ -359,6 +371,11 @@
     <p class="note warn gap-x">Requests to {usage.missing.join(", ")} may be missing.</p>
   {:else if traffic?.missing.length}
     <p class="note warn gap-x">Requests to {traffic.missing.join(", ")} are missing.</p>
+  {:else if health.isLocal}<Incomplete />
+  {:else if traffic && !isWholeList(traffic)}
+    <p class="note gap-x">
+      This list only has the traffic of {count(loads.size, "route")}. For others, open their pages.
+    </p>
   {/if}
   {#if showsUse}
     <p class="note gap-x">Open WebSockets and event streams only count when they end.</p>
@@ -367,11 +384,11 @@
     <caption class="hidden">Services and their routes</caption>
     <thead>
       <tr>
-        <PickAll total={listed().length} rows={listed} />
+        <PickAll total={listed().length} rows={listed} hidden={unlisted} />
         <SortHeading title="Route" field="name" {sorted} class="w5" />
         <th scope="col" class="above-900">Match</th>
         <th scope="col" class="access">Access</th>
-        <th scope="col" class="limit above-900">Rate limit</th>
+        <th scope="col" class="{limitClass} above-900">Rate limit</th>
         <SortHeading
           title="Requests/s"
           field="requests"
@@ -392,14 +409,15 @@
           {const isOpen = $derived(details?.access.public && !details.rate_limit)}
           {const problem = $derived(problemOf(route.id))}
           {const load = $derived(loads.get(route.id))}
+          {const rest = $derived([route.hosts ?? [], otherConditions(route)].flat().join(", "))}
           <tr class={{ picked: selection.has(route.id) }} data-row>
             <Pick path="routes" row={route} />
             <td class={{ indent: !isFlat }}>
               <RouteName {route} {load} isDisabled={isDisabled(route)} />
             </td>
-            <td class="above-900" title={match(route)}>
+            <td class="above-900" title="{match(route)} {rest}">
               <code>{match(route)}</code>
-              <span class="dim small">{(route.hosts ?? []).join(", ")}</span>
+              <span class="dim small">{rest}</span>
             </td>
             <td class={{ warn: isOpen }} title={details?.access.summary}>
               {#if !details}<span class="dim">{unknown}</span>
@@ -462,7 +480,7 @@
                   {:else if health}
                     <span class="small dim wide">{targetHealth(health)}</span>
                   {/if}
-                {:else}<span class="b">Without a service</span>{/if}
+                {:else}<span class="b">{none("Without a service", "services")}</span>{/if}
                 <span class="dim small end wide">{count(size ?? 0, "route")}</span>
               </span>
             </td>
@@ -479,6 +497,8 @@
         {#if isUnknown(chosen[0])}This is unknown, as some requests are missing
         {:else if !isUrl}No routes match {q ? `“${q}”` : "this view"}
         {:else if isLimited}Your role can't search by URL
+        {:else if !matched}{urlError || "Searching…"}
+        {:else if found.length}No routes match this view
         {:else}No route gets this request{/if}
       </h2>
       {#if isLimited && q && !isUrl}<p class="mid">Your role can't search by plugin.</p>{/if}
@@ -501,5 +521,5 @@
       <kbd>J</kbd> <kbd>K</kbd> Navigate &nbsp; <kbd>X</kbd> Select &nbsp; <kbd>↵</kbd> Open
     </span>
   </p>
-  <Bulk exportRows={exportSelected} />
+  <Bulk exportRows={exportSelected} hidden={hiddenRows} />
 {/if}

@@ -22,6 +22,7 @@
   let routes: Row[] = $state.raw([]);
   let isOpen = $state(false);
   const shown = $derived(isOpen ? routes : routes.slice(0, few));
+  const isCertain = $derived(routes.every(({ result }) => result !== "conditional"));
   /** Many routes share one, so they are footnotes. */
   const assumptions = $derived([...new Set(shown.flatMap((each) => each.assumption ?? []))]);
 
@@ -62,7 +63,7 @@
     <div class="head">
       <h2>Access</h2>
       <span class="dim small">
-        {isHidden ? "At most" : "Can call"}
+        {isHidden ? "At most" : isCertain ? "Can call" : "Can call at most"}
         {number(routes.filter(({ result }) => result !== "denied").length)} of
         {count(routes.length, "route")}
       </span>

@@ -86,7 +86,7 @@
     </div>
     <div class="marked">
       <Chart {label} drawing={drawing(lines, unit)} />
-      <Marks {marks} from={times[0]} until={times.at(-1)!} />
+      <Marks {marks} entity={row.id} from={times[0]} until={times.at(-1)!} />
     </div>
     {#if unit === "/s"}<Stale traffic={traffic!} />{/if}
   </section>

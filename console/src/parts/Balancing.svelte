@@ -45,7 +45,9 @@
         <code>{active.type.startsWith("http") ? `GET ${active.http_path}` : active.type}</code>
         {[
           `every ${interval} s`,
-          active.healthy.interval ? thresholds(active) : "only unhealthy targets",
+          active.healthy.interval
+            ? thresholds(active) || "never marks a target unhealthy"
+            : "only unhealthy targets",
         ]
           .filter(Boolean)
           .join(" · ")}

@@ -12,7 +12,12 @@
   import Icon from "./Icon.svelte";
 
   /** What can be done with the selected rows. Everything shows first what it would change. */
-  let { exportRows }: { exportRows?: (selected: Selected[]) => void } = $props();
+  interface Props {
+    exportRows?: (selected: Selected[]) => void;
+    /** How many selected rows the list doesn't show. */
+    hidden?: number;
+  }
+  let { exportRows, hidden = 0 }: Props = $props();
 
   type Action = "tag" | "untag" | "enable" | "disable" | "delete";
   const VERBS: Record<Action, [verb: string, done: string]> = {
@@ -51,10 +56,11 @@
   );
   const canHavePlugins = $derived(selected.every(({ path }) => SCOPES.includes(path)));
   const verb = $derived(VERBS[action][0]);
+  /** Without the rows that are already as they should be. */
+  const named = $derived(counted(requests.map(({ path }) => path.split("/")[1])));
   const summary = $derived.by(() => {
     if (total > affected.length) {
       // a dry run only lists its first rows
-      const named = counted(requests.map(({ path }) => path.split("/")[1]));
       if (action !== "delete") return `${named} updated`;
       const rest = total - requests.length;
       const others = count(rest, "entity that belongs", "entities that belong");
@@ -145,7 +151,7 @@
         isReady = false;
       }
       const [, response] = await request("POST", "/batch", { requests, results: false });
-      const done = `${VERBS[action][1]} ${subject}`;
+      const done = `${VERBS[action][1]} ${action === "delete" ? subject : named}`;
       dialog.close();
       selection.clear();
       await saySaved(done, affected[0].id, response);
@@ -158,6 +164,7 @@
 {#if selection.size}
   <div class="savebar picked" role="group" aria-label="Selected rows">
     <span class="m" role="status">{text} selected</span>
+    {#if hidden}<span class="mid">{count(hidden, "is", "are")} not in this view</span>{/if}
     <span class="row wrap">
       <button
         type="button"
@@ -218,6 +225,9 @@
   <form class="stack" onsubmit={run}>
     <h2>{verb} {subject}{action === "delete" ? "?" : ""}</h2>
     {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
+    {#if hidden}
+      <p class="note warn">The selection has {count(hidden, "row")} that this view hides.</p>
+    {/if}
     {#if isTagging}
       <div class="row wrap">
         <!-- svelte-ignore a11y_autofocus -->

@@ -1,3 +1,18 @@
+<script lang="ts" module>
+  import { base } from "../api.svelte";
+
+  type Library = Promise<typeof import("../chart")>;
+  /** In milliseconds. */
+  const RETRY = 3_000;
+  let library: Library | undefined;
+
+  /** Browsers remember a failed import, so each attempt has its own address. */
+  async function retry(): Library {
+    await new Promise((resolve) => setTimeout(resolve, RETRY));
+    return import(/* @vite-ignore */ `${base}chart.js?${Date.now()}`).catch(retry);
+  }
+</script>
+
 <script lang="ts">
   import type { Chart, Drawing, Hover } from "../chart";
   import { minuteOf, number } from "../format";
@@ -14,12 +29,10 @@
 
   function draw(root: HTMLElement) {
     let isGone = false;
-    void import("../chart").then(
-      (module) => {
-        if (!isGone) chart = new module.Chart(root, (at) => (hover = at), showRange);
-      },
-      () => {},
-    );
+    library ??= import("../chart").catch(retry);
+    void library.then((module) => {
+      if (!isGone) chart = new module.Chart(root, (at) => (hover = at), showRange);
+    });
     return () => {
       isGone = true;
       chart?.destroy();

@@ -2,6 +2,7 @@
   import { tick } from "svelte";
   import { allowed, get } from "../api.svelte";
   import {
+    hasHttpMethods,
     initial,
     isNeeded,
     isVaultReference,
@@ -10,6 +11,7 @@
     METHODS,
     optionsOf,
     shown,
+    withoutSecrets,
     type Field,
   } from "../schema";
   import Control from "./Control.svelte";
@@ -51,9 +53,10 @@
   const isOptional = $derived(!field.required && (field.default ?? null) === null);
   /** The check boxes of a set. In arrays, order and repeats can matter, except for methods. */
   const listed = $derived(
-    /^(auth_|login_|logout_)?methods$/.test(field.name) && field.elements
-      ? (field.elements.one_of ?? [...new Set([...METHODS, ...(value ?? [])])])
-      : field.type === "set" && field.elements?.one_of,
+    hasHttpMethods(field)
+      ? (field.elements!.one_of ?? [...new Set([...METHODS, ...(value ?? [])])])
+      : (field.type === "set" || /^(auth_|login_|logout_)?methods$/.test(field.name)) &&
+          field.elements?.one_of,
   );
   const placeholder = $derived(field.auto ? "Generated" : isNeeded(field) ? "Required" : "");
   const isReference = $derived(isVaultReference(value));
@@ -62,6 +65,28 @@
   let typed = $state.raw<{ text: string; json: string; error: string }>();
   /** The same, unless the value has changed from outside since. */
   const draft = $derived(typed?.json === JSON.stringify(value) ? typed : undefined);
+
+  /** The value, as JSON, that people have typed or asked to see. */
+  let revealed = $state("");
+  /** The value as in the YAML view, if it has secrets that its input would show. */
+  const concealed = $derived.by(() => {
+    const json = JSON.stringify(value);
+    if ((field.encrypted && field.type === "string") || draft || json === revealed) return "";
+    const safe = withoutSecrets(field, value);
+    if (JSON.stringify(safe) === json) return "";
+    return typeof safe === "string" ? safe : JSON.stringify(safe);
+  });
+
+  async function reveal() {
+    revealed = JSON.stringify(value);
+    await tick();
+    document.getElementById(id)?.focus();
+  }
+
+  function readLine(text: string) {
+    value = text || null;
+    revealed = JSON.stringify(value);
+  }
 
   function toggle(choice: unknown, isOn: boolean) {
     const others = (value ?? []).filter((each: unknown) => each !== choice);
@@ -219,7 +244,10 @@
           onpaste={(event) => splitPasted(event, at)}
         >
           <Control
-            field={field.elements ?? { name: "", title: "", type: "string" }}
+            field={{
+              ...(field.elements ?? { name: "", title: "", type: "string" }),
+              hasSecretName: field.hasSecretName,
+            }}
             id="{id}-{at}"
             label="{label} {at + 1}"
             errors={(errors as unknown[])?.[at]}
@@ -263,6 +291,20 @@
       </button>
     </p>
   </div>
+{:else if concealed}
+  <span class="with-unit">
+    <input
+      class="input"
+      readonly
+      {id}
+      aria-invalid={isWrong}
+      aria-label={label}
+      value={concealed}
+    />
+    <button type="button" class="link small" onclick={reveal}>
+      Show<span class="hidden">: {label}</span>
+    </button>
+  </span>
 {:else if field.type === "string" && (field.multiline || draft || String(value ?? "").includes("\n"))}
   {#if field.encrypted && value && !isReference && !draft}
     <span class="with-unit">
@@ -293,7 +335,7 @@
       {id}
       aria-invalid={isWrong}
       aria-label={label}
-      bind:value={() => value ?? "", (next) => (value = next || null)}
+      bind:value={() => value ?? "", readLine}
     />
     {#if field.referenceable && !value}
       <button type="button" class="link small" onclick={refer}>

@@ -55,11 +55,13 @@
     if (isNarrow) return;
     groups = await allowed(all(`${path}/consumer_groups`), []);
     acls = await allowed(all(`${path}/acls`), []);
-    choices = await allowed(all("/consumer_groups"), []);
+    choices = await allowed(all("/consumer_groups?sort=name"), []);
   });
 
   /** What identifies a credential, and whether it is secret. */
-  function value(row: Row): [string, boolean] {
+  function value(kind: string, row: Row): [string, boolean] {
+    // this key is the issuer, which is in each token
+    if (kind === "jwt" && row.key) return [row.key, false];
     const open = row.username ?? row.client_id ?? row.subject_name ?? row.certificate;
     return open ? [String(open), false] : [row.key ?? row.id, true];
   }
@@ -122,7 +124,7 @@
       </thead>
       <tbody>
         {#each credentials as { path: kind, row } (row.id)}
-          {const [text, isSecret] = $derived(value(row))}
+          {const [text, isSecret] = $derived(value(kind, row))}
           {const label = $derived(
             kind === "key-auth-enc"
               ? `Hashed key ${row.id.slice(0, 8)}`
@@ -141,7 +143,7 @@
               <td class="num">
                 <span class="row actions">
                   <!-- key-auth-enc only stores a hash -->
-                  {#if isSecret && kind !== "key-auth-enc"}<Copy
+                  {#if kind === "jwt" || (isSecret && kind !== "key-auth-enc")}<Copy
                       label="Copy"
                       text={() => text}
                     />{/if}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { all, get, type Row } from "../api.svelte";
+  import { all, allowed, get, type Row } from "../api.svelte";
   import { download } from "../document";
   import { nameOf } from "../format";
   import { keepFresh } from "../state.svelte";
@@ -15,10 +15,11 @@
 
   keepFresh(async () => {
     try {
+      const service = row.service && (await allowed(get(`/services/${row.service.id}`), null));
       const [services, routes] =
         path === "services"
           ? [[row], await all(`/services/${row.id}/routes`)]
-          : [row.service ? [await get(`/services/${row.service.id}`)] : [], [row]];
+          : [service ? [service] : [], [row]];
       [text, visible] = await Promise.all([
         exported(services, routes),
         exported(services, routes, true),

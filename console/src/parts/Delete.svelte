@@ -1,6 +1,7 @@
 <script lang="ts">
   import { all, allowed, request, writes, type Row } from "../api.svelte";
-  import { CHANGED, effectsOf, gistOf, reachOf } from "../confirm.svelte";
+  import { rejection } from "../bulk";
+  import { CHANGED, effectsOf, gistOf, listed, reachOf } from "../confirm.svelte";
   import { count, joined, labelOf } from "../format";
   import { noun } from "../kinds";
   import { mayRevert, needs, seesPart } from "../roles";
@@ -63,9 +64,20 @@
       [requests, affected, total, effects, isReady] = [found, tried.rows, tried.total, texts, true];
       return !!dialog?.open;
     } catch (failure) {
-      if (own === turn) error = (failure as Error).message;
+      const users = await usersOf(failure).catch(() => "");
+      if (own === turn) error = users || (failure as Error).message;
       return false;
     }
+  }
+
+  /** Names what uses a client certificate, as the gateway only says which kind of entity does. */
+  async function usersOf(failure: unknown): Promise<string> {
+    const kind = rejection(failure).body?.fields?.["@referenced_by"];
+    if (!kind || !path.startsWith("/certificates/")) return "";
+    const users = (await all(`/${kind}`)).filter((each) => each.client_certificate?.id === row.id);
+    if (!users.length) return "";
+    const names = `${count(users.length, noun(kind))} (${listed(users.map(labelOf))})`;
+    return `This is the client certificate of ${names}. Remove it there first.`;
   }
 
   const gist = () => gistOf(effects, [total, ...requests, ...affected.map(({ id }) => id)]);

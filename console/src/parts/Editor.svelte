@@ -45,6 +45,7 @@
   import FieldHint from "./FieldHint.svelte";
   import Fields from "./Fields.svelte";
   import LimitImpact from "./LimitImpact.svelte";
+  import LocalLimit from "./LocalLimit.svelte";
   import OtherScopes from "./OtherScopes.svelte";
   import RouteHints from "./RouteHints.svelte";
   import { SCOPE, unsupportedScope } from "./scopes";
@@ -199,10 +200,13 @@
     ].filter((section) => section.fields.length);
   });
 
-  onMount(() => {
-    void open().catch((error) => (problem = error));
-    return protect(() => isEdited && !isSaving);
+  let mustOpen = true;
+  keepFresh(async () => {
+    if (!mustOpen) return;
+    [mustOpen, problem] = [false, null];
+    await untrack(open).catch((error) => ([mustOpen, problem] = [!isReady, error]));
   });
+  onMount(() => protect(() => isEdited && !isSaving));
   onDestroy(() => (isGone = true));
 
   async function open() {
@@ -231,6 +235,7 @@
     id = row.id;
     if (takesLinks && location.hash.startsWith(EDIT)) readLink();
     isReady = true;
+    show(format);
     await tick();
     if (only) root?.querySelector<HTMLElement>("input, select, textarea, button")?.focus();
     const available = plugin ? await availablePlugins().catch(() => []) : [];
@@ -428,11 +433,11 @@
     const decides = ["plugins", "routes", "consumers", "consumer_groups", "acls"].includes(
       kind.path,
     );
-    const stops = body.enabled === false || body.weight === 0;
+    const toggles = "enabled" in body || body.weight === 0;
     // others may use these names; nothing uses that of a service
     const names = kind.path === "services" ? ["host", "protocol"] : ["name", "prefix", "snis"];
     const isAccess = kind.path === "rbac/users";
-    const matters = decides || stops || isAccess || names.some((name) => name in body);
+    const matters = decides || toggles || isAccess || names.some((name) => name in body);
     return !matters || confirmed("Save changes", ["PATCH", path, body], reach);
   }
 
@@ -694,6 +699,7 @@
           {#if title}<h2 class="part">{title}</h2>{/if}
           {#if scopeWarning && title === "Applies to"}<p class="note warn">{scopeWarning}</p>{/if}
           {#if isConfig}
+            <LocalLimit config={doc.config} />
             {#key own}<Fields
                 id="config"
                 fields={own}

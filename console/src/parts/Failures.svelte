@@ -1,27 +1,32 @@
 <script lang="ts">
   import { allowed, get, type Row } from "../api.svelte";
   import { capitalized, number, timeOfDay, utc } from "../format";
+  import { interleave } from "../interleave";
   import { seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
 
-  /** The latest requests of a route, service or consumer that failed or were rejected. */
+  /** The latest errors of a route, service or consumer. Outcomes and reasons share the rows. */
   let { scope, id, isNarrow = false }: { scope: string; id: string; isNarrow?: boolean } = $props();
   const SIZE = 10;
+  /** How many requests of each outcome are searched for different reasons. */
+  const SEARCHED = 100;
   let requests: Row[] = $state.raw([]);
   let isHidden = $state(false);
 
   const loading = keepFresh(async () => {
-    const address = `/requests?${scope}=${id}&size=${SIZE}&outcome=`;
-    const [failed, rejected] = await Promise.all(
-      ["failed", "rejected"].map((outcome) => allowed(get(address + outcome), null)),
+    const address = `/requests?${scope}=${id}&size=${SEARCHED}&outcome=`;
+    const pages = await Promise.all(
+      ["failed", "canceled", "rejected"].map((outcome) => allowed(get(address + outcome), null)),
     );
-    isHidden = !failed;
-    const found: Row[] = [...(failed?.data ?? []), ...(rejected?.data ?? [])];
-    requests = found
-      .sort((a, b) => Date.parse(b.at) - Date.parse(a.at))
-      .slice(0, isNarrow ? SIZE / 2 : SIZE);
+    isHidden = !pages[0];
+    const found: Row[] = pages.flatMap((page) => page?.data ?? []);
+    // reasons contain durations and addresses
+    const varied = interleave(found, (each) => `${each.status} ${each.reason?.replace(/\d/g, "")}`);
+    requests = interleave(varied, (each) => each.outcome)
+      .slice(0, isNarrow ? SIZE / 2 : SIZE)
+      .sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
   }, 5);
 </script>
 

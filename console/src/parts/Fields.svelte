@@ -153,6 +153,11 @@
       />
       {@render wrong(texts)}
       {#if hint(field)}<p class="hint">{hint(field)}</p>{/if}
+      {#if field.name === "snis" && fields.some(({ name }) => name === "cert") && !value.snis?.[0]}
+        <p class="hint">
+          Without an SNI, clients never get this certificate. A client certificate needs none.
+        </p>
+      {/if}
     </div>
   </div>
 {/snippet}

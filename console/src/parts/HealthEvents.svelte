@@ -1,5 +1,6 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
+  import { interleave } from "../interleave";
   import Status from "./Status.svelte";
   import Time from "./Time.svelte";
   import { described, eventsOf } from "./timeline";
@@ -8,7 +9,12 @@
   let { targets }: { targets: Row[] } = $props();
 
   const MAX_EVENTS = 6;
-  const events = $derived(eventsOf(targets).slice(0, MAX_EVENTS));
+  /** A flapping target doesn't hide the others. */
+  const events = $derived.by(() => {
+    const all = eventsOf(targets);
+    const shown = interleave(all, (event) => event.target).slice(0, MAX_EVENTS);
+    return all.filter((event) => shown.includes(event));
+  });
 </script>
 
 <section class="region">

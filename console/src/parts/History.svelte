@@ -3,7 +3,7 @@
   import { causedBy } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
-  import { author, loadChanges, summary } from "./changes";
+  import { author, loadChanges, loadGroups, summary } from "./changes";
   import Empty from "./Empty.svelte";
   import Status from "./Status.svelte";
   import Time from "./Time.svelte";
@@ -21,7 +21,12 @@
   let changes: Row[] = $state.raw([]);
 
   const loading = keepFresh(async () => {
-    const found = await loadChanges(size, row);
+    let found = await (row ? loadChanges(size, row) : loadGroups(size));
+    // an entity's changes are listed one by one, unless a group displaces others
+    const groups = new Set(found?.map(({ id, group }) => group ?? id));
+    if (!isAlone && found?.length === size && groups.size < size) {
+      found = await loadGroups(size, row);
+    }
     changes = found ?? [];
     none = found ? "No recent changes" : "Your role doesn't include the history";
   }, 15);
@@ -34,10 +39,11 @@
       <a class="link small end" href={to("changes")}>All changes</a>
     </div>
     {#each changes as change (change.id)}
+      {const id = $derived((change.folded && change.group) || change.id)}
       <div class="line">
         <span class="dim small"><Time at={change.at} /></span>
-        <a class="cut" href={to("changes", change.id)}>
-          {#if causedBy([change.id])}<Status is="bad" label="followed by a problem" />{/if}
+        <a class="cut" href={to("changes", id)}>
+          {#if causedBy([id, change.id])}<Status is="bad" label="followed by a problem" />{/if}
           {summary(change, !!row)}
         </a>
         <span class="dim small">{author(change)}</span>

@@ -1,16 +1,16 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { DAY, elapsed, number, seconds } from "../format";
-  import { causedBy, gatewayTime, isFailing } from "../live.svelte";
+  import { DAY, elapsed, number, rate, seconds } from "../format";
+  import { causedBy, gatewayTime, health, isFailing, ownName } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
   import { ends, labelOf, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
   import Status from "./Status.svelte";
 
-  /** What happened to requests after a change. */
-  let { change, rows }: { change: Row; rows: Row[] } = $props();
+  /** What happened to requests after a change. `rows` are the first of `total`. */
+  let { change, rows, total }: { change: Row; rows: Row[]; total: number } = $props();
 
   const [HOUR, WEEK] = [3_600, 7 * DAY];
   const SCOPES: Record<string, string> = {
@@ -47,6 +47,7 @@
   }
 
   let effect = $state.raw<Effect | null>(null);
+  let missing: string[] = $state.raw([]);
 
   const at = $derived(seconds(change.at));
   const problem = $derived(causedBy([change.id, change.group]));
@@ -61,13 +62,15 @@
 
   /** What was changed: an entity with requests of its own, or everything. */
   const subject: [of: string, id: string] = $derived.by(() => {
-    const found = rows.map((row): [string, string] => {
-      if (SCOPES[row.entity]) return [SCOPES[row.entity], row.id];
-      const version = row.after ?? row.before ?? {};
-      const scope = Object.values(SCOPES).find((field) => version[field]?.id);
-      return scope ? [scope, version[scope].id] : ["all", ""];
+    const found = rows.flatMap(({ entity, id, before, after }): [string, string][] => {
+      if (SCOPES[entity]) return [[SCOPES[entity], id]];
+      // a plugin that has moved also affects what it has left
+      return [before ?? after, after ?? before].map((version): [string, string] => {
+        const scope = Object.values(SCOPES).find((field) => version?.[field]?.id);
+        return scope ? [scope, version[scope].id] : ["all", ""];
+      });
     });
-    const isOne = found.every(([, id]) => id === found[0][1]);
+    const isOne = total <= rows.length && found.every(([, id]) => id === found[0][1]);
     return found.length && isOne ? found[0] : ["all", ""];
   });
 
@@ -130,6 +133,7 @@
     const having = (wanted: string) => effects.find(({ trend }) => trend === wanted);
     // the others only matter if they have clearly changed
     effect = having("rose") ?? having("fell") ?? effects[0];
+    missing = traffic.missing;
   }, 15);
 </script>
 
@@ -152,6 +156,8 @@
       {:else if trend === "peak"}More requests failed for a short time around this change.
       {:else if trend === "unknown"}
         The requests before this change are unknown, as a node started shortly before it, or since.
+      {:else if trend === "same" && after > before}
+        Failures were at {rate(before)}/s just before, and at {rate(after)}/s afterwards.
       {:else if !problem}
         {trend === "early"
           ? "It is too early to tell."
@@ -166,5 +172,7 @@
         until={drawing.times.at(-1)!}
       />
     </div>
+    {#if missing.length}<p class="small warn">Without the requests to {missing.join(", ")}</p>
+    {:else if health.isLocal}<p class="small dim">Only the requests to {ownName()}</p>{/if}
   </section>
 {/if}

@@ -128,7 +128,7 @@
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
-    {#if change && !reverted}<Revert id={change.id} about={problem} />{/if}
+    {#if change && !reverted}<Revert id={change.id} group={change.group} about={problem} />{/if}
   </span>
   <div class="about">
     <div class="stack">
@@ -198,7 +198,7 @@
           <a href={to("changes", other.id)}>{summary(other)}</a>
           {#if revertOf(other)}<span class="chip ok">Reverted</span>
           {:else if !other.is_creation}
-            <Revert id={other.id} about={problem} summary={summary(other)} />
+            <Revert id={other.id} group={other.group} about={problem} summary={summary(other)} />
           {/if}
         </div>
       {/each}

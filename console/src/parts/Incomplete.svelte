@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { health, ownName } from "../live.svelte";
   import { node } from "../state.svelte";
 </script>
 
@@ -6,5 +7,10 @@
 {#if node.lost.length}
   <p class="note warn gap-x">
     What {node.lost.join(", ")} knows is missing here: requests, last uses and health checks.
+  </p>
+{:else if health.isLocal}
+  <p class="note gap-x">
+    Requests, last uses and health checks are only those of {ownName()}, not of other nodes with the
+    same database.
   </p>
 {/if}

@@ -81,7 +81,7 @@
       {
         value: share("failed"),
         unit: "%",
-        text: `Failed (5xx) · ${percent(all.total.failed, all.total.requests)}% ${named}`,
+        text: `Failed · ${percent(all.total.failed, all.total.requests)}% ${named}`,
         isBad: failing.length > 0 && share("failed") !== "0",
         drawing: drawing(
           [

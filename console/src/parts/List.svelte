@@ -146,6 +146,16 @@
     const listed = own ?? (await all(`${path}?${search(sort)}${filter}`));
     return listed.map((row) => ({ path: collection, row }));
   }
+
+  /** The selection outlasts searches and views, so it can have rows that they hide. */
+  const mayHide = $derived(selection.size > 0 && !!(own || filter || place.query.q));
+  let matching = $state.raw<Set<string> | null>(null);
+  keepFresh(async () => {
+    matching = mayHide ? new Set((await found()).map(({ row }) => row.id)) : null;
+  });
+  const hidden = $derived(
+    selection.all.filter(({ row }) => matching?.has(row.id) === false).length,
+  );
 </script>
 
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
@@ -166,7 +176,7 @@
     <caption class="hidden">{many}</caption>
     <thead>
       <tr>
-        <PickAll {total} rows={found} />
+        <PickAll {total} rows={found} {hidden} />
         {#each columns as { title, field, class: kind }}
           {#if field}<SortHeading {title} {field} {sorted} class={kind} />
           {:else}
@@ -207,4 +217,4 @@
   {#if total > 0}<p class="bar dim small" role="status">{count(total, one, many)}</p>
   {:else if !error}<div class="region"><p class="sk"></p></div>{/if}
 {/if}
-<Bulk {exportRows} />
+<Bulk {exportRows} {hidden} />

@@ -2,6 +2,7 @@
   import { tick, untrack } from "svelte";
   import type { Row } from "../api.svelte";
   import { initial, same, type Field } from "../schema";
+  import { isSecretName } from "../secrets";
   import Control from "./Control.svelte";
   import Icon from "./Icon.svelte";
   import TextInput from "./TextInput.svelte";
@@ -70,7 +71,12 @@
         bind:value={pair.name}
       />
       <div class="grow">
-        <Control field={values} id="{id}-{at}" label="Value of {pair.name}" bind:value={pair.of} />
+        <Control
+          field={{ ...values, hasSecretName: field.hasSecretName || isSecretName(pair.name) }}
+          id="{id}-{at}"
+          label="Value of {pair.name}"
+          bind:value={pair.of}
+        />
       </div>
       <button
         type="button"

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { timeOfDay } from "../format";
-  import { causedBy } from "../live.svelte";
-  import type { Mark } from "../traffic";
+  import { causedBy, health } from "../live.svelte";
+  import { withCause, type Mark } from "../traffic";
 
   /** Dashed lines for the changes of the configuration, above a chart. */
   interface Props {
@@ -10,15 +10,21 @@
     until: number;
     /** For the chart of one problem: only these are highlighted and labeled. */
     causes?: Mark[];
+    /** The ID of the chart's entity. Its alerts can name changes that aren't in its history. */
+    entity?: string;
   }
-  let { marks, from, until, causes }: Props = $props();
+  let { marks, from, until, causes, entity }: Props = $props();
 
   /** Closer lines, in percent of the width, can't be told apart. */
   const CLOSE = 0.4;
 
   const shown = $derived.by(() => {
     const found: { mark: Mark; left: number; isBad: boolean }[] = [];
-    for (const mark of marks) {
+    let all = marks;
+    for (const problem of health.problems) {
+      if (problem.entity === entity) all = withCause(all, problem.change).marks;
+    }
+    for (const mark of all) {
       const left = (100 * (mark.at - from)) / (until - from);
       if (left < 0 || left > 100) continue;
       const isBad = causes ? causes.includes(mark) : causedBy(mark.ids) !== undefined;

@@ -12,12 +12,12 @@
   let { group }: { group: Row } = $props();
 
   /** As many are listed. */
-  const SHOWN = 200;
+  let shown = $state(200);
   let members: Row[] = $state.raw([]);
   const path = $derived(`/consumer_groups/${group.id}/consumers`);
 
   const loading = keepFresh(async () => {
-    members = await all(path);
+    members = (await all(path)).sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
   });
 
   async function add(consumer: Row) {
@@ -37,7 +37,7 @@
     {/if}
   </div>
   <p class="row wrap">
-    {#each members.slice(0, SHOWN) as member (member.id)}
+    {#each members.slice(0, shown) as member (member.id)}
       <span class="chip">
         <a href={pageOf("consumers", member)}>{nameOf(member)}</a>
         <button
@@ -51,8 +51,10 @@
         </button>
       </span>
     {/each}
-    {#if members.length > SHOWN}
-      <span class="dim">and {number(members.length - SHOWN)} more</span>
+    {#if members.length > shown}
+      <button type="button" class="link" onclick={() => (shown = Infinity)}>
+        and {number(members.length - shown)} more
+      </button>
     {/if}
   </p>
   {#if !members.length}

@@ -7,6 +7,6 @@
 
 {#each health.problems as { kind, rule, is, message, detail }}
   {#if kind === "nodes" && rules.includes(rule)}
-    <p class="note lost {is}">{message}: {detail}</p>
+    <p class="note lost {is}">{message}{detail && `: ${detail}`}</p>
   {/if}
 {/each}

@@ -23,14 +23,14 @@
 
   export function open(at: number) {
     const local = at - new Date(at).getTimezoneOffset() * 60_000;
-    [time, past] = [new Date(local).toISOString().slice(0, 19), ""];
+    time = new Date(local).toISOString().slice(0, 19);
     dialog.showModal();
     void load(at);
   }
 
   async function load(at: number) {
     if (Number.isNaN(at)) return;
-    shownAt = at;
+    [shownAt, past, error] = [at, "", ""];
     try {
       const times = [new Date(at).toISOString(), "0s"];
       const files = await Promise.all(

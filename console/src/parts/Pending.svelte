@@ -1,6 +1,6 @@
 <script lang="ts">
   import { connection, get } from "../api.svelte";
-  import { effectsOf } from "../confirm.svelte";
+  import { accepted, effectsOf } from "../confirm.svelte";
   import { download } from "../document";
   import { capitalized, count, labelOf } from "../format";
   import { noun } from "../kinds";
@@ -61,6 +61,11 @@
     else dialog.close();
   }
 
+  async function discard() {
+    const lost = pending.size > 1 ? ["They aren't stored anywhere, so you can't undo this."] : [];
+    if (await accepted(`Discard ${count(pending.size, "change")}`, lost)) await pending.discard();
+  }
+
   function protect(event: BeforeUnloadEvent) {
     if (pending.size && !connection.isResetting) event.preventDefault();
   }
@@ -95,7 +100,7 @@
     <button type="button" class="btn" onclick={() => run(review)}>Review</button>
     {@render saveButton()}
     {@render applyButton()}
-    <button type="button" class="btn plain" onclick={() => pending.discard()}>Discard</button>
+    <button type="button" class="btn plain" onclick={discard}>Discard</button>
   </div>
 {:else if health.differsFromFile}
   <div class="note pending" role="status">

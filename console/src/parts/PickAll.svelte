@@ -3,7 +3,14 @@
   import { sayError } from "../state.svelte";
 
   /** The heading above the check boxes. It selects everything that the list has found. */
-  let { total, rows }: { total: number; rows: () => Selected[] | Promise<Selected[]> } = $props();
+  interface Props {
+    total: number;
+    rows: () => Selected[] | Promise<Selected[]>;
+    /** How many selected rows aren't among them. */
+    hidden?: number;
+  }
+  let { total, rows, hidden = 0 }: Props = $props();
+  const size = $derived(selection.size - hidden);
 
   async function toggle(event: Event & { currentTarget: HTMLInputElement }) {
     const box = event.currentTarget;
@@ -22,8 +29,8 @@
     <input
       type="checkbox"
       aria-label="Select all"
-      checked={selection.size > 0 && selection.size >= total}
-      indeterminate={selection.size > 0 && selection.size < total}
+      checked={size > 0 && size >= total}
+      indeterminate={size > 0 && size < total}
       onchange={toggle}
     />
   </label>

@@ -24,10 +24,11 @@
 
   const loading = keepFresh(async () => {
     const found = scope === "route" ? await allowed(get(`${path}/effective`), null) : null;
-    const attached = found && !pending.size ? [] : await all(`${path}/plugins?details=1`);
+    const reading = all(`${path}/plugins?details=1`);
+    const attached = await (found ? allowed(reading, []) : reading);
     const others = scope === "route" && !found ? await ofService() : [];
     lines = found
-      ? withPending(effective(found), attached.map(own))
+      ? withAttached(effective(found), attached.map(own))
       : [...attached, ...others].map(own);
     isEffective = !!found;
   });
@@ -41,8 +42,8 @@
     return general.map((plugin) => ({ ...plugin, scope: { service } }));
   }
 
-  /** The node only knows the order of the plugins that are in effect. */
-  function withPending(running: Line[], attached: Line[]): Line[] {
+  /** Adds pending changes, and own plugins that don't run, such as those for other protocols. */
+  function withAttached(running: Line[], attached: Line[]): Line[] {
     const kept = running.flatMap((line) => {
       const change = pending.of(line.plugin.id);
       if (!change) return [line];
@@ -51,7 +52,11 @@
       return [{ ...line, plugin: { ...line.plugin, enabled: change.after.enabled }, note }];
     });
     const ids = new Set(kept.map(({ plugin }) => plugin.id));
-    const added = attached.filter(({ plugin }) => pending.of(plugin.id) && !ids.has(plugin.id));
+    const added = attached
+      .filter(({ plugin }) => !ids.has(plugin.id))
+      .map((line) =>
+        pending.affects(line.plugin.id) ? line : { ...line, note: "Doesn't run on this route" },
+      );
     return [...kept, ...added];
   }
 

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
   import { clock, health, isFailing, type Problem } from "../live.svelte";
+  import { place } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { loadMarks, type Mark } from "../traffic";
   import Incident from "./Incident.svelte";
@@ -23,7 +24,7 @@
     return !!change && (reverted.includes(change.id) || reverted.includes(change.group));
   }
   /** In the gateway's order. Among equals, what is still to do, then what was reverted last. */
-  const problems = $derived.by(() => {
+  const sorted = $derived.by(() => {
     const runs: Problem[][] = [];
     const state = (problem?: Problem) => `${problem?.is} ${!problem?.hasEnded} ${!problem?.isIdle}`;
     for (const problem of health.problems) {
@@ -35,8 +36,13 @@
       ...equals.filter(isReverted).sort((a, b) => b.since - a.since),
     ]);
   });
+  /** The problem that a link has led to comes first. */
+  const linked = $derived(sorted.find(({ id }) => id === place.query.alert));
+  const problems = $derived(linked ? [linked, ...sorted.filter((p) => p !== linked)] : sorted);
   const shown = $derived(isWhole ? problems : problems.slice(0, MAX));
-  const first = $derived(problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "");
+  const first = $derived(
+    linked || problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "",
+  );
 </script>
 
 <section aria-label="Problems" class="alerts">

@@ -10,13 +10,17 @@
   let dialog: HTMLDialogElement;
   let from = $state("");
   let until = $state("");
+  let openedAt = $state(0);
+  /** Requests are only known for a week. */
+  const earliestEnd = $derived(Math.max(Date.parse(from) / 1000 || 0, openedAt - 7 * DAY) + 60);
 
   const range = $derived(timeRange());
   const name = $derived.by(() => {
     const known = RANGES.find(([id]) => id === range.id);
     if (known) return known[1];
     const day = clock.now - range.from > DAY ? `${weekday(range.from)}, ` : "";
-    return `${day}${minuteOf(range.from)} – ${minuteOf(range.until)}`;
+    const lastDay = range.until - range.from >= DAY ? `${weekday(range.until)}, ` : "";
+    return `${day}${minuteOf(range.from)} – ${lastDay}${minuteOf(range.until)}`;
   });
   /** As `<input type="datetime-local">` has it. */
   function local(time: number): string {
@@ -25,7 +29,9 @@
   }
 
   function open() {
-    [from, until] = [local(range.from), local(range.until)];
+    // `range` doesn't move with the clock
+    const shown = timeRange();
+    [from, until, openedAt] = [local(shown.from), local(shown.until), clock.now];
     dialog.showModal();
   }
 
@@ -69,10 +75,22 @@
   </div>
   <form class="stack" onsubmit={choose}>
     <label class="stack">
-      From <input class="input" type="datetime-local" required bind:value={from} />
+      From <input
+        class="input"
+        type="datetime-local"
+        required
+        max={local(openedAt)}
+        bind:value={from}
+      />
     </label>
     <label class="stack">
-      Until <input class="input" type="datetime-local" required min={from} bind:value={until} />
+      Until <input
+        class="input"
+        type="datetime-local"
+        required
+        min={local(earliestEnd)}
+        bind:value={until}
+      />
     </label>
     <p class="row">
       <button class="btn solid">Show</button>

@@ -28,7 +28,7 @@
   const replaced = $derived(isAlternative ? row.cert_alt : row.cert);
   /** Host names that clients use, but the new certificate isn't for. */
   const missing: string[] = $derived(
-    next ? (row.snis ?? []).filter((sni: string) => !next!.names.some(covers(sni))) : [],
+    next ? (row.snis ?? []).filter((sni: string) => !covers(next!.names, sni)) : [],
   );
   const facts = $derived(
     next
@@ -41,9 +41,12 @@
       : [],
   );
 
-  function covers(sni: string): (name: string) => boolean {
-    const parent = sni.replace(/^[^.]+/, "*");
-    return (name) => name.toLowerCase() === sni || name.toLowerCase() === parent;
+  /** No certificate has a name such as `*` or `shop.*`, so these SNIs only need one that fits. */
+  function covers(names: string[], sni: string): boolean {
+    const wanted = [sni, sni.replace(/^[^.]+/, "*")].map((each) => each.toLowerCase());
+    const fits = (name: string) =>
+      wanted.includes(name) || wanted.includes(name.replace(/[^.]+$/, "*"));
+    return sni === "*" || names.some((name) => fits(name.toLowerCase()));
   }
 
   function open() {

@@ -2,19 +2,21 @@
   import { tick } from "svelte";
   import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
   import { CHANGED, effectsOfRevert, gistOf } from "../confirm.svelte";
-  import { capitalized, timeOfDay } from "../format";
+  import { capitalized, number, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { nameOfChanged } from "../references";
   import { blocked, restriction } from "../roles";
   import { to } from "../router.svelte";
   import { saySaved } from "../state.svelte";
-  import { author, summary as summaryOf } from "./changes";
+  import { author, isSync, summary as summaryOf } from "./changes";
   import VersionDiff, { loadFormat } from "./VersionDiff.svelte";
   import Icon from "./Icon.svelte";
 
   /** A button that shows what a revert restores, and does it with a second click. */
   interface Props {
     id: string;
+    /** The group that the change belongs to, such as a sync. */
+    group?: string | null;
     /** What the change was, for a small button next to it. */
     summary?: string;
     /** The entity that has a problem. What concerns it is shown first. */
@@ -22,7 +24,7 @@
     /** Gets the ID of the revert. */
     done?: (id: string) => void;
   }
-  let { id, summary, about, done }: Props = $props();
+  let { id, group, summary, about, done }: Props = $props();
 
   /** How many entities and later changes are shown. */
   const SHOWN = 3;
@@ -36,7 +38,11 @@
   let confirm: HTMLButtonElement;
   let cancel: HTMLButtonElement;
   /** The change that the dialog is about, even if the page continues with another one. */
-  let path = "";
+  let target: Pick<Props, "id" | "group"> = $state.raw({ id: "" });
+  /** How many changes its group has. 0 until that is known. */
+  let groupSize = $state(0);
+  let isWholeGroup = $state(false);
+  const path = $derived(`/changes/${isWholeGroup ? target.group : target.id}/revert`);
   let subject: Props["about"];
   let restored: Row[] = $state.raw([]);
   let total = $state(0);
@@ -83,12 +89,26 @@
     return rows.toSorted((a, b) => distance(a) - distance(b));
   }
 
+  /** None if there is no group, or it is too large to be reverted. */
+  async function changesOfGroup(): Promise<Row[]> {
+    if (!target.group || target.group === target.id) return [];
+    return get(`/changes/${target.group}?size=1`).then(
+      ({ changes }) => changes,
+      (failure: ApiError) => (failure.status === 413 ? [] : Promise.reject(failure)),
+    );
+  }
+
   /** Returns whether the open dialog now shows its result. */
   async function preview(): Promise<boolean> {
     const own = ++turn;
     // a second click on the same place can't confirm what nobody has seen
     [problem, isReady, hasChanged] = [null, false, false];
     try {
+      if (!groupSize) {
+        const changes = await changesOfGroup();
+        if (own !== turn) return false;
+        [groupSize, isWholeGroup] = [changes.length, changes.length > 1 && isSync(changes)];
+      }
       let newer: Row[] | null = null;
       const tried = await post(`${path}?dry_run=1`, {}).catch(async (failure: ApiError) => {
         if (!isConflict(failure)) throw failure;
@@ -119,10 +139,14 @@
   const isRisky = $derived(effects.length > 0 || !!later);
 
   function open() {
-    path = `/changes/${id}/revert`;
-    [subject, restored, total, shown, effects, later] = [about, [], 0, SHOWN, [], null];
+    [target, subject, groupSize] = [{ id, group }, about, 0];
     dialog.showModal();
-    void preview().then(focus);
+    void show(false).then(focus);
+  }
+
+  function show(wholeGroup: boolean): Promise<boolean> {
+    [isWholeGroup, restored, total, shown, effects, later] = [wholeGroup, [], 0, SHOWN, [], null];
+    return preview();
   }
 
   async function revert(): Promise<void> {
@@ -161,7 +185,19 @@
   {#if summary}Revert{:else}<Icon name="revert" />Revert change{/if}
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
-  <h2 class="big">Revert this change?</h2>
+  <h2 class="big">Revert {isWholeGroup ? "these changes" : "this change"}?</h2>
+  {#if groupSize > 1}
+    <div class="row between">
+      <span class="mid">{number(groupSize)} changes were made together.</span>
+      <div class="seg" role="group" aria-label="What to revert">
+        {#each [true, false] as whole}
+          <button type="button" aria-pressed={isWholeGroup === whole} onclick={() => show(whole)}>
+            {whole ? "All of them" : "Only this one"}
+          </button>
+        {/each}
+      </div>
+    </div>
+  {/if}
   {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
   {#if !isReady && !problem}
     <p class="mid" role="status">{total ? "Reverting…" : "Checking what this changes…"}</p>
@@ -199,7 +235,7 @@
       {#if problem.hint}<p class="mid">{capitalized(problem.hint)}</p>{/if}
     </div>
   {/if}
-  <p class="row">
+  <p class="row buttons">
     <button
       type="button"
       class={["btn", isRisky ? "risk" : "solid"]}

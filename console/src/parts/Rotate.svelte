@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { all, get, request, writes, type ApiError, type Row } from "../api.svelte";
+  import { connection, get, request, writes, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { elapsed } from "../format";
   import { newSecret } from "../keys";
@@ -43,10 +43,6 @@
     if (isBusy) return;
     isBusy = true;
     try {
-      if (isUnconfirmed && (await all(path)).some((each) => each.key === key)) {
-        isAdded = true;
-        return await saySaved("Rotated the key", row.id);
-      }
       // a key that expires earlier isn't extended, however long the page has been open
       const remaining = Math.min(ttl, (await get(`${path}/${row.id}`)).ttl ?? Infinity);
       const requests = [
@@ -57,7 +53,13 @@
       isAdded = true;
       await saySaved("Rotated the key", row.id, response);
     } catch (failure) {
-      const { message, status } = rejection(failure as ApiError);
+      const { message, status, body } = rejection(failure as ApiError);
+      // only the gateway can tell, as key-auth-enc stores a hash
+      if (isUnconfirmed && status === 409 && body.fields?.key) {
+        isAdded = true;
+        connection.changes++;
+        return await saySaved("Rotated the key", row.id);
+      }
       isUnconfirmed ||= status === 0 || status >= 500;
       error = message;
     } finally {

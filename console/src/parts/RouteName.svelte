@@ -3,6 +3,7 @@
   import { labelOf } from "../format";
   import { pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
+  import { isStream } from "../routes";
   import { mostlyFails, type Series } from "../traffic";
   import Status from "./Status.svelte";
   import Waiting from "./Waiting.svelte";
@@ -21,6 +22,7 @@
 
 <span class="row">
   {#if isDisabled}<Status is="off" label="disabled" />
+  {:else if isStream(route)}<Status is="off" label="protocol not supported" />
   {:else if problem}<Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
   {:else if load && mostlyFails(load)}
     <Status is="warn" label="most requests have failed" />

@@ -1,8 +1,8 @@
 <script lang="ts">
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
-  import { handedOver, isCurl, maybeSecret, ownerOf, shareable } from "../keys";
-  import { formKinds, kindOf, noun, pageOf } from "../kinds";
+  import { handedOver, isCurl, labeledKey, maybeSecret, ownerOf, shareable } from "../keys";
+  import { formKinds, kindOf, kinds, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
@@ -39,6 +39,10 @@
     ["Certificates & keys", to("certificates"), "keys"],
     ["Changes", to("changes"), "changes"],
     ["Cluster and nodes", to("cluster"), "cluster"],
+    ["SNIs", to("certificates"), "keys"],
+    ...kinds
+      .filter(({ section, path }) => section === "certificates" && path !== section)
+      .map(({ many, path }) => [many, to(path), "keys"]),
   ].map(([name, address, icon]) => ({
     group: "Go to",
     name,
@@ -195,11 +199,15 @@
   /** A pasted key opens its owner. It must not get into an address, as searches do. */
   async function paste(event: ClipboardEvent) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
-    if (!text || /\s|^https?:|^\//.test(text)) return;
+    if (!text || /^https?:|^\//.test(text) || isCurl(text)) return;
+    const key = labeledKey(text);
+    if (!key && /\s/.test(text)) return;
     event.preventDefault();
     isOutdated = true;
     let failure = "";
-    const owner = await ownerOf(text).catch((error: Error) => void (failure = error.message));
+    const owner = await ownerOf(key ?? text).catch(
+      (error: Error) => void (failure = error.message),
+    );
     const waiting = entered;
     [isOutdated, entered] = [false, null];
     if (owner) {
@@ -209,7 +217,7 @@
       const name = "Request with this ID";
       const address = to("requests", text);
       [q, found] = ["", [{ group: "Requests", name, text, address, icon: "explain" }]];
-    } else if (maybeSecret(text)) {
+    } else if (key || maybeSecret(text)) {
       if (failure) note = `The search has failed: ${failure}`;
       else note = mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.";
       withheld = text;

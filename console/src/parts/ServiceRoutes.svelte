@@ -5,6 +5,7 @@
   import { problemOf } from "../live.svelte";
   import { needs, none } from "../roles";
   import { to } from "../router.svelte";
+  import { otherConditions } from "../routes";
   import { keepFresh } from "../state.svelte";
   import { average, loadOverview, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
@@ -56,7 +57,7 @@
               <RouteName {route} {load} isDisabled={!service.enabled} />
               <code>{route.expression ?? route.paths?.join(", ") ?? ""}</code>
               <span class="dim small">
-                {[route.methods ?? [], route.hosts ?? []].flat().join(", ")}
+                {[route.methods ?? [], route.hosts ?? [], otherConditions(route)].flat().join(", ")}
               </span>
             </td>
             <td class="wrapped">

@@ -59,7 +59,7 @@
         label="Requests by target"
         drawing={{ times, lines, unit: "/s", height: 150, parts: 3, hasTimes: true }}
       />
-      <Marks {marks} from={times[0]} until={times.at(-1)!} />
+      <Marks {marks} entity={upstream} from={times[0]} until={times.at(-1)!} />
     </div>
     <Stale {traffic} />
   </section>

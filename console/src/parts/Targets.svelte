@@ -1,7 +1,7 @@
 <script lang="ts">
   import { get, ofAllRows, request, writes, type Row } from "../api.svelte";
   import { confirmed, effectsOf, stillAccepted } from "../confirm.svelte";
-  import { capitalized, duration, elapsed, percent, rate } from "../format";
+  import { capitalized, duration, elapsed, isBelowThreshold, percent, rate } from "../format";
   import { keyOf } from "../kinds";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
@@ -31,6 +31,8 @@
   let passed = $state(1);
   let targets: Row[] = $state.raw([]);
   let hasChecks = $state(false);
+  /** Whether too few targets are healthy for any of them to get requests. */
+  let isDown = $state(false);
   let missing: string[] = $state.raw([]);
   /** The ID of the target whose nodes are listed. */
   let opened = $state("");
@@ -40,7 +42,8 @@
   const total = $derived(targets.reduce((sum, target) => sum + weightOf(target), 0));
 
   const loading = keepFresh(async () => {
-    const { health } = await get(`${path}?health=1`);
+    const { health, details } = await get(`${path}?health=1&details=1`);
+    isDown = isBelowThreshold(details);
     targets = health.targets.sort((a: Row, b: Row) =>
       a.target.localeCompare(b.target, "en", { numeric: true }),
     );
@@ -61,9 +64,14 @@
     return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
   }
 
+  /** What a target can be marked as. Both, if the nodes disagree. */
+  function marksOf(state: string): string[] {
+    return { ok: ["unhealthy"], warn: ["healthy", "unhealthy"] }[state] ?? ["healthy"];
+  }
+
   /** Unhealthy targets get no requests. */
   function weightOf(target: Row): number {
-    return stateOf(target)[0] === "bad" ? 0 : target.weight;
+    return isDown || stateOf(target)[0] === "bad" ? 0 : target.weight;
   }
 
   /** `Connection failed · 2 s ago`, `200 · 3 ms · 2 s ago`. Problems come first. */
@@ -112,8 +120,8 @@
       const drains = body?.weight === 0;
       if (drains && !(await confirmed(`Drain ${target.target}`, [method, address, body]))) return;
       if (action === "/unhealthy") {
-        // for requests, this is the same as deleting it
-        const row = { entity: "targets", id: target.id, before: { upstream } };
+        // for requests, this is like deleting it, but its weight still counts
+        const row = { entity: "targets", id: target.id, before: { upstream }, isMarked: true };
         if (!(await stillAccepted("Mark unhealthy", () => effectsOf({ rows: [row] })))) return;
       }
       const [, response] = await request(method, address, body);
@@ -136,6 +144,12 @@
       <Icon name="plus" />Add target
     </a>
   </div>
+  {#if isDown}
+    <p class="note bad">
+      Requests fail with 503 until more than {upstream.healthchecks.threshold}% of the weight is
+      healthy, which is the threshold of this upstream.
+    </p>
+  {/if}
   {#if targets.length}
     <table class="inset">
       <caption class="hidden">Targets</caption>
@@ -247,15 +261,17 @@
                   {/each}
                 </ul>
                 {#if hasChecks}
-                  {const action = $derived(state === "ok" ? "unhealthy" : "healthy")}
-                  <button
-                    type="button"
-                    class="btn"
-                    onclick={() => run(target, "PUT", `/${action}`)}
-                    {@attach needs("update", targetsPath)}
-                  >
-                    Mark {action}
-                  </button>
+                  <div class="row">
+                    {#each marksOf(state) as action}
+                      <button
+                        type="button"
+                        class="btn"
+                        onclick={() => run(target, "PUT", `/${action}`)}
+                        {@attach needs("update", targetsPath)}
+                      >
+                        Mark {action}
+                      </button>{/each}
+                  </div>
                 {/if}
               </td>
             </tr>

@@ -58,15 +58,15 @@
 {#if routes.length}
   <section class="region">
     <div class="head">
-      <h2>Highest 5xx rates</h2>
+      <h2>Highest failure rates</h2>
       <a class="end link small" href={to("services")}>All routes</a>
     </div>
     <table class="inset">
-      <caption class="hidden">Routes with the highest 5xx rates</caption>
+      <caption class="hidden">Routes with the highest failure rates</caption>
       <thead>
         <tr>
           <th scope="col">Route</th><th scope="col" class="flex above-900">Match</th>
-          <th scope="col" class="num">Requests/s</th><th scope="col" class="num">5xx</th>
+          <th scope="col" class="num">Requests/s</th><th scope="col" class="num">Failed</th>
           <td class="above-1320"></td><th scope="col" class="num above-900">p95</th>
         </tr>
       </thead>

@@ -20,7 +20,12 @@ interface Count {
  * include what belongs to it, such as plugins, targets and credentials. A route also has those of
  * its service and the service's plugins.
  */
-export async function loadChanges(size: number, row?: Row, query = ""): Promise<Row[] | null> {
+export async function loadChanges(
+  size: number,
+  row?: Row,
+  query = "",
+  keyOf = (change: Row): string => change.id,
+): Promise<Row[] | null> {
   const filters = row ? [`&parent=${row.id}&with_routes=1`, `&id=${row.id}`] : [""];
   const service = row?.service?.id;
   // the last filter that finds a change provides its summary
@@ -28,8 +33,16 @@ export async function loadChanges(size: number, row?: Row, query = ""): Promise<
   const read = (filter: string) => get(`/changes?size=${size}${query}${filter}`);
   const pages = await ofAllRows(() => Promise.all(filters.map(read)), null);
   if (!pages) return null;
-  const found = new Map(pages.flatMap(({ data }) => data as Row[]).map((each) => [each.id, each]));
+  const all = pages.flatMap(({ data }) => data as Row[]);
+  // of a group, the largest part that a filter has found
+  all.sort((a, b) => sizeOf([a]) - sizeOf([b]));
+  const found = new Map(all.map((each) => [keyOf(each), each]));
   return [...found.values()].sort((a, b) => Date.parse(b.at) - Date.parse(a.at)).slice(0, size);
+}
+
+/** Like `loadChanges`, but the newest change of each group stands for all of them. */
+export async function loadGroups(size: number, row?: Row, query = ""): Promise<Row[] | null> {
+  return loadChanges(size, row, `${query}&fold=all`, ({ id, group }) => group ?? id);
 }
 
 /** How many entities of each kind were created, updated and deleted, the most frequent first. */
@@ -84,6 +97,12 @@ export function sizeOf(changes: Row[]): number {
   return changes.reduce((sum, { folded = 0 }) => sum + 1 + folded, 0);
 }
 
+/** Whether a group's changes depend on each other: a tool has made them, or they replace things. */
+export function isSync(changes: Row[]): boolean {
+  const deletes = countsOf(changes).some(({ action }) => action === "deleted");
+  return deletes || changes.some(({ tool }) => tool);
+}
+
 /** Describes all changes of a group, which begin with the newest. */
 export function summaryOfGroup(changes: Row[]): string {
   const counts = countsOf(changes);
@@ -115,7 +134,7 @@ function byKind(counts: Count[]): string {
  * the change was requested for an entity, with which the gateway's summary begins.
  */
 export function summary(change: Row, isOwn = false): string {
-  const text = (!isOwn && ofMany(change)) || change.summary;
+  const text = (!isOwn && !change.folded && ofMany(change)) || change.summary;
   return text ?? `${count(totalOf(countsOf([change])), "entity", "entities")} changed`;
 }
 

@@ -18,6 +18,7 @@ const LEFT_OUT: Record<string, string> = {
   consumer_groups: "members and plugins",
 };
 const WHOLE = "To get these too, use troop config dump.";
+const PART = "# Load with deck gateway apply. A sync deletes what this file lacks.\n";
 
 const hasBoth = (plugin: Row) => plugin.service && plugin.route;
 
@@ -59,10 +60,16 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
   }
 
   function routesOf(service?: string): Promise<Row[]> {
-    const own = routes.filter((route) => route.service?.id === service);
+    // a role can include a route without its service, which the route then refers to by ID
+    const own = routes.filter(({ service: its }) =>
+      service ? its?.id === service : !names.has(its?.id),
+    );
     return Promise.all(
       own.map(async (route) => ({
-        ...entryOf("routes", forRoutes, { ...visible(forRoutes, route), service: null }),
+        ...entryOf("routes", forRoutes, {
+          ...visible(forRoutes, route),
+          ...(service && { service: null }),
+        }),
         ...(await pluginsOf("route", route.id)),
       })),
     );
@@ -87,7 +94,7 @@ export async function exported(services: Row[], routes: Row[], masks = false): P
     ...(others.length && { routes: others }),
     ...(await listed(ofBoth)),
   });
-  const file = `# Without global plugins and upstreams. See troop config dump.\n${text}`;
+  const file = `# Without global plugins, upstreams and certificates. ${WHOLE}\n${PART}${text}`;
   if (hides("plugins")) return `# Without plugins, which your role doesn't include\n${file}`;
   const isWhole = found.filter(isOwn).length === plugins.filter(isOwn).length;
   return isWhole ? file : `# Without plugins of consumers and groups\n${file}`;
@@ -119,7 +126,7 @@ export async function exportSelected(chosen: Selected[]): Promise<void> {
         ...(path === "upstreams" && { targets: await targetsOf(row) }),
       })),
     );
-    const file = deckFile({ _format_version: "3.0", [path]: list });
+    const file = PART + deckFile({ _format_version: "3.0", [path]: list });
     const note = LEFT_OUT[path] && `Exported without ${LEFT_OUT[path]}. ${WHOLE}`;
     download(`${path}.yaml`, note ? `# ${note}\n${file}` : file);
     if (note) say({ text: note });

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::callers::ProblemCallers;
 use super::dependents::DependentPlugins;
 use super::reasons;
-use crate::admin::changes::{shown, summary};
+use crate::admin::changes::{groups, shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, Row, Schemas, WriteError, row};
@@ -42,6 +42,19 @@ pub struct EarlierChange {
     rows: Vec<ChangedRow>,
     /// What the rows apply to, each with its index in `rows`. Only rows that affect requests.
     effects: Vec<(usize, RowEffect)>,
+}
+
+/// A change that can have caused a problem of a route.
+#[derive(Default)]
+pub struct SuspectChange {
+    /// In milliseconds since the Unix epoch.
+    pub at: u64,
+    /// The change as the Admin API shows it.
+    pub shown: Value,
+    /// Whether it has changed what the reasons of the failures point to.
+    pub fits_reasons: bool,
+    /// Whether it created the route or its service.
+    pub is_creation: bool,
 }
 
 /// What a version of a row applies to.
@@ -182,8 +195,10 @@ fn read(
         ..HistoryFilter::default()
     };
     let (mut changes, mut total) = (Vec::new(), 0);
-    let page = history.page(&filter, None, MAX_CHANGES)?;
-    for change in page.changes.into_iter().filter(is_wanted) {
+    let mut wanted = history.page(&filter, None, MAX_CHANGES)?.changes;
+    wanted.retain(is_wanted);
+    groups::join_parts(history, &mut wanted)?;
+    for change in wanted {
         if total >= MAX_TOTAL {
             break;
         }
@@ -248,8 +263,28 @@ impl EarlierChange {
         Some(shown)
     }
 
+    /// `None` if the change doesn't affect requests in this scope.
+    pub fn as_suspect(
+        &self,
+        scope: &RouteScope,
+        catalog: &Catalog,
+        schemas: &Schemas,
+    ) -> Option<SuspectChange> {
+        Some(SuspectChange {
+            at: self.at(),
+            shown: self.affecting(scope, catalog, schemas)?,
+            fits_reasons: self.fits_reasons(scope),
+            is_creation: self.is_creation(scope),
+        })
+    }
+
     /// Whether it does the opposite of an earlier change, as a revert or by hand.
     pub fn undoes(&self, earlier: &Self) -> bool {
+        let ids = ["id", "group"].map(|field| earlier.change.text(field));
+        let reverted = self.change.text("reverts");
+        if reverted.is_some() && ids.contains(&reverted) {
+            return true;
+        }
         if self.rows.len() != earlier.rows.len() {
             return false;
         }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::cause::{EarlierChange, MAX_DISTANCE};
+use super::cause::{EarlierChange, MAX_DISTANCE, SuspectChange};
 use super::requests::{CLOCK_TOLERANCE, MAX_OTHER_CHANGES, MIN_FAILED, counted, relevant, share};
 use super::{Alert, AlertRule};
 use crate::admin::node::series::FoundSeries;
@@ -15,8 +15,8 @@ use crate::services::traffic;
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 
 /// The length of a step, and how late requests can be counted, in milliseconds.
-const STEP: u64 = RESOLUTIONS[0].step * 1000;
-const DELAY: u64 = traffic::MAX_DELAY.as_millis() as u64;
+pub const STEP: u64 = RESOLUTIONS[0].step * 1000;
+pub const DELAY: u64 = traffic::MAX_DELAY.as_millis() as u64;
 /// How many earlier steps a step is compared with.
 const STEPS_BEFORE: usize = 6;
 /// How many requests are needed before and after an escalation.
@@ -51,9 +51,11 @@ pub fn undone(alert: &Alert, changes: &[&EarlierChange]) -> Vec<Range<u64>> {
     let later = changes.iter().filter(|change| change.at() > since).count();
     let (mut in_effect, mut periods) = (Vec::<&EarlierChange>::new(), Vec::new());
     for change in changes.iter().take(later + 1).rev() {
-        match in_effect.iter().rposition(|earlier| change.undoes(earlier)) {
-            Some(index) => periods.push(in_effect.remove(index).at()..change.at()),
-            None => in_effect.push(change),
+        let known = periods.len();
+        let undone = in_effect.extract_if(.., |earlier| change.undoes(earlier));
+        periods.extend(undone.map(|earlier| earlier.at()..change.at()));
+        if periods.len() == known {
+            in_effect.push(change);
         }
     }
     periods
@@ -93,8 +95,12 @@ pub fn new_reason<R: PartialEq>(mut requests: Vec<(Range<u64>, R)>) -> Option<Es
         let same = last.iter().filter(|(_, other)| other == reason);
         same.count() * 4 >= MIN_AFTER * 3
     })?;
+    // a reason that comes back is new again
+    let mut runs = requests.windows(MIN_AFTER);
+    let gap = runs.position(|run| run.iter().all(|(_, reason)| reason != main));
+    let latest = &requests[..gap.unwrap_or(requests.len())];
     // by their start, as a timeout expires long after its cause
-    let same = requests.iter().filter(|(_, reason)| reason == main);
+    let same = latest.iter().filter(|(_, reason)| reason == main);
     let at = same.map(|(time, _)| time.start).min()?;
     let starts = requests.iter().map(|(time, _)| time.start);
     let before: Vec<u64> = starts.filter(|start| *start < at).collect();
@@ -102,13 +108,12 @@ pub fn new_reason<R: PartialEq>(mut requests: Vec<(Range<u64>, R)>) -> Option<Es
     (before.len() >= MIN_BEFORE).then_some(Escalation { at, causes })
 }
 
-/// Names the change that has escalated the problem, if any. `changes` are those of the route: the
-/// time, the description, and whether it fits the current reason.
+/// Names the change that has escalated the problem, if any. `changes` are those of the route.
 pub fn update_cause(
     alert: &mut Alert,
     series: &FoundSeries,
     new_reasons: &[Escalation],
-    changes: &[(u64, Value, bool)],
+    changes: &[SuspectChange],
     undone: &[Range<u64>],
 ) {
     let (rule, since) = (alert.rule, alert.since);
@@ -116,16 +121,21 @@ pub fn update_cause(
     // reasons come first, as their times are exact
     let mut escalations = new_reasons.to_vec();
     escalations.retain(|new| new.at > since && persists(rule, &steps, new.at));
-    // the start of the problem must not look like a rise
-    steps.retain(|(start, _)| *start >= since + DELAY);
-    escalations.extend((1..steps.len()).filter_map(|index| rise(rule, &steps, index)));
+    // the start of the problem must not look like a rise, nor an undone bad fix hide the next one
+    for from in [since]
+        .into_iter()
+        .chain(undone.last().map(|last| last.end))
+    {
+        steps.retain(|(start, _)| *start >= from + DELAY);
+        escalations.extend((1..steps.len()).filter_map(|index| rise(rule, &steps, index)));
+    }
     for Escalation { at, causes } in escalations {
         let oldest = since.max(at.saturating_sub(MAX_DISTANCE));
         let mut suspects = Vec::from_iter(changes);
-        suspects.retain(|(time, ..)| *time > oldest && causes.contains(time));
-        suspects.sort_by_key(|(time, _, fits)| (!*fits, time.abs_diff(at)));
+        suspects.retain(|change| change.at > oldest && causes.contains(&change.at));
+        suspects.sort_by_key(|change| (!change.fits_reasons, change.at.abs_diff(at)));
         let mut suspects = suspects.into_iter();
-        if let Some((time, shown, _)) = suspects.next()
+        if let Some(SuspectChange { at: time, shown, .. }) = suspects.next()
             // a change and its revert cancel out
             && !undone.iter().any(|each| [each.start, each.end].contains(time))
         {
@@ -138,7 +148,7 @@ pub fn update_cause(
                 change: alert.change.clone(),
                 other_changes: alert.other_changes.clone(),
             });
-            let others = suspects.map(|(_, shown, _)| shown.clone());
+            let others = suspects.map(|other| other.shown.clone());
             let earlier = alert.change.replace(shown.clone()).into_iter();
             let all = earlier.chain(others).chain(alert.other_changes.clone());
             let mut seen = HashSet::from([shown["id"].clone()]);
@@ -225,11 +235,11 @@ mod tests {
             }
             let mut alert = route_alert(rule);
             (alert.since, alert.change) = (5_000, Some(json!({"id": 5})));
-            let changes = Vec::from_iter(
-                changed
-                    .iter()
-                    .map(|at| (at * 1000, json!({"id": at}), false)),
-            );
+            let changes = Vec::from_iter(changed.iter().map(|at| SuspectChange {
+                at: at * 1000,
+                shown: json!({"id": at}),
+                ..SuspectChange::default()
+            }));
             for _round in 0..2 {
                 update_cause(&mut alert, &series, reasons, &changes, &[]);
                 assert_eq!(alert.change, Some(json!({"id": expected})), "{rule:?}");
@@ -264,6 +274,12 @@ mod tests {
         check(&[4, 9, 9, 100, 9], &[], &[30], 5);
         check(&[4, 10, 20, 30, 40, 50, 60, 70], &[], &[45], 5);
         check(&[4, 9, 9, 9, 9, 100, 100, 100], &[], &[65, 20], 5);
+    }
+
+    #[test]
+    fn a_reason_that_comes_back_is_new_again() {
+        let requests = (0..120).map(|at| (at..at, at / 30 % 2));
+        assert_eq!(new_reason(requests.collect()).map(|new| new.at), Some(90));
     }
 
     #[test]

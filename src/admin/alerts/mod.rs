@@ -116,7 +116,7 @@ pub enum AlertRule {
     Redis,
     /// A vault doesn't return secrets.
     Vault,
-    /// A node has lost log records.
+    /// A node has lost log records, metrics or spans.
     Logs,
     /// An entity was changed on several nodes at the same time.
     Conflict,
@@ -483,7 +483,7 @@ async fn evaluate(
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     let unreachable = memory.unreachable.alerts(context, &all.responses, known);
     alerts.extend(unreachable.await);
-    alerts.extend(nodes::conflicts(context, known).await);
+    alerts.extend(nodes::conflicts(&all.responses));
     let unusable = nodes::certificates(&catalog, &all.responses, known);
     let mut expiring = memory.expiry.alerts(context, known).await;
     expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));

@@ -1,11 +1,14 @@
 //! Problems of nodes, upstreams, vaults and the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cluster::engine::RecordStatus;
 use cluster::id::NodeId;
 use schema::EntityType;
 use serde_json::json;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::dependents::redis_plugins;
@@ -24,6 +27,8 @@ use crate::entities;
 use crate::model::{Certificate, Upstream};
 use crate::snapshot::certificates::CertificateProblem;
 
+/// How long a report waits for the list of conflicts.
+const CONFLICTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node may be behind or not reachable for this long, in milliseconds.
 const MAX_LAG: u64 = 10_000;
 /// How long lost log records are reported, in milliseconds.
@@ -52,7 +57,17 @@ pub fn targets(
         let name = alert.entity.label();
         alert.message = if seen.len() == reports.len() && seen.iter().all(|s| !s.is_available) {
             alert.severity = AlertSeverity::Failing;
-            format!("{name} has no healthy targets")
+            let has_healthy = seen.iter().any(|seen| seen.unhealthy.len() < seen.targets);
+            let upstream = schema::Value::Object(row.object());
+            let threshold = upstream["healthchecks"]["threshold"]
+                .as_f64()
+                .unwrap_or(0.0);
+            if has_healthy && threshold > 0.0 {
+                let setting = format!("healthchecks.threshold ({threshold}%)");
+                format!("{name} has too few healthy targets for {setting}")
+            } else {
+                format!("{name} has no healthy targets")
+            }
         } else {
             match unhealthy.len() {
                 1 => format!("{name} has 1 unhealthy target"),
@@ -325,9 +340,8 @@ impl LostLogs {
                 continue;
             }
             let mut alert = Alert::new(AlertRule::Logs, AlertEntity::node(node), known);
-            let plugins: Vec<&str> = lost.keys().copied().collect();
-            let plugins = plugins.join(", ");
-            alert.message = format!("{} has lost log records of {plugins}", node.name);
+            let parts = Vec::from_iter(lost.keys().copied().map(lost_data));
+            alert.message = format!("{} has lost {}", node.name, parts.join(", "));
             let count: u64 = lost.values().sum();
             alert.detail = Some(format!("{count} lost; the log has the reason"));
             alert.extent = json!({"lost": lost});
@@ -335,6 +349,18 @@ impl LostLogs {
         }
         alerts
     }
+}
+
+/// What a plugin sends: `spans of zipkin`.
+fn lost_data(plugin: &str) -> String {
+    let data = match plugin {
+        "datadog" | "statsd" => "metrics",
+        "zipkin" => "spans",
+        // its spans, metrics and log records are counted together
+        "opentelemetry" => "telemetry data",
+        _ => "log records",
+    };
+    format!("{data} of {plugin}")
 }
 
 /// Nodes that don't respond. Times are in milliseconds since the Unix epoch.
@@ -435,11 +461,23 @@ fn is_overdue(id: &str, gone_for: u64, known: &AlertList) -> bool {
 }
 
 /// Entities that were changed on several nodes at the same time.
-pub async fn conflicts(context: &AdminContext, known: &AlertList) -> Vec<Alert> {
+pub fn conflicts(reports: &[(NodeLabel, NodeReport)]) -> Vec<Alert> {
+    let all = reports.iter().flat_map(|(_, report)| &report.conflicts);
+    let by_id = BTreeMap::from_iter(all.map(|alert| (&alert.id, alert)));
+    by_id.into_values().cloned().collect()
+}
+
+/// The conflicts that this node has seen. The node whose edit won may know of none. Blocks.
+pub fn own_conflicts(context: &AdminContext) -> Vec<Alert> {
     let Some(cluster) = &context.cluster else {
         return Vec::new();
     };
-    let conflicts = cluster.handle().conflicts().await.unwrap_or_default();
+    // a node whose disk hangs must still report
+    let read = async { timeout(CONFLICTS_TIMEOUT, cluster.handle().conflicts()).await };
+    let known = &context.alerts.last();
+    let Ok(Ok(conflicts)) = Handle::current().block_on(read) else {
+        return Vec::new();
+    };
     let conflicts = conflicts.iter().filter(|status| {
         // tokens of deleted clients are cleaned up
         let is_issued = entities::entity(&status.key.kind).is_some_and(|kind| kind.issued);
@@ -519,13 +557,16 @@ mod tests {
     }
 
     #[test]
-    fn an_upstream_fails_if_no_node_has_a_healthy_target() {
-        let body = json!({"id": Uuid::from_u128(1), "name": "search"});
+    fn an_upstream_fails_if_no_node_has_enough_healthy_targets() {
+        let checks = json!({"threshold": 60});
+        let body = json!({"id": Uuid::from_u128(1), "name": "search", "healthchecks": checks});
         let body = body.as_object().expect("an object");
         let upstream = Row::new(Upstream::entity(), Uuid::from_u128(1), body);
         let catalog = Catalog::of([upstream.into()]);
         let known = AlertList::default();
         let healthy = NodeReport::default();
+        let mut down = unhealthy(false);
+        down.upstreams[0].targets = 1;
         for (reports, severity, message) in [
             (
                 vec![(node("a"), unhealthy(true)), (node("b"), healthy)],
@@ -534,6 +575,11 @@ mod tests {
             ),
             (
                 vec![(node("a"), unhealthy(false))],
+                AlertSeverity::Failing,
+                "search has too few healthy targets for healthchecks.threshold (60%)",
+            ),
+            (
+                vec![(node("a"), down)],
                 AlertSeverity::Failing,
                 "search has no healthy targets",
             ),
@@ -674,6 +720,19 @@ mod tests {
             ..NodeReport::default()
         };
         assert!(lost.alerts(&[(node("a"), report)], &known).is_empty());
+    }
+
+    #[test]
+    fn lost_metrics_are_not_called_log_records() {
+        let (mut lost, known) = (LostLogs::default(), AlertList::default());
+        lost.alerts(&[(node("a"), NodeReport::default())], &known);
+        let report = NodeReport {
+            lost_log_records: [("http-log".to_owned(), 1), ("statsd".to_owned(), 1)].into(),
+            ..NodeReport::default()
+        };
+        let alerts = lost.alerts(&[(node("a"), report)], &known);
+        let expected = "gw-a has lost log records of http-log, metrics of statsd";
+        assert_eq!(alerts[0].message, expected);
     }
 
     #[test]

@@ -77,8 +77,17 @@ impl NodeQuery for PauseQuery {
     fn respond(self, context: &AdminContext) -> Vec<PauseCounts> {
         let requests = &context.services.recent_requests;
         let counts = self.0.iter().map(|pause| {
-            let found = requests.of_route(pause.route, pause.outcome);
-            pause.count(found.iter().map(|request| request.at))
+            let count = |outcome| {
+                let found = requests.of_route(pause.route, outcome);
+                pause.count(found.iter().map(|request| request.at))
+            };
+            let mut counts = count(pause.outcome);
+            // a lockout hides failures, but doesn't end them
+            let rejected = count(RequestOutcome::Rejected);
+            if rejected.during > rejected.before.max(1) * FACTOR {
+                counts.during += rejected.during;
+            }
+            counts
         });
         counts.collect()
     }

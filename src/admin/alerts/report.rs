@@ -7,7 +7,7 @@ use schema::{EntityType, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::requests;
+use super::{Alert, nodes, requests};
 use crate::actors::vaults::{FailingSecret, FailingSecrets};
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
@@ -65,6 +65,8 @@ pub struct NodeReport {
     pub unusable_certificates: Vec<CertificateProblem>,
     #[serde(default)]
     pub own_certificates: Vec<SettingCertificate>,
+    #[serde(default)]
+    pub conflicts: Vec<Alert>,
 }
 
 /// The traffic of a route. The renamed fields keep the names that other nodes expect.
@@ -130,6 +132,7 @@ impl NodeQuery for ReportQuery {
             failing_secrets: FailingSecrets::of(&context.services).all(),
             unusable_certificates: context.running.certificate_problems(),
             own_certificates: Vec::clone(&context.node.certificates.load()),
+            conflicts: nodes::own_conflicts(context),
         }
     }
 }

@@ -1,17 +1,18 @@
 //! Routes with too many failed, unanswered or rejected requests.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`start`] | when each problem began, and after which change |
 
-use std::collections::{BTreeMap, BTreeSet};
+mod start;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use schema::EntityType;
 use serde_json::json;
 
-use super::callers;
-use super::cause::{self, RouteScope};
-use super::escalation;
-use super::onset::{self, Onset};
-use super::pause::{self, Pause};
 use super::report::{self, MIN_USUAL, NodeReport, RouteTraffic};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, MAX_ALERTS, alert_id};
 use crate::admin::all_nodes::NodeLabel;
@@ -19,7 +20,6 @@ use crate::admin::context::AdminContext;
 use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
 use crate::catalog::{Catalog, Row, row};
 use crate::model::{Route, grouped};
-use crate::services::recent_requests::RequestOutcome;
 use crate::services::traffic;
 use crate::services::traffic::counts::{FAILURES, TrafficCounts};
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
@@ -31,8 +31,6 @@ pub const MIN_FAILED: u64 = 3;
 const MIN_REJECTED: u64 = 50;
 /// How many periods are looked at for the extent of problems.
 const MAX_QUERIES: usize = 16;
-/// How many of the last changes that affect a route are considered.
-const MAX_CANDIDATES: usize = 100;
 /// How many changes an alert names besides the likeliest one.
 pub const MAX_OTHER_CHANGES: usize = 3;
 /// A smaller part of all requests is never a problem.
@@ -45,8 +43,6 @@ const MAX_FAILED_SHARE: f64 = 0.25;
 const OUTAGE_SHARE: f64 = 0.9;
 /// How much the clocks of nodes can differ, in milliseconds.
 pub const CLOCK_TOLERANCE: u64 = 100;
-/// Between how many of the last changes of a route pauses are looked for.
-const MAX_PAUSES: usize = 4;
 /// The field of an alert's extent with the usual part. It is read again while the alert is open.
 pub const USUAL_PERCENT: &str = "usual_percent";
 
@@ -61,7 +57,7 @@ struct UnusualRoute<'a> {
     is_new: bool,
     /// Whether the problem had ended when it was last looked at.
     had_ended: bool,
-    /// A suspected lockout. It is dropped unless [`find_starts`] finds the change that caused it.
+    /// A suspected lockout. It is dropped unless [`start::find`] finds the change that caused it.
     is_unconfirmed: bool,
 }
 
@@ -145,14 +141,6 @@ pub fn without_outages(mut steps: Vec<RequestTotals>) -> RequestTotals {
         sum.add(step);
     }
     sum
-}
-
-fn outcome(rule: AlertRule) -> RequestOutcome {
-    match rule {
-        AlertRule::Rejections => RequestOutcome::Rejected,
-        AlertRule::Unanswered => RequestOutcome::Canceled,
-        _ => RequestOutcome::Failed,
-    }
 }
 
 /// The part of requests above which there is a problem.
@@ -258,7 +246,7 @@ pub async fn alerts(
             }
         }
     }
-    find_starts(context, catalog, &mut unusual).await;
+    start::find(context, catalog, &mut unusual).await;
     unusual.retain(|route| !route.is_unconfirmed);
     let totals = totals(context, &unusual).await;
     let described = unusual.into_iter().map(|route| {
@@ -273,206 +261,6 @@ pub async fn alerts(
         describe(route, &counts)
     });
     described.collect()
-}
-
-/// Finds out when problems began, and the change before. That confirms lockouts.
-async fn find_starts(
-    context: &Arc<AdminContext>,
-    catalog: &Catalog,
-    unusual: &mut [UnusualRoute<'_>],
-) {
-    // after a change, an open alert may be about another problem
-    let has_changed =
-        unusual.iter().any(|route| !route.is_new) && cause::has_recent_change(context).await;
-    let is_examined = |route: &UnusualRoute<'_>| route.is_new || has_changed;
-    let examined = unusual.iter().filter(|route| is_examined(route));
-    let ids: BTreeSet<String> = examined.map(|route| route.row.id.to_string()).collect();
-    if ids.is_empty() {
-        return;
-    }
-    let step = RESOLUTIONS[0].step;
-    let last = (traffic::now() / step) as u32;
-    let first = last.saturating_sub(RESOLUTIONS[0].steps as u32);
-    let query = TrafficQuery {
-        of: TrafficSubject::Route,
-        ids: Some(ids),
-        upstream: None,
-        resolution: 0,
-        first,
-        last,
-        steps_before: u32::MAX,
-    };
-    let (series, coverage) = series::collect(context, query).await;
-    let onset_after = |route: &UnusualRoute<'_>, changed: &[u64]| {
-        let found = series.get(&route.row.id.to_string());
-        let start = found.and_then(|series| start(series, route.rule, route.usual, changed));
-        onset_of(route, start.unwrap_or(last), found)
-    };
-    let examined = unusual.iter().filter(|route| is_examined(route));
-    let earliest = examined
-        .clone()
-        .map(|route| onset_after(route, &[]).period.start);
-    // a bad fix can be undone much later
-    let displaced = examined.clone().flat_map(|route| &route.alert.displaced);
-    let earliest = earliest.chain(displaced.map(|cause| cause.displaced_at));
-    let from = earliest.min().unwrap_or_default();
-    let changes = cause::changes(context, from.saturating_sub(cause::MAX_DISTANCE), u64::MAX).await;
-    let problems = examined
-        .clone()
-        .map(|route| (route.row.id, outcome(route.rule)));
-    let problems: Vec<_> = problems.collect();
-    let callers = callers::of_problems(context, catalog, problems).await;
-    let (mut onsets, mut candidates, mut pauses) = (Vec::new(), Vec::new(), Vec::new());
-    for (route, callers) in examined.zip(callers) {
-        let mut scope = RouteScope::of(route.row, catalog);
-        scope.callers = callers;
-        if route.rule == AlertRule::Rejections {
-            scope = scope.without_upstream(catalog);
-        }
-        let affecting = changes.iter().filter_map(|change| {
-            let shown = change.affecting(&scope, catalog, &context.schemas)?;
-            Some((change, (change.at(), shown, change.fits_reasons(&scope))))
-        });
-        let (own, affecting): (Vec<_>, Vec<_>) = affecting.take(MAX_CANDIDATES).unzip();
-        let changed: Vec<u64> = affecting.iter().map(|(at, ..)| *at).collect();
-        let onset = onset_after(route, &changed);
-        pauses.extend(possible_pauses(route, &onset, &changed));
-        onsets.push(onset);
-        candidates.push((affecting, scope.callers.new_reasons, own));
-    }
-    let pauses = pause::confirmed(context, pauses).await;
-    let last_pause = |onset: &Onset| {
-        let mut pauses = pauses.iter();
-        pauses.find(|pause| (pause.route, pause.outcome) == (onset.route, onset.outcome))
-    };
-    for onset in &mut onsets {
-        if let Some(Pause { period, .. }) = last_pause(onset) {
-            onset.period = period.end..row::now();
-        }
-    }
-    let times = onset::times(context, &onsets).await;
-    let examined = unusual.iter_mut().filter(|route| is_examined(route));
-    let examined = examined.zip(&onsets).zip(times).zip(&candidates);
-    for (((route, onset), time), (affecting, ..)) in examined {
-        // without its first request, the problem can have begun anywhere in the step
-        let (start, end) = match time {
-            Some(time) => (time, time.saturating_add(CLOCK_TOLERANCE)),
-            None => (onset.period.end - step * 1000, onset.period.end),
-        };
-        let period = start.saturating_sub(cause::MAX_DISTANCE)..end;
-        let mut earlier = affecting.clone();
-        earlier.retain(|(at, ..)| period.contains(at));
-        let found = series.get(&route.row.id.to_string());
-        let (known, began) = (route.alert.since, onset.period.start);
-        let had_worked =
-            found.is_some_and(|found| worked_before(found, route.rule, route.usual, began));
-        // a problem also seems to begin with the oldest counts, or the first after a restart
-        let is_counted =
-            coverage.is_complete_since(known) && began > u64::from(first + 1) * step * 1000;
-        let is_real_start = is_counted || last_pause(onset).is_some() || had_worked;
-        // another problem: requests have succeeded in between, and there is another change
-        let is_another =
-            is_real_start && began > known && earlier.first().is_some_and(|(at, ..)| *at > known);
-        if !route.is_new && !is_another {
-            continue;
-        }
-        route.alert.since = start;
-        route.alert.displaced.clear();
-        // of the changes since requests last worked, one that fits the reason comes first
-        let steps = found.into_iter().flat_map(|found| &found.steps);
-        let steps = steps.filter(|(_, counts)| counts.requests > counts.rejected);
-        let steps = steps.map(|(at, _)| u64::from(*at) * step * 1000);
-        let steps = steps.filter(|at| at + step * 1000 <= start);
-        let own = pauses.iter().filter(|pause| pause.route == onset.route);
-        let worked = steps.chain(own.map(|pause| pause.period.end)).max();
-        let is_suspect = |at: u64| at >= worked.unwrap_or(0);
-        let delay = traffic::MAX_DELAY.as_millis() as u64;
-        if had_worked && earlier.iter().any(|(at, ..)| is_suspect(at + delay)) {
-            route.is_unconfirmed = false;
-        }
-        if let Some(best) = (earlier.iter()).position(|(at, _, fits)| *fits && is_suspect(*at)) {
-            earlier[..=best].rotate_right(1);
-        }
-        let mut earlier = earlier.into_iter();
-        if let Some((at, shown, _)) = earlier.next() {
-            // a problem doesn't begin before its cause
-            route.alert.since = start.max(at);
-            route.alert.change = Some(shown);
-            let others = earlier.take(MAX_OTHER_CHANGES);
-            route.alert.other_changes = others.map(|(_, shown, _)| shown).collect();
-        }
-    }
-    let examined = unusual.iter_mut().filter(|route| is_examined(route));
-    for (route, (affecting, new_reasons, own)) in examined.zip(&candidates) {
-        if let Some(found) = series.get(&route.row.id.to_string()) {
-            let limit = limit(route.rule, route.usual);
-            let undone = &escalation::undone(&route.alert, own);
-            escalation::restore_cause(&mut route.alert, found, undone, limit);
-            escalation::update_cause(&mut route.alert, found, new_reasons, affecting, undone);
-        }
-    }
-}
-
-/// Whether enough requests were counted without the problem just before `time`, in milliseconds.
-fn worked_before(series: &FoundSeries, rule: AlertRule, usual: f64, time: u64) -> bool {
-    let end = time.div_ceil(RESOLUTIONS[0].step * 1000) as u32;
-    let steps = series.steps.range(..end).rev();
-    let steps = steps.map(|(_, counts)| RequestTotals::from(counts));
-    let good = steps.take_while(|step| share(rule, step) <= limit(rule, usual));
-    let requests = good.map(|step| relevant(rule, step.requests, step.rejected));
-    requests.sum::<u64>() >= MIN_REQUESTS
-}
-
-/// The periods between the changes since a problem began. `changed` has their times, newest first.
-fn possible_pauses(route: &UnusualRoute<'_>, onset: &Onset, changed: &[u64]) -> Vec<Pause> {
-    let since = match route.is_new {
-        true => onset.period.start,
-        false => onset.period.start.max(route.alert.since),
-    };
-    let pairs = changed.windows(2).filter(|pair| pair[1] > since);
-    let pauses = pairs.take(MAX_PAUSES).map(|pair| Pause {
-        route: onset.route,
-        outcome: onset.outcome,
-        period: pair[1]..pair[0],
-    });
-    pauses.collect()
-}
-
-/// Where to look for the first requests of a problem that began in this step.
-fn onset_of(route: &UnusualRoute<'_>, step: u32, series: Option<&FoundSeries>) -> Onset {
-    let length = RESOLUTIONS[0].step * 1000;
-    let start = u64::from(step) * length;
-    // requests are counted a little after they have ended
-    let delay = traffic::MAX_DELAY.as_millis() as u64;
-    let counts = series.and_then(|series| series.steps.get(&step));
-    let requests = counts.map_or(0, |all| relevant(route.rule, all.requests, all.rejected));
-    Onset {
-        route: route.row.id,
-        outcome: outcome(route.rule),
-        period: start.saturating_sub(delay)..start + length,
-        // twice the average, as their number varies
-        usual: (2.0 * route.usual * requests as f64).ceil() as usize,
-    }
-}
-
-/// The first step of the current problem. A single better step doesn't end it, unless the route was
-/// changed between it and the problem. `changed` has the times of changes, in milliseconds.
-fn start(series: &FoundSeries, rule: AlertRule, usual: f64, changed: &[u64]) -> Option<u32> {
-    let limit = limit(rule, usual);
-    let (mut start, mut better) = (None, 0);
-    for (step, counts) in series.steps.iter().rev() {
-        if share(rule, &RequestTotals::from(counts)) > limit {
-            (start, better) = (Some(*step), 0);
-        } else if let Some(bad) = start {
-            better += 1;
-            let [from, until] =
-                [*step, bad + 1].map(|at| u64::from(at) * RESOLUTIONS[0].step * 1000);
-            if better == 2 || changed.iter().any(|at| (from..until).contains(at)) {
-                break;
-            }
-        }
-    }
-    start
 }
 
 /// The requests since each problem began, by alert. Some are missing if there are many problems.
@@ -606,9 +394,11 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
         (_, 0) => format!(", none in the last {step} seconds"),
         _ => String::new(),
     };
-    let usually = match traffic.usual.requests {
-        0 => String::new(),
-        _ => format!("; usually {usual}%"),
+    let earlier = &traffic.usual;
+    let has_worked = relevant(rule, earlier.requests, earlier.rejected) > counted(rule, earlier);
+    let usually = match has_worked {
+        false => String::new(),
+        true => format!("; usually {usual}%"),
     };
     alert.detail = Some(format!("{count} of {all} requests {done}{quiet}{usually}"));
     alert.extent["ongoing"] = (state != ProblemState::Ended).into();

@@ -18,6 +18,16 @@ const MAX_AGE: u64 = 24 * 3_600_000;
 const REWRITE_AFTER: u64 = 3_600_000;
 /// For how many milliseconds requests are counted before a restored alert can end.
 const WARM_UP: u64 = 20_000;
+/// What can follow the route's name in a message, and its past tense.
+const PAST_TENSE: [(&str, &str); 4] = [
+    (" is ", " was "),
+    (" has been ", " was "),
+    (" has not been ", " was not "),
+    (
+        " has lost requests, which now get ",
+        " lost requests, which got ",
+    ),
+];
 
 /// Encrypts and decrypts the copy.
 pub trait AlertCipher: Send + Sync {
@@ -127,9 +137,20 @@ pub fn keep_open(
             // nothing has confirmed it since the restart
             let mut alert = alert.clone();
             alert.extent["idle"] = true.into();
+            alert.message = in_past_tense(&alert).unwrap_or(alert.message);
             found.push(alert);
         }
     }
+}
+
+/// The message of a restored alert. `None` if it is in the past tense already.
+fn in_past_tense(alert: &Alert) -> Option<String> {
+    let name = alert.entity.label();
+    let text = alert.message.strip_prefix(name)?;
+    PAST_TENSE.into_iter().find_map(|(present, past)| {
+        let rest = text.strip_prefix(present)?;
+        Some(format!("{name}{past}{rest} before the restart"))
+    })
 }
 
 #[cfg(test)]
@@ -154,6 +175,23 @@ mod tests {
     fn saved_in(directory: &std::path::Path) -> SavedAlerts {
         let disk = DiskCache::new(directory.to_owned());
         SavedAlerts::new(disk, Encryption::new(&["a".to_owned()], true))
+    }
+
+    #[test]
+    fn a_restored_alert_is_in_the_past_tense() {
+        for (saved, past) in [
+            ("7 is returning 502", "7 was returning 502"),
+            ("7 has not been responding", "7 was not responding"),
+        ] {
+            let mut list = list_with(AlertRule::Failures);
+            (list.restored_at, list.alerts[0].message) = (1, saved.to_owned());
+            for now in [1, 2] {
+                let mut found = Vec::new();
+                keep_open(&mut found, &list, &[], now);
+                assert_eq!(found[0].message, format!("{past} before the restart"));
+                list.alerts = found;
+            }
+        }
     }
 
     #[actix_rt::test]

@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 
+use super::groups::GroupIds;
+use crate::admin::query::QueryParams;
 use crate::catalog::WriteError;
-use crate::catalog::history::{HistoryPage, HistoryPosition};
+use crate::catalog::history::{ChangeHistory, HistoryPage, HistoryPosition};
 
-/// How many changes of each group are listed.
+/// How many changes of each group are listed with `fold=1`.
 const LISTED: usize = 20;
 /// Maximum number of changes on a page.
 const MAX_LISTED: usize = 2_000;
@@ -17,23 +19,36 @@ const MAX_READS: usize = 50;
 /// How many unlisted changes each listed one includes in its counts.
 pub type FoldedCounts = HashMap<HistoryPosition, usize>;
 
+/// How many changes of each group to list, at least one. `None` for all of them.
+pub fn per_group(query: &QueryParams) -> Option<usize> {
+    match query.get("fold") {
+        Some("all") => Some(1),
+        _ => query.is_on("fold").then_some(LISTED),
+    }
+}
+
 /// A page with up to `size` groups. The last listed change of a group includes the counts of the
 /// earlier ones. `read` returns a number of changes before a position.
 pub fn page(
+    history: &dyn ChangeHistory,
     read: impl Fn(Option<HistoryPosition>, usize) -> Result<HistoryPage, WriteError>,
     before: Option<HistoryPosition>,
     size: usize,
+    per_group: usize,
 ) -> Result<(HistoryPage, FoldedCounts), WriteError> {
     let (mut page, mut folded) = (HistoryPage::default(), FoldedCounts::new());
     // the indexes of each group's changes on the page
     let mut groups = HashMap::<String, Vec<usize>>::new();
-    let mut wanted = size;
+    let mut ids = GroupIds::default();
+    // one more shows whether the last group continues
+    let mut wanted = size + 1;
     page.next = before;
     for _ in 0..MAX_READS {
         let batch = read(page.next, wanted)?;
         // a search stops early if it has read too much
         let is_last = batch.next.is_none() || batch.changes.len() < wanted;
-        for change in batch.changes {
+        for mut change in batch.changes {
+            ids.join(history, &mut change)?;
             let group = change.text("group").map(str::to_owned);
             let group = group.unwrap_or_else(|| change.id().to_string());
             let is_full = groups.len() >= size || page.changes.len() >= MAX_LISTED;
@@ -42,7 +57,7 @@ pub fn page(
             }
             page.next = Some(change.position);
             let listed = groups.entry(group).or_default();
-            let Some(&at) = listed.get(LISTED - 1) else {
+            let Some(&at) = listed.get(per_group - 1) else {
                 listed.push(page.changes.len());
                 page.changes.push(change);
                 continue;

@@ -171,19 +171,32 @@ pub fn join_parts(
     history: &dyn ChangeHistory,
     changes: &mut [PastChange],
 ) -> Result<(), WriteError> {
-    let mut groups = HashMap::<Uuid, Uuid>::new();
-    for change in changes {
+    let mut ids = GroupIds::default();
+    (changes.iter_mut()).try_for_each(|change| ids.join(history, change))
+}
+
+/// The group of each part that was read so far.
+#[derive(Default)]
+pub struct GroupIds(HashMap<Uuid, Uuid>);
+
+impl GroupIds {
+    /// Like [`join_parts`], for one change at a time.
+    pub fn join(
+        &mut self,
+        history: &dyn ChangeHistory,
+        change: &mut PastChange,
+    ) -> Result<(), WriteError> {
         let Some(part) = part_of(change) else {
-            continue;
+            return Ok(());
         };
-        if !groups.contains_key(&part) {
+        if !self.0.contains_key(&part) {
             let JoinedGroup { id, parts, .. } = JoinedGroup::read(history, part)?;
-            groups.extend(parts.into_iter().map(|part| (part, id)));
+            self.0.extend(parts.into_iter().map(|part| (part, id)));
         }
-        let id = groups[&part].to_string();
+        let id = self.0[&part].to_string();
         change.origin.insert("group".to_owned(), id.into());
+        Ok(())
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::deleted::DeletedNames;
 use super::places::Places;
 use super::search::ChangeSearch;
 use super::{fold, groups, read, shown, summary, times};
@@ -31,13 +32,14 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let parent = id(&call, "parent")?;
     let is_about_one = filter.row.is_some() || parent.is_some();
     let search = ChangeSearch::of(&call, parent)?;
-    let folds = call.query.is_on("fold");
+    let per_group = fold::per_group(&call.query);
     if call.query.is_on("catch_up") {
         call.context.authority.catch_up().await?;
         if let Some(reason) = call.context.running.history_problem() {
             return Err(AdminResponse::message(503, reason));
         }
     }
+    let mut deleted = DeletedNames::new(&call);
     let found = read(&call, move |history| {
         // before the page, which then has this change even if others are being saved
         let last = history.last_number()?;
@@ -45,11 +47,13 @@ pub async fn list(call: AdminRequest) -> AdminResult {
             Some(search) => search.page(history, &filter, before, size),
             None => history.page(&filter, before, size),
         };
-        let (mut page, folded) = match folds {
-            true => fold::page(read_page, before, size)?,
-            false => (read_page(before, size)?, fold::FoldedCounts::new()),
+        let (page, folded) = if let Some(per_group) = per_group {
+            fold::page(history, read_page, before, size, per_group)?
+        } else {
+            let mut page = read_page(before, size)?;
+            groups::join_parts(history, &mut page.changes)?;
+            (page, fold::FoldedCounts::new())
         };
-        groups::join_parts(history, &mut page.changes)?;
         let mut changes = Vec::with_capacity(page.changes.len());
         let mut bytes = 0;
         for change in page.changes {
@@ -82,11 +86,12 @@ pub async fn list(call: AdminRequest) -> AdminResult {
                 rows.truncate(ROWS);
             }
             bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
+            deleted.load(history, &rows);
             changes.push((change, rows));
         }
-        Ok((changes, folded, page.next, history.since()?, last))
+        Ok((changes, deleted, folded, page.next, history.since()?, last))
     });
-    let (changes, folded, next, since, last) = found.await?;
+    let (changes, deleted, folded, next, since, last) = found.await?;
     let last = last.map(|last| last_visible(&call, &changes, last));
     let mut data = Vec::with_capacity(changes.len());
     for (change, mut rows) in changes {
@@ -99,10 +104,10 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         let counts = counts.filter(|(entity, _)| call.may_read(entity));
         let counts = Vec::from_iter(counts.map(|(entity, counts)| (entity.as_str(), *counts)));
         let total = counts.iter().flat_map(|(_, counts)| counts).sum::<u32>() as usize;
-        let places = Places::new(&rows, &call.catalog);
-        let by_kind = match total > ROWS && !is_about_one {
-            true => summary::by_kind(&counts, rows.first()),
-            false => None,
+        let places = Places::new(&rows, &call.catalog).with_deleted(&deleted);
+        let by_kind = match is_about_one {
+            true => None,
+            false => summary::by_kind(&counts, rows.first(), total > ROWS),
         };
         let text = by_kind.or_else(|| summary::of(&rows, total, &places, &call.context.schemas));
         item["summary"] = text.into();

@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`copy`] | fetches the history of another node |
+//! | [`deleted`] | the last names of deleted rows |
 //! | [`fold`] | lists only the newest changes of large groups |
 //! | [`groups`] | recognizes changes that belong together, such as those of a sync |
 //! | [`list`] | the list of changes |
@@ -19,6 +20,7 @@
 //! | [`times`] | points in time, as clients write them |
 
 pub mod copy;
+mod deleted;
 mod fold;
 pub mod groups;
 pub mod list;

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::deleted::DeletedNames;
 use super::groups::{JoinedGroup, MAX_CHANGES, part_of};
 use super::places::Places;
 use super::{read, shown};
@@ -145,12 +146,16 @@ pub async fn get(call: AdminRequest) -> AdminResult {
         .iter()
         .filter(|row| call.may_read(row.entity.name))
         .collect();
-    let places = Places::new(visible.iter().copied(), &call.catalog);
-    let rows = visible
-        .iter()
-        .skip(skipped)
-        .take(size)
-        .map(|row| places.shown(row, &call.context.schemas, true));
+    let page = visible.iter().copied().skip(skipped).take(size);
+    let rows: Vec<ChangedRow> = page.clone().cloned().collect();
+    let mut deleted = DeletedNames::new(&call);
+    let deleted = read(&call, move |history| {
+        deleted.load(history, &rows);
+        Ok(deleted)
+    });
+    let deleted = deleted.await?;
+    let places = Places::new(visible.iter().copied(), &call.catalog).with_deleted(&deleted);
+    let rows = page.map(|row| places.shown(row, &call.context.schemas, true));
     let rows: Vec<Value> = rows.collect();
     let changes = found
         .changes

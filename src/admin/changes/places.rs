@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use schema::{EntitySchema, Value};
 use uuid::Uuid;
 
+use super::deleted::DeletedNames;
 use super::shown;
 use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Row, Schemas};
@@ -24,13 +25,24 @@ pub struct Places<'a> {
     pub catalog: &'a Catalog,
     /// For owners that no longer exist, or don't yet.
     changed: HashMap<Uuid, &'a Row>,
+    deleted: Option<&'a DeletedNames>,
 }
 
 impl<'a> Places<'a> {
     pub fn new(rows: impl IntoIterator<Item = &'a ChangedRow>, catalog: &'a Catalog) -> Self {
         let changed = rows.into_iter().filter_map(latest);
         let changed = changed.map(|row| (row.id, row)).collect();
-        Self { catalog, changed }
+        Self {
+            catalog,
+            changed,
+            deleted: None,
+        }
+    }
+
+    /// Also names the rows that later changes have deleted.
+    pub(super) fn with_deleted(mut self, deleted: &'a DeletedNames) -> Self {
+        self.deleted = Some(deleted);
+        self
     }
 
     /// Like [`shown::row`], with the row's place and the details of its certificates.
@@ -48,7 +60,8 @@ impl<'a> Places<'a> {
         let row = self.catalog.get(entity, &id).map(|row| &**row);
         let name = row
             .or(self.changed.get(&id).copied())
-            .and_then(Row::display_name);
+            .and_then(Row::display_name)
+            .or_else(|| self.deleted?.get(id));
         name.unwrap_or_else(|| id.to_string()[..8].to_owned())
     }
 

@@ -2,11 +2,13 @@
 //! their entities. Secrets aren't searched, so that they can't be guessed. `?parent=` finds them by
 //! what their entities belong to.
 
+use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::deleted::DeletedNames;
 use super::places::Places;
 use super::summary;
 use crate::admin::access::AdminUser;
@@ -37,6 +39,7 @@ pub struct ChangeSearch {
     /// As far as the user may read it.
     catalog: Arc<Catalog>,
     schemas: Schemas,
+    deleted: RefCell<DeletedNames>,
 }
 
 impl ChangeSearch {
@@ -64,6 +67,7 @@ impl ChangeSearch {
             user: call.user.clone(),
             catalog: Arc::clone(&call.catalog),
             schemas: call.context.schemas.clone(),
+            deleted: RefCell::new(DeletedNames::new(call)),
         }))
     }
 
@@ -147,7 +151,9 @@ impl ChangeSearch {
         let mut rows = history.rows(change, MAX_ROWS)?;
         *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
         rows.retain(|row| self.may_read(row));
-        let places = Places::new(&rows, &self.catalog);
+        let mut deleted = self.deleted.borrow_mut();
+        deleted.load(history, &rows);
+        let places = Places::new(&rows, &self.catalog).with_deleted(&deleted);
         for row in &rows {
             let text = summary::searched(row, &places, &self.schemas);
             remove_found(&mut missing, &text);

@@ -21,54 +21,80 @@ const MAX_FIELDS: usize = 2;
 const MAX_VALUE: usize = 40;
 /// How many bytes of long values are shown before their first difference.
 const LEAD: usize = 15;
-/// How many kinds of entities are named.
+/// How many kinds of entities are named for each action.
 const MAX_KINDS: usize = 3;
-/// These are named first, and always if they were deleted.
+/// These are named first, in this order.
 const MAIN_KINDS: [&str; MAX_KINDS] = ["services", "routes", "consumers"];
 /// The longest chain of owners: a plugin of a route of a service.
 const MAX_DEPTH: usize = 2;
 /// In the order of a change's counts.
-const ACTIONS: [&str; 3] = ["created", "updated", "deleted"];
+pub const ACTIONS: [&str; 3] = ["created", "updated", "deleted"];
 
-/// Describes a large change by how many rows of each entity were created, updated and deleted:
-/// `12 routes deleted, 3 services deleted`. `None` if it is about `first` and what belongs to it.
-pub fn by_kind(counts: &[(&str, [u32; 3])], first: Option<&ChangedRow>) -> Option<String> {
-    let mut kinds: Vec<(&EntitySchema, &str, u32)> = Vec::new();
-    for (name, sizes) in counts {
-        let entity = entities::entity(name)?;
-        let sizes = ACTIONS.into_iter().zip(*sizes);
-        let sizes = sizes.filter(|(_, size)| *size > 0);
-        kinds.extend(sizes.map(|(action, size)| (entity, action, size)));
-    }
-    let is_about_first = first.is_some_and(|first| {
-        kinds.iter().all(|(entity, action, size)| {
-            let is_first = entity.name == first.entity.name && *size == 1;
-            *action == kinds[0].1 && (is_first || can_belong(entity, first.entity.name, MAX_DEPTH))
+/// Like [`counted`], but `None` if `first` describes the change better. It does if the other rows
+/// can belong to it and all have the same action. In a small change, either is enough.
+pub fn by_kind(
+    counts: &[(&str, [u32; 3])],
+    first: Option<&ChangedRow>,
+    is_large: bool,
+) -> Option<String> {
+    let actions = (0..ACTIONS.len()).filter(|at| counts.iter().any(|(_, sizes)| sizes[*at] > 0));
+    let has_one_action = actions.count() <= 1;
+    let has_one_owner = first.is_some_and(|first| {
+        let owner = first.entity.name;
+        counts.iter().all(|(name, sizes)| {
+            *name == owner && sizes.iter().sum::<u32>() == 1
+                || entities::entity(name).is_some_and(|kind| can_belong(kind, owner, MAX_DEPTH))
         })
     });
-    if is_about_first {
-        return None;
+    let is_about_first = match is_large {
+        true => has_one_action && has_one_owner,
+        false => has_one_action || has_one_owner,
+    };
+    (!is_about_first).then(|| counted(counts))
+}
+
+/// `3 services and 12 routes deleted; 1 plugin updated`
+pub fn counted(counts: &[(&str, [u32; 3])]) -> String {
+    // deletions come first, as they matter most
+    let parts = [2_usize, 0, 1].into_iter().filter_map(|at| {
+        let sizes = Vec::from_iter(counts.iter().map(|(name, sizes)| (*name, sizes[at])));
+        Some(format!("{} {}", listed(&sizes)?, ACTIONS[at]))
+    });
+    parts.collect::<Vec<_>>().join("; ")
+}
+
+/// `3 services and 12 routes`. `None` if all sizes are 0.
+fn listed(sizes: &[(&str, u32)]) -> Option<String> {
+    let kinds = sizes.iter().filter(|(_, size)| *size > 0);
+    let kinds = kinds.filter_map(|(name, size)| Some((entities::entity(name)?, *size)));
+    let mut kinds: Vec<(&EntitySchema, u32)> = kinds.collect();
+    kinds.sort_by_key(|(entity, size)| {
+        let rank = MAIN_KINDS.iter().position(|main| *main == entity.name);
+        (entity.issued, rank.unwrap_or(MAX_KINDS), Reverse(*size))
+    });
+    let mut rest: u32 = sizes.iter().map(|(_, size)| size).sum();
+    let mut parts = Vec::new();
+    for (entity, size) in kinds.into_iter().take(MAX_KINDS) {
+        parts.push(quantity(size, &entity.singular()));
+        rest -= size;
     }
-    kinds.sort_by_key(|(entity, action, size)| {
-        let is_main = MAIN_KINDS.contains(&entity.name);
-        let is_main_deletion = is_main && *action == "deleted";
-        (entity.issued, Reverse((is_main_deletion, is_main, *size)))
-    });
-    let named = kinds.iter().take(MAX_KINDS).map(|(entity, action, size)| {
-        let noun = entity.singular();
-        let noun = match noun.strip_suffix("ty") {
-            _ if *size == 1 => noun.clone(),
-            Some(stem) => format!("{stem}ties"),
-            None => format!("{noun}s"),
-        };
-        format!("{} {noun} {action}", grouped(size))
-    });
-    let text = named.collect::<Vec<_>>().join(", ");
-    let rest: u32 = kinds.iter().skip(MAX_KINDS).map(|(_, _, size)| size).sum();
-    Some(match rest {
-        0 => text,
-        rest => format!("{text}; {} more", grouped(rest)),
+    if rest > 0 {
+        parts.push(quantity(rest, "other entity"));
+    }
+    let last = parts.pop()?;
+    Some(match parts.is_empty() {
+        true => last,
+        false => format!("{} and {last}", parts.join(", ")),
     })
+}
+
+/// `1 route`, `1,200 routes`
+fn quantity(size: u32, noun: &str) -> String {
+    match noun.strip_suffix("ty") {
+        _ if size == 1 => format!("1 {noun}"),
+        Some(stem) => format!("{} {stem}ties", grouped(size)),
+        None => format!("{} {noun}s", grouped(size)),
+    }
 }
 
 /// Whether a reference to `parent` means ownership. Services and upstreams only use certificates.
@@ -359,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn large_changes_are_described_by_kind() {
+    fn large_and_mixed_changes_are_described_by_kind() {
         let first = ChangedRow {
             entity: Service::entity(),
             id: Uuid::from_u128(1),
@@ -368,10 +394,17 @@ mod tests {
             missed: false,
         };
         let mut counts = vec![("services", [0, 0, 1]), ("routes", [0, 0, 9])];
-        assert_eq!(by_kind(&counts, Some(&first)), None, "one service");
+        assert_eq!(by_kind(&counts, Some(&first), true), None, "one service");
         counts.extend([("consumers", [0, 0, 4]), ("upstreams", [0, 0, 1])]);
-        let expected = "9 routes deleted, 4 consumers deleted, 1 service deleted; 1 more";
-        assert_eq!(by_kind(&counts, Some(&first)).as_deref(), Some(expected));
+        let expected = "1 service, 9 routes, 4 consumers and 1 other entity deleted";
+        assert_eq!(
+            by_kind(&counts, Some(&first), true).as_deref(),
+            Some(expected)
+        );
+        let small = |sizes| by_kind(&[("services", sizes)], Some(&first), false);
+        assert_eq!(small([0, 0, 2]), None);
+        let expected = "1 service deleted; 1 service created";
+        assert_eq!(small([1, 0, 1]).as_deref(), Some(expected));
     }
 
     #[test]
@@ -382,16 +415,17 @@ mod tests {
             ("routes", [9, 8, 0]),
             ("services", [0, 0, 1]),
         ];
-        let expected = "2 consumers deleted, 1 service deleted, 9 routes created; 98 more";
-        assert_eq!(by_kind(&counts, None).as_deref(), Some(expected));
+        let expected = "1 service, 2 consumers and 20 plugins deleted; \
+            9 routes and 40 plugins created; 8 routes and 30 plugins updated";
+        assert_eq!(counted(&counts), expected);
         assert!(!can_belong(Service::entity(), "certificates", MAX_DEPTH));
     }
 
     #[test]
     fn issued_rows_are_named_last() {
         let counts = [("oauth2_tokens", [0, 0, 9]), ("services", [0, 0, 1])];
-        let expected = "1 service deleted, 9 oauth2 tokens deleted";
-        assert_eq!(by_kind(&counts, None).as_deref(), Some(expected));
+        let expected = "1 service and 9 oauth2 tokens deleted";
+        assert_eq!(counted(&counts), expected);
     }
 
     #[test]

@@ -42,6 +42,9 @@ const SECURITY_HEADERS: [(&str, &str); 4] = [
     ("cross-origin-opener-policy", "same-origin"),
 ];
 
+/// Lets the page tell the gateway's responses from those of a proxy in front of it.
+const MARKER_HEADER: (&str, &str) = ("x-troop-console", "1");
+
 /// The path of the console for `admin_gui_path`, with a slash at both ends.
 pub fn base_path(setting: &str) -> Arc<str> {
     match setting.trim_matches('/') {
@@ -102,7 +105,7 @@ pub async fn handle(
 }
 
 fn secure(headers: &mut HeaderMap) {
-    for (name, value) in SECURITY_HEADERS {
+    for (name, value) in SECURITY_HEADERS.into_iter().chain([MARKER_HEADER]) {
         headers.insert(
             HeaderName::from_static(name),
             HeaderValue::from_static(value),

@@ -44,6 +44,7 @@ async fn get(call: AdminRequest) -> AdminResult {
 }
 
 async fn put(call: AdminRequest) -> AdminResult {
+    call.require_intended_node()?;
     let change = LogLevelChange::read(&call)?;
     Ok(change.response(change.clone().respond(&call.context)))
 }

@@ -160,6 +160,7 @@ pub fn asks_to_drain(call: &AdminRequest) -> Result<bool, AdminResponse> {
 }
 
 async fn drain(call: AdminRequest) -> AdminResult {
+    call.require_intended_node()?;
     call.context.running.drain(asks_to_drain(&call)?);
     Ok(AdminResponse::empty(204))
 }

@@ -289,7 +289,7 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "/changes",
         "fold",
         "string",
-        "1: size counts groups, and only their newest changes are listed",
+        "1: size counts groups, and only their newest changes are listed. all: one per group",
     ),
     (
         "/changes",

@@ -78,6 +78,8 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
     let context = Arc::clone(&call.context);
     let explains = explain::may_explain(&call).is_ok();
     let reads_routes = call.may_read(Route::entity().name);
+    let mut clients = vec!["services", "upstreams"];
+    clients.retain(|entity| call.may_read(entity));
     let catalog = Arc::clone(&call.catalog);
     let response = inner(call).await?;
     let mut body = body_of(&response);
@@ -93,6 +95,7 @@ async fn respond(call: AdminRequest, kind: DetailKind, inner: MethodHandler) -> 
                 if reads_routes {
                     add_routes(&catalog, &mut body);
                 }
+                add_client_use(&catalog, &clients, &mut body);
             }
             DetailKind::Authority => add_validity(&context.catalog.load(), &mut body),
         }
@@ -237,6 +240,20 @@ fn add_routes(catalog: &Catalog, body: &mut Value) {
             && certificate["details"].is_object()
         {
             certificate["details"]["routes"] = counts.get(&id).copied().unwrap_or(0).into();
+        }
+    }
+}
+
+/// Marks the certificates that a row of one of these entities uses as its client certificate.
+fn add_client_use(catalog: &Catalog, clients: &[&str], body: &mut Value) {
+    for certificate in entities(body) {
+        let Some(id) = id(certificate) else { continue };
+        let is_used = clients.iter().any(|entity| {
+            let mut users = catalog.children(entity, "client_certificate", id);
+            users.next().is_some()
+        });
+        if is_used && certificate["details"].is_object() {
+            certificate["details"]["client_certificate"] = true.into();
         }
     }
 }

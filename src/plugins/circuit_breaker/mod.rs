@@ -62,6 +62,9 @@
 //!
 //! The metric `troop_circuit_breaker_state` counts them, and each change is logged.
 //!
+//! Fixing the service or reverting a change doesn't close its circuit before the next trial. The
+//! reason of rejected requests, in the console and in `GET /requests`, says how long that can take.
+//!
 //! # Scope
 //! Global, service or route.
 //!
@@ -101,6 +104,8 @@ const MAX_UPSTREAMS: usize = 100;
 pub struct CircuitBreaker {
     plugin: Uuid,
     options: CircuitOptions,
+    /// Why requests are rejected. It has no countdown, as the console groups requests by reason.
+    reason: Box<str>,
     circuits: RwLock<CircuitsByService>,
     services: Arc<Services>,
     permit: RequestState<Permit>,
@@ -167,9 +172,14 @@ impl Plugin for CircuitBreaker {
         };
         // a circuit stays open if only the plugin's tags or protocols have changed
         let circuits = Circuits::of(&env.services).find(env.id, &options);
+        let seconds = options.pause.as_secs_f64();
+        let reason = format!(
+            "circuit breaker is open; it tries the service again within {seconds} s (retry_after)"
+        );
         Ok(Self {
             plugin: env.id,
             options,
+            reason: reason.into(),
             circuits: RwLock::new(circuits),
             services: Arc::clone(&env.services),
             permit: RequestState::new(env.id),
@@ -196,7 +206,8 @@ impl Plugin for CircuitBreaker {
             Err(retry_after) => {
                 // marks the request, so that canary counts it as failed
                 x.shared::<OpenCircuit>();
-                let reply = Reply::error(503, "The service is failing: circuit breaker is open");
+                let reply = Reply::error(503, "The service is failing: circuit breaker is open")
+                    .because(self.reason.clone());
                 Err(reply.header("Retry-After", itoa::Buffer::new().format(retry_after)))
             }
         }

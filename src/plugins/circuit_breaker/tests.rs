@@ -85,6 +85,8 @@ fn a_large_share_of_failures_opens_the_circuit() {
     assert_eq!(reply.status, 503);
     let seconds: u64 = values(&reply.headers, "retry-after")[0].parse().unwrap();
     assert!((29..=31).contains(&seconds), "{seconds}");
+    let reason = reply.reason.expect("a reason");
+    assert!(reason.contains("again within 30 s"), "{reason}");
 }
 
 #[test]

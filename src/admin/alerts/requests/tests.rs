@@ -148,24 +148,6 @@ fn rejections_are_compared_with_the_usual_ones() {
 }
 
 #[test]
-fn a_problem_starts_with_the_first_bad_step() {
-    let mut series = FoundSeries::default();
-    for (step, failed) in [(1, 50), (2, 0), (3, 0), (4, 30), (5, 0), (6, 50), (7, 50)] {
-        let counts = TrafficCounts {
-            requests: 100,
-            failed,
-            ..TrafficCounts::default()
-        };
-        series.steps.insert(step, counts);
-    }
-    let during = |step: u64| step * RESOLUTIONS[0].step * 1000 + 1;
-    for (changed, expected) in [(during(4), 4), (during(5), 6), (during(7), 4)] {
-        let found = start(&series, AlertRule::Failures, 0.0, &[changed]);
-        assert_eq!(found, Some(expected));
-    }
-}
-
-#[test]
 fn messages_say_what_fails_how_and_whether_it_still_does() {
     let rule = AlertRule::Failures;
     let body = json!({"paths": ["/pay"]});
@@ -244,26 +226,6 @@ fn numbers_are_readable() {
         ["7", "999", "72,190", "1,000,000"]
     );
     assert_eq!([0.1139, 0.000_41, 1.0].map(percent), [11.4, 0.04, 100.0]);
-}
-
-#[test]
-fn missing_counts_are_not_a_recovery() {
-    for (before, expected) in [
-        (None, false),
-        (Some((2, 0)), false),
-        (Some((100, 100)), false),
-        (Some((100, 0)), true),
-    ] {
-        let mut series = FoundSeries::default();
-        let steps = before.map(|counts| (6, counts)).into_iter();
-        for (step, (requests, failed)) in steps.chain([(7, (100, 100)), (8, (100, 0))]) {
-            let counts = series.steps.entry(step).or_default();
-            (counts.requests, counts.failed) = (requests, failed);
-        }
-        let onset = 7 * RESOLUTIONS[0].step * 1000;
-        let found = worked_before(&series, AlertRule::Failures, 0.0, onset);
-        assert_eq!(found, expected, "{before:?}");
-    }
 }
 
 #[test]

@@ -1,23 +1,32 @@
 //! Versions of records: the current one, whether it is in effect, and those that lost a conflict.
 //! Bodies look like at the entity's endpoint, but have no secrets.
 
+use std::collections::HashSet;
+
 use cluster::ClusterError;
 use cluster::engine::{RecordStatus, Rejection};
 use cluster::id::RecordKey;
 use cluster::record::Record;
 use cluster::replica::{Conflict, ConflictReason};
 use schema::{EntitySchema, Object, RecordSchema};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::{cluster, kind, stopped};
 use crate::actors::replication::{Replication, is_command};
+use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::changes::shown::hide_secrets;
+use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::row;
 use crate::entities::{self, ENTITIES};
 use crate::services::secret_fields;
+
+/// Maximum number of lost versions that a node reports to another one.
+const MAX_REPORTED: usize = 100;
 
 /// `GET /cluster/history/{kind}/{id}`
 pub async fn of_record(call: AdminRequest) -> AdminResult {
@@ -57,12 +66,59 @@ pub async fn of_record(call: AdminRequest) -> AdminResult {
 
 /// `GET /cluster/conflicts`: changes that lost a conflict which was not resolved since.
 pub async fn conflicts(call: AdminRequest) -> AdminResult {
+    let _turn = all_nodes::turn().await?;
+    let all = all_nodes::ask(&call.context, LostVersionQuery).await;
+    let mut data = unresolved(&call).await?;
+    let mut listed: HashSet<_> = data.iter().map(identity).collect();
+    for (entity, lost) in all.responses.into_iter().flat_map(|(_, lost)| lost) {
+        if call.may_read(&entity) && listed.insert(identity(&lost)) {
+            data.push(lost);
+        }
+    }
     Ok(AdminResponse::ok(
-        &json!({"data": unresolved(&call).await?}),
+        &json!({"data": data, "missing_nodes": all.missing}),
     ))
 }
 
-/// The unresolved conflicts that the user may read.
+/// What is the same if several nodes report a conflict.
+fn identity(entry: &Value) -> [String; 3] {
+    ["kind", "id", "stamp"].map(|field| entry[field].to_string())
+}
+
+/// Asks for the versions that lost an unresolved conflict. Only nodes that have seen them know.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LostVersionQuery;
+
+impl NodeQuery for LostVersionQuery {
+    const NAME: &'static str = "lost_versions";
+    /// Entries without secrets, each after the name of its kind of entity.
+    type Response = Vec<(String, Value)>;
+
+    fn respond(self, context: &AdminContext) -> Self::Response {
+        let Some(cluster) = &context.cluster else {
+            return Vec::new();
+        };
+        let found = Handle::current()
+            .block_on(cluster.handle().conflicts())
+            .unwrap_or_default();
+        let statuses = found.iter().filter(|status| !is_command(&status.key));
+        let entries = statuses.flat_map(|status| {
+            lost_versions(context, status).map(move |lost| (status.key.kind.to_string(), lost))
+        });
+        entries.take(MAX_REPORTED).collect()
+    }
+}
+
+/// An entry for each version of a record that lost an unresolved conflict.
+fn lost_versions(context: &AdminContext, status: &RecordStatus) -> impl Iterator<Item = Value> {
+    let open = status
+        .lost_versions
+        .iter()
+        .filter(|(_, resolved)| !resolved);
+    open.map(move |(lost, _)| entry(context, &status.key, Some(&lost.record), reason(lost)))
+}
+
+/// The unresolved conflicts that this node has seen and the user may read.
 pub async fn unresolved(call: &AdminRequest) -> Result<Vec<Value>, AdminResponse> {
     let standings = cluster(call)?.handle().conflicts().await.map_err(stopped)?;
     let mut data = Vec::new();
@@ -70,16 +126,14 @@ pub async fn unresolved(call: &AdminRequest) -> Result<Vec<Value>, AdminResponse
         .iter()
         .filter(|status| !is_command(&status.key) && call.may_read(&status.key.kind))
     {
-        for (conflict, _) in status
-            .lost_versions
-            .iter()
-            .filter(|(_, resolved)| !resolved)
-        {
-            let record = Some(&conflict.record);
-            data.push(entry(call, &status.key, record, reason(conflict)));
-        }
+        data.extend(lost_versions(&call.context, status));
         for reason in lost_values(status) {
-            data.push(entry(call, &status.key, status.record.as_ref(), &reason));
+            data.push(entry(
+                &call.context,
+                &status.key,
+                status.record.as_ref(),
+                &reason,
+            ));
         }
     }
     Ok(data)
@@ -95,7 +149,14 @@ pub async fn quarantine(call: AdminRequest) -> AdminResult {
     let data: Vec<Value> = standings
         .iter()
         .filter(|standing| call.may_read(&standing.key.kind))
-        .map(|standing| entry(&call, &standing.key, standing.record.as_ref(), QUARANTINED))
+        .map(|standing| {
+            entry(
+                &call.context,
+                &standing.key,
+                standing.record.as_ref(),
+                QUARANTINED,
+            )
+        })
         .collect();
     Ok(AdminResponse::ok(&json!({ "data": data })))
 }
@@ -236,10 +297,10 @@ fn end(record: &Record) -> Option<u64> {
 }
 
 /// The body without secrets.
-fn body(call: &AdminRequest, key: &RecordKey, record: &Record) -> Option<Object> {
+fn body(context: &AdminContext, key: &RecordKey, record: &Record) -> Option<Object> {
     let mut body = serde_json::from_str(parts(record)?.0).ok()?;
     match entities::entity(&key.kind) {
-        Some(entity) => hide_secrets(entity, &mut body, &call.context.schemas.context()),
+        Some(entity) => hide_secrets(entity, &mut body, &context.schemas.context()),
         None => secret_fields::hide(&RecordSchema::new(), None, &mut body),
     }
     Some(body)
@@ -255,11 +316,11 @@ fn version(call: &AdminRequest, key: &RecordKey, record: &Record) -> Value {
         "life": record.version.life,
         "alive": record.is_alive(),
         "ends_at": end(record),
-        "body": body(call, key, record),
+        "body": body(&call.context, key, record),
     })
 }
 
-fn entry(call: &AdminRequest, key: &RecordKey, record: Option<&Record>, reason: &str) -> Value {
+fn entry(context: &AdminContext, key: &RecordKey, record: Option<&Record>, reason: &str) -> Value {
     let stamp = record.map(|record| record.version.stamp);
     json!({
         "kind": kind(key),
@@ -268,6 +329,6 @@ fn entry(call: &AdminRequest, key: &RecordKey, record: Option<&Record>, reason: 
         "at": stamp.map(|stamp| stamp.millis()),
         "stamp": stamp.map(|stamp| stamp.to_string()),
         "node": stamp.map(|stamp| stamp.node.to_string()),
-        "body": record.and_then(|record| body(call, key, record)),
+        "body": record.and_then(|record| body(context, key, record)),
     })
 }

@@ -171,6 +171,7 @@ fn explanation(
         .iter()
         .map(|route| shown::considered(snapshot, route))
         .collect();
+    let disabled = snapshot.disabled_route(x, entry.as_deref());
     let mut request = shown::request(x);
     let handshake = tls::handshake(snapshot, x, user);
     let mut assumptions = match &handshake {
@@ -242,6 +243,7 @@ fn explanation(
         "unchecked": forbidden.collect::<Vec<_>>(),
         "route": entry.map(|entry| shown::route(snapshot, &entry.route)),
         "other_routes": considered,
+        "disabled_route": disabled.map(|route| shown::disabled_route(snapshot, &route)),
         "route_count": count,
         "plugins": listed,
     "headers": null,

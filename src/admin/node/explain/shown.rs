@@ -101,6 +101,16 @@ pub fn considered(snapshot: &Snapshot, considered: &ConsideredRoute<'_>) -> Valu
     shown
 }
 
+/// A route whose service is disabled.
+pub fn disabled_route(snapshot: &Snapshot, disabled: &Route) -> Value {
+    let service = disabled
+        .service
+        .map(|key| reference(snapshot, "services", key.id));
+    let mut shown = route(snapshot, disabled);
+    shown["service"] = service.unwrap_or_default();
+    shown
+}
+
 pub fn plugins(snapshot: &Snapshot, plugins: &EffectivePlugins) -> Vec<Value> {
     plugins
         .plugins
@@ -220,6 +230,14 @@ pub fn summary(explanation: &Value) -> String {
         true => String::new(),
         false => format!("Matches the route {}. ", name(route)),
     };
+    let disabled = &explanation["disabled_route"];
+    if !disabled.is_null() {
+        text.push_str(&format!(
+            "The route {} would get the request, but its service {} is disabled. ",
+            name(disabled),
+            name(&disabled["service"])
+        ));
+    }
     if let Some(broken) = running.iter().find(|plugin| plugin["problem"].is_string()) {
         text.push_str(&format!("The plugin {} can't be used. ", name(broken)));
     }

@@ -1,0 +1,48 @@
+// What the gateway accepts or ignores, although it has no effect.
+
+import assert from "node:assert/strict";
+import { after, before } from "node:test";
+import { close, launch, open, start, test } from "./support.js";
+
+let browser;
+let node;
+
+before(async () => ([browser, node] = [await launch(), await start()]));
+after(async () => {
+  await browser?.close();
+  node?.stop();
+});
+
+test("a new service needs HTTP", async () => {
+  const page = await open(browser, node, "/new");
+  await page.getByRole("textbox", { name: "Service URL" }).fill("grpc://127.0.0.1:1");
+  await page.getByText("The URL must start with http://").waitFor();
+  await close(page);
+});
+
+test("a route lists its plugins for other protocols", async () => {
+  await node.add("/routes", {
+    name: "cart",
+    paths: ["/cart"],
+    protocols: ["grpc"],
+    strip_path: false,
+  });
+  await node.add("/routes/cart/plugins", { name: "key-auth", protocols: ["grpc"] });
+  await node.send("PATCH", "/routes/cart", { protocols: ["http", "https"] });
+  const page = await open(browser, node, "/routes/cart");
+  await page.getByRole("row", { name: /key-auth Doesn't run on this route/ }).waitFor();
+  await close(page);
+});
+
+test("a time range must overlap the last week", async () => {
+  const page = await open(browser, node, "/", { width: 390 });
+  await page.locator("[data-range]").click();
+  const dialog = page.getByRole("dialog", { name: "Time range" });
+  assert.equal(await dialog.locator("input:invalid").count(), 0);
+  for (const year of [2020, 2099]) {
+    await dialog.getByLabel("From").fill(`${year}-01-01T10:00`);
+    await dialog.getByLabel("Until").fill(`${year}-01-01T11:00`);
+    await dialog.locator("input:invalid").waitFor();
+  }
+  await close(page);
+});
