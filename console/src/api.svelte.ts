@@ -8,6 +8,7 @@ export const base = new URL(document.baseURI).pathname;
 const SESSION = "troop-session";
 const SESSION_ENDED = "This wasn't done, as you had to sign in first. Try again.";
 export const UNCONFIRMED = "The gateway didn't respond. Check whether your change was saved.";
+/** How long a request may take, in milliseconds. */
 const TIMEOUT = 30_000;
 /**
  * The same for what is asked every few seconds, so that it shows soon that the gateway is gone. A
@@ -59,7 +60,7 @@ export const connection = $state({
   includesAllRows: true,
   /** The tag that such a role needs on new entities. */
   tag: null as string | null,
-  /** Counts this page's own changes, so that lists are loaded again. */
+  /** Goes up whenever pages should load their data again, such as after a change. */
   changes: 0,
 });
 

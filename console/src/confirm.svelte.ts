@@ -85,6 +85,14 @@ function unrestricted({ lifted_restrictions: names = [] }: Row): string {
   return `This can let in requests that are now rejected by ${listed(names)}.`;
 }
 
+/** Says which entities take effect, as their parent is back or what they duplicate is gone. */
+function activated({ activated: names = [] }: Row): string {
+  if (!names.length) return "";
+  const what = count(names.length, "entity", "entities");
+  const advice = "To prevent this, first resolve the conflict on the Cluster page.";
+  return `This activates ${what} that lost a conflict: ${listed(names)}. ${advice}`;
+}
+
 /** Says which plugins refer to something that is deleted or renamed. */
 function brokenReferences({ broken_references: found = [] }: Row): string[] {
   const kinds = Map.groupBy(found as Row[], ({ entity }) => noun(entity));
@@ -241,6 +249,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
   const isMoved = (row: Row) => moved.has(labelOf(row)) || moved.has(row.id);
   const texts = await Promise.all([
     lockedOut(rows),
+    activated(tried),
     unrestricted(tried),
     stopped(rows.filter((row: Row) => row.entity !== "routes" || !isMoved(row))),
     drained(rows),
@@ -259,14 +268,10 @@ export async function effectsOf(tried: Row): Promise<string[]> {
   );
 }
 
-/** The entities that clients and users authenticate with. */
-const CREDENTIAL = /_credentials$|^(jwt_secrets|oauth2_tokens|rbac_users)$/;
-
 /** Says which deleted credentials come back. They may have been revoked because they leaked. */
-function revived(rows: Row[]): string {
-  const own = rows.filter(({ entity, before }) => !before && CREDENTIAL.test(entity));
-  if (!own.length) return "";
-  const names = listed(own.map(({ entity, place }) => `${noun(entity)} ${place ?? ""}`.trim()));
+function revived(own?: string[]): string {
+  if (!own) return "";
+  const names = listed(own);
   const [what, it] =
     own.length > 1
       ? [`${count(own.length, "deleted credential")} (${names})`, "one"]
@@ -278,13 +283,13 @@ function revived(rows: Row[]): string {
 }
 
 /** Says which routes come back unprotected. Their plugins may have been deleted before them. */
-function restoredPublic({ created_public: names = [] }: Row): string {
+export function restoredPublic({ created_public: names = [] }: Row): string {
   if (!names.length) return "";
   return `This restores ${count(names.length, "route")} without authentication: ${listed(names)}`;
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */
-export async function effectsOfRevert(tried: Row): Promise<string[]> {
+export async function effectsOfRevert(tried: Row, isUndo = false): Promise<string[]> {
   const rows: Row[] = tried.rows;
   const kinds = Map.groupBy(
     rows.filter(({ action }) => action === "deleted"),
@@ -293,10 +298,13 @@ export async function effectsOfRevert(tried: Row): Promise<string[]> {
   const texts = [...kinds].map(
     ([one, own]) => `${count(own.length, one)} (${listed(own.map(labelOf))})`,
   );
+  const { deleted, secrets, extended, memberships } = tried.revived ?? {};
   const unseen = tried.total - rows.length;
   return [
-    revived(rows),
-    restoredPublic(tried),
+    revived(deleted),
+    secrets && `This restores earlier secrets, which may have leaked: ${listed(secrets)}`,
+    extended && `These credentials will work again, or for longer: ${listed(extended)}`,
+    memberships && !isUndo && `This restores memberships or permissions: ${listed(memberships)}`,
     texts.length ? `This deletes ${unseen ? "at least " : ""}${texts.join(", ")}.` : "",
     ...(await effectsOf(tried)),
     unseen ? `It also changes or deletes ${count(unseen, "other entity", "other entities")}.` : "",
@@ -366,4 +374,16 @@ export async function confirmed(
     const [tried] = await request(method, `${path}?dry_run=1`, body);
     return [effect, ...(await effectsOf(tried))].filter(Boolean);
   });
+}
+
+/** Whether these edits of an entity can have effects to ask about. */
+export function needsCheck(collection: string, edits: Row): boolean {
+  const decides = ["plugins", "routes", "consumers", "consumer_groups", "acls", "rbac/users"];
+  // others may use these names; nothing uses that of a service
+  const names = collection === "services" ? ["host", "protocol"] : ["name", "prefix", "snis"];
+  return (
+    decides.includes(collection) ||
+    edits.weight === 0 ||
+    ["enabled", ...names].some((name) => name in edits)
+  );
 }

@@ -1,4 +1,6 @@
-// Common mistakes in the hosts and paths of routes.
+// Common mistakes in the hosts and paths of routes, and in health checks.
+
+import type { Row } from "./api.svelte";
 
 export const HOST_ERROR = "The host must be a name such as api.example.com or *.example.com";
 export const NO_SERVICE = "requests get 503 unless a plugin answers them";
@@ -19,4 +21,40 @@ export function lacksTilde(path: string): boolean {
 export function pathHint(path: string): string {
   const isLiteral = lacksTilde(path) || (path.startsWith("/") && /[*{},]|\/:\w/.test(path));
   return isLiteral ? "This is one literal prefix; patterns start with ~" : "";
+}
+
+/**
+ * Why health checks never mark a target unhealthy, or never healthy again. The rules are those of
+ * `actors/health_checker.rs`. `recovery` is the node's `passive_recovery_interval`.
+ */
+export function healthHints({ active, passive }: Row, recovery = 0): string[] {
+  const [healthy, unhealthy] = [active?.healthy ?? {}, active?.unhealthy ?? {}];
+  const counters = ["tcp_failures", "timeouts", "http_failures"];
+  // other probes only connect
+  const probed = ["http", "https"].includes(active?.type) ? counters : counters.slice(0, 2);
+  const counts = probed.some((name) => unhealthy[name]);
+  const passiveMarks = counters.some((name) => passive?.unhealthy?.[name]);
+  const toMark = [
+    !healthy.interval && "active.healthy.interval",
+    !counts && "active.unhealthy.tcp_failures",
+  ].filter(Boolean);
+  const toRecover = [
+    !unhealthy.interval && "active.unhealthy.interval",
+    !healthy.successes && "active.healthy.successes",
+  ].filter(Boolean);
+  // next to passive checks, probes may be meant only for recovery
+  const shouldMark =
+    healthy.interval ||
+    (!passiveMarks && (unhealthy.interval || counters.some((name) => unhealthy[name])));
+
+  const hints = [];
+  if (shouldMark && toMark.length) {
+    hints.push(`Active checks never mark a target unhealthy. Set ${toMark.join(" and ")} above 0.`);
+  }
+  if (toRecover.length && (passiveMarks ? !(recovery > 0) : shouldMark)) {
+    hints.push(
+      `Unhealthy targets never recover by themselves. Set ${toRecover.join(" and ")} above 0.`,
+    );
+  }
+  return hints;
 }

@@ -1,7 +1,8 @@
 // Finds the owner of an API key. Keys are only sent in bodies, as addresses end up in logs and in the
 // browser's history.
 
-import { ApiError, post, type Row } from "./api.svelte";
+import { post, type ApiError, type Row } from "./api.svelte";
+import { mayFindKeys } from "./roles";
 import { isSecretName } from "./secrets";
 
 export const UUID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
@@ -13,14 +14,14 @@ export function maybeSecret(text: string): boolean {
   );
 }
 
-/** Addresses also leave out names such as `auth_code` and `appkey`. */
+/** Also true for names such as `auth_code` and `appkey`. */
 function hasSecretWord(name: string): boolean {
   return [name, ...name.split(/[_-]|(?=[A-Z][a-z]|key$)/)].some(isSecretName);
 }
 
 /** The key in a text such as `apikey: KEY`, `?apikey=KEY` or `Bearer KEY`. Ports aren't keys. */
-export function labeledKey(text: string): string | undefined {
-  const pairs = /(?<![\w-])([\w-]+)["']? *[:=]\s*["']?(?=(?:basic +)?([^\s"'&;,]+))/gi;
+function labeledKey(text: string): string | undefined {
+  const pairs = /(?<![\w-]|tags?:)([\w-]+)["']? *[:=]\s*["']?(?=(?:basic +)?([^\s"'&;,]+))/gi;
   const pair = [...text.matchAll(pairs)].find(
     ([, name, value]) => hasSecretWord(name) && !/^\d{1,5}$/.test(value),
   );
@@ -41,6 +42,8 @@ export function shareable(request: string): string {
   return request.replace(/[?#][^]*/, "").replace(/^(\w+:\/\/)?[^/]*@/, "$1");
 }
 
+/** Addresses are stricter, and also leave out names such as `pincode` and `userpass`. */
+const SECRET_PART = /key|token|secret|pass|pw|pin|otp|auth(?!or$)|sig|jwt|code|sess|cred/i;
 /** A word, a small number or a version. */
 const PLAIN_VALUE = /^([a-z]{0,12}|v?\d{1,4})$/i;
 
@@ -49,7 +52,7 @@ export function plainQuery(request: string): string {
   const query = request.match(/^[^?#\s]*\?([^#]*)/)?.[1] ?? "";
   const plain = query.split("&").filter((parameter) => {
     const [, name, value] = parameter.match(/^([a-z_.-]{1,24})=(.*)$/i) ?? [];
-    return name && !hasSecretWord(name) && PLAIN_VALUE.test(value);
+    return name && !hasSecretWord(name) && !SECRET_PART.test(name) && PLAIN_VALUE.test(value);
   });
   return plain.length ? `?${plain.join("&")}` : "";
 }
@@ -68,12 +71,46 @@ export function newId(): string {
   return newSecret().replace(/(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-4$3-8$4-");
 }
 
-/** The consumer with this credential. Users who may not search by credential find nobody. */
-export async function ownerOf(credential: string): Promise<Row | undefined> {
+const SEPARATORS = /[\s"':,;]+/;
+
+/** Tells generated keys from names such as `PaymentServiceV2`, whose words are longer. */
+function looksRandom(text: string): boolean {
+  return text.split(/[^a-z\d]/i).some((part) => {
+    const { length } = part.match(/[A-Z]?[a-z]+|[A-Z]+|\d+/g) ?? [];
+    return /[\da-f]{16}/i.test(part) || (length >= 5 && part.length < 3.5 * length);
+  });
+}
+
+export interface Pasted {
+  /** The consumer whose key it is. */
+  owner?: Row;
+  /** Why it isn't searched for, if it may be a key. */
+  refusal?: string;
+}
+
+/** Finds out whether a text that was pasted into a search is a key, and whose. */
+export async function identify(text: string): Promise<Pasted> {
+  const words = text.split(SEPARATORS);
+  const key = labeledKey(text) ?? words.find((word) => maybeSecret(word) && looksRandom(word));
+  let [isName, refusal] = [
+    false,
+    mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.",
+  ];
   try {
-    return (await post("/search", { credential })).data[0];
+    // a key can itself contain a separator
+    for (const credential of new Set([key, /^\S+$/.test(text) && text].filter(Boolean))) {
+      const { data, is_name } = await post("/search", { credential });
+      if (data.length) return { owner: data[0] };
+      isName = is_name;
+    }
   } catch (error) {
-    if (error instanceof ApiError && [403, 404, 405].includes(error.status)) return undefined;
-    throw error;
+    const { status, message } = error as ApiError;
+    if (status !== 403) refusal = `The search has failed: ${message}`;
   }
+  return key && !isName ? { refusal } : {};
+}
+
+/** Whether a text may be a key, even where people mostly paste names. */
+export function mayContainKey(text: string): boolean {
+  return !!labeledKey(text) || UUID.test(text) || text.split(SEPARATORS).some(maybeSecret);
 }

@@ -122,6 +122,8 @@ function ofAlert(alert: Row): Problem {
   const clusterSection = alert.rule === "certificate" ? "certificates" : "cluster";
   const section = isOfCluster ? clusterSection : (page?.section ?? "consumers");
   const isDeleted = !!alert.extent?.deleted;
+  // a credential has the name of its consumer
+  const filter = alert.rule === "credential" && name ? `?q=${encodeURIComponent(name)}` : "";
   return {
     id: alert.id,
     is: alert.severity === "failing" ? "bad" : "warn",
@@ -129,7 +131,7 @@ function ofAlert(alert: Row): Problem {
     kind,
     entity: id,
     name: name ?? address ?? id.slice(0, 8),
-    address: page && !isDeleted ? pageOf(kind, { id }) : to(section),
+    address: page && !isDeleted ? pageOf(kind, { id }) : to(section) + filter,
     isDeleted,
     hasEnded: alert.extent?.ongoing === false,
     isIdle: !!alert.extent?.idle,
@@ -181,10 +183,15 @@ function ofPlugin(plugin: Row): Problem {
   };
 }
 
+/** The node that has served this page, while it responds. Behind a load balancer, `self` varies. */
+export function ownMember(): Row | undefined {
+  const first = health.nodes.find(({ id, alive }) => alive && id === node.info?.node_id);
+  return first ?? health.nodes.find(({ self }) => self);
+}
+
 /** The node that this page is connected to. */
 export function ownName(): string {
-  const member = health.nodes.find((member) => member.self);
-  return member?.name ?? node.info?.configuration.node_name ?? node.info?.hostname ?? "";
+  return ownMember()?.name ?? node.info?.configuration.node_name ?? node.info?.hostname ?? "";
 }
 
 /** `doesn't respond`, or `isn't ready` if the node has closed its Admin API. */
@@ -196,7 +203,7 @@ export function outage(): string {
 export function otherConsole(): { name: string; address: string } | undefined {
   const listen: string[] = node.info?.configuration.admin_gui_listen ?? [];
   const port = listen[0]?.match(/^(?:0\.0\.0\.0|\[::\]):(\d+)/)?.[1];
-  const other = health.nodes.find((member) => member.alive && !member.self && member.address);
+  const other = health.nodes.find((each) => each.alive && each !== ownMember() && each.address);
   if (!port || !other) return undefined;
   const scheme = listen[0].includes("ssl") ? "https" : "http";
   const host = other.address.replace(/:\d+$/, "");

@@ -137,8 +137,12 @@ export function schemaOf(entity: string, name?: string): Promise<Field[]> {
   return schema;
 }
 
+/** The schema can't list these: as in Kong, other names are rejected as "not installed". */
+const VAULT_KINDS = ["env", "hcv", "aws", "gcp", "azure"];
+
 async function load(entity: string, name?: string): Promise<Field[]> {
   const fields = fieldsOf(await get(apiPath`/schemas/${entity}?details=1`));
+  if (entity === "vaults") fields.find((field) => field.name === "name")!.one_of = VAULT_KINDS;
   if (!name) return fields;
   const own = await get(apiPath`/schemas/${entity}/${name}?details=1`);
   const hidden = own.fields.flatMap((entry: Row) =>

@@ -29,5 +29,9 @@ function wordMatcher(word: string): (text: FieldText) => boolean {
     return ([field, text]) => isMeant(field) && text.replaceAll(" ", "+") === wanted;
   }
   if (SEARCHED.some(isMeant)) return ([field, text]) => isMeant(field) && text.includes(wanted);
-  return ([field, text]) => (field === "id" ? text.startsWith(word) : text.includes(word));
+  return ([field, text]) => {
+    // a plain number would match the ports of most services
+    if (field === "address" && !word.includes(":")) return false;
+    return field === "id" ? text.startsWith(word) : text.includes(word);
+  };
 }

@@ -88,7 +88,10 @@ export async function saySaved(
 ): Promise<void> {
   if (writes.divert) return say({ text: `${what}, but not applied yet` });
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
-  const late = node.lost.length ? `. ${node.lost.join(", ")} will catch up.` : "";
+  const missing = nodes ? +nodes[1] - +nodes[0] : 0;
+  // a frozen or slow node isn't known to be lost
+  const others = missing === node.lost.length ? node.lost.join(", ") : "The rest";
+  const late = missing ? `. ${others} will catch up.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };
   say({ text, undo: !!last.change });
@@ -107,7 +110,7 @@ export async function undoLast(): Promise<void> {
     const path = `/changes/${change.id}/revert`;
     const preview = async () => [
       ...named,
-      ...(await effectsOfRevert(await post(`${path}?dry_run=1`, {}))),
+      ...(await effectsOfRevert(await post(`${path}?dry_run=1`, {}), !named.length)),
     ];
     if (!(await stillAccepted("Undo the change", preview))) return;
     await post(path, {});

@@ -59,7 +59,7 @@ test("an export keeps the scopes of plugins, and the IDs of nameless entities", 
 test("a vault has a form, which hides its token and removes values", async () => {
   const page = await open(browser, node, "/create/vaults");
   await page.locator("[id='entity.prefix']").fill("team");
-  await page.locator("[id='entity.name']").pressSequentially("hcv");
+  await page.locator("label.opt", { hasText: "hcv" }).click();
   await page.locator("[id='config.token'][type=password]").fill("hush");
   await page.locator("[id='config.namespace']").fill("shop");
   await save(page, "Create vault");

@@ -574,6 +574,18 @@ test("a secret that is hashed isn't generated", async (t) => {
   await close(page);
 });
 
+test("a consumer's plugin has the position of the one that it replaces", async (t) => {
+  const node = await gateway(t);
+  await node.add("/consumers", { username: "anna" });
+  const name = "ip-restriction";
+  await node.add("/routes/checkout/plugins", { name, config: { allow: ["10.0.0.0/8"] } });
+  await node.add("/consumers/anna/plugins", { name, config: { deny: ["1.1.1.1"] } });
+  const page = await open(browser, node, "/routes/checkout");
+  const row = page.locator("tr:not(.dim)", { hasText: "Instead for some consumers" });
+  assert.equal(await row.locator("td").first().innerText(), "1");
+  await close(page);
+});
+
 test("a route leads to its own alert, whose revert warns of a revoked key", async (t) => {
   const node = await gateway(t);
   await node.add("/consumers", { username: "anna" });

@@ -74,3 +74,70 @@ test("a key set links to its keys", async () => {
   await page.getByRole("heading", { name: "first", level: 1 }).waitFor();
   await close(page);
 });
+
+test("a renewal warns of a missing chain, and takes its files in any order", async () => {
+  const [own, issuer] = [certificate(["chain.test"], 90), certificate(["ca.test"], 90)];
+  const { id } = await node.add("/certificates", { ...own, cert: own.cert + issuer.cert });
+  const page = await open(browser, node, `/certificates/${id}`);
+  await page.getByRole("button", { name: "Replace" }).click();
+  const file = (text, at) => ({
+    name: `${at}.pem`,
+    mimeType: "text/plain",
+    buffer: Buffer.from(text),
+  });
+  await page.locator("[type=file]").setInputFiles([own.cert, own.key].map(file));
+  await page.getByText("The intermediate certificates are missing").waitFor();
+  await page.locator("[type=file]").setInputFiles([issuer.cert, own.cert, own.key].map(file));
+  await page.getByRole("row", { name: "Chain 1 intermediate 1 intermediate" }).waitFor();
+  await close(page);
+});
+
+test("forms warn of values that don't fit together", async () => {
+  await node.add("/services", { name: "mixed", host: "a.test", protocol: "https" });
+  await node.add("/services/mixed/routes", { name: "reads", methods: ["GET"] });
+  const add = (name) => node.add("/routes/reads/plugins", { name });
+  const [cors, jwt] = [await add("cors"), await add("jwt"), await add("key-auth")];
+  for (const [path, ...texts] of [
+    ["/services/mixed/edit", "https usually needs 443"],
+    ["/routes/reads/edit", "Add OPTIONS to the methods."],
+    [`/plugins/${cors.id}`, "Add OPTIONS to the methods of reads."],
+    [`/plugins/${jwt.id}`, "must pass both jwt and key-auth", "Expired tokens are accepted"],
+  ]) {
+    const page = await open(browser, node, path);
+    for (const text of texts) await page.getByText(text).waitFor();
+    await close(page);
+  }
+});
+
+test("the page and form of an upstream say what its health checks lack", async () => {
+  const [interval, failures] = [{ interval: 1 }, { tcp_failures: 1 }];
+  const cases = [
+    [
+      { active: { healthy: interval, unhealthy: { ...interval, ...failures } } },
+      /never recover.*Set active.healthy.successes above/,
+    ],
+    [{ passive: { unhealthy: failures } }, /never recover.*unhealthy.interval and/],
+    [{ active: { healthy: interval } }, /never mark .*tcp_failures/],
+    [{ active: { unhealthy: failures } }, /never mark .*active.healthy.interval/],
+  ];
+  for (const [at, [healthchecks, hint]] of cases.entries()) {
+    await node.add("/upstreams", { name: `half-${at}`, healthchecks });
+    const page = await open(browser, node, `/upstreams/half-${at}`);
+    await page.locator(".note", { hasText: hint }).waitFor();
+    await page.goto(`${node.console}/upstreams/half-${at}/edit`);
+    await page.locator(".note", { hasText: hint }).waitFor();
+    await page.locator("[id='entity.healthchecks.active.healthy.successes']").waitFor();
+    await close(page);
+  }
+});
+
+test("a form begins with the records that have values", async () => {
+  const config = { add: { headers: ["a:b"] } };
+  const { id } = await node.add("/plugins", { name: "request-transformer", config });
+  const page = await open(browser, node, `/plugins/${id}/edit`);
+  assert.equal(
+    await page.locator(".field input").first().getAttribute("id"),
+    "config.add.headers-0",
+  );
+  await close(page);
+});

@@ -327,6 +327,67 @@ test("the console waits for a node to join, and resolves a conflict", async (t) 
   await close(page);
 });
 
+test("each kind of conflict offers what resolves it", async (t) => {
+  const [first, second] = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all([ready(first), ready(second)]);
+  await first.add("/services", { name: "shop", host: "shop.test" });
+  const old = await first.add("/services", { name: "old", host: "old.test" });
+  await first.add("/upstreams", { name: "pool" });
+  await first.add("/consumers", { username: "ann" });
+  await first.add("/consumers/ann/key-auth", { key: "expiring" });
+  await first.add("/cluster/barrier", {});
+  async function write(node, ttl) {
+    await node.add("/services/shop/plugins", { name: "cors", config: { max_age: ttl } });
+    await node.add("/upstreams/pool/targets", { target: "127.0.0.1:1" });
+    await node.add("/consumers", { username: "twin" });
+    await node.send("PATCH", "/key-auths/expiring", { ttl });
+  }
+  second.kill();
+  await write(first, 1000);
+  await first.send("DELETE", "/services/old");
+  const [deletion] = (await first.get(`/changes?id=${old.id}`)).data;
+  first.kill();
+  await second.restart();
+  await ready(second);
+  await write(second, 2000);
+  await second.add("/services/old/routes", { name: "orphan", paths: ["/"] });
+  await first.restart();
+  await ready(first);
+
+  const page = await open(browser, first, "/cluster");
+  const card = (hasText) => page.locator(".conflict").filter({ hasText });
+  await card(/Plugin cors\s+of service\s+shop/)
+    .getByText("max_age: 2000")
+    .waitFor();
+  await card("Consumer twin").getByRole("link", { name: "Edit and keep both" }).waitFor();
+  assert.equal(await page.getByRole("link", { name: "Edit and keep both" }).count(), 1);
+  await card("Plugin cors").getByRole("link", { name: "cors" }).click();
+  await page.getByRole("heading", { name: "Conflicts" }).waitFor({ state: "detached" });
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByText(/This activates 1 entity .*cors/).waitFor();
+  await page.goto(`${first.console}/changes/${deletion.id}`);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByText(/This activates 1 entity .*orphan/).waitFor();
+
+  await page.goto(`${first.console}/cluster`);
+  for (const name of ["Plugin cors", "Target 127", "Route orphan", "Consumer twin"]) {
+    await card(name).getByRole("button", { name: "Delete", exact: true }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
+    await card(name).waitFor({ state: "detached" });
+  }
+  await card("API key").getByText("expires:").first().waitFor();
+  await page.getByRole("button", { name: "Keep gw-2 version" }).click();
+  await page.getByText("No conflicts").waitFor();
+
+  const [plugin] = (await first.get("/plugins")).data;
+  await page.goto(`${first.console}/plugins/${plugin.id}`);
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByRole("button", { name: "Delete plugin" }).click();
+  await page.getByText("Deleted plugin cors").waitFor();
+  assert.deepEqual((await first.get("/plugins")).data, []);
+  await close(page);
+});
+
 test("one node shows the load and the targets of another, and drains it", async (t) => {
   const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
   await Promise.all(nodes.map((node) => ready(node)));

@@ -1,6 +1,7 @@
 // Searches find what people mean, and lists show what matters.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { after, before } from "node:test";
 import { certificate, close, launch, open, start, test } from "./support.js";
 
@@ -15,7 +16,7 @@ before(async () => {
   }
   await node.add("/routes/prod/plugins", { name: "key-auth" });
   await node.add("/routes/products/plugins", { name: "key-auth-enc" });
-  await node.add("/consumers", { username: "acme" });
+  await node.add("/consumers", { username: "acme", custom_id: "0oa8f3Kq2ZxT7bW1d5d7" });
   await node.add("/consumers/acme/key-auth", { key: "s3cret" });
 });
 
@@ -39,6 +40,10 @@ test("pasted paths get into the address, but keys don't", async () => {
   for (const [path, text, result] of [
     ["/consumers", "apikey: s3cret", /\/consumers\/[\w-]+$/],
     ["/services", "/api/v1/orders-export", /q=.*orders-export/],
+    ["/consumers", "0oa8f3Kq2ZxT7bW1d5d7", /q=0oa8/],
+    ["/consumers", "mobile-app-prod-2026", /q=mobile/],
+    ["/changes", "PaymentServiceV2", /q=Payment/],
+    ["/services", "tag:auth:oidc", /q=tag/],
     ["/services", unknown],
     ["/changes", unknown],
   ]) {
@@ -76,5 +81,23 @@ test("rejections don't push failures out of the recent errors", async () => {
   const page = await open(browser, node, "/routes/prod");
   const errors = page.getByRole("table", { name: "Recent errors" });
   await errors.getByRole("cell", { name: "502", exact: true }).waitFor();
+  await close(page);
+});
+
+test("the console and the gateway search the same fields", () => {
+  const [own, theirs] = ["../src/search.ts", "../../src/catalog/search.rs"].map((path) => {
+    const source = readFileSync(new URL(path, import.meta.url), "utf8");
+    return source.match(/SEARCHED[^=]*=([^.;]+)/)[1].match(/\w+/g);
+  });
+  assert.deepEqual(own, theirs);
+});
+
+test("searches find a service by host and port, and the forms for new entities", async () => {
+  const page = await open(browser, node, "/services?q=127.0.0.1:9");
+  await page.getByText("1 service, 3 routes").waitFor();
+  await page.keyboard.press("Control+k");
+  await page.getByLabel("Search everything").fill("new route");
+  await page.getByRole("option", { name: /New\s*route/ }).click();
+  await page.getByRole("heading", { name: "New route", level: 1 }).waitFor();
   await close(page);
 });

@@ -76,7 +76,7 @@ test("a custom plugin's YAML has its fields called id, but not its secrets", asy
   assert.match(text, /id: acme[^]*id: first/);
   assert.doesNotMatch(text, /s3cret/);
   await page.goto(`${node.console}/plugins/${id}`);
-  assert.equal(await page.getByRole("textbox", { name: /^id/i }).last().inputValue(), "first");
+  assert.equal(await page.getByRole("textbox", { name: /^id/i }).first().inputValue(), "first");
   await close(page);
 });
 

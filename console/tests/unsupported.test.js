@@ -21,16 +21,12 @@ test("a new service needs HTTP", async () => {
 });
 
 test("a route lists its plugins for other protocols", async () => {
-  await node.add("/routes", {
-    name: "cart",
-    paths: ["/cart"],
-    protocols: ["grpc"],
-    strip_path: false,
-  });
-  await node.add("/routes/cart/plugins", { name: "key-auth", protocols: ["grpc"] });
-  await node.send("PATCH", "/routes/cart", { protocols: ["http", "https"] });
+  await node.add("/routes", { name: "cart", snis: ["cart.test"], protocols: ["tls"] });
+  const plugin = { name: "ip-restriction", protocols: ["tls"], config: { deny: ["10.0.0.1"] } };
+  await node.add("/routes/cart/plugins", plugin);
+  await node.send("PATCH", "/routes/cart", { protocols: ["https"] });
   const page = await open(browser, node, "/routes/cart");
-  await page.getByRole("row", { name: /key-auth Doesn't run on this route/ }).waitFor();
+  await page.getByRole("row", { name: /ip-restriction Doesn't run on this route/ }).waitFor();
   await close(page);
 });
 

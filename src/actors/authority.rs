@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 pub use cluster::WriteReceipt;
 
-use crate::catalog::{Catalog, Change, Edit, Plan, RowKey, Schemas, WriteError, Written, row};
+use crate::catalog::{Catalog, Change, Edit, Plan, Row, RowKey, Schemas, WriteError, Written, row};
 
 /// Target of log messages about changes. They are never suppressed.
 pub const AUDIT: &str = "audit";
@@ -85,6 +85,11 @@ pub struct ChangeOrigin {
 /// so it sees all rows that the change affects.
 pub trait ChangeGuard: std::fmt::Debug + Send + Sync {
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError>;
+
+    /// For the deletion of a row that has lost a conflict in a cluster, which no plan contains.
+    fn check_inactive(&self, _row: &Row, _catalog: &Catalog) -> Result<(), WriteError> {
+        Ok(())
+    }
 }
 
 /// What a change was made through.

@@ -8,6 +8,7 @@
 //! | [`storage`] | stores and applies records |
 //! | [`duplicates`] | deletes the duplicates of revoked credentials |
 //! | [`history`] | finds the changes that records belong to |
+//! | [`inactive`] | entities that are stored but not in effect |
 //! | [`load`] | how busy the node is, and how long changes take |
 //! | [`quarantine`] | what replaces entities that have crashed the node |
 //! | [`quota`] | limits shared by nodes |
@@ -22,6 +23,7 @@ mod bodies_tests;
 mod commands;
 mod duplicates;
 mod history;
+mod inactive;
 mod load;
 mod migrate;
 mod orphans;

@@ -18,6 +18,7 @@ use crate::actors::replication::Replication;
 use crate::admin::access::AdminUser;
 use crate::admin::batch;
 use crate::admin::changes::places::Places;
+use crate::admin::changes::{self, revived};
 use crate::admin::context::AdminContext;
 use crate::admin::lost_names::LostNames;
 use crate::admin::node::config;
@@ -25,7 +26,10 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::MethodHandler;
 use crate::catalog::history::{ChangedRow, same};
-use crate::catalog::{Catalog, Change, Plan, Row, Schemas, WriteError, Written, is_access_control};
+use crate::catalog::{
+    Catalog, Change, Plan, Row, RowKey, Schemas, WriteError, Written, is_access_control,
+};
+use crate::declarative::present::label;
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
 use crate::router::RouterFlavor;
@@ -51,6 +55,7 @@ struct DraftAuthority {
     catalog: Arc<ArcSwap<Catalog>>,
     schemas: Schemas,
     plan: Planner,
+    cluster: Option<Arc<Replication>>,
     edited: Mutex<EditedRows>,
 }
 
@@ -69,6 +74,14 @@ impl Authority for DraftAuthority {
         origin: ChangeOrigin,
         _: WriteConcern,
     ) -> Result<(Written, Option<WriteReceipt>), WriteError> {
+        if let Some(cluster) = &self.cluster
+            && let Change::Delete { entity, key, .. } = &change
+            && let RowKey::Id(id) = key
+            && self.before.get(entity.name, id).is_none()
+            && cluster.inactive(entity, *id).await?.is_some()
+        {
+            return Err(WriteError::inactive(entity.name, *id));
+        }
         let (schemas, plan) = (self.schemas.clone(), self.plan);
         let planned = validate_limited(
             self.catalog.load_full(),
@@ -98,6 +111,7 @@ impl DraftNode {
             catalog: Arc::clone(&catalog),
             schemas: schemas.clone(),
             plan,
+            cluster: context.cluster.clone(),
             edited: Mutex::default(),
         });
         let deciding: Arc<dyn Authority> = if context.options.dbless {
@@ -159,6 +173,7 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     let is_cluster = call.context.cluster.is_some();
     call.context = Arc::clone(&draft.context);
     let user = call.user.clone();
+    let is_revert = changes::is_revert(&call);
     let response = handler(call).await?;
     let mut rows = draft.changes();
     if is_cluster {
@@ -167,6 +182,7 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
             .filter(|row| !row.entity.issued || row.after.is_some());
         Replication::check_size(counted.count())?;
     }
+    let activated = activated(&draft, &rows, user.as_deref()).await?;
     if let Some(user) = &user {
         let after = draft.context.catalog.load_full();
         let catalogs = [&draft.authority.before, &after];
@@ -186,6 +202,14 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
+    if is_revert {
+        for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
+            tried["revived"][kind] = labels.into();
+        }
+    }
+    if !activated.is_empty() {
+        tried["activated"] = activated.into();
+    }
     let loses_name = rows.iter().any(may_lose_name);
     let before = Arc::clone(&draft.authority.before);
     for (field, list) in changed_access(&draft.context, before, rows, user.clone()).await? {
@@ -213,6 +237,21 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         tried["config_etag"] = tag.into();
     }
     Ok(AdminResponse::ok(&tried))
+}
+
+/// Names the entities that lost a conflict in a cluster, and that the draft lets take effect.
+async fn activated(
+    draft: &DraftNode,
+    rows: &[ChangedRow],
+    user: Option<&AdminUser>,
+) -> Result<Vec<String>, WriteError> {
+    let Some(cluster) = &draft.context.cluster else {
+        return Ok(Vec::new());
+    };
+    let (before, after) = (&draft.authority.before, draft.context.catalog.load_full());
+    let mut found = cluster.activated(before, &after, rows).await?;
+    found.retain(|row| user.is_none_or(|user| user.may_read_row(row, &after)));
+    Ok(found.iter().map(|row| label(row, &after)).collect())
 }
 
 /// The [`access_effects`] of what has changed since `before`, computed on another thread.

@@ -12,6 +12,7 @@ const TOO_LARGE: u8 = u8::MAX - 1;
 const FORBIDDEN: u8 = u8::MAX - 2;
 const PRECONDITION: u8 = u8::MAX - 3;
 const CHANGED: u8 = u8::MAX - 4;
+const INACTIVE: u8 = u8::MAX - 5;
 
 /// An error:
 /// `{"code": 5, "name": "unique constraint violation", "message": "...", "fields": {...}}` and its
@@ -171,6 +172,15 @@ impl WriteError {
         )
     }
 
+    /// A batch or dry run deletes a row that a cluster stores, but that is not in the catalog.
+    pub fn inactive(entity: &str, id: Uuid) -> Self {
+        let message = format!(
+            "this entity is not in effect because of a conflict, so a batch or dry run can't \
+             delete it; use DELETE /cluster/conflicts/{entity}/{id}"
+        );
+        Self::new(INACTIVE, "not in effect", message, Details::None)
+    }
+
     /// Rows have been changed in the meantime.
     pub fn changed(rows: &[(&EntitySchema, Uuid)]) -> Self {
         let list: Vec<_> = rows
@@ -291,7 +301,7 @@ impl WriteError {
             TOO_LARGE => 413,
             FORBIDDEN => 403,
             PRECONDITION => 412,
-            CHANGED => 409,
+            CHANGED | INACTIVE => 409,
             UNAVAILABLE => 503,
             _ => 400,
         }
@@ -299,7 +309,7 @@ impl WriteError {
 
     /// The body of the response.
     pub fn body(&self) -> Value {
-        if [8, FORBIDDEN, PRECONDITION, TOO_LARGE, UNAVAILABLE].contains(&self.code) {
+        if [8, FORBIDDEN, INACTIVE, PRECONDITION, TOO_LARGE, UNAVAILABLE].contains(&self.code) {
             return json!({"message": self.message});
         }
         if let Some(rows) = self.changed_rows() {

@@ -21,6 +21,19 @@ const PAGE: usize = 200;
 const MAX_OPEN: usize = 64;
 /// Digits of an ID that are shown. The Admin API accepts them instead of the whole ID.
 const DIGITS: usize = 8;
+/// The warnings for the lists in `revived`.
+const REVIVED: [(&str, &str); 4] = [
+    ("deleted", "these deleted credentials will work again"),
+    (
+        "secrets",
+        "this restores earlier secrets, which may have leaked",
+    ),
+    (
+        "extended",
+        "these credentials will work again, or for longer",
+    ),
+    ("memberships", "this restores memberships or permissions"),
+];
 /// Fields that say nothing about an entity.
 const LEFT_OUT: &[&str] = &["id", "created_at", "updated_at"];
 
@@ -313,6 +326,9 @@ fn warnings_of(tried: &Value) -> Vec<String> {
     let lists = texts
         .into_iter()
         .filter_map(|(field, text)| with_names(text, &tried[field]));
+    let revived = REVIVED
+        .into_iter()
+        .filter_map(|(kind, text)| with_names(text, &tried["revived"][kind]));
     let bypassed = tried["bypassed"]
         .as_array()
         .into_iter()
@@ -330,7 +346,11 @@ fn warnings_of(tried: &Value) -> Vec<String> {
     });
     let used = tried["names_in_use"].as_array().into_iter().flatten();
     let used = used.map(still_used);
-    let warnings = lists.chain(bypassed).chain(broken).chain(used);
+    let warnings = revived
+        .chain(lists)
+        .chain(bypassed)
+        .chain(broken)
+        .chain(used);
     warnings.map(|warning| one_line(&warning)).collect()
 }
 

@@ -42,7 +42,7 @@ pub const TRADITIONAL: &str = "traditional";
         check_expression,
     )),
 )]
-#[record(important(&["name", "methods", "hosts", "paths", "service", "tags"]))]
+#[record(important(&["name", "expression", "methods", "hosts", "paths", "service", "tags"]))]
 pub struct Route {
     #[field(auto)]
     pub id: Id,

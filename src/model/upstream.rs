@@ -43,7 +43,7 @@ const ALGORITHMS: &[&str] = &[
     check(needs("hash_fallback", "^uri_capture$", "hash_fallback_uri_capture")),
     check(Check::Distinct(vec!["hash_on_uri_capture", "hash_fallback_uri_capture"])),
 )]
-#[record(important(&["name", "algorithm", "tags"]))]
+#[record(important(&["name", "algorithm", "tags", "healthchecks"]))]
 pub struct Upstream {
     #[field(auto)]
     pub id: Id,
@@ -80,7 +80,8 @@ pub struct Upstream {
     /// The number of slots in the load balancer algorithm.
     #[field(default = 10000, between(10, 65536))]
     pub slots: Option<u32>,
-    /// The array of healthchecks.
+    /// When targets are marked unhealthy, and when they recover.
+    #[field(title = "Health checks")]
     pub healthchecks: Healthchecks,
     pub tags: Option<Tags>,
     pub host_header: Option<HostWithOptionalPort>,
@@ -165,13 +166,14 @@ fn check_name(value: &Value) -> Result<(), String> {
 pub struct Healthchecks {
     pub active: Active,
     pub passive: Passive,
-    /// Percentage of the weight that must be healthy for the upstream to be.
+    /// Requests fail with 503 unless more than this percentage of the targets' weight is healthy.
     #[field(optional, default = 0, between(0, 100))]
     pub threshold: f64,
 }
 
 /// Probes.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["type", "http_path", "healthy", "unhealthy"]))]
 pub struct Active {
     /// Number of targets probed at the same time.
     #[field(optional, default = 10, between(1, 2147483648))]
@@ -197,34 +199,41 @@ const CHECK_TYPES: &[&str] = &["tcp", "http", "https", "grpc", "grpcs"];
 
 /// When a probe counts as a success.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["interval", "successes"]))]
 pub struct ActiveHealthy {
     #[field(optional, default = [200, 302], elements(status))]
     pub http_statuses: Vec<u16>,
     /// Seconds between probes of healthy targets; 0 turns them off.
     #[field(optional, default = 0, between(0, 65535))]
     pub interval: f64,
+    /// Successful probes that mark a target healthy again; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub successes: u32,
 }
 
 /// When a probe counts as a failure.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["interval", "tcp_failures", "timeouts", "http_failures"]))]
 pub struct ActiveUnhealthy {
     /// Seconds between probes of unhealthy targets; 0 turns them off.
     #[field(optional, default = 0, between(0, 65535))]
     pub interval: f64,
     #[field(optional, default = [429, 404, 500, 501, 502, 503, 504, 505], elements(status))]
     pub http_statuses: Vec<u16>,
+    /// Failed connections that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub tcp_failures: u32,
+    /// Timeouts that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub timeouts: u32,
+    /// Responses with one of `http_statuses` that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub http_failures: u32,
 }
 
 /// Conclusions from proxied traffic.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["unhealthy"]))]
 pub struct Passive {
     pub unhealthy: PassiveUnhealthy,
     pub healthy: PassiveHealthy,
@@ -234,22 +243,29 @@ pub struct Passive {
 
 /// When proxied requests count as failures.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["tcp_failures", "timeouts", "http_failures"]))]
 pub struct PassiveUnhealthy {
+    /// Timeouts that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub timeouts: u32,
+    /// Failed connections that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub tcp_failures: u32,
     #[field(optional, default = [429, 500, 503], elements(status))]
     pub http_statuses: Vec<u16>,
+    /// Responses with one of `http_statuses` that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub http_failures: u32,
 }
 
 /// When proxied requests count as successes.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(important(&["successes"]))]
 pub struct PassiveHealthy {
     #[field(optional, default = HEALTHY_STATUSES, elements(status))]
     pub http_statuses: Vec<u16>,
+    /// Successful responses that mark a target healthy; 0 turns this off. They reset its failure
+    /// counts, but an unhealthy target gets no requests to recover with.
     #[field(optional, default = 0, between(0, 255))]
     pub successes: u32,
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::catalog::{Catalog, Row};
-use crate::model::{PluginRow, Route, Service};
-use crate::plugin::{Descriptor, Purpose};
+use crate::model::{ConsumerGroupConsumer, PluginRow, Route, Service};
+use crate::plugin::{ConfigView, Descriptor, Purpose};
 use crate::plugins::plugin;
 use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
 use crate::snapshot::PluginPlan;
@@ -29,7 +29,8 @@ pub struct AccessChange<'a> {
     pub created_public: Vec<&'a Arc<Row>>,
     /// The routes that now reject everybody.
     pub closed: Vec<&'a Arc<Row>>,
-    /// Routes, each with the name of a restricting plugin that no longer applies to it.
+    /// Routes, each with the name of a restricting plugin that no longer applies to it, for all
+    /// clients or for some consumers.
     pub unrestricted: Vec<(&'a Arc<Row>, &'static str)>,
     /// Pairs of routes: the first loses requests to the second, which is less protected.
     pub bypassed: Vec<[&'a Arc<Row>; 2]>,
@@ -42,6 +43,7 @@ impl<'a> AccessChange<'a> {
             bypassed: bypassed(&old, &new, flavor),
             ..Self::default()
         };
+        let clients = affected_clients(&old, &new);
         let is_http = |row: &&Arc<Row>| row.typed::<Route>().is_none_or(|route| route.is_http());
         for route in after.rows("routes").filter(is_http) {
             let Some(former) = before.get("routes", &route.id).filter(is_http) else {
@@ -56,12 +58,82 @@ impl<'a> AccessChange<'a> {
             } else if is.access.is_closed && !was.access.is_closed {
                 change.closed.push(route);
             }
-            change
-                .unrestricted
-                .extend(was.missing_in(&is).map(|name| (route, name)));
+            let for_some = lifted_for(&clients, (&old, &was.plan), (&new, &is.plan));
+            let lifted = was.missing_in(&is).chain(for_some);
+            change.unrestricted.extend(lifted.map(|name| (route, name)));
         }
         change
     }
+}
+
+/// A consumer, or any member of a group, with its groups before and after a change.
+type AffectedClient = (Option<Uuid>, [Vec<Uuid>; 2]);
+
+/// The consumers and groups that get a restriction of their own, and the consumers that join or
+/// leave a group that has one.
+fn affected_clients(old: &AccessPlugins<'_>, new: &AccessPlugins<'_>) -> BTreeSet<AffectedClient> {
+    let (mut clients, mut consumers) = (BTreeSet::new(), BTreeSet::<Uuid>::new());
+    let catalogs = [old.catalog, new.catalog];
+    for (row, _) in new
+        .rows
+        .values()
+        .filter(|(_, plugin)| plugin.restricts_access())
+    {
+        let former = old.rows.get(&row.id);
+        let is_new = former.is_none_or(|(former, _)| scope_of(former) != scope_of(row));
+        let [_, _, consumer, group] = scope_of(row);
+        consumers.extend(consumer.filter(|_| is_new));
+        let Some(group) = group else { continue };
+        if is_new {
+            clients.insert((None, [vec![group], vec![group]]));
+        }
+        let [were, are] = catalogs.map(|catalog| {
+            let configuration: &dyn ConfigView = catalog;
+            let members = configuration.children::<ConsumerGroupConsumer>("consumer_group", group);
+            BTreeSet::from_iter(members.iter().map(|member| member.consumer.id))
+        });
+        let stays = |id: &Uuid| {
+            catalogs
+                .iter()
+                .all(|each| each.get("consumers", id).is_some())
+        };
+        consumers.extend(were.symmetric_difference(&are).copied().filter(stays));
+    }
+    for consumer in consumers {
+        let groups = catalogs.map(|catalog| {
+            let configuration: &dyn ConfigView = catalog;
+            configuration.groups_of(consumer)
+        });
+        clients.insert((Some(consumer), groups));
+    }
+    clients
+}
+
+/// The names of a route's restrictions that one of these clients loses, or gets another one for.
+fn lifted_for(
+    clients: &BTreeSet<AffectedClient>,
+    (old, old_plan): (&AccessPlugins<'_>, &PluginPlan),
+    (new, new_plan): (&AccessPlugins<'_>, &PluginPlan),
+) -> Vec<&'static str> {
+    let mut lifted = Vec::new();
+    for was in &old_plan.plugins {
+        if clients.is_empty() || !plugin(was.name).is_some_and(|kind| kind.restricts_access()) {
+            continue;
+        }
+        let is = new_plan.plugins.iter().find(|is| is.name == was.name);
+        let is_lifted = clients.iter().any(|(consumer, [old_groups, new_groups])| {
+            let picked = was.pick(*consumer, old_groups);
+            let Some((own, _)) = picked.and_then(|instance| old.rows.get(&instance.id)) else {
+                return false;
+            };
+            let other = is.and_then(|is| new.rows.get(&is.pick(*consumer, new_groups)?.id));
+            other.is_none_or(|(other, _)| other.id != own.id && other.config != own.config)
+        });
+        if is_lifted {
+            lifted.push(was.name);
+        }
+    }
+    lifted
 }
 
 /// Routes the sample requests of all services with changed routes, before and after the change.
@@ -187,6 +259,7 @@ struct RouteGuards {
     restrictions: Vec<(Arc<PluginRow>, &'static Descriptor)>,
     /// Whether no request reaches the service.
     stops_all: bool,
+    plan: PluginPlan,
 }
 
 impl RouteGuards {
@@ -265,6 +338,7 @@ impl<'a> AccessPlugins<'a> {
                 .cloned()
                 .collect(),
             stops_all: !authenticates && plan.stops(None, self.catalog),
+            plan,
         }
     }
 }

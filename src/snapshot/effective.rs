@@ -22,6 +22,8 @@ pub struct EffectivePlugins {
     pub plugins: Vec<EffectivePlugin>,
     /// Disabled configurations that would otherwise apply.
     pub disabled: Vec<Arc<PluginRow>>,
+    /// Whether the client is a particular consumer.
+    has_consumer: bool,
 }
 
 /// A plugin that applies to a route.
@@ -115,7 +117,11 @@ impl Snapshot {
                 exceptions,
             });
         }
-        EffectivePlugins { plugins, disabled }
+        EffectivePlugins {
+            plugins,
+            disabled,
+            has_consumer: client.consumer.is_some(),
+        }
     }
 
     /// Who can call a route with these plugins.
@@ -282,6 +288,18 @@ impl EffectivePlugins {
     fn summaries(&self, purpose: Purpose) -> impl Iterator<Item = String> {
         self.descriptors()
             .filter(move |(_, descriptor)| descriptor.purpose == purpose)
-            .filter_map(|(row, descriptor)| Some(summary::of(descriptor, row.config.as_object()?)))
+            .filter_map(move |(row, descriptor)| {
+                let mut text = summary::of(descriptor, row.config.as_object()?);
+                if purpose == Purpose::Restriction && self.has_exceptions(row) {
+                    text.push_str(" (differs for some consumers)");
+                }
+                Some(text)
+            })
+    }
+
+    /// Whether the client may be a consumer for which another configuration replaces this one.
+    fn has_exceptions(&self, row: &PluginRow) -> bool {
+        let mut exceptions = self.plugins.iter().flat_map(|each| &each.exceptions);
+        !self.has_consumer && exceptions.any(|other| other.name == row.name)
     }
 }

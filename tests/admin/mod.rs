@@ -24,6 +24,7 @@ mod moves;
 mod node_endpoints;
 mod openapi;
 mod plugin_endpoints;
+mod regained_access;
 mod requests;
 mod reverted_tokens;
 mod rows_and_schemas;

@@ -358,7 +358,12 @@
       <section class="region stack">
         <div class="row between">
           <h2 class="big cut">{titleOf(shown)}</h2>
-          <Revert id={shown.id} group={first.group} done={(made) => go(to("changes", made))} />
+          <Revert
+            id={shown.id}
+            group={first.group}
+            about={shown.rows[0] && { kind: shown.rows[0].entity, entity: shown.rows[0].id }}
+            done={(made) => go(to("changes", made))}
+          />
         </div>
         <p class="dim">
           <time title={utc(first.at)}>{dayOf(first.at)}, {timeOfDay(first.at)}</time> by {author(

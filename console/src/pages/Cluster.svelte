@@ -2,7 +2,7 @@
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
   import { capitalized, count, duration, number } from "../format";
-  import { health, outage, ownName } from "../live.svelte";
+  import { health, outage, ownMember, ownName } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
   import NodeProblems from "../parts/NodeProblems.svelte";
@@ -18,6 +18,7 @@
   import { type Traffic, loadByNode, rateOfNode, periodOf } from "../traffic";
 
   const SECONDS = 5;
+  const MAX_NAMED = 5;
   const LOG_LEVELS = ["debug", "info", "notice", "warn", "error", "crit"];
   /** How long another log level applies, in minutes. */
   const LOG_MINUTES = 10;
@@ -90,6 +91,9 @@
   }
 
   const nodes: Row[] = $derived(cluster?.nodes.toSorted(byName) ?? []);
+  const ownId = $derived(ownMember()?.id ?? node.info?.node_id);
+  /** Behind a load balancer, `readiness` is that of any node. */
+  const ownState = $derived(reports.find(({ id }) => id === ownId)?.state ?? readiness);
   const lost = $derived(nodes.filter((each) => !each.alive).length);
   const behind = $derived(nodes.filter((each) => each.alive && each.lag > 0).length);
   const answer = $derived(
@@ -138,8 +142,13 @@
   }
 
   async function forget(member: Row) {
-    const effect = "The node is no longer a member of the cluster.";
-    if (!(await accepted(`Remove ${member.name ?? member.id}`, [effect]))) return;
+    const effects = [
+      "The node is no longer a member of the cluster, and its certificate is revoked.",
+      node.info?.configuration.cluster_secret?.length
+        ? "If it is still running, restart it to let it join again."
+        : "It needs a new certificate to join again.",
+    ];
+    if (!(await accepted(`Remove ${member.name ?? member.id}`, effects))) return;
     try {
       await request("DELETE", `/cluster/nodes/${member.id}`);
       say({ text: `Removed ${member.name ?? member.id}` });
@@ -168,6 +177,16 @@
   {#if isClustered}<Range />{/if}
 </Top>
 <NodeProblems rules={["redis", "logs", "store", "lag"]} />
+{#if cluster?.quarantined.length}
+  <p class="note warn gap-x">
+    After crashes, {nodes.find(({ self }) => self)?.name} has quarantined
+    {cluster.quarantined
+      .slice(0, MAX_NAMED)
+      .map(({ kind, id }: Row) => `${kind}/${id}`)
+      .join(", ")}{cluster.quarantined.length > MAX_NAMED ? " and more" : ""}. To try again now, run
+    <code>troop cluster release</code> on that node.
+  </p>
+{/if}
 {#if error}<p class="note bad gap-x" role="alert">{error}</p>{/if}
 <div class="pad">
   <div class="row between">
@@ -196,7 +215,7 @@
         <dd class={{ warn: unresolved }}>{number(unresolved)}</dd>
       </div>
       <div class="figure">
-        <dt>Quarantined entities</dt>
+        <dt title="Only on the node that has responded">Quarantined entities</dt>
         <dd class={{ warn: cluster.quarantined.length }}>{cluster.quarantined.length}</dd>
       </div>
     {/if}
@@ -246,7 +265,7 @@
                 label={!each.alive ? "unhealthy" : isUsed ? "healthy" : "not ready"}
               />
               <b class="m cut">{each.name ?? each.id}</b>
-              {#if each.self}<span class="chip wide">Connected</span>{/if}
+              {#if each.id === ownId}<span class="chip wide">Connected</span>{/if}
               {#if report?.draining}<span class="chip warn wide">Draining</span>{/if}
             </span>
           </td>
@@ -321,10 +340,12 @@
         </button>
       {/if}
     </div>
-    {#if node.info}
+    {#if ownId !== node.info?.node_id}
+      <p class="mid">Another node responds now. Reload the page to see its settings.</p>
+    {:else if node.info}
       <dl class="facts">
         <dt>State</dt>
-        <dd>{capitalized(readiness)}</dd>
+        <dd>{capitalized(ownState)}</dd>
         <dt>Version</dt>
         <dd>Troop {node.info.troop_version}, Kong {node.info.version} API</dd>
         <dt>Proxy</dt>

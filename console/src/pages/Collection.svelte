@@ -93,7 +93,7 @@
   const opened = $derived(hasPanel ? place.query.open : undefined);
 
   /** Whether the page sorts and filters all rows, by something that isn't one of their fields. */
-  const isOwn = $derived(isCertificates || kind.path === "upstreams" || isNear);
+  const isFilteredHere = $derived(isCertificates || kind.path === "upstreams" || isNear);
   const firstSort = $derived(
     isCertificates ? "expires" : kind.path === "upstreams" ? "health" : (kind.key ?? ""),
   );
@@ -118,7 +118,7 @@
   );
   const loading = keepFresh(async () => {
     if (view === VIEWS.inactive) since = (await get("/consumers?size=1&usage=1")).usage_since;
-    if (!isOwn) return void (loaded = null);
+    if (!isFilteredHere) return void (loaded = null);
     // only the gateway knows the groups of consumers
     const search = isNear && place.query.q ? `&q=${encodeURIComponent(place.query.q)}` : "";
     if (isNear) await loadNear();
@@ -131,7 +131,7 @@
       !details?.targets ? 1 : details.healthy ? details.available_targets / details.targets : 0,
   };
   const own = $derived.by(() => {
-    if (!isOwn) return undefined;
+    if (!isFilteredHere) return undefined;
     const hasWords = matcher(place.query.q ?? "");
     const sort = place.query.sort ?? firstSort;
     const field = sort.replace("-", "");

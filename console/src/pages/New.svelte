@@ -157,7 +157,7 @@
     if (plugin) {
       list.push({
         path: `${service}/plugins`,
-        body: { name: plugin },
+        body: { name: plugin, ...(plugin === "jwt" && { config: { claims_to_verify: ["exp"] } }) },
         kind: "Plugin",
         text: access,
       });
@@ -675,7 +675,7 @@
         {#if plugin === "jwt"}
           Add a JWT credential to a <a class="link" href={to("consumers")}>consumer</a>. Then set
           <code>$JWT</code> to a token signed with its secret, with its key as the
-          <code>iss</code> claim.
+          <code>iss</code> claim, and an <code>exp</code> claim.
         {:else}Put the credential of a consumer in the test request.{/if}
         {#if groups.length}The consumer must be in the ACL group {groups.join(" or ")}.{/if}
       </p>

@@ -178,8 +178,9 @@
   const searched = $derived(new Map(routes.map((route) => [route.id, textsOf(route)])));
 
   function textsOf(route: Row) {
-    const { name, host, tags } = byId.get(route.service?.id) ?? {};
-    return searchedTexts(route, { name, host, tags, plugin: route.details?.plugins });
+    const { name, host, port, tags } = byId.get(route.service?.id) ?? {};
+    const address = host && `${host}:${port}`;
+    return searchedTexts(route, { name, host, address, tags, plugin: route.details?.plugins });
   }
 
   const hasWords = $derived(matcher(q));

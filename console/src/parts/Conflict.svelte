@@ -1,17 +1,30 @@
 <script lang="ts">
   import { allowed, get, request, type Row } from "../api.svelte";
-  import { confirmed } from "../confirm.svelte";
-  import { capitalized, labelOf } from "../format";
+  import { accepted, confirmed } from "../confirm.svelte";
+  import { capitalized, labelOf, utc } from "../format";
   import { kindOf, noun } from "../kinds";
-  import { health } from "../live.svelte";
+  import { gatewayTime, health } from "../live.svelte";
+  import { needs } from "../roles";
   import { to } from "../router.svelte";
-  import { sayError, saySaved } from "../state.svelte";
+  import { nameBy, say, sayError, saySaved } from "../state.svelte";
   import Delete from "./Delete.svelte";
   import VersionDiff from "./VersionDiff.svelte";
   import Status from "./Status.svelte";
 
   /** An entry of `/cluster/conflicts`, with a button for each way to resolve it. */
   let { conflict }: { conflict: Row } = $props();
+
+  const PARENTS = ["service", "route", "consumer", "consumer_group", "upstream"];
+  /** How a reason refers to another entity. */
+  const REFERENCE = /([\w/-]+)\/([\da-f-]{36})/;
+  /** The entities that can't be written by their ID. */
+  const INDIRECT = /^(rbac_(role_|user_|ended_)|consumer_group_consumers|acme_|oauth2_auth)/;
+
+  const one = $derived(noun(conflict.entity));
+  const name = $derived(`${one} ${labelOf(conflict.body ?? conflict)}`);
+  const record = $derived(`${conflict.entity}/${conflict.id}`);
+  const isWritable = $derived(!INDIRECT.test(conflict.entity));
+  const [opening, otherKind, otherId, ending] = $derived(conflict.reason.split(REFERENCE));
 
   /** Null if the cluster has dropped the entity. Undefined until it is loaded. */
   let current = $state.raw<Row | null>();
@@ -24,7 +37,7 @@
   const collection = $derived(`${above}/${conflict.kind}`);
   const path = $derived(`${collection}/${conflict.id}`);
   $effect(() => {
-    allowed(get(`/cluster/history/${conflict.kind}/${conflict.id}`), { versions: [] }).then(
+    allowed(get(`/cluster/history/${record}`), { versions: [] }).then(
       ({ versions }) => (current = versions.find((version: Row) => version.current) ?? null),
       () => {},
     );
@@ -46,6 +59,29 @@
     return health.nodes.find((member) => member.id === node)?.name ?? node.slice(0, 8);
   }
 
+  function withExpiry({ body, ends_at }: Row): Row | null {
+    return body && ends_at ? { ...body, expires: utc(ends_at / 1000) } : body;
+  }
+
+  /** The field that restores the expiry of the lost version. */
+  function lostTtl(): Row {
+    if (!conflict.ends_at) return current?.ends_at ? { ttl: 0 } : {};
+    return { ttl: Math.max(1, Math.round(conflict.ends_at / 1000 - gatewayTime())) };
+  }
+
+  async function deleteInactive() {
+    const [text, address] = [`Deleted ${name}`, `/cluster/conflicts/${record}`];
+    const effect = `This deletes the ${name} that isn't in effect, and all that belongs to it.`;
+    try {
+      if (!(await accepted(`Delete ${one}`, [effect]))) return;
+      await request("DELETE", address);
+      // no undo: a revert can't restore a duplicate or an orphan
+      say({ text });
+    } catch (failure) {
+      sayError(failure);
+    }
+  }
+
   async function resolve(method: string, address: string, fields: Row) {
     try {
       if (!(await confirmed("Resolve conflict", [method, address, fields]))) return;
@@ -57,19 +93,55 @@
   }
 </script>
 
+{#snippet reference(kind: string, id: string)}
+  {const start = $derived(id.slice(0, 8))}
+  {const known = $derived(kindOf(kind) ? nameBy(kind, id, kindOf(kind)?.key) : "")}
+  {kind === conflict.kind ? one : noun(kind)}
+  <!-- a missing entity has neither a name nor a page -->
+  {#if known && known !== start}<a class="link" href={to(kind, id)}>{known}</a>{:else}{start}{/if}
+{/snippet}
+
 <div class="panel conflict stack">
   <p>
     <Status is="warn" label="conflict" />
-    <b class="m">{capitalized(noun(conflict.kind))} {labelOf(conflict.body ?? conflict)}</b>
-    <span class="dim">{capitalized(conflict.reason)}</span>
+    <b class="m">{capitalized(name)}</b>
+    {#each PARENTS.filter((field) => conflict.body?.[field]?.id) as field}
+      {" "}of {@render reference(`${field}s`, conflict.body[field].id)}
+    {/each}
   </p>
-  {#if current && isReplaced}
+  <p class="dim">
+    {capitalized(opening || "the ")}{#if otherId}{@render reference(
+        otherKind,
+        otherId,
+      )}{/if}{ending}
+  </p>
+  {#if current?.body && current.inactive}
+    <p class="dim small">
+      It isn't in effect and can't be edited. It can take effect later, unless you delete it.
+    </p>
+    <VersionDiff before={null} after={withExpiry(conflict)} />
+    <div class="row">
+      <button
+        type="button"
+        class="btn risk"
+        onclick={deleteInactive}
+        {@attach needs("delete", `/cluster/conflicts/${record}`)}
+      >
+        Delete
+      </button>
+    </div>
+  {:else if current?.body && !current.effective}
+    <p class="dim small">It isn't in effect: {current.reasons.join("; ")}.</p>
+  {:else if current !== undefined && !isWritable}
+    <VersionDiff before={current && withExpiry(current)} after={withExpiry(conflict)} />
+    <p class="dim small">To resolve this, set the {one} again with the Admin API.</p>
+  {:else if current && isReplaced}
     <p class="dim small">How the version of {nodeOf(conflict)} differs from the active one:</p>
-    <VersionDiff before={current.body} after={conflict.body} />
+    <VersionDiff before={withExpiry(current)} after={withExpiry(conflict)} />
     {#if hasSecrets}
       <p class="note warn">
         Secrets are hidden, and may differ too. To keep the version of {nodeOf(conflict)}, edit the
-        {noun(conflict.kind)} and type them again.
+        {one} and type them again.
       </p>
     {/if}
     <div class="row wrap">
@@ -80,7 +152,7 @@
         <button
           type="button"
           class="btn"
-          onclick={() => resolve("PATCH", path, Object.fromEntries(lost))}
+          onclick={() => resolve("PATCH", path, { ...Object.fromEntries(lost), ...lostTtl() })}
         >
           Keep {nodeOf(conflict)} version
         </button>
@@ -91,21 +163,22 @@
       {#if kindOf(conflict.kind)}
         <a class="btn" href={to(conflict.kind, conflict.id, "edit")}>Edit and keep both</a>
       {/if}
-      <Delete {path} one={noun(conflict.kind)} row={current.body} done={() => {}} />
+      <Delete {path} {one} row={current.body} done={() => {}} />
     </div>
   {:else if current !== undefined && conflict.body}
     <p class="dim small">It no longer exists. This was the version of {nodeOf(conflict)}:</p>
-    <VersionDiff before={null} after={conflict.body} />
+    <VersionDiff before={null} after={withExpiry(conflict)} />
     {#if hasSecrets}
       <p class="note warn">
-        Secrets are hidden. To restore the {noun(conflict.kind)}, create it and type them again.
+        Secrets are hidden. To restore the {one}, create it and type them again.
       </p>
     {:else}
       <div class="row">
         <button
           type="button"
           class="btn"
-          onclick={() => resolve("POST", collection, { ...conflict.body, id: conflict.id })}
+          onclick={() =>
+            resolve("POST", collection, { ...conflict.body, ...lostTtl(), id: conflict.id })}
         >
           Create again
         </button>

@@ -88,12 +88,14 @@
     hasChanged = gist() !== seen;
     if (hasChanged) return;
     isReady = false;
+    // the props change when `done` opens another page
+    const [text, id] = [`Deleted ${one} ${labelOf(row)}`, row.id];
     try {
       const [, response] = await request("POST", "/batch", { requests });
-      dialog.close();
+      dialog?.close();
       release();
       done();
-      await saySaved(`Deleted ${one} ${labelOf(row)}`, row.id, response);
+      await saySaved(text, id, response);
     } catch (failure) {
       error = (failure as Error).message;
     }

@@ -3,7 +3,7 @@
   import { all, ApiError, apiPath, connection, get, request, writes } from "../api.svelte";
   import { UNCONFIRMED, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { confirmed, reachOf } from "../confirm.svelte";
+  import { confirmed, needsCheck, reachOf } from "../confirm.svelte";
   import { curl } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
@@ -39,13 +39,16 @@
   import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
   import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
   import { deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../yaml";
+  import { lostChain } from "./chain";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
   import Diff from "./Diff.svelte";
   import FieldHint from "./FieldHint.svelte";
   import Fields from "./Fields.svelte";
+  import HealthHints from "./HealthHints.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import LocalLimit from "./LocalLimit.svelte";
+  import Mistakes from "./Mistakes.svelte";
   import OtherScopes from "./OtherScopes.svelte";
   import RouteHints from "./RouteHints.svelte";
   import { SCOPE, unsupportedScope } from "./scopes";
@@ -90,6 +93,8 @@
 
   let fields: Field[] = $state.raw([]);
   let before: Row = $state.raw({});
+  /** The entity, including the fields that the form lacks. */
+  let loaded: Row = $state.raw({});
   let doc: Row = $state({});
   /** The document as it was at first. */
   let opened = $state("");
@@ -232,7 +237,7 @@
     // an empty list gets a text field for the focus, or typing would trigger shortcuts
     if (only && fields.some(isTextList) && !doc[only]?.length) doc[only] = [""];
     opened = yaml(compact(fields, $state.snapshot(doc)));
-    id = row.id;
+    [id, loaded] = [row.id, row];
     if (takesLinks && location.hash.startsWith(EDIT)) readLink();
     isReady = true;
     show(format);
@@ -430,15 +435,9 @@
         return confirmed(`Create ${kind.one}`, change);
       return kind.path !== "plugins" || confirmed(`Add ${plugin}`, change, reach);
     }
-    const decides = ["plugins", "routes", "consumers", "consumer_groups", "acls"].includes(
-      kind.path,
-    );
-    const toggles = "enabled" in body || body.weight === 0;
-    // others may use these names; nothing uses that of a service
-    const names = kind.path === "services" ? ["host", "protocol"] : ["name", "prefix", "snis"];
-    const isAccess = kind.path === "rbac/users";
-    const matters = decides || toggles || isAccess || names.some((name) => name in body);
-    return !matters || confirmed("Save changes", ["PATCH", path, body], reach);
+    reach ||= lostChain(before.cert, doc.cert) || lostChain(before.cert_alt, doc.cert_alt);
+    if (!reach && !needsCheck(kind.path, body)) return true;
+    return confirmed("Save changes", ["PATCH", path, body], reach);
   }
 
   /** Changes that wait in the browser have no `If-Match`, so this does its work. */
@@ -632,11 +631,8 @@
 {/snippet}
 
 {#snippet hints()}
-  {#if kind.schema === "targets" && String(doc.target).includes("://")}
-    <p class="note warn" role="status">
-      A target is a host and a port, such as 10.0.0.1:8080. Leave out http:// and the path.
-    </p>
-  {/if}
+  {#if doc.healthchecks}<HealthHints checks={doc.healthchecks} />{/if}
+  {#if isReady}<Mistakes schema={kind.schema} {plugin} row={{ ...loaded, ...doc }} />{/if}
   {#if kind.schema === "routes" && isReady && !textError}
     <RouteHints
       route={snapshot}

@@ -11,6 +11,7 @@
   import { nameBy, saySaved } from "../state.svelte";
   import Editor from "./Editor.svelte";
   import Icon from "./Icon.svelte";
+  import { chainOf } from "./chain";
   import Status from "./Status.svelte";
   import Waiting from "./Waiting.svelte";
 
@@ -113,6 +114,10 @@
     </dd>
     <dt>Issuer</dt>
     <dd>{row.details.issuer}</dd>
+    {#if row.snis && chainOf(row.cert)}
+      <dt>Chain</dt>
+      <dd>{chainOf(row.cert)}</dd>
+    {/if}
     <dt>Key</dt>
     <dd>{row.details.key}</dd>
     {#if row.details.names?.length}

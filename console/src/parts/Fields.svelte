@@ -39,7 +39,9 @@
   const isRedis = ({ name }: Field) => name === "redis";
   /** Whether each field configures a storage. Only one of them is used. */
   const areStorages = $derived(fields.some(isRedis) && fields.every((field) => field.fields));
-  const isShort = $derived(fields.length <= FEW && !areStorages);
+  /** A nested record that names its important fields folds the others, however few. */
+  const isRanked = $derived(!!outer && fields.some((field) => field.order !== undefined));
+  const isShort = $derived(fields.length <= FEW && !areStorages && !isRanked);
 
   // decided once, so that nothing moves while people type
   const chosen = untrack(() =>
@@ -61,7 +63,12 @@
   const others = untrack(() =>
     fields.filter((field) => !numbers.some(([group]) => group === field.group)),
   );
-  const position = (field: Field) => field.order ?? (isNeeded(field) ? -1 : Infinity);
+  /** Records and lists take much room, so those with values come before the empty ones. */
+  function position(field: Field): number {
+    const isFilled =
+      (field.fields || field.elements) && !same(field, value[field.name], initial(field));
+    return field.order ?? (isNeeded(field) ? -1 : isFilled ? Number.MAX_VALUE : Infinity);
+  }
   const always = others
     .filter((field) => chosen.includes(field))
     .sort((a, b) => position(a) - position(b) || 0);

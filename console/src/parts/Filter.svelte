@@ -1,8 +1,6 @@
 <script lang="ts">
-  import { labeledKey, maybeSecret, ownerOf, shareable, UUID } from "../keys";
-  import { mayFindKeys } from "../roles";
+  import { identify, mayContainKey, shareable } from "../keys";
   import { go, place, replace, to, withQuery } from "../router.svelte";
-  import { sayError } from "../state.svelte";
   import Icon from "./Icon.svelte";
 
   /** A search field. Its text is in the address, as `q`. A pasted key opens its owner instead. */
@@ -18,33 +16,27 @@
   let { label, expects, isFocused = false, submit }: Props = $props();
 
   const URL_START = /^\s*https?:\/\//;
-  /** Tells generated keys from names and paths such as `/api/v2/orders-export`. */
-  const GENERATED = /[a-z\d]{16}|^[^/~].*[A-Z]/;
 
   let input: HTMLInputElement;
   /** A pasted text that may contain a key, but has no known owner. */
   let withheld = $state("");
+  let note = $state("");
 
   async function paste(event: ClipboardEvent) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
-    if (URL_START.test(text) || (expects === "fingerprint" && /^[\da-f]{64}$/i.test(text))) return;
-    const words = text.split(/[\s"':,;]+/).filter(maybeSecret);
-    const key = labeledKey(text) ?? words.find((word) => expects === "key" || GENERATED.test(word));
-    const mayBeKey = expects === "key" ? /^\S+$/.test(text) : maybeSecret(text) || UUID.test(text);
-    if (!key && !mayBeKey) return;
+    if (URL_START.test(text)) {
+      event.preventDefault();
+      return insert(shareable(text));
+    }
+    if (expects === "fingerprint" && /^[\da-f]{64}$/i.test(text)) return;
+    if (expects !== "key" && !mayContainKey(text)) return;
     event.preventDefault();
     withheld = "";
-    try {
-      // a key can itself contain a separator
-      let owner = await ownerOf(key ?? text);
-      if (key && key !== text && mayBeKey) owner ??= await ownerOf(text);
-      if (!input?.isConnected) return;
-      if (owner) return go(to("consumers", owner.id));
-      if (key) withheld = text;
-    } catch (failure) {
-      sayError(failure);
-    }
-    if (!key && input?.isConnected) insert(text);
+    const { owner, refusal } = await identify(text);
+    if (!input?.isConnected) return;
+    if (owner) go(to("consumers", owner.id));
+    else if (refusal) [withheld, note] = [text, refusal];
+    else insert(text);
   }
 
   function insert(text: string) {
@@ -80,7 +72,7 @@
 </label>
 {#if withheld}
   <p class="mid" role="status">
-    {mayFindKeys() ? "No consumer has this key." : "Your role can't search by key."}
+    {note}
     <button type="button" class="link" onclick={() => insert(withheld)}>
       Search for it as a name
     </button>

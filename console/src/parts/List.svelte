@@ -150,8 +150,14 @@
   /** The selection outlasts searches and views, so it can have rows that they hide. */
   const mayHide = $derived(selection.size > 0 && !!(own || filter || place.query.q));
   let matching = $state.raw<Set<string> | null>(null);
-  keepFresh(async () => {
+  const match = oneAtATime(async () => {
+    // it can take many pages, so not for each letter of a search
+    if (mayHide) await new Promise((resume) => setTimeout(resume, 500));
     matching = mayHide ? new Set((await found()).map(({ row }) => row.id)) : null;
+  });
+  keepFresh(() => {
+    void [address, own, mayHide];
+    return match();
   });
   const hidden = $derived(
     selection.all.filter(({ row }) => matching?.has(row.id) === false).length,

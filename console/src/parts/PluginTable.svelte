@@ -83,12 +83,17 @@
   function effective(found: Row): Line[] {
     const running: Row[] = found.plugins.filter((plugin: Row) => plugin.id);
     return [
-      ...running.map((plugin, at) => ({ plugin, order: at + 1, note: plugin.summary })),
+      // a consumer's or group's plugin runs in the same position as the one that it replaces
+      ...found.plugins.flatMap((plugin: Row, at: number) => [
+        ...(plugin.id ? [{ plugin, order: at + 1, note: plugin.summary }] : []),
+        ...plugin.exceptions.map((other: Row) => ({
+          plugin: other,
+          order: at + 1,
+          note: `${plugin.id ? "Instead" : "Only"} for some consumers: ${other.summary}`,
+        })),
+      ]),
       ...running.flatMap((plugin) =>
         plugin.overrides.map((other: Row) => ({ plugin: other, note: "Overridden on this route" })),
-      ),
-      ...found.plugins.flatMap((plugin: Row) =>
-        plugin.exceptions.map((other: Row) => ({ plugin: other, note: other.summary })),
       ),
       ...found.disabled_plugins.map((plugin: Row) => ({
         plugin: { ...plugin, enabled: false },

@@ -5,10 +5,14 @@
   import { needs } from "../roles";
   import { isVaultReference } from "../schema";
   import { saySaved } from "../state.svelte";
+  import { certificatesIn, chainOf, lostChain } from "./chain";
   import Status from "./Status.svelte";
 
   /** Replaces a certificate and its private key, after showing what differs. */
   let { row }: { row: Row } = $props();
+
+  /** How many certificates are tried with the key. */
+  const MAX_CHAIN = 5;
 
   let dialog: HTMLDialogElement;
   let text = $state("");
@@ -18,6 +22,7 @@
   let timer = 0;
   let turn = 0;
 
+  const body = $derived({ cert: blocks(text, false), key: blocks(text, true) });
   const path = $derived(`/certificates/${row.id}`);
   /** The details of `cert` and `cert_alt`. The one with the same type of key is replaced. */
   const [main, alternative] = $derived(row.details?.pair ?? [row.details]);
@@ -35,6 +40,7 @@
       ? [
           ["Names", before.names?.join(", "), next.names.join(", ") || "–"],
           ["Issuer", before.issuer, next.issuer],
+          ["Chain", chainOf(replaced), chainOf(body.cert)],
           ["Key", before.key, next.key],
           ["Expires", before.not_after && date(before.not_after), date(next.not_after)],
         ]
@@ -63,8 +69,6 @@
       .join("");
   }
 
-  const body = $derived({ cert: blocks(text, false), key: blocks(text, true) });
-
   async function take(event: Event & { currentTarget: HTMLInputElement }) {
     const files = [...(event.currentTarget.files ?? [])];
     // otherwise, choosing the same file again does nothing
@@ -73,7 +77,14 @@
     const [cert, key] = [blocks(chosen, false), blocks(chosen, true)];
     // the certificate and its key can be chosen one after the other
     text = cert || key ? (cert || body.cert) + (key || body.key) : chosen;
+    // files come in alphabetical order, so look for the certificate that the key belongs to
+    const [all, own] = [certificatesIn(body.cert), body.key];
     await preview();
+    for (const leaf of all.slice(1, MAX_CHAIN)) {
+      if (!own || !error) return;
+      text = [leaf, ...all.filter((other) => other !== leaf), own].join("");
+      await preview();
+    }
   }
 
   function edit() {
@@ -138,7 +149,9 @@
 <dialog class="bulk" bind:this={dialog} aria-label="Replace certificate">
   <form class="stack" onsubmit={run}>
     <h2>Replace certificate</h2>
-    <p class="mid">Choose the files of the certificate and its private key, or paste them.</p>
+    <p class="mid">
+      Choose the files of the certificate, its chain and its private key, or paste them.
+    </p>
     <input
       type="file"
       multiple
@@ -180,6 +193,12 @@
       {/if}
       {#if isVaultReference(replaced)}
         <p class="note warn">This replaces {replaced}, so renewals in the vault no longer apply.</p>
+      {/if}
+      {#if lostChain(replaced, body.cert)}
+        <p class="note warn">
+          <Status is="warn" label="Warning" />
+          {lostChain(replaced, body.cert)}
+        </p>
       {/if}
       {#if missing.length}
         <p class="note warn">

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { tick } from "svelte";
   import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
-  import { CHANGED, effectsOfRevert, gistOf } from "../confirm.svelte";
+  import { CHANGED, effectsOfRevert, gistOf, restoredPublic } from "../confirm.svelte";
   import { capitalized, number, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { nameOfChanged } from "../references";
@@ -89,13 +89,15 @@
     return rows.toSorted((a, b) => distance(a) - distance(b));
   }
 
-  /** None if there is no group, or it is too large to be reverted. */
-  async function changesOfGroup(): Promise<Row[]> {
-    if (!target.group || target.group === target.id) return [];
-    return get(`/changes/${target.group}?size=1`).then(
-      ({ changes }) => changes,
-      (failure: ApiError) => (failure.status === 413 ? [] : Promise.reject(failure)),
-    );
+  /** Empty if there is no group, or it is too large to be reverted. */
+  async function loadGroup(): Promise<{ changes: Row[]; rows: Row[] }> {
+    const isPart = target.group && target.group !== target.id;
+    const unlessTooLarge = (failure: ApiError) =>
+      failure.status === 413 ? {} : Promise.reject(failure);
+    const found = isPart
+      ? await get(`/changes/${target.group}?size=1000`).catch(unlessTooLarge)
+      : {};
+    return { changes: [], rows: [], ...found };
   }
 
   /** Returns whether the open dialog now shows its result. */
@@ -105,9 +107,10 @@
     [problem, isReady, hasChanged] = [null, false, false];
     try {
       if (!groupSize) {
-        const changes = await changesOfGroup();
+        const found = await loadGroup();
         if (own !== turn) return false;
-        [groupSize, isWholeGroup] = [changes.length, changes.length > 1 && isSync(changes)];
+        groupSize = found.changes.length;
+        isWholeGroup = groupSize > 1 && isSync(found);
       }
       let newer: Row[] | null = null;
       const tried = await post(`${path}?dry_run=1`, {}).catch(async (failure: ApiError) => {
@@ -121,7 +124,8 @@
         loadFormat(),
       ]);
       if (own !== turn) return false;
-      [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
+      effects = [restoredPublic(tried), ...texts].filter(Boolean);
+      [restored, total, later, isReady] = [rows, tried.total, newer, true];
       return !!dialog?.open;
     } catch (failure) {
       if (own === turn) explain(failure);

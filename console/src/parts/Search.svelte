@@ -1,7 +1,7 @@
 <script lang="ts">
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
-  import { handedOver, isCurl, labeledKey, maybeSecret, ownerOf, shareable } from "../keys";
+  import { handedOver, identify, isCurl, shareable } from "../keys";
   import { formKinds, kindOf, kinds, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
@@ -90,8 +90,26 @@
       : []),
     ...actionsFor(found[0]),
     ...places,
+    ...forms(q.trim().toLowerCase()),
     ...pluginsToAdd(q.trim().toLowerCase()),
   ]);
+
+  /** For `new route`, `add consumer` and the like. */
+  function forms(wanted: string): Hit[] {
+    const [, what] = wanted.match(/^(?:new|add|create)(?:\s+|$)(.*)/) ?? [];
+    if (what === undefined) return [];
+    const special: Record<string, string> = { services: to("new"), plugins: to("plugins") };
+    return kinds
+      .filter(({ one }) => `${one}s`.toLowerCase().includes(what))
+      .map(({ one, path }): Hit => ({
+        group: "Go to",
+        name: `New ${one}`,
+        text: "",
+        address: special[path] ?? to("create", path),
+        icon: "plus",
+      }))
+      .filter(({ name }) => !places.some((place) => place.name === name));
+  }
 
   /** Those with a matching name come first. */
   function pluginsToAdd(wanted: string): Hit[] {
@@ -200,27 +218,20 @@
   async function paste(event: ClipboardEvent) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
     if (!text || /^https?:|^\//.test(text) || isCurl(text)) return;
-    const key = labeledKey(text);
-    if (!key && /\s/.test(text)) return;
     event.preventDefault();
     isOutdated = true;
-    let failure = "";
-    const owner = await ownerOf(key ?? text).catch(
-      (error: Error) => void (failure = error.message),
-    );
+    const { owner, refusal } = await identify(text);
     const waiting = entered;
     [isOutdated, entered] = [false, null];
     if (owner) {
       const own = hit({ entity: "consumers", ...owner });
       [q, found, chosen] = ["", [{ ...own, group: "Owner of this key" }], 0];
-    } else if (/^[\da-f]{32}$/.test(text) && connection.includesAllRows) {
+    } else if (refusal && /^[\da-f]{32}$/.test(text) && connection.includesAllRows) {
       const name = "Request with this ID";
       const address = to("requests", text);
       [q, found] = ["", [{ group: "Requests", name, text, address, icon: "explain" }]];
-    } else if (key || maybeSecret(text)) {
-      if (failure) note = `The search has failed: ${failure}`;
-      else note = mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.";
-      withheld = text;
+    } else if (refusal) {
+      [withheld, note] = [text, refusal];
       return;
     } else insert(text);
     if (isOutdated) entered = waiting;

@@ -12,6 +12,7 @@
   import Delete from "./Delete.svelte";
   import Empty from "./Empty.svelte";
   import HealthEvents from "./HealthEvents.svelte";
+  import HealthHints from "./HealthHints.svelte";
   import Icon from "./Icon.svelte";
   import Status from "./Status.svelte";
   import TargetTraffic from "./TargetTraffic.svelte";
@@ -150,6 +151,7 @@
       healthy, which is the threshold of this upstream.
     </p>
   {/if}
+  <HealthHints checks={upstream.healthchecks} />
   {#if targets.length}
     <table class="inset">
       <caption class="hidden">Targets</caption>

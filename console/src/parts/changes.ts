@@ -97,10 +97,20 @@ export function sizeOf(changes: Row[]): number {
   return changes.reduce((sum, { folded = 0 }) => sum + 1 + folded, 0);
 }
 
-/** Whether a group's changes depend on each other: a tool has made them, or they replace things. */
-export function isSync(changes: Row[]): boolean {
-  const deletes = countsOf(changes).some(({ action }) => action === "deleted");
-  return deletes || changes.some(({ tool }) => tool);
+/** Whether a group's changes depend on each other, unlike those of a loop in a script. */
+export function isSync({ changes, rows }: { changes: Row[]; rows: Row[] }): boolean {
+  const has = (action: string, entity: string) =>
+    rows.some((row) => row.action === action && row.entity === entity);
+  const replaces = rows.some(({ entity }) => has("created", entity) && has("deleted", entity));
+  // a route's plugins or service were deleted by a call of their own
+  const isPart = (change: Row) =>
+    !change.entities.routes &&
+    (change.entities.plugins?.deleted || change.entities.services?.deleted);
+  return (
+    changes.some(({ tool }) => tool) ||
+    replaces ||
+    (has("deleted", "routes") && changes.some(isPart))
+  );
 }
 
 /** Describes all changes of a group, which begin with the newest. */

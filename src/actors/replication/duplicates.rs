@@ -6,6 +6,7 @@ use std::time::Duration;
 use ahash::{HashMap, HashSet};
 use cluster::ClusterError;
 use cluster::engine::{Acks, Draft};
+use cluster::id::RecordKey;
 use cluster::record::{Claim, Record};
 
 use super::Replication;
@@ -22,8 +23,27 @@ impl Replication {
                 && entity(&draft.key.kind).is_some_and(grants_access)
         });
         let changed = HashMap::from_iter(changed.map(|draft| (&draft.key, draft)));
+        let mut gone = Vec::new();
+        for key in self.duplicates(&changed).await? {
+            tracing::info!(%key, "deleting the duplicate of a revoked credential");
+            gone.push(Draft::deletion(key));
+        }
+        if !gone.is_empty() {
+            let origin = Some(ChangeOrigin::new(ChangeSource::Expiry, None).text());
+            self.handle
+                .write_as(origin, gone, Acks::None, Duration::ZERO)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The duplicates that are revoked by these changes of credentials.
+    pub(super) async fn duplicates(
+        &self,
+        changed: &HashMap<&RecordKey, &Draft>,
+    ) -> Result<Vec<RecordKey>, ClusterError> {
         if changed.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let conflicts = self.handle.conflicts().await?;
         let pairs = || {
@@ -51,17 +71,10 @@ impl Replication {
                     || record.parents == original.parents
                     || record.parents.iter().any(|parent| twice.contains(parent)))
             {
-                tracing::info!(key = %record.key, "deleting the duplicate of a revoked credential");
-                gone.push(Draft::deletion(record.key.clone()));
+                gone.push(record.key.clone());
             }
         }
-        if !gone.is_empty() {
-            let origin = Some(ChangeOrigin::new(ChangeSource::Expiry, None).text());
-            self.handle
-                .write_as(origin, gone, Acks::None, Duration::ZERO)
-                .await?;
-        }
-        Ok(())
+        Ok(gone)
     }
 }
 

@@ -146,6 +146,13 @@ impl Replication {
             )));
         }
         let RowKey::Id(id) = key else { return Ok(None) };
+        let inactive = self.inactive(entity, *id).await;
+        if let Some(row) = inactive.map_err(AttemptError::Rejected)?
+            && let Some(guard) = &origin.guard
+        {
+            let checked = guard.check_inactive(&row, &self.configuration.catalog());
+            checked.map_err(AttemptError::Rejected)?;
+        }
         let conflicts = self.handle.conflicts().await.map_err(stopped)?;
         let mut keys = vec![records::key(entity, *id)];
         let mut at = 0;

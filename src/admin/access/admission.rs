@@ -18,7 +18,7 @@ use crate::admin::response::AdminResponse;
 use crate::admin::running_node::Readiness;
 use crate::admin::table::PathParams;
 use crate::admin::transport::is_local_request;
-use crate::catalog::{Catalog, Plan, WriteError, is_access_control};
+use crate::catalog::{Catalog, Plan, Row, WriteError, is_access_control};
 use crate::model::RbacUser;
 use crate::settings::value::RbacEnforcement;
 
@@ -130,6 +130,11 @@ impl Admission {
 }
 
 impl ChangeGuard for Admission {
+    fn check_inactive(&self, row: &Row, catalog: &Catalog) -> Result<(), WriteError> {
+        let user = self.user.as_ref();
+        user.map_or(Ok(()), |user| user.check_inactive(row, catalog))
+    }
+
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
         let revoked = || {
             WriteError::forbidden(

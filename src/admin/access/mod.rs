@@ -450,6 +450,14 @@ impl AdminUser {
 }
 
 impl ChangeGuard for AdminUser {
+    fn check_inactive(&self, row: &Row, catalog: &Catalog) -> Result<(), WriteError> {
+        let (action, permissions) = (AdminAction::Delete, &self.permissions);
+        match permissions.is_unlimited() || permissions.may_change(action, row, None, catalog) {
+            true => Ok(()),
+            false => Err(WriteError::forbidden(self.denial(action))),
+        }
+    }
+
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
         if let Some((action, edit)) = self.permissions.violation(before, plan) {
             tracing::info!(user = self.name, ?edit, "change rejected: no permission");

@@ -228,7 +228,7 @@ impl AdminPermissions {
     }
 
     /// Whether everything is permitted.
-    fn is_unlimited(&self) -> bool {
+    pub(super) fn is_unlimited(&self) -> bool {
         self.includes_all_rows()
             && self.endpoints.iter().all(|rule| !rule.negative)
             && self
@@ -354,7 +354,7 @@ impl AdminPermissions {
     }
 
     /// `former` is the row's previous version.
-    fn may_change(
+    pub(super) fn may_change(
         &self,
         action: AdminAction,
         row: &Row,

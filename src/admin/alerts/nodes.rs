@@ -476,7 +476,11 @@ pub fn own_conflicts(context: &AdminContext) -> Vec<Alert> {
     let read = async { timeout(CONFLICTS_TIMEOUT, cluster.handle().conflicts()).await };
     let known = &context.alerts.last();
     let Ok(Ok(conflicts)) = Handle::current().block_on(read) else {
-        return Vec::new();
+        let open = known
+            .alerts
+            .iter()
+            .filter(|alert| alert.rule == AlertRule::Conflict);
+        return open.cloned().collect();
     };
     let conflicts = conflicts.iter().filter(|status| {
         // tokens of deleted clients are cleaned up

@@ -14,6 +14,7 @@
 //! | [`past`] | the configuration at an earlier time |
 //! | [`places`] | where plugins, credentials and targets belong |
 //! | [`revert`] | reverts a change or group |
+//! | [`revived`] | the credentials and secrets that a revert brings back |
 //! | [`search`] | finds changes by words, or by what their entities belong to |
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
@@ -28,6 +29,7 @@ mod one;
 pub mod past;
 pub mod places;
 mod revert;
+pub mod revived;
 mod search;
 pub mod shown;
 pub mod summary;
@@ -49,6 +51,11 @@ pub fn endpoints(table: &mut EndpointTable) {
     table.set("/changes/{change}", "GET", handler(one::get));
     table.set("/changes/{change}/revert", "POST", handler(revert::revert));
     table.make_transactional("/changes/{change}/revert");
+}
+
+/// Whether a request that changes something is a revert.
+pub fn is_revert(call: &AdminRequest) -> bool {
+    call.params.iter().any(|(name, _)| name == "change")
 }
 
 /// How many requests read the history at the same time. Each can need much memory.

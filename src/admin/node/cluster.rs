@@ -31,6 +31,11 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     table.set("/cluster/barrier", "POST", handler(barrier));
     table.set("/cluster/conflicts", "GET", handler(history::conflicts));
     table.set(
+        "/cluster/conflicts/{kind}/{id}",
+        "DELETE",
+        handler(history::delete_inactive),
+    );
+    table.set(
         "/cluster/history/{kind}/{id}",
         "GET",
         handler(history::of_record),

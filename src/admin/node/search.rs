@@ -110,7 +110,13 @@ async fn find_owner(call: AdminRequest) -> AdminResult {
     if owners.is_empty() {
         UNKNOWN.count(counters, &sender, now);
     }
-    Ok(AdminResponse::ok(&json!({"data": owners})))
+    let search = RowSearch::words(credential).ok();
+    let is_name = with_catalog(&call, move |catalog| {
+        let mut all = searched_entities().map(|entity| catalog.rows(entity.name));
+        search.is_some_and(|search| all.any(|rows| !search.select(catalog, rows).is_empty()))
+    });
+    let found = json!({"data": owners, "is_name": is_name.await?});
+    Ok(AdminResponse::ok(&found))
 }
 
 /// The consumers of credentials with this value in a unique field.

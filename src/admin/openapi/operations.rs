@@ -19,6 +19,11 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
         "A change, with its entities before and after",
     ),
     ("POST", "/changes/{change}/revert", "Revert a change"),
+    (
+        "DELETE",
+        "/cluster/conflicts/{kind}/{id}",
+        "Delete an entity that is not in effect",
+    ),
     ("GET", "/cluster/nodes", "Load and latency of all nodes"),
     (
         "PUT",

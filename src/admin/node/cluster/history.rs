@@ -15,13 +15,13 @@ use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::{cluster, kind, stopped};
-use crate::actors::replication::{Replication, is_command};
+use crate::actors::replication::{Replication, is_command, records};
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::changes::shown::hide_secrets;
 use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::catalog::row;
+use crate::catalog::{Change, RowKey, row};
 use crate::entities::{self, ENTITIES};
 use crate::services::secret_fields;
 
@@ -45,6 +45,9 @@ pub async fn of_record(call: AdminRequest) -> AdminResult {
         let mut shown = version(&call, &status.key, record);
         shown["current"] = true.into();
         shown["effective"] = is_effective(&status).into();
+        if record.is_alive() && !status.effective {
+            shown["inactive"] = true.into();
+        }
         shown["reasons"] = reasons.into();
         versions.push(shown);
     }
@@ -78,6 +81,17 @@ pub async fn conflicts(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::ok(
         &json!({"data": data, "missing_nodes": all.missing}),
     ))
+}
+
+/// `DELETE /cluster/conflicts/{kind}/{id}`: deletes an entity that is not in effect. Unlike the
+/// entity's own endpoint, this doesn't need its parent.
+pub async fn delete_inactive(call: AdminRequest) -> AdminResult {
+    let (entity, id) = records::named(&key(&call)).ok_or_else(AdminResponse::not_found)?;
+    let row = cluster(&call)?.inactive(entity, id).await?;
+    row.ok_or_else(AdminResponse::not_found)?;
+    let (key, scope) = (RowKey::Id(id), None);
+    call.write(Change::Delete { entity, key, scope }).await?;
+    Ok(AdminResponse::empty(204))
 }
 
 /// What is the same if several nodes report a conflict.
@@ -324,11 +338,13 @@ fn entry(context: &AdminContext, key: &RecordKey, record: Option<&Record>, reaso
     let stamp = record.map(|record| record.version.stamp);
     json!({
         "kind": kind(key),
+        "entity": &*key.kind,
         "id": &*key.id,
         "reason": reason,
         "at": stamp.map(|stamp| stamp.millis()),
         "stamp": stamp.map(|stamp| stamp.to_string()),
         "node": stamp.map(|stamp| stamp.node.to_string()),
+        "ends_at": record.and_then(end),
         "body": record.and_then(|record| body(context, key, record)),
     })
 }

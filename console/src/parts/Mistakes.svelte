@@ -1,0 +1,52 @@
+<script lang="ts">
+  import { all, apiPath, get, type Row } from "../api.svelte";
+  import { listed } from "../confirm.svelte";
+  import { labelOf } from "../format";
+  import { lacksOptions, mistakesOf, needsCredential } from "./mistakes";
+
+  /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
+  let { schema, plugin, row }: { schema: string; plugin?: string; row: Row } = $props();
+
+  const route = $derived(schema === "routes" ? row.id : row.route?.id);
+  const service = $derived(row.service?.id);
+  const isAuth = $derived(needsCredential({ ...row, name: plugin }));
+  const isCors = $derived(plugin === "cors" && row.enabled !== false);
+  const missesPreflights = $derived(schema === "routes" && lacksOptions(row));
+
+  async function plugins(): Promise<Row[]> {
+    if (route) return (await get(apiPath`/routes/${route}/effective`)).plugins;
+    const own = service ? await all(apiPath`/services/${service}/plugins`) : [];
+    return own.filter((each) => each.enabled && !each.route);
+  }
+
+  async function routes(): Promise<Row[]> {
+    if (route) return [await get(apiPath`/routes/${route}`)];
+    return service ? all(apiPath`/services/${service}/routes`) : [];
+  }
+
+  function addOptions(names: string): string {
+    return `cors only gets preflight requests that match a route. Add OPTIONS to ${names}.`;
+  }
+
+  async function conflict(): Promise<string> {
+    if (isAuth) {
+      const others = (await plugins()).filter((own) => own.name !== plugin && needsCredential(own));
+      const names = listed(others.map(({ name }) => name));
+      return names && `Requests must pass both ${plugin} and ${names}, not just one of them.`;
+    }
+    if (isCors) {
+      const names = listed((await routes()).filter(lacksOptions).map(labelOf));
+      return names && addOptions(`the methods of ${names}`);
+    }
+    const hasCors = missesPreflights && (await plugins()).some(({ name }) => name === "cors");
+    return hasCors ? addOptions("the methods") : "";
+  }
+</script>
+
+{#each mistakesOf(plugin ?? schema, row) as text}
+  <p class="note warn" role="status">{text}</p>
+{/each}
+<!-- the role may not include the other entities -->
+{#await conflict().catch(() => "") then text}
+  {#if text}<p class="note warn wrapped" role="status">{text}</p>{/if}
+{/await}

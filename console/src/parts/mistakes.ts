@@ -1,0 +1,55 @@
+// Valid configurations that rarely do what people mean.
+
+import type { Row } from "../api.svelte";
+
+/** These reject each request without their own kind of credential, unless they have `anonymous`. */
+const AUTH = /^((basic|hmac|key|ldap|mtls)-auth|key-auth-enc|jwt|oauth2)$/;
+
+/** YAML can have anything in place of a list. */
+function items(list: unknown): unknown[] {
+  return Array.isArray(list) ? list.filter(Boolean) : [];
+}
+
+/** By schema or plugin. */
+const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
+  targets: ({ target }) => [
+    String(target).includes("://") &&
+      "A target is a host and a port, such as 10.0.0.1:8080. Leave out http:// and the path.",
+  ],
+  services: ({ protocol, port, ca_certificates, tls_verify }) => [
+    ["https 80", "http 443"].includes(`${protocol} ${port}`) &&
+      `The port is ${port}, but ${protocol} usually needs ${protocol === "http" ? 80 : 443}. ` +
+        "If the host is an upstream, check the ports of its targets instead.",
+    items(ca_certificates).length > 0 &&
+      !tls_verify &&
+      "CA certificates don't turn on verification by themselves. Set tls_verify to true.",
+  ],
+  upstreams: ({ algorithm, hash_on }) => [
+    (hash_on ?? "none") === "none"
+      ? algorithm === "consistent-hashing" && "Consistent hashing needs an input. Set hash_on."
+      : ["least-connections", "latency"].includes(algorithm) &&
+        `${algorithm} doesn't work with hash_on. Saving keeps only one of them.`,
+  ],
+  jwt_secrets: ({ algorithm, rsa_public_key }) => [
+    !!rsa_public_key &&
+      String(algorithm).startsWith("HS") &&
+      `${algorithm} ignores the public key. Choose the algorithm of your tokens, such as RS256.`,
+  ],
+  jwt: ({ config }) => [
+    !items(config?.claims_to_verify).includes("exp") &&
+      "Expired tokens are accepted. To reject them, add exp to claims_to_verify.",
+  ],
+};
+
+export function mistakesOf(name: string, row: Row): string[] {
+  return (CHECKS[name]?.(row) ?? []).filter((text) => text !== false);
+}
+
+export function needsCredential({ name, config, enabled }: Row): boolean {
+  return AUTH.test(name) && enabled !== false && !config?.anonymous;
+}
+
+/** Whether a route's methods keep it from matching the preflight requests of browsers. */
+export function lacksOptions({ methods }: Row): boolean {
+  return items(methods).length > 0 && !methods.includes("OPTIONS");
+}

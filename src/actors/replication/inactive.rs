@@ -1,0 +1,87 @@
+//! Entities that are stored but not in effect, because another one has their unique value or their
+//! parent is missing. The catalog doesn't have them.
+
+use ahash::{HashMap, HashSet};
+use cluster::engine::{Draft, RecordStatus};
+use schema::EntitySchema;
+use uuid::Uuid;
+
+use super::{Replication, records};
+use crate::catalog::history::ChangedRow;
+use crate::catalog::{Catalog, Row, WriteError, grants_access};
+
+impl Replication {
+    /// The entity, if it is stored but not in effect.
+    pub async fn inactive(
+        &self,
+        entity: &'static EntitySchema,
+        id: Uuid,
+    ) -> Result<Option<Row>, WriteError> {
+        let status = self.handle.record_status(records::key(entity, id)).await;
+        Ok(inactive_row(&status.map_err(WriteError::unavailable)?))
+    }
+
+    /// The inactive entities that a change lets take effect. Includes all duplicates of an entity,
+    /// although only the oldest replaces it.
+    pub async fn activated(
+        &self,
+        before: &Catalog,
+        after: &Catalog,
+        changed: &[ChangedRow],
+    ) -> Result<Vec<Row>, WriteError> {
+        let conflicts = self.handle.conflicts().await;
+        let conflicts = conflicts.map_err(WriteError::unavailable)?;
+        let mut rows = Vec::from_iter(conflicts.iter().filter_map(inactive_row));
+        if rows.is_empty() {
+            return Ok(rows);
+        }
+        let credentials = changed.iter().filter(|row| grants_access(row.entity));
+        let drafts = Vec::from_iter(credentials.map(|row| match &row.after {
+            Some(after) => records::draft(after),
+            None => Draft::deletion(records::key(row.entity, row.id)),
+        }));
+        let by_key = HashMap::from_iter(drafts.iter().map(|draft| (&draft.key, draft)));
+        let revoked = self.duplicates(&by_key).await;
+        let revoked = revoked.map_err(WriteError::unavailable)?;
+        rows.retain(|row| {
+            !row.expired()
+                && after.get(row.schema.name, &row.id).is_none()
+                && !revoked.contains(&records::key(row.schema, row.id))
+        });
+        let (earlier, later) = (fitting(&rows, before), fitting(&rows, after));
+        rows.retain(|row| later.contains(&row.id) && !earlier.contains(&row.id));
+        Ok(rows)
+    }
+}
+
+fn inactive_row(status: &RecordStatus) -> Option<Row> {
+    let record = status.record.as_ref().filter(|_| !status.effective)?;
+    records::row(record, &[]).ok()
+}
+
+/// The IDs of the rows that can be in effect in a configuration. They may be each other's parents.
+fn fitting(rows: &[Row], catalog: &Catalog) -> HashSet<Uuid> {
+    let free = Vec::from_iter(rows.iter().filter(|row| !is_duplicate(row, catalog)));
+    let mut found: HashSet<Uuid> = HashSet::default();
+    loop {
+        let known = found.len();
+        for row in &free {
+            let mut parents = row.parents().into_iter();
+            if parents.all(|(kind, id)| found.contains(&id) || catalog.get(kind, &id).is_some()) {
+                found.insert(row.id);
+            }
+        }
+        if found.len() == known {
+            return found;
+        }
+    }
+}
+
+/// Whether another row has a value without which this one can't be in effect.
+fn is_duplicate(row: &Row, catalog: &Catalog) -> bool {
+    let own = records::draft(row).unique;
+    let holders = catalog.all_conflicting(row).into_iter();
+    holders
+        .flat_map(|holder| records::draft(&holder).unique)
+        .any(|value| value.exclusive && own.contains(&value))
+}

@@ -1,0 +1,127 @@
+//! Dry runs that say who gets access again, or gets around a restriction.
+
+use serde_json::{Value, json};
+
+use crate::support::Node;
+
+fn node_with_anna() -> Node {
+    let node = Node::start(&[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node
+}
+
+/// Returns the path of the new entity.
+fn add(node: &Node, path: &str, body: Value) -> String {
+    let added = node.admin.add(path, body);
+    format!("{path}/{}", added["id"].as_str().expect("an ID"))
+}
+
+/// What a revert of the last change would revive.
+fn revived(node: &Node) -> Value {
+    let page = node.admin.get("/changes?size=1").expect(200);
+    let id = page["data"][0]["id"].as_str().expect("an ID");
+    let path = format!("/changes/{id}/revert?dry_run=1");
+    node.admin.post(&path, json!({})).expect(200)["revived"].clone()
+}
+
+#[test]
+fn only_a_revert_names_replaced_secrets() {
+    let node = node_with_anna();
+    let basic = json!({"username": "a", "password": "leaked"});
+    for (kind, body, field, label) in [
+        ("key-auth", json!({}), "key", "API key"),
+        ("jwt", json!({}), "secret", "JWT credential"),
+        ("basic-auth", basic, "password", "basic-auth credential a"),
+    ] {
+        let path = add(&node, &format!("/consumers/anna/{kind}"), body);
+        node.admin.patch(&path, json!({"tags": ["a"]})).expect(200);
+        assert_eq!(revived(&node), Value::Null, "{kind}");
+        let change = json!({field: "fresh"});
+        let tried = node
+            .admin
+            .patch(&format!("{path}?dry_run=1"), change.clone());
+        assert_eq!(tried.expect(200)["revived"], Value::Null);
+        node.admin.patch(&path, change).expect(200);
+        let label = format!("{label} of consumer anna");
+        assert_eq!(revived(&node), json!({"secrets": [label]}));
+    }
+}
+
+#[test]
+fn undo_warns_of_a_plugins_earlier_secret() {
+    let node = Node::start(&[]);
+    let path = add(&node, "/plugins", json!({"name": "session"}));
+    let change = json!({"config": {"secret": "fresh-0123456789abcdefghij"}});
+    node.admin.patch(&path, change).expect(200);
+    let text = node.run(&["undo", "--dry-run"]).stderr;
+    assert!(
+        text.contains("leaked: plugin session on all routes"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_revert_names_credentials_that_work_for_longer() {
+    let node = node_with_anna();
+    let key = add(&node, "/consumers/anna/key-auth", json!({}));
+    let user = json!({"name": "ola", "user_token": "token-0123456789abcdefghij"});
+    let user = add(&node, "/rbac/users", user);
+    for (path, change, label) in [
+        (key, json!({"ttl": 600}), "API key of consumer anna"),
+        (user, json!({"enabled": false}), "user ola"),
+    ] {
+        node.admin.patch(&path, change).expect(200);
+        assert_eq!(revived(&node), json!({"extended": [label]}));
+    }
+}
+
+#[test]
+fn a_revert_names_more_credentials_than_it_shows() {
+    let node = node_with_anna();
+    let request = json!({"method": "POST", "path": "/consumers/anna/key-auth", "body": {}});
+    for _ in 0..11 {
+        let requests = vec![request.clone(); 100];
+        node.admin
+            .post("/batch", json!({"requests": requests}))
+            .expect(200);
+    }
+    node.admin
+        .add("/consumers/anna/acls", json!({"group": "gold"}));
+    node.admin.delete("/consumers/anna").expect(204);
+    let found = revived(&node);
+    assert_eq!(found["deleted"].as_array().map(Vec::len), Some(1100));
+    assert_eq!(
+        found["memberships"],
+        json!(["ACL group gold of consumer anna"])
+    );
+}
+
+#[test]
+fn exceptions_for_consumers_and_groups_are_reported() {
+    let node = node_with_anna();
+    let admin = &node.admin;
+    admin.add("/consumer_groups", json!({"name": "gold"}));
+    admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+    admin.add("/services/s/plugins", json!({"name": "key-auth"}));
+    let allow = |network: &str| json!({"name": "ip-restriction", "config": {"allow": [network]}});
+    let lifts = |path: &str, body: Value| {
+        let tried = admin.post(&format!("{path}?dry_run=1"), body).expect(200);
+        tried["lifted_restrictions"] == json!(["ip-restriction"])
+    };
+    assert!(!lifts("/consumers/anna/plugins", allow("0.0.0.0/0")));
+    admin.add("/services/s/plugins", allow("10.0.0.0/8"));
+    for path in ["/consumers/anna/plugins", "/consumer_groups/gold/plugins"] {
+        assert!(lifts(path, allow("0.0.0.0/0")), "{path}");
+        assert!(!lifts(path, allow("10.0.0.0/8")), "{path}");
+    }
+    admin.add("/consumer_groups/gold/plugins", allow("0.0.0.0/0"));
+    assert!(lifts(
+        "/consumer_groups/gold/consumers",
+        json!({"consumer": "anna"})
+    ));
+    assert!(!lifts("/consumers", json!({"username": "ben"})));
+    let route = admin.get("/routes/r?details=1").expect(200);
+    let summary = "API key; allow: 10.0.0.0/8 (differs for some consumers)";
+    assert_eq!(route["details"]["access"]["summary"], summary);
+}
