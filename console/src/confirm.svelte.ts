@@ -42,6 +42,13 @@ function madeClosed({ made_closed: names = [] }: Row): string {
   return `Without a plugin that identifies consumers, acl rejects all requests to ${routes}`;
 }
 
+/** Says on which routes the credentials of today's clients are no longer enough. */
+function moreCredentials({ more_credentials: names = [] }: Row): string {
+  if (!names.length) return "";
+  const routes = `${count(names.length, "route")}: ${listed(names)}`;
+  return `Requests must pass every authentication plugin, not just one of them, on ${routes}`;
+}
+
 /** Whether the row of a dry run is deleted or disabled. */
 function stops({ before, after }: Row): boolean {
   const isActive = (version: Row | null) => !!version && version.enabled !== false;
@@ -203,31 +210,47 @@ function weightOf(targets: Row[]): number {
   );
 }
 
-/** Says which upstreams lose their last target that can get requests, or that answers them. */
+function isUsable({ weight, nodes, isMarked }: Row): boolean {
+  const isUp = ({ state }: Row) => !["UNHEALTHY", "DNS_ERROR"].includes(state);
+  return weight > 0 && !isMarked && (!nodes.length || nodes.some(isUp));
+}
+
+function isAvailable(targets: Row[], threshold: number): boolean {
+  return 100 * weightOf(targets.filter(isUsable)) > threshold * weightOf(targets);
+}
+
+/** An upstream's targets after a change. Those with a new address count as healthy. */
+function targetsAfter(targets: Row[], rows: Row[]): Row[] {
+  const changed = rows.flatMap(({ id, after, isMarked }) => {
+    const known = targets.find((each) => each.id === id);
+    if (isMarked) return known ? { ...known, isMarked } : [];
+    const isSame = known?.weight && known.target === after?.target;
+    return after ? { ...after, nodes: isSame ? known!.nodes : [] } : [];
+  });
+  return [...targets.filter(({ id }) => !rows.some((row) => row.id === id)), ...changed];
+}
+
+/** Says which upstreams are left with too few targets that get requests, or that answer them. */
 async function drained(rows: Row[]): Promise<string[]> {
   const targets = rows.filter(({ entity }) => entity === "targets");
   const upstreams = Map.groupBy(targets, ({ before, after }) => (after ?? before).upstream.id);
+  for (const { id, before, after } of rows.filter(({ entity }) => entity === "upstreams")) {
+    if (!before || !after) upstreams.delete(id);
+    else if (after.healthchecks.threshold && !upstreams.has(id)) upstreams.set(id, []);
+  }
   const texts = [...upstreams].map(async ([id, own]) => {
-    if (own.some(({ after }) => after?.weight) || rows.some((row) => row.id === id && !row.after)) {
-      return "";
-    }
     const upstream = await allowed(get(`/upstreams/${id}?health=1`), null);
-    const usable: Row[] = (upstream?.health.targets ?? []).filter(
-      ({ weight, nodes }: Row) =>
-        weight && nodes.some(({ state }: Row) => !["UNHEALTHY", "DNS_ERROR"].includes(state)),
-    );
-    const left = usable.filter(({ id }) => !own.some((row) => row.id === id));
-    if (!upstream || left.length === usable.length) return "";
+    const now: Row[] = upstream?.health.targets ?? [];
+    if (!upstream || !now.some(isUsable)) return "";
+    const next = targetsAfter(now, own);
+    const left = next.filter(isUsable);
     if (left.length) {
-      const { threshold } = upstream.healthchecks;
-      const kept = upstream.health.targets.filter(
-        ({ id }: Row) => !own.some((row) => row.id === id && !row.isMarked),
-      );
-      if (threshold && 100 * weightOf(left) <= threshold * weightOf(kept)) {
+      const { threshold } = (rows.find((row) => row.id === id)?.after ?? upstream).healthchecks;
+      if (isAvailable(now, upstream.healthchecks.threshold) && !isAvailable(next, threshold)) {
         const need = `${upstream.name} needs more than ${threshold}% of its weight to be healthy`;
         return `${need}. After this, all its requests can fail with 503.`;
       }
-      if (!(await areFailing(id, left))) return "";
+      if (left.length >= now.filter(isUsable).length || !(await areFailing(id, left))) return "";
       const names = listed(left.map(({ target }) => target));
       return `This leaves ${upstream.name} only with targets that have been failing: ${names}`;
     }
@@ -251,6 +274,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
     lockedOut(rows),
     activated(tried),
     unrestricted(tried),
+    moreCredentials(tried),
     stopped(rows.filter((row: Row) => row.entity !== "routes" || !isMoved(row))),
     drained(rows),
     brokenReferences(tried),
@@ -283,7 +307,7 @@ function revived(own?: string[]): string {
 }
 
 /** Says which routes come back unprotected. Their plugins may have been deleted before them. */
-export function restoredPublic({ created_public: names = [] }: Row): string {
+function restoredPublic({ created_public: names = [] }: Row): string {
   if (!names.length) return "";
   return `This restores ${count(names.length, "route")} without authentication: ${listed(names)}`;
 }
@@ -301,6 +325,7 @@ export async function effectsOfRevert(tried: Row, isUndo = false): Promise<strin
   const { deleted, secrets, extended, memberships } = tried.revived ?? {};
   const unseen = tried.total - rows.length;
   return [
+    !isUndo && restoredPublic(tried),
     revived(deleted),
     secrets && `This restores earlier secrets, which may have leaked: ${listed(secrets)}`,
     extended && `These credentials will work again, or for longer: ${listed(extended)}`,
@@ -383,7 +408,6 @@ export function needsCheck(collection: string, edits: Row): boolean {
   const names = collection === "services" ? ["host", "protocol"] : ["name", "prefix", "snis"];
   return (
     decides.includes(collection) ||
-    edits.weight === 0 ||
-    ["enabled", ...names].some((name) => name in edits)
+    ["enabled", "weight", "healthchecks", ...names].some((name) => name in edits)
   );
 }

@@ -77,7 +77,8 @@ const SEPARATORS = /[\s"':,;]+/;
 function looksRandom(text: string): boolean {
   return text.split(/[^a-z\d]/i).some((part) => {
     const { length } = part.match(/[A-Z]?[a-z]+|[A-Z]+|\d+/g) ?? [];
-    return /[\da-f]{16}/i.test(part) || (length >= 5 && part.length < 3.5 * length);
+    const isOneCase = /^([a-z\d]{16,}|[A-Z\d]{16,})$/.test(part) && /\d/.test(part);
+    return isOneCase || (length >= 5 && part.length < 3.5 * length);
   });
 }
 

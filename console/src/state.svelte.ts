@@ -61,7 +61,8 @@ export function say(message: Message): void {
 }
 
 export function sayError(error: unknown): void {
-  say({ text: error instanceof Error ? error.message : String(error), isError: true });
+  const { message = String(error), body } = error as ApiError;
+  say({ text: body?.code && body.hint ? `${message}: ${body.hint}` : message, isError: true });
 }
 
 /** The last change that was saved in this tab, and by whom. */

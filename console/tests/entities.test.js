@@ -96,12 +96,12 @@ test("forms warn of values that don't fit together", async () => {
   await node.add("/services", { name: "mixed", host: "a.test", protocol: "https" });
   await node.add("/services/mixed/routes", { name: "reads", methods: ["GET"] });
   const add = (name) => node.add("/routes/reads/plugins", { name });
-  const [cors, jwt] = [await add("cors"), await add("jwt"), await add("key-auth")];
+  const [cors, jwt] = [await add("cors"), await add("jwt")];
   for (const [path, ...texts] of [
     ["/services/mixed/edit", "https usually needs 443"],
     ["/routes/reads/edit", "Add OPTIONS to the methods."],
     [`/plugins/${cors.id}`, "Add OPTIONS to the methods of reads."],
-    [`/plugins/${jwt.id}`, "must pass both jwt and key-auth", "Expired tokens are accepted"],
+    [`/plugins/${jwt.id}`, "Expired tokens are accepted"],
   ]) {
     const page = await open(browser, node, path);
     for (const text of texts) await page.getByText(text).waitFor();
@@ -139,5 +139,31 @@ test("a form begins with the records that have values", async () => {
     await page.locator(".field input").first().getAttribute("id"),
     "config.add.headers-0",
   );
+  await close(page);
+});
+
+test("a second credential, a lower weight and a higher threshold need an answer", async () => {
+  const service = await node.add("/services", { name: "keyed", host: "a.test" });
+  await node.add("/services/keyed/routes", { name: "keyed", paths: ["/keyed"] });
+  await node.add("/routes/keyed/plugins", { name: "key-auth" });
+  const healthchecks = { threshold: 40, passive: { unhealthy: { timeouts: 3 } } };
+  await node.add("/upstreams", { name: "thin", healthchecks });
+  for (const port of [8, 9])
+    await node.add("/upstreams/thin/targets", { target: `127.0.0.1:${port}` });
+  await node.send("PUT", "/upstreams/thin/targets/127.0.0.1:9/unhealthy");
+  const page = await open(browser, node, `/create/plugins/basic-auth?service=${service.id}`);
+  const asks = async (text) => {
+    await page.locator(".savebar .solid").click();
+    await page.locator("dialog[open]", { hasText: text }).waitFor();
+  };
+  page.on("dialog", (leaving) => leaving.accept());
+  await asks("not just one of them, on 1 route: keyed");
+  await page.goto(`${node.console}/upstreams/thin/edit`);
+  await page.locator("input[id$='threshold']").fill("60");
+  await asks("thin needs more than 60%");
+  await page.goto(`${node.console}/upstreams/thin`);
+  await page.getByRole("row", { name: "127.0.0.1:8" }).getByRole("link").last().click();
+  await page.locator("input[id$='weight']").fill("50");
+  await asks("thin needs more than 40%");
   await close(page);
 });

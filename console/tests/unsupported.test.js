@@ -20,16 +20,6 @@ test("a new service needs HTTP", async () => {
   await close(page);
 });
 
-test("a route lists its plugins for other protocols", async () => {
-  await node.add("/routes", { name: "cart", snis: ["cart.test"], protocols: ["tls"] });
-  const plugin = { name: "ip-restriction", protocols: ["tls"], config: { deny: ["10.0.0.1"] } };
-  await node.add("/routes/cart/plugins", plugin);
-  await node.send("PATCH", "/routes/cart", { protocols: ["https"] });
-  const page = await open(browser, node, "/routes/cart");
-  await page.getByRole("row", { name: /ip-restriction Doesn't run on this route/ }).waitFor();
-  await close(page);
-});
-
 test("a time range must overlap the last week", async () => {
   const page = await open(browser, node, "/", { width: 390 });
   await page.locator("[data-range]").click();

@@ -182,7 +182,7 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
             .filter(|row| !row.entity.issued || row.after.is_some());
         Replication::check_size(counted.count())?;
     }
-    let activated = activated(&draft, &rows, user.as_deref()).await?;
+    let activated = activated(&draft, &rows, &readable, user.as_deref()).await?;
     if let Some(user) = &user {
         let after = draft.context.catalog.load_full();
         let catalogs = [&draft.authority.before, &after];
@@ -243,6 +243,7 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
 async fn activated(
     draft: &DraftNode,
     rows: &[ChangedRow],
+    readable: &Catalog,
     user: Option<&AdminUser>,
 ) -> Result<Vec<String>, WriteError> {
     let Some(cluster) = &draft.context.cluster else {
@@ -251,7 +252,7 @@ async fn activated(
     let (before, after) = (&draft.authority.before, draft.context.catalog.load_full());
     let mut found = cluster.activated(before, &after, rows).await?;
     found.retain(|row| user.is_none_or(|user| user.may_read_row(row, &after)));
-    Ok(found.iter().map(|row| label(row, &after)).collect())
+    Ok(found.iter().map(|row| label(row, readable)).collect())
 }
 
 /// The [`access_effects`] of what has changed since `before`, computed on another thread.
@@ -302,8 +303,13 @@ pub fn access_effects(
     let change = AccessChange::between(before, after, flavor);
     let unrestricted = change.unrestricted.into_iter();
     lifted.extend(unrestricted.filter_map(|(route, plugin)| name(route, after).and(Some(plugin))));
-    let routes = [change.opened, change.created_public, change.closed];
-    let [opened, created, closed] = routes.map(|routes| {
+    let routes = [
+        change.opened,
+        change.created_public,
+        change.closed,
+        change.stacked,
+    ];
+    let [opened, created, closed, stacked] = routes.map(|routes| {
         Vec::from_iter(
             routes
                 .into_iter()
@@ -316,6 +322,7 @@ pub fn access_effects(
     let mut fields = [
         ("made_public", opened),
         ("created_public", created),
+        ("more_credentials", stacked),
         ("made_closed", closed),
         ("bypassed", bypassed.collect()),
         (

@@ -5,6 +5,7 @@ use schema::{EntitySchema, Object, Value, Violations, json};
 use uuid::Uuid;
 
 const FOREIGN_KEY_VIOLATION: u8 = 4;
+const UNIQUE_VIOLATION: u8 = 5;
 const NOT_FOUND: u8 = 6;
 /// An internal code that is not part of Kong's and never shown.
 const UNAVAILABLE: u8 = u8::MAX;
@@ -99,7 +100,7 @@ impl WriteError {
         let fields = Value::Object(fields);
         let message = format!("UNIQUE violation detected on '{}'", inline(&fields));
         Self::new(
-            5,
+            UNIQUE_VIOLATION,
             "unique constraint violation",
             message,
             Details::Fields(fields),
@@ -130,6 +131,10 @@ impl WriteError {
     /// Whether an entity that the change refers to does not exist.
     pub fn is_missing_entity(&self) -> bool {
         matches!(self.code, FOREIGN_KEY_VIOLATION | NOT_FOUND)
+    }
+
+    pub fn is_unique_violation(&self) -> bool {
+        self.code == UNIQUE_VIOLATION
     }
 
     /// Whether the change may be accepted once this node has the changes of others.

@@ -12,6 +12,7 @@ use crate::plugin::{ConfigView, Descriptor, Purpose};
 use crate::plugins::plugin;
 use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
 use crate::snapshot::PluginPlan;
+use crate::snapshot::authentication::anonymous_consumer;
 use crate::snapshot::effective::RouteAccess;
 use crate::snapshot::plan::InstancesByScope;
 use crate::snapshot::probes::{COMMON_METHODS, examples};
@@ -27,6 +28,8 @@ pub struct AccessChange<'a> {
     pub opened: Vec<&'a Arc<Row>>,
     /// The new routes that need no credential.
     pub created_public: Vec<&'a Arc<Row>>,
+    /// The routes that needed a credential, and now need another one as well.
+    pub stacked: Vec<&'a Arc<Row>>,
     /// The routes that now reject everybody.
     pub closed: Vec<&'a Arc<Row>>,
     /// Routes, each with the name of a restricting plugin that no longer applies to it, for all
@@ -57,6 +60,8 @@ impl<'a> AccessChange<'a> {
                 change.opened.push(route);
             } else if is.access.is_closed && !was.access.is_closed {
                 change.closed.push(route);
+            } else if is.credentials > was.credentials.max(1) {
+                change.stacked.push(route);
             }
             let for_some = lifted_for(&clients, (&old, &was.plan), (&new, &is.plan));
             let lifted = was.missing_in(&is).chain(for_some);
@@ -74,6 +79,10 @@ type AffectedClient = (Option<Uuid>, [Vec<Uuid>; 2]);
 fn affected_clients(old: &AccessPlugins<'_>, new: &AccessPlugins<'_>) -> BTreeSet<AffectedClient> {
     let (mut clients, mut consumers) = (BTreeSet::new(), BTreeSet::<Uuid>::new());
     let catalogs = [old.catalog, new.catalog];
+    let has_same_members = old
+        .catalog
+        .same_rows(new.catalog, "consumer_group_consumers");
+    let mut compared = BTreeSet::new();
     for (row, _) in new
         .rows
         .values()
@@ -87,6 +96,9 @@ fn affected_clients(old: &AccessPlugins<'_>, new: &AccessPlugins<'_>) -> BTreeSe
         if is_new {
             clients.insert((None, [vec![group], vec![group]]));
         }
+        if has_same_members || !compared.insert(group) {
+            continue;
+        }
         let [were, are] = catalogs.map(|catalog| {
             let configuration: &dyn ConfigView = catalog;
             let members = configuration.children::<ConsumerGroupConsumer>("consumer_group", group);
@@ -99,12 +111,15 @@ fn affected_clients(old: &AccessPlugins<'_>, new: &AccessPlugins<'_>) -> BTreeSe
         };
         consumers.extend(were.symmetric_difference(&are).copied().filter(stays));
     }
+    // members of the same groups are alike, unless they have plugins of their own
+    let plugins = old.rows.values().chain(new.rows.values());
+    let with_plugins = BTreeSet::from_iter(plugins.filter_map(|(row, _)| scope_of(row)[2]));
     for consumer in consumers {
         let groups = catalogs.map(|catalog| {
             let configuration: &dyn ConfigView = catalog;
             configuration.groups_of(consumer)
         });
-        clients.insert((Some(consumer), groups));
+        clients.insert((with_plugins.get(&consumer).copied(), groups));
     }
     clients
 }
@@ -143,13 +158,12 @@ fn bypassed<'a>(
     flavor: RouterFlavor,
 ) -> Vec<[&'a Arc<Row>; 2]> {
     let (before, after) = (old.catalog, new.catalog);
-    let changed = |own, other| changed_routes(own, other).map(move |route| url_of(route, own));
-    let urls = BTreeSet::from_iter(changed(before, after).chain(changed(after, before)));
+    let changed = |own, other| changed_routes(own, other).map(move |route| server_of(route, own));
+    let servers = BTreeSet::from_iter(changed(before, after).chain(changed(after, before)));
     let ids = BTreeSet::from_iter(changed_routes(after, before).map(|route| service_of(route)));
-    let affected =
-        Vec::from_iter(before.rows("routes").filter(|route| {
-            ids.contains(&service_of(route)) || urls.contains(&url_of(route, before))
-        }));
+    let affected = Vec::from_iter(before.rows("routes").filter(|route| {
+        ids.contains(&service_of(route)) || servers.contains(&server_of(route, before))
+    }));
     if !affected.iter().any(|route| old.guards(route).has_any()) {
         return Vec::new();
     }
@@ -187,7 +201,7 @@ fn bypassed<'a>(
     let weakened = moved.into_values().filter(|[from, to]| {
         // a route without a service only exists to stop requests
         let is_same_service = service_of(from).is_none_or(|own| {
-            service_of(to) == Some(own) || url_of(from, before) == url_of(to, after)
+            service_of(to) == Some(own) || overlap(url_of(from, before), url_of(to, after))
         });
         is_same_service && new.guards(to).are_weaker_than(&old.guards(from))
     });
@@ -209,14 +223,30 @@ pub(super) fn is_enabled(route: &Row, catalog: &Catalog) -> bool {
     service.is_none_or(|service| service.enabled)
 }
 
-/// The host, port and path of a route's service. Services with the same ones count as one, such as
-/// the two that a new name in a file results in.
-fn url_of(route: &Row, catalog: &Catalog) -> Option<String> {
+/// The `host:port` and the path of a service, which ends with a slash.
+type ServiceUrl = (String, String);
+
+/// Whether two services reach the same resources, such as `/` and `/admin` on one server.
+fn overlap(first: Option<ServiceUrl>, second: Option<ServiceUrl>) -> bool {
+    first
+        .zip(second)
+        .is_some_and(|((server, path), (other_server, other_path))| {
+            server == other_server
+                && (path.starts_with(&other_path) || other_path.starts_with(&path))
+        })
+}
+
+fn server_of(route: &Row, catalog: &Catalog) -> Option<String> {
+    url_of(route, catalog).map(|(server, _)| server)
+}
+
+fn url_of(route: &Row, catalog: &Catalog) -> Option<ServiceUrl> {
     let service = catalog
         .get("services", &service_of(route)?)?
         .typed::<Service>()?;
     let path = service.path.as_deref().unwrap_or("/");
-    Some(format!("{}:{}{path}", &*service.host, service.port))
+    let server = format!("{}:{}", &*service.host, service.port);
+    Some((server, format!("{}/", path.trim_end_matches('/'))))
 }
 
 fn service_of(route: &Row) -> Option<Uuid> {
@@ -257,6 +287,8 @@ impl<'a> CatalogRouter<'a> {
 struct RouteGuards {
     access: RouteAccess,
     restrictions: Vec<(Arc<PluginRow>, &'static Descriptor)>,
+    /// How many credentials each request needs.
+    credentials: usize,
     /// Whether no request reaches the service.
     stops_all: bool,
     plan: PluginPlan,
@@ -325,13 +357,14 @@ impl<'a> AccessPlugins<'a> {
         let plan = PluginPlan::new(plugins, Some(route.id), service_of(route));
         let planned = plan.plugins.iter();
         let running = planned.filter_map(|planned| self.rows.get(&planned.pick(None, &[])?.id));
-        let (rows, mut kinds) = (
-            running.clone().map(|(row, plugin)| (&**row, *plugin)),
-            running.clone(),
-        );
-        let authenticates =
-            kinds.any(|(_, plugin)| matches!(plugin.purpose, Purpose::Authentication(_)));
+        let rows = running.clone().map(|(row, plugin)| (&**row, *plugin));
+        let authenticating = rows
+            .clone()
+            .filter(|(_, plugin)| matches!(plugin.purpose, Purpose::Authentication(_)));
+        let authenticates = authenticating.clone().next().is_some();
+        let required = authenticating.filter(|(row, _)| anonymous_consumer(row).is_none());
         RouteGuards {
+            credentials: required.count(),
             access: RouteAccess::of(rows, &plan, self.catalog),
             restrictions: running
                 .filter(|(_, plugin)| plugin.restricts_access())

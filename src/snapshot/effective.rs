@@ -142,6 +142,15 @@ impl Snapshot {
                 access.summary
             );
         }
+        if access.is_public
+            && !authenticates
+            && code.is_empty()
+            && plan.stops(None, &self.catalog)
+            && let Some(status) = plugins.blocking_status()
+        {
+            access.is_public = false;
+            access.summary = format!("blocked ({status})");
+        }
         for restriction in plugins.summaries(Purpose::Restriction) {
             access.summary.push_str(&format!("; {restriction}"));
         }
@@ -251,6 +260,15 @@ impl PluginPlan {
 }
 
 impl EffectivePlugins {
+    /// The 4xx status of a fixed response. A route that returns 503 is only closed for a while.
+    fn blocking_status(&self) -> Option<u64> {
+        let (row, _) = self
+            .descriptors()
+            .find(|(_, plugin)| plugin.serves_requests && plugin.admission.is_some())?;
+        let status = row.config["status_code"].as_u64();
+        status.filter(|status| (400..500).contains(status))
+    }
+
     /// What limits the number of requests; `None` if nothing does.
     pub fn rate_limit(&self) -> Option<String> {
         let limits: Vec<_> = self.summaries(Purpose::RateLimit).collect();

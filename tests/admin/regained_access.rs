@@ -125,3 +125,31 @@ fn exceptions_for_consumers_and_groups_are_reported() {
     let summary = "API key; allow: 10.0.0.0/8 (differs for some consumers)";
     assert_eq!(route["details"]["access"]["summary"], summary);
 }
+
+#[test]
+fn a_blocked_route_is_not_public_but_another_service_can_bypass_it() {
+    let node = node_with_anna();
+    let admin = &node.admin;
+    for (name, path) in [("site", "/"), ("admin", "/admin")] {
+        admin.add(
+            "/services",
+            json!({"name": name, "host": "a.test", "path": path}),
+        );
+        admin.add(
+            &format!("/services/{name}/routes"),
+            json!({"name": name, "paths": [path]}),
+        );
+    }
+    let block = json!({"name": "request-termination", "config": {"status_code": 403}});
+    admin.add("/routes/admin/plugins", block);
+    let route = admin.get("/routes/admin?details=1").expect(200);
+    assert_eq!(
+        route["details"]["access"],
+        json!({"public": false, "summary": "blocked (403)"})
+    );
+    let tried = admin.patch("/routes/admin?dry_run=1", json!({"paths": ["/admn"]}));
+    assert_eq!(
+        tried.expect(200)["bypassed"],
+        json!([{"route": "admin", "through": "site"}])
+    );
+}

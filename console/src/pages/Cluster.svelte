@@ -94,7 +94,7 @@
   const ownId = $derived(ownMember()?.id ?? node.info?.node_id);
   /** Behind a load balancer, `readiness` is that of any node. */
   const ownState = $derived(reports.find(({ id }) => id === ownId)?.state ?? readiness);
-  const lost = $derived(nodes.filter((each) => !each.alive).length);
+  const lost = $derived(Math.max(node.lost.length, nodes.filter((each) => !each.alive).length));
   const behind = $derived(nodes.filter((each) => each.alive && each.lag > 0).length);
   const answer = $derived(
     !isClustered

@@ -41,8 +41,8 @@
     />
     {#if error}<p class="err" role="alert">{error}</p>{/if}
     <p class="hint" id="token-hint">
-      The token of a user of the Admin API. <code>troop admin create NAME</code> on the gateway creates
-      one.
+      The token of a user of the Admin API. <code>troop admin create NAME --role super-admin</code> on
+      the gateway creates one.
     </p>
     <button class="btn solid">Sign in</button>
   </form>

@@ -73,12 +73,13 @@
     const [text, address] = [`Deleted ${name}`, `/cluster/conflicts/${record}`];
     const effect = `This deletes the ${name} that isn't in effect, and all that belongs to it.`;
     try {
-      if (!(await accepted(`Delete ${one}`, [effect]))) return;
+      if (!(await accepted(`Delete ${one}`, [effect, "This can't be reverted."]))) return;
       await request("DELETE", address);
       // no undo: a revert can't restore a duplicate or an orphan
       say({ text });
     } catch (failure) {
-      sayError(failure);
+      const isResolved = (failure as Row).status === 404;
+      sayError(isResolved ? "Nothing was deleted: it is in effect now, or already gone" : failure);
     }
   }
 
@@ -163,7 +164,7 @@
       {#if kindOf(conflict.kind)}
         <a class="btn" href={to(conflict.kind, conflict.id, "edit")}>Edit and keep both</a>
       {/if}
-      <Delete {path} {one} row={current.body} done={() => {}} />
+      <Delete {path} {one} row={current.body} isDuplicate done={() => {}} />
     </div>
   {:else if current !== undefined && conflict.body}
     <p class="dim small">It no longer exists. This was the version of {nodeOf(conflict)}:</p>

@@ -16,8 +16,10 @@
     row: Row;
     done: () => void;
     isSmall?: boolean;
+    /** Whether another entity has one of its unique values, after a conflict in a cluster. */
+    isDuplicate?: boolean;
   }
-  let { path, one, row, done, isSmall = false }: Props = $props();
+  let { path, one, row, done, isSmall = false, isDuplicate = !!row._conflict }: Props = $props();
 
   let dialog: HTMLDialogElement;
   let requests: Row[] = [];
@@ -120,7 +122,11 @@
   {/if}
   {#if !isReady && !error}<p class="dim" role="status">Checking what this affects…</p>{/if}
   {#each effects as effect}<p class="note warn">{effect}</p>{/each}
-  {#if !writes.divert}
+  {#if isDuplicate}
+    <p class="note warn">
+      A revert only works while no other {one} has the same name. To keep both, rename one.
+    </p>
+  {:else if !writes.divert}
     <p class="mid">
       {mayRevert() ? "You can revert this in Changes." : "Only an admin can revert this."}
     </p>

@@ -42,7 +42,7 @@
       {const id = $derived((change.folded && change.group) || change.id)}
       <div class="line">
         <span class="dim small"><Time at={change.at} /></span>
-        <a class="cut" href={to("changes", id)}>
+        <a class="cut" href={to("changes", id)} title={summary(change, !!row)}>
           {#if causedBy([id, change.id])}<Status is="bad" label="followed by a problem" />{/if}
           {summary(change, !!row)}
         </a>

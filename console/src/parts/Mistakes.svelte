@@ -2,14 +2,13 @@
   import { all, apiPath, get, type Row } from "../api.svelte";
   import { listed } from "../confirm.svelte";
   import { labelOf } from "../format";
-  import { lacksOptions, mistakesOf, needsCredential } from "./mistakes";
+  import { lacksOptions, mistakesOf } from "./mistakes";
 
   /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
   let { schema, plugin, row }: { schema: string; plugin?: string; row: Row } = $props();
 
   const route = $derived(schema === "routes" ? row.id : row.route?.id);
   const service = $derived(row.service?.id);
-  const isAuth = $derived(needsCredential({ ...row, name: plugin }));
   const isCors = $derived(plugin === "cors" && row.enabled !== false);
   const missesPreflights = $derived(schema === "routes" && lacksOptions(row));
 
@@ -21,7 +20,7 @@
 
   async function routes(): Promise<Row[]> {
     if (route) return [await get(apiPath`/routes/${route}`)];
-    return service ? all(apiPath`/services/${service}/routes`) : [];
+    return all(service ? apiPath`/services/${service}/routes` : "/routes");
   }
 
   function addOptions(names: string): string {
@@ -29,11 +28,6 @@
   }
 
   async function conflict(): Promise<string> {
-    if (isAuth) {
-      const others = (await plugins()).filter((own) => own.name !== plugin && needsCredential(own));
-      const names = listed(others.map(({ name }) => name));
-      return names && `Requests must pass both ${plugin} and ${names}, not just one of them.`;
-    }
     if (isCors) {
       const names = listed((await routes()).filter(lacksOptions).map(labelOf));
       return names && addOptions(`the methods of ${names}`);

@@ -24,11 +24,10 @@
 
   const loading = keepFresh(async () => {
     const found = scope === "route" ? await allowed(get(`${path}/effective`), null) : null;
-    const reading = all(`${path}/plugins?details=1`);
-    const attached = await (found ? allowed(reading, []) : reading);
+    const attached = found && !pending.size ? [] : await all(`${path}/plugins?details=1`);
     const others = scope === "route" && !found ? await ofService() : [];
     lines = found
-      ? withAttached(effective(found), attached.map(own))
+      ? withPending(effective(found), attached.map(own))
       : [...attached, ...others].map(own);
     isEffective = !!found;
   });
@@ -42,8 +41,8 @@
     return general.map((plugin) => ({ ...plugin, scope: { service } }));
   }
 
-  /** Adds pending changes, and own plugins that don't run, such as those for other protocols. */
-  function withAttached(running: Line[], attached: Line[]): Line[] {
+  /** The node only knows the order of the plugins that are in effect. */
+  function withPending(running: Line[], attached: Line[]): Line[] {
     const kept = running.flatMap((line) => {
       const change = pending.of(line.plugin.id);
       if (!change) return [line];
@@ -52,11 +51,7 @@
       return [{ ...line, plugin: { ...line.plugin, enabled: change.after.enabled }, note }];
     });
     const ids = new Set(kept.map(({ plugin }) => plugin.id));
-    const added = attached
-      .filter(({ plugin }) => !ids.has(plugin.id))
-      .map((line) =>
-        pending.affects(line.plugin.id) ? line : { ...line, note: "Doesn't run on this route" },
-      );
+    const added = attached.filter(({ plugin }) => pending.of(plugin.id) && !ids.has(plugin.id));
     return [...kept, ...added];
   }
 

@@ -59,7 +59,11 @@
         </p>
         <span class="since">
           {#if problem.since}
-            <time title={utc(problem.since)}>For {elapsed(clock.now - problem.since)}</time>
+            <time title={utc(problem.since)}>
+              {problem.hasEnded
+                ? `Began ${elapsed(clock.now - problem.since)} ago`
+                : `For ${elapsed(clock.now - problem.since)}`}
+            </time>
           {/if}
         </span>
         <span class="acts">

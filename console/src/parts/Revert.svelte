@@ -1,7 +1,7 @@
 <script lang="ts">
   import { tick } from "svelte";
   import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
-  import { CHANGED, effectsOfRevert, gistOf, restoredPublic } from "../confirm.svelte";
+  import { CHANGED, effectsOfRevert, gistOf } from "../confirm.svelte";
   import { capitalized, number, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { nameOfChanged } from "../references";
@@ -124,8 +124,7 @@
         loadFormat(),
       ]);
       if (own !== turn) return false;
-      effects = [restoredPublic(tried), ...texts].filter(Boolean);
-      [restored, total, later, isReady] = [rows, tried.total, newer, true];
+      [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
       return !!dialog?.open;
     } catch (failure) {
       if (own === turn) explain(failure);

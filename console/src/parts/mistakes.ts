@@ -1,9 +1,7 @@
 // Valid configurations that rarely do what people mean.
 
 import type { Row } from "../api.svelte";
-
-/** These reject each request without their own kind of credential, unless they have `anonymous`. */
-const AUTH = /^((basic|hmac|key|ldap|mtls)-auth|key-auth-enc|jwt|oauth2)$/;
+import { node } from "../state.svelte";
 
 /** YAML can have anything in place of a list. */
 function items(list: unknown): unknown[] {
@@ -15,13 +13,16 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
   targets: ({ target }) => [
     String(target).includes("://") &&
       "A target is a host and a port, such as 10.0.0.1:8080. Leave out http:// and the path.",
+    /^[\w.-]+$/.test(target ?? "") && "Without a port, the target gets port 8000.",
   ],
   services: ({ protocol, port, ca_certificates, tls_verify }) => [
     ["https 80", "http 443"].includes(`${protocol} ${port}`) &&
       `The port is ${port}, but ${protocol} usually needs ${protocol === "http" ? 80 : 443}. ` +
         "If the host is an upstream, check the ports of its targets instead.",
     items(ca_certificates).length > 0 &&
-      !tls_verify &&
+      !(
+        tls_verify ?? [true, "on"].includes(node.info?.configuration.nginx_proxy_proxy_ssl_verify)
+      ) &&
       "CA certificates don't turn on verification by themselves. Set tls_verify to true.",
   ],
   upstreams: ({ algorithm, hash_on }) => [
@@ -43,10 +44,6 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
 
 export function mistakesOf(name: string, row: Row): string[] {
   return (CHECKS[name]?.(row) ?? []).filter((text) => text !== false);
-}
-
-export function needsCredential({ name, config, enabled }: Row): boolean {
-  return AUTH.test(name) && enabled !== false && !config?.anonymous;
 }
 
 /** Whether a route's methods keep it from matching the preflight requests of browsers. */

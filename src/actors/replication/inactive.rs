@@ -54,7 +54,7 @@ impl Replication {
     }
 }
 
-fn inactive_row(status: &RecordStatus) -> Option<Row> {
+pub(super) fn inactive_row(status: &RecordStatus) -> Option<Row> {
     let record = status.record.as_ref().filter(|_| !status.effective)?;
     records::row(record, &[]).ok()
 }

@@ -16,6 +16,7 @@ use cluster::record::RecordVersion;
 use cluster::{ClusterError, NodeStopped};
 use schema::{EntitySchema, Object, Value};
 
+use super::inactive::inactive_row;
 use super::{Replication, records, send};
 use crate::actors::authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt, validate};
 use crate::catalog::{Catalog, Change, Edit, Plan, Row, RowKey, WriteError, Written};
@@ -146,13 +147,6 @@ impl Replication {
             )));
         }
         let RowKey::Id(id) = key else { return Ok(None) };
-        let inactive = self.inactive(entity, *id).await;
-        if let Some(row) = inactive.map_err(AttemptError::Rejected)?
-            && let Some(guard) = &origin.guard
-        {
-            let checked = guard.check_inactive(&row, &self.configuration.catalog());
-            checked.map_err(AttemptError::Rejected)?;
-        }
         let conflicts = self.handle.conflicts().await.map_err(stopped)?;
         let mut keys = vec![records::key(entity, *id)];
         let mut at = 0;
@@ -162,6 +156,13 @@ impl Replication {
                 if status.missing.contains(&parent) && !keys.contains(&status.key) {
                     keys.push(status.key.clone());
                 }
+            }
+        }
+        if let Some(guard) = &origin.guard {
+            let deleted = conflicts.iter().filter(|status| keys.contains(&status.key));
+            for row in deleted.filter_map(inactive_row) {
+                let checked = guard.check_inactive(&row, &self.configuration.catalog());
+                checked.map_err(AttemptError::Rejected)?;
             }
         }
         let mut drafts = Vec::with_capacity(keys.len());

@@ -211,6 +211,11 @@ fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, W
 
 /// Names the later changes that prevent a revert.
 async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) -> AdminResponse {
+    if error.is_unique_violation() {
+        return AdminResponse::from(error).hint(
+            "another entity has this value now; rename or delete that one, then revert again",
+        );
+    }
     if error.is_missing_entity() {
         return AdminResponse::from(error).hint(
             "another change uses these entities or has deleted one that they need; find it with \
