@@ -150,6 +150,31 @@ async function unbalanced(rows: Row[]): Promise<string> {
   return `No upstream is called ${hosts}. Requests will go to this host, no longer to ${old}.`;
 }
 
+/** Says which services get an upstream without targets, by its new name or their new host. */
+async function withoutTargets(rows: Row[]): Promise<string[]> {
+  const names = rows.flatMap(({ entity, before, after }) => {
+    const field = entity === "upstreams" ? "name" : entity === "services" && before && "host";
+    return field && after && before?.[field] !== after[field] ? after[field] : [];
+  });
+  if (!names.length) return [];
+  const upstreams = (await afterwards(rows, "/upstreams")).filter(({ name }) =>
+    names.includes(name),
+  );
+  const services = upstreams.length ? await afterwards(rows, "/services") : [];
+  const texts = upstreams.map(async ({ id, name }) => {
+    const users = services.filter(({ host, enabled }) => enabled && host === name).map(nameOf);
+    if (!users.length || rows.some(({ after }) => after?.upstream?.id === id)) return "";
+    const isNew = rows.some((row) => row.id === id && !row.before);
+    const targets = isNew ? [] : await allowed(all(`/upstreams/${id}/targets`), null);
+    if (!targets || targets.some(({ weight }: Row) => weight)) return "";
+    return (
+      `Requests to ${listed(users)} will fail with 503 until the upstream ${name} has a target. ` +
+      "To avoid this, add targets to an upstream with an unused name, then make it the host."
+    );
+  });
+  return Promise.all(texts);
+}
+
 /** Says which services get a protocol that Troop doesn't speak. */
 function unsupported(rows: Row[]): string {
   const protocols = rows
@@ -265,7 +290,7 @@ async function drained(rows: Row[]): Promise<string[]> {
   return Promise.all(texts);
 }
 
-/** What the change of a dry run means for requests. */
+/** What the change of a dry run means for requests. Forms only ask for it if `needsCheck`. */
 export async function effectsOf(tried: Row): Promise<string[]> {
   const { rows, total } = tried;
   const moved = new Set(tried.bypassed?.map(({ route }: Row) => route));
@@ -280,6 +305,7 @@ export async function effectsOf(tried: Row): Promise<string[]> {
     brokenReferences(tried),
     dangling(tried),
     unbalanced(rows),
+    withoutTargets(rows),
     unsupported(rows),
     uncertified(rows),
   ]);

@@ -50,6 +50,8 @@ export function healthHints({ active, passive }: Row, recovery = 0): string[] {
   const hints = [];
   if (shouldMark && toMark.length) {
     hints.push(`Active checks never mark a target unhealthy. Set ${toMark.join(" and ")} above 0.`);
+  } else if (shouldMark && !unhealthy.tcp_failures && !passive?.unhealthy?.tcp_failures) {
+    hints.push("Failed connections don't count. Set active.unhealthy.tcp_failures above 0.");
   }
   if (toRecover.length && (passiveMarks ? !(recovery > 0) : shouldMark)) {
     hints.push(

@@ -116,6 +116,7 @@ test("the page and form of an upstream say what its health checks lack", async (
       { active: { healthy: interval, unhealthy: { ...interval, ...failures } } },
       /never recover.*Set active.healthy.successes above/,
     ],
+    [{ active: { healthy: interval, unhealthy: { http_failures: 1 } } }, /connections don't count/],
     [{ passive: { unhealthy: failures } }, /never recover.*unhealthy.interval and/],
     [{ active: { healthy: interval } }, /never mark .*tcp_failures/],
     [{ active: { unhealthy: failures } }, /never mark .*active.healthy.interval/],
@@ -165,5 +166,26 @@ test("a second credential, a lower weight and a higher threshold need an answer"
   await page.getByRole("row", { name: "127.0.0.1:8" }).getByRole("link").last().click();
   await page.locator("input[id$='weight']").fill("50");
   await asks("thin needs more than 40%");
+  await close(page);
+});
+
+test("an empty upstream only takes a service's requests after a question", async () => {
+  await node.add("/services", { name: "direct", host: "direct.test" });
+  const page = await open(browser, node, "/create/upstreams");
+  await page.locator("[id='entity.name']").fill("direct.test");
+  await page.locator(".savebar .solid").click();
+  await page.getByText("Requests to direct will fail with 503").waitFor();
+  await close(page);
+});
+
+test("a route that a missing slash bypasses is marked", async () => {
+  await node.add("/services", { name: "api", host: "api.test" });
+  await node.add("/services/api/routes", { name: "outer", paths: ["/api"] });
+  await node.add("/services/api/routes", { name: "inner", paths: ["/api/admin"] });
+  await node.add("/routes/inner/plugins", { name: "key-auth" });
+  const page = await open(browser, node, "/services?q=api");
+  await page.getByText("May be public as /apiadmin").waitFor();
+  await node.send("PATCH", "/routes/outer", { paths: ["/api/"] });
+  await page.getByText("May be public").waitFor({ state: "detached" });
   await close(page);
 });

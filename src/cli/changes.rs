@@ -315,6 +315,10 @@ fn warnings_of(tried: &Value) -> Vec<String> {
     let texts = [
         ("made_public", "this makes these routes public"),
         (
+            "more_credentials",
+            "requests to these routes must pass every authentication plugin",
+        ),
+        (
             "made_closed",
             "acl will reject all requests to these routes",
         ),

@@ -43,6 +43,8 @@ pub struct RouteAccess {
     pub is_public: bool,
     /// Whether all requests are rejected, because `acl` gets neither a consumer nor groups.
     pub is_closed: bool,
+    /// Whether it would be public, but a plugin answers all requests with 4xx.
+    pub is_blocked: bool,
     /// `API key`, `public`
     pub summary: String,
 }
@@ -148,7 +150,7 @@ impl Snapshot {
             && plan.stops(None, &self.catalog)
             && let Some(status) = plugins.blocking_status()
         {
-            access.is_public = false;
+            (access.is_public, access.is_blocked) = (false, true);
             access.summary = format!("blocked ({status})");
         }
         for restriction in plugins.summaries(Purpose::Restriction) {
@@ -194,6 +196,7 @@ impl RouteAccess {
             return Self {
                 is_public: false,
                 is_closed,
+                is_blocked: false,
                 summary: "closed, no authentication plugin".to_owned(),
             };
         }
@@ -208,6 +211,7 @@ impl RouteAccess {
         Self {
             is_public,
             is_closed,
+            is_blocked: false,
             summary,
         }
     }

@@ -69,7 +69,7 @@
   {#if health.isLocal}
     <p class="dim">
       This page shows only {ownName()}. Other nodes with the same database have their own alerts and
-      traffic.
+      traffic. A load balancer without sticky sessions mixes them.
     </p>
   {/if}
 </div>

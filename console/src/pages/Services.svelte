@@ -20,6 +20,7 @@
   } from "../format";
   import { pageOf } from "../kinds";
   import { health, problemOf } from "../live.svelte";
+  import { slashBypasses } from "../parts/bypasses";
   import Bulk from "../parts/Bulk.svelte";
   import { exported, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
@@ -149,6 +150,12 @@
   const views = $derived(VIEWS.filter(([name]) => hasDetails || !DETAILED.includes(name)));
   /** In place of details. Routes that aren't served have none. */
   const unknown = $derived(hasDetails ? "–" : "Hidden");
+
+  const bypasses = $derived(slashBypasses(routes, byId));
+  function accessOf({ id, details }: Row): string | undefined {
+    const [path, summary] = [bypasses.get(id), details?.access.summary];
+    return path ? `may be public as ${path}; otherwise ${summary}` : summary;
+  }
 
   function isDisabled(route: Row): boolean {
     return byId.get(route.service?.id)?.enabled === false;
@@ -300,7 +307,7 @@
       route.methods,
       route.hosts,
       route.expression ?? route.paths,
-      route.details?.access.summary ?? (isDisabled(route) ? "disabled" : hidden),
+      accessOf(route) ?? (isDisabled(route) ? "disabled" : hidden),
       route.details ? (route.details.rate_limit ?? "none") : hidden,
       route.details?.plugins ?? hidden,
       route.tags,
@@ -420,9 +427,9 @@
               <code>{match(route)}</code>
               <span class="dim small">{rest}</span>
             </td>
-            <td class={{ warn: isOpen }} title={details?.access.summary}>
+            <td class={{ warn: isOpen || bypasses.has(route.id) }} title={accessOf(route)}>
               {#if !details}<span class="dim">{unknown}</span>
-              {:else}{capitalized(details.access.summary)}{/if}
+              {:else}{capitalized(accessOf(route)!)}{/if}
             </td>
             <td class={["above-900", { warn: isOpen }]} title={details?.rate_limit}>
               {#if !details}<span class="dim">{unknown}</span>

@@ -431,7 +431,7 @@
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
       if (kind.path === "acls") return confirmed("Add to group", change);
       // a plugin may already name a consumer as its anonymous one
-      if (["consumers", "routes", "services"].includes(kind.path))
+      if (["consumers", "routes", "services", "upstreams"].includes(kind.path))
         return confirmed(`Create ${kind.one}`, change);
       return kind.path !== "plugins" || confirmed(`Add ${plugin}`, change, reach);
     }

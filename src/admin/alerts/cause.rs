@@ -23,6 +23,10 @@ pub const MAX_DISTANCE: u64 = 120_000;
 /// for each entity.
 const MAX_CHANGES: usize = 5_000;
 const MAX_ROWS: usize = 5_000;
+/// In a larger change, these entities come first, so that thousands of consumers don't hide them.
+const CORE: [&str; 5] = ["routes", "services", "upstreams", "targets", "plugins"];
+/// How many rows of a change are read to find them.
+const MAX_READ: usize = 50_000;
 /// Maximum number of rows of all these changes.
 const MAX_TOTAL: usize = 20_000;
 /// Fields without an effect on requests.
@@ -202,7 +206,16 @@ fn read(
         if total >= MAX_TOTAL {
             break;
         }
-        let rows = history.rows(&change, MAX_ROWS)?;
+        let has_core = CORE.iter().any(|name| change.rows.contains_key(*name));
+        let mut rows = history.rows(&change, if has_core { MAX_READ } else { MAX_ROWS })?;
+        if rows.len() > MAX_ROWS {
+            rows.sort_by_key(|row| {
+                CORE.iter()
+                    .position(|name| *name == row.entity.name)
+                    .unwrap_or(CORE.len())
+            });
+            rows.truncate(MAX_ROWS);
+        }
         total += rows.len();
         changes.push((change, rows));
     }

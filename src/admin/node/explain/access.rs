@@ -47,7 +47,7 @@ fn of_route(
     };
     let plugins = snapshot.effective_plugins(Some(entry), client);
     let access = snapshot.access(Some(entry), &plugins);
-    let mut admission = match access.is_public {
+    let mut admission = match access.is_public || access.is_blocked {
         true => ConsumerAdmission::Allowed,
         false => identity.admission,
     };
