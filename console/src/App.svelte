@@ -278,6 +278,11 @@
         <p class="note warn lost">
           This node can't reach {health.cutOffFrom}. Changes made there may be missing here.
         </p>
+      {:else if connection.mixedUntil > connection.respondedAt}
+        <p class="note warn lost">
+          Several nodes respond at this address, so their alerts and metrics are mixed. Enable
+          sticky sessions in the load balancer, or use a node's own address.
+        </p>
       {/if}
       <Pending />
       {#key page}

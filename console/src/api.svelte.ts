@@ -22,6 +22,8 @@ const POLL_TIMEOUT = 7_000;
 const [TICK, QUIET_TICKS, PATIENT_TICKS] = [450, 4, 5];
 /** How soon the page is loaded again after a server error, in milliseconds. */
 const RELOAD_PAUSE = 10_000;
+/** How long figures may be mixed after nodes have responded in turn, in milliseconds. */
+const MIXED_FOR = 60_000;
 /** How a node says that its Admin API is closed, and what it responds to even then. */
 const OUTDATED = "the node may not have the current configuration: ";
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
@@ -46,6 +48,8 @@ export const connection = $state({
   /** Whether a proxy has responded instead, in a way that suggests that it wants a sign-in. */
   isIntercepted: false,
   respondedAt: 0,
+  /** Until when it is shown that several nodes respond in turn. */
+  mixedUntil: 0,
   /** Whether the sign-in page is needed. */
   needsToken: false,
   /** Whether the page is being loaded again for another user, so that edits aren't protected. */
@@ -130,6 +134,19 @@ function hasJson(headers: Headers): boolean {
   return !!headers.get("content-type")?.startsWith("application/json");
 }
 
+/** The nodes that have responded, the last one, and since when it does. */
+const nodeIds = new Set<string>();
+let [nodeId, switchedAt] = ["", 0];
+
+/** A restart can change the ID too, but only behind a load balancer does an earlier one return. */
+function noteNode(id: string, sent: number): void {
+  // nodes of a cluster send 1, and a node that is being replaced may respond late
+  if (id === "1" || id === nodeId || sent <= switchedAt) return;
+  [nodeId, switchedAt] = [id, Date.now()];
+  if (nodeIds.has(id)) connection.mixedUntil = switchedAt + MIXED_FOR;
+  nodeIds.add(id);
+}
+
 let reload = 0;
 
 function reloadLater(): void {
@@ -149,12 +166,14 @@ async function exchange(
   // `AbortSignal.timeout` would wake the page up after each request
   const late = new AbortController();
   const timer = setTimeout(() => late.abort(), timeout);
+  const sent = Date.now();
   try {
     response = await fetch(url, { signal: late.signal, redirect: "manual", ...options });
     // a redirect has status 0
     connection.isIntercepted = !isFromGateway(response) && response.status <= 403;
     if (!isFromGateway(response)) throw new Error();
     silence = 0;
+    noteNode(response.headers.get("X-Troop-Console") ?? "1", sent);
     text = await response.text();
   } catch {
     connection.lostAt ||= Date.now();

@@ -244,13 +244,22 @@ function isAvailable(targets: Row[], threshold: number): boolean {
   return 100 * weightOf(targets.filter(isUsable)) > threshold * weightOf(targets);
 }
 
+/** A drained target has no health on a node, but gets its last one back with its weight. */
+function undrained(node: Row): Row {
+  const wasDown = ({ transitions }: Row) => transitions?.at(-1)?.healthy === false;
+  return node.addresses.length && node.addresses.every(wasDown)
+    ? { ...node, state: "UNHEALTHY" }
+    : node;
+}
+
 /** An upstream's targets after a change. Those with a new address count as healthy. */
 function targetsAfter(targets: Row[], rows: Row[]): Row[] {
   const changed = rows.flatMap(({ id, after, isMarked }) => {
     const known = targets.find((each) => each.id === id);
     if (isMarked) return known ? { ...known, isMarked } : [];
-    const isSame = known?.weight && known.target === after?.target;
-    return after ? { ...after, nodes: isSame ? known!.nodes : [] } : [];
+    if (!after) return [];
+    if (!known || known.target !== after.target) return { ...after, nodes: [] };
+    return { ...after, nodes: known.weight ? known.nodes : known.nodes.map(undrained) };
   });
   return [...targets.filter(({ id }) => !rows.some((row) => row.id === id)), ...changed];
 }
@@ -290,7 +299,7 @@ async function drained(rows: Row[]): Promise<string[]> {
   return Promise.all(texts);
 }
 
-/** What the change of a dry run means for requests. Forms only ask for it if `needsCheck`. */
+/** What the change of a dry run means for requests. */
 export async function effectsOf(tried: Row): Promise<string[]> {
   const { rows, total } = tried;
   const moved = new Set(tried.bypassed?.map(({ route }: Row) => route));
@@ -425,15 +434,4 @@ export async function confirmed(
     const [tried] = await request(method, `${path}?dry_run=1`, body);
     return [effect, ...(await effectsOf(tried))].filter(Boolean);
   });
-}
-
-/** Whether these edits of an entity can have effects to ask about. */
-export function needsCheck(collection: string, edits: Row): boolean {
-  const decides = ["plugins", "routes", "consumers", "consumer_groups", "acls", "rbac/users"];
-  // others may use these names; nothing uses that of a service
-  const names = collection === "services" ? ["host", "protocol"] : ["name", "prefix", "snis"];
-  return (
-    decides.includes(collection) ||
-    ["enabled", "weight", "healthchecks", ...names].some((name) => name in edits)
-  );
 }

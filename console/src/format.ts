@@ -171,6 +171,8 @@ export function nameOf(row: Row): string {
     // the `name` of a vault is its kind
     row.prefix ??
     row.name ??
+    // an unnamed route in an explanation
+    row.label ??
     row.username ??
     row.custom_id ??
     row.target ??

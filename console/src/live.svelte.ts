@@ -31,6 +31,8 @@ export interface Problem {
   isChangeHidden?: boolean;
   /** Whether the entity no longer exists. */
   isDeleted?: boolean;
+  /** The route that gets the requests of a deleted one. */
+  successor?: string | null;
   /** Whether the latest requests are fine again. */
   hasEnded?: boolean;
   /** Whether no request has finished lately, so that nobody knows whether it goes on. */
@@ -133,6 +135,7 @@ function ofAlert(alert: Row): Problem {
     name: name ?? address ?? id.slice(0, 8),
     address: page && !isDeleted ? pageOf(kind, { id }) : to(section) + filter,
     isDeleted,
+    successor: isDeleted ? alert.extent.route : null,
     hasEnded: alert.extent?.ongoing === false,
     isIdle: !!alert.extent?.idle,
     section,
@@ -233,11 +236,36 @@ const MAX_SILENCE = 20_000;
 /** Lists are loaded again at most this often, in milliseconds. */
 const PAUSE = 3_000;
 
-/** While the page is visible, shows news as soon as the gateway has them. */
+/** What the window that has the stream tells the others. */
+interface RelayedEvents {
+  /** When it connected. */
+  since: number;
+  /** Missing when it has just connected, and when it leaves. */
+  events?: string[];
+  isLeaving?: boolean;
+}
+
+/**
+ * While the page is visible, shows news as soon as the gateway has them. Browsers have only six
+ * connections to a server, so the window that connected last relays its stream to the others.
+ * (Web Locks would need HTTPS.)
+ */
 export function followEvents(): () => void {
   let connected: AbortController | null = null;
   let retry = 0;
   let reload = 0;
+  const windows = new BroadcastChannel(`${base}events`);
+  /** When this window connected. 0 if it leaves that to another. */
+  let since = 0;
+
+  windows.onmessage = ({ data }: MessageEvent<RelayedEvents>) => {
+    if (document.visibilityState !== "visible" || data.since < since) return;
+    connected?.abort();
+    since = 0;
+    reconnectIn(data.isLeaving ? SHORT_PAUSE : MAX_SILENCE);
+    if (data.events) data.events.forEach(receive);
+    else reloadSoon();
+  };
 
   function reloadSoon() {
     reload ||= window.setTimeout(() => {
@@ -263,6 +291,9 @@ export function followEvents(): () => void {
 
   async function follow(signal: AbortSignal): Promise<number> {
     if (!connection.includesAllRows) return LATER;
+    // the fraction decides between windows that connect at the same time
+    since = Date.now() + Math.random();
+    windows.postMessage({ since });
     const headers = { ...sessionHeader(), Accept: "text/event-stream" };
     const response = await fetch(`${base}api/events`, { headers, signal, redirect: "manual" });
     if (!response.ok && connection.lostAt) return SHORT_PAUSE;
@@ -277,6 +308,7 @@ export function followEvents(): () => void {
       const events = (rest + value).split("\n\n");
       rest = events.pop() ?? "";
       events.forEach(receive);
+      windows.postMessage({ since, events });
     }
   }
 
@@ -292,13 +324,14 @@ export function followEvents(): () => void {
   }
 
   function stop() {
+    if (since) windows.postMessage({ since, isLeaving: true });
+    since = 0;
     connected?.abort();
     clearTimeout(retry);
     clearTimeout(reload);
     reload = 0;
   }
 
-  /** Browsers have few connections to a server, so that hidden pages may not keep one. */
   function watch() {
     stop();
     if (document.visibilityState === "visible") void connect();
@@ -308,6 +341,7 @@ export function followEvents(): () => void {
   addEventListener("visibilitychange", watch);
   return () => {
     stop();
+    windows.close();
     removeEventListener("visibilitychange", watch);
   };
 }

@@ -7,9 +7,17 @@ import { kindOf, noun } from "./kinds";
 import { keyBy, nameBy } from "./state.svelte";
 
 /** The entities that contain a text. */
-export async function candidates(reference: string, text: string): Promise<Row[]> {
+export async function candidates(reference: string, text: string, size = 20): Promise<Row[]> {
   const path = kindOf(reference)?.path ?? reference;
-  return (await get(apiPath`/${path}?size=20&total=1&q=${text}`)).data;
+  // in `GET shop.test/cart`, methods aren't searched, and the host and path are separate fields
+  const q =
+    path === "routes"
+      ? text
+          .replace(/^[A-Z,]+ /, "")
+          .replace(/~?\//, " $&")
+          .trim()
+      : text;
+  return (await get(apiPath`/${path}?size=${String(size)}&total=1&q=${q}`)).data;
 }
 
 /** The entity with this name or ID. Throws an error with a message for people. */
@@ -21,8 +29,12 @@ export async function lookUp(reference: string, name: string): Promise<{ id: str
     if (!(error instanceof ApiError && [400, 404].includes(error.status))) throw error;
   }
   // some are known by something else, such as a custom ID
-  const found = (await candidates(reference, name)).filter((row) => nameOf(row) === name);
+  const found = (await candidates(reference, name, 1_000)).filter((row) =>
+    [labelOf(row), nameOf(row)].includes(name),
+  );
   if (found.length === 1) return { id: found[0].id };
+  if (found.length)
+    throw new Error(`More than one ${noun(reference)} is called ${name}. Use its ID.`);
   throw new Error(`There is no ${noun(reference)} called ${name}`);
 }
 

@@ -443,6 +443,16 @@ export function placed(fields: Field[], errors: unknown): Row {
   for (const message of [ofChecks].flat() as string[]) {
     // the field that the condition requires has an error that says more
     if (hasOwn && message.startsWith("failed conditional validation")) continue;
+    // it quotes the expression, whose words aren't fields
+    const syntax = message.match(/^Router Expression failed validation: (?!cannot set)(.+)/s);
+    if (syntax && fields.some(({ name }) => name === "expression")) {
+      mark(
+        result,
+        "expression",
+        syntax[1].replace(/^ *--> (\d+):(\d+).*?\n += /s, "Line $1, column $2: "),
+      );
+      continue;
+    }
     const quoted = named(message.match(/(?<=')[\w.]+(?=')/g));
     const [first, ...others] = quoted.length ? quoted : named(message.match(/\w+/g)).slice(0, 1);
     if (first) mark(result, first, message);

@@ -91,8 +91,8 @@ export async function saySaved(
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const missing = nodes ? +nodes[1] - +nodes[0] : 0;
   // a frozen or slow node isn't known to be lost
-  const others = missing === node.lost.length ? node.lost.join(", ") : "The rest";
-  const late = missing ? `. ${others} will catch up.` : "";
+  const others = missing === node.lost.length ? node.lost.join(", ") : "the rest";
+  const late = missing ? `. Not confirmed by ${others}.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };
   say({ text, undo: !!last.change });

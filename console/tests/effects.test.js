@@ -530,6 +530,29 @@ test("too few failures for an alert aren't called healthy", async (t) => {
   await close(page);
 });
 
+test("rejecting most requests isn't called healthy", async (t) => {
+  const node = await gateway(t);
+  await node.add("/plugins", { name: "ip-restriction", config: { allow: ["192.0.2.1"] } });
+  await sendRequests(node);
+  const page = await open(browser, node, "/");
+  await page.getByRole("heading", { name: "most requests are rejected" }).waitFor();
+  await close(page);
+});
+
+test("a failing route that a sync has renamed counts once", async (t) => {
+  const page = await open(browser, await gateway(t), "/");
+  const at = new Date().toISOString();
+  const common = { severity: "failing", since: at, message: "" };
+  const data = [
+    ["old", "lost_requests", { deleted: true, route: "new" }],
+    ["new", "failures", {}],
+  ].map(([id, rule, extent]) => ({ ...common, id, rule, extent, entity: { kind: "routes", id } }));
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { at, data } }));
+  await page.reload();
+  await page.getByRole("heading", { name: "1 route failing" }).waitFor();
+  await close(page);
+});
+
 test("plugins are found by the usual words for them", async (t) => {
   const node = await gateway(t);
   const page = await open(browser, node, "/plugins");

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before } from "node:test";
-import { certificate, close, launch, open, start, test } from "./support.js";
+import { certificate, close, launch, open, settle, start, test } from "./support.js";
 
 let browser;
 let node;
@@ -27,6 +27,9 @@ test("an upstream only falls below its threshold after a question, and says so",
   const question = page.locator("dialog", { hasText: "pool needs more than 60%" });
   await question.getByRole("button", { name: "Mark unhealthy" }).click();
   await page.getByText("Requests fail with 503 until more than 60%").waitFor();
+  await node.send("PATCH", "/upstreams/pool/targets/127.0.0.1:9", { weight: 0 });
+  await page.getByRole("button", { name: "Use again" }).click();
+  await question.getByRole("button", { name: "Stop draining" }).click();
   await close(page);
 });
 
@@ -89,6 +92,11 @@ test("a renewal warns of a missing chain, and takes its files in any order", asy
   await page.getByText("The intermediate certificates are missing").waitFor();
   await page.locator("[type=file]").setInputFiles([issuer.cert, own.cert, own.key].map(file));
   await page.getByRole("row", { name: "Chain 1 intermediate 1 intermediate" }).waitFor();
+  const unfit = [own.cert, issuer.cert, certificate(["other.test"], 90).key];
+  await page.locator("[type=file]").setInputFiles(unfit.map(file));
+  await page.getByRole("dialog").getByRole("alert").waitFor();
+  await settle(page);
+  assert.equal(await page.getByLabel("private key as text").inputValue(), unfit.join(""));
   await close(page);
 });
 
@@ -178,14 +186,47 @@ test("an empty upstream only takes a service's requests after a question", async
   await close(page);
 });
 
-test("a route that a missing slash bypasses is marked", async () => {
-  await node.add("/services", { name: "api", host: "api.test" });
-  await node.add("/services/api/routes", { name: "outer", paths: ["/api"] });
-  await node.add("/services/api/routes", { name: "inner", paths: ["/api/admin"] });
-  await node.add("/routes/inner/plugins", { name: "key-auth" });
-  const page = await open(browser, node, "/services?q=api");
-  await page.getByText("May be public as /apiadmin").waitFor();
-  await node.send("PATCH", "/routes/outer", { paths: ["/api/"] });
-  await page.getByText("May be public").waitFor({ state: "detached" });
+test("the list of upstreams counts drained targets", async () => {
+  await node.add("/upstreams", { name: "resting" });
+  for (const weight of [0, 1])
+    await node.add("/upstreams/resting/targets", { target: `127.0.0.1:8${weight}`, weight });
+  const page = await open(browser, node, "/upstreams");
+  await page.getByRole("row", { name: /resting 1 target, not checked, 1 drained/ }).waitFor();
+  await close(page);
+});
+
+test("forms know an unnamed route by its address", async () => {
+  const route = await node.add("/routes", {
+    methods: ["GET"],
+    hosts: ["a.test"],
+    paths: ["/demo"],
+  });
+  const other = await node.add("/routes", { paths: ["/demo"] });
+  const { id } = await node.add(`/routes/${other.id}/plugins`, { name: "correlation-id" });
+  for (const [label, wanted] of [
+    ["GET a.test/demo", route],
+    ["/demo", other],
+  ]) {
+    const page = await open(browser, node, `/plugins/${id}/edit`);
+    await page.getByRole("combobox", { name: "Route" }).fill(label);
+    const saved = page.waitForResponse(
+      (each) => each.request().method() === "PATCH" && !each.url().includes("dry_run"),
+    );
+    await page.getByRole("button", { name: "Save changes" }).click();
+    assert.equal((await (await saved).json()).route.id, wanted.id);
+    await close(page);
+  }
+});
+
+test("an expression's syntax error is shown at its field", async (t) => {
+  const own = await start({ KONG_ROUTER_FLAVOR: "expressions" });
+  t.after(() => own.stop());
+  await own.add("/routes", { name: "typed", expression: 'http.path == "/a"' });
+  const page = await open(browser, own, "/routes/typed/edit");
+  const field = page.getByRole("textbox", { name: "Expression" });
+  await field.fill("http.headers.a = 1");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("Line 1, column 16: expected binary_operator").waitFor();
+  assert.equal(await field.getAttribute("aria-invalid"), "true");
   await close(page);
 });

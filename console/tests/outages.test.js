@@ -1,5 +1,6 @@
 // What the console does if a proxy responds instead of the gateway, or a response is lost.
 
+import assert from "node:assert/strict";
 import { after, before } from "node:test";
 import { close, launch, open, settle, start, test } from "./support.js";
 
@@ -79,5 +80,49 @@ test("a new service whose response was lost is recognized", async () => {
   await page.getByText("Check whether your change was saved").waitFor();
   await create.click();
   await page.getByRole("link", { name: "Open route" }).waitFor();
+  await close(page);
+});
+
+test("many windows share one stream of events", async () => {
+  const pages = [await open(browser, node, "/consumers")];
+  while (pages.length < 8) {
+    const page = await pages[0].context().newPage();
+    await page.goto(`${node.console}/consumers`);
+    await page.getByRole("navigation", { name: "Main" }).waitFor();
+    pages.push(page);
+  }
+  for (const username of ["relayed", "taken-over"]) {
+    // until the reloads that follow a new connection are over
+    await pages[0].waitForTimeout(6_000);
+    await node.add("/consumers", { username });
+    for (const page of pages) await page.getByText(username).first().waitFor({ timeout: 10_000 });
+    await pages.pop().goto("about:blank");
+  }
+  await close(pages[0]);
+});
+
+test("nodes that respond in turn are noticed, but a replaced node isn't", async () => {
+  const page = await open(browser, node, "/consumers");
+  await settle(page);
+  let id = "";
+  await page.route(/\/api\/(?!events)/, async (route) => {
+    const marker = { "x-troop-console": id };
+    const response = await route.fetch();
+    await route.fulfill({ response, headers: { ...response.headers(), ...marker } });
+  });
+  const banner = page.getByText("Several nodes respond at this address");
+  for (id of ["a", "1", "a", "b", "a"]) {
+    assert.equal(await banner.count(), 0);
+    await page.evaluate(() => dispatchEvent(new Event("visibilitychange")));
+    await settle(page);
+  }
+  await banner.waitFor();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await close(page);
+});
+
+test("a change that the node doesn't have is explained", async () => {
+  const page = await open(browser, node, "/changes/12345678-0000-4000-8000-000000000000");
+  await page.getByText("This node can't find this change.").waitFor();
   await close(page);
 });

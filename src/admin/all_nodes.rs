@@ -24,7 +24,7 @@ use crate::admin::changes::copy::{HistoryPageQuery, HistoryStartQuery};
 use crate::admin::context::AdminContext;
 use crate::admin::node::cluster::history::LostVersionQuery;
 use crate::admin::node::cluster::nodes::{DrainCommand, NodeLoadQuery};
-use crate::admin::node::dry_run::LimitQuery;
+use crate::admin::node::limit_preview::LimitQuery;
 use crate::admin::node::log_level::LogLevelChange;
 use crate::admin::node::near_limit::NearLimitQuery;
 use crate::admin::node::series::TrafficQuery;

@@ -88,6 +88,7 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
     }
     // responses to changes are hardly larger than the requests
     let max_bytes = call.context.options.max_body.saturating_mul(2);
+    let mut has_caught_up = false;
     for _ in 0..MAX_ATTEMPTS {
         let draft = DraftNode::for_batch(&call.context, &schemas);
         let mut results = BatchResults::default();
@@ -123,6 +124,17 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
                 );
                 return Err(AdminResponse::raw(response.status, body));
             }
+        }
+        // as with a single deletion, the entity may not have arrived on this node yet
+        let missing = draft.missing();
+        if let Some(cluster) = &call.context.cluster
+            && !missing.is_empty()
+        {
+            if !std::mem::replace(&mut has_caught_up, true) {
+                cluster.catch_up().await?;
+                continue;
+            }
+            cluster.require_absent(&missing).await?;
         }
         let change = Change::Exact {
             rows: draft.changes(),

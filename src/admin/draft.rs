@@ -57,6 +57,7 @@ struct DraftAuthority {
     plan: Planner,
     cluster: Option<Arc<Replication>>,
     edited: Mutex<EditedRows>,
+    missing: Mutex<Vec<(&'static EntitySchema, RowKey)>>,
 }
 
 /// The changed rows, in the order of their first change.
@@ -81,6 +82,12 @@ impl Authority for DraftAuthority {
             && cluster.inactive(entity, *id).await?.is_some()
         {
             return Err(WriteError::inactive(entity.name, *id));
+        }
+        if let Change::Delete { entity, key, .. } = &change
+            && self.before.select(entity.name, key, None).is_none()
+            && self.catalog.load().select(entity.name, key, None).is_none()
+        {
+            self.missing.lock().push((*entity, key.clone()));
         }
         let (schemas, plan) = (self.schemas.clone(), self.plan);
         let planned = validate_limited(
@@ -113,6 +120,7 @@ impl DraftNode {
             plan,
             cluster: context.cluster.clone(),
             edited: Mutex::default(),
+            missing: Mutex::default(),
         });
         let deciding: Arc<dyn Authority> = if context.options.dbless {
             Arc::new(Dbless {
@@ -145,6 +153,11 @@ impl DraftNode {
         let mut context = context.with_catalog(catalog, authority);
         context.options.dbless = false;
         Self::new(&context, schemas, Schemas::plan_offline)
+    }
+
+    /// The entities that deletions haven't found.
+    pub fn missing(&self) -> Vec<(&'static EntitySchema, RowKey)> {
+        self.authority.missing.lock().clone()
     }
 
     /// The rows that differ from the node's configuration.
@@ -372,7 +385,8 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
     lifted.collect()
 }
 
-/// Whether an allow list gains an entry or is removed, or a deny list loses an entry.
+/// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
+/// stopped all requests gets a `trigger`.
 fn may_admit_more(old: &Value, new: &Value) -> bool {
     let lists = |field: &str| {
         [old, new].map(|config| {
@@ -384,6 +398,7 @@ fn may_admit_more(old: &Value, new: &Value) -> bool {
     let mut denied = ["deny", "deny_patterns"].into_iter().map(lists);
     allowed.any(|[was, is]| !was.is_empty() && (is.is_empty() || !is.is_subset(&was)))
         || denied.any(|[was, is]| !was.is_subset(&is))
+        || old["trigger"].is_null() && new["trigger"].is_string()
 }
 
 /// Whether a row is deleted or renamed.

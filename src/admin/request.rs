@@ -133,11 +133,12 @@ impl AdminRequest {
     /// Rejects the call if `?node_id=` names another node, as it can behind a load balancer.
     pub fn require_intended_node(&self) -> Result<(), AdminResponse> {
         let own = self.context.node.id;
-        if self
-            .query
-            .get("node_id")
-            .is_none_or(|id| uuid(id) == Some(own))
-        {
+        let intended = self.query.get("node_id").map_or(Some(own), uuid);
+        let Some(intended) = intended else {
+            let message = "node_id must be a UUID, as in the response to GET /";
+            return Err(AdminResponse::message(400, message));
+        };
+        if intended == own {
             return Ok(());
         }
         let message = format!(

@@ -268,7 +268,9 @@ fn text_of(value: &Value) -> &str {
 }
 
 fn entity_name(entity: &Value) -> String {
-    let name = entity["name"].as_str().or(entity["id"].as_str());
+    let name = ["name", "label", "id"]
+        .into_iter()
+        .find_map(|field| entity[field].as_str());
     name.unwrap_or_default().to_owned()
 }
 

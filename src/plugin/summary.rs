@@ -22,7 +22,8 @@ pub fn of(descriptor: &Descriptor, config: &Object) -> String {
     changed_fields(record, &config, "", &mut fields);
     let more = fields.len().saturating_sub(MAX_FIELDS);
     fields.truncate(MAX_FIELDS);
-    let mut text = fields.join(", ");
+    let has_list = fields.iter().any(|field| field.contains(", "));
+    let mut text = fields.join(if has_list { "; " } else { ", " });
     if more > 0 {
         text.push_str(&format!(" and {more} more"));
     }
@@ -54,7 +55,7 @@ fn shown(value: &Value) -> String {
                 Some(text) if text.contains(',') => item.to_string(),
                 _ => shown(item),
             });
-            items.collect::<Vec<_>>().join(" ")
+            items.collect::<Vec<_>>().join(", ")
         }
         other => without_nulls(other).to_string(),
     };
@@ -112,6 +113,11 @@ mod tests {
             ),
             ("key-auth", json!({}), "API key in apikey"),
             ("acl", json!({"allow": ["gold"]}), "allow: gold"),
+            (
+                "acl",
+                json!({"allow": ["a", "b"], "hide_groups_header": true}),
+                "allow: a, b; hide_groups_header: true",
+            ),
             (
                 "request-termination",
                 json!({"status_code": 404, "message": "gone"}),

@@ -26,7 +26,7 @@ use crate::model::Route;
 use crate::plugin::exchange::Captures;
 
 pub use crate::model::RouterInput;
-pub use upstream_path::{PathHandling, upstream_path};
+pub use upstream_path::{PathHandling, upstream_path, with_slash_after};
 
 /// The syntax and precedence of routes (`router_flavor`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

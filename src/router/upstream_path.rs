@@ -49,6 +49,13 @@ pub fn upstream_path(
     }
 }
 
+/// The path with a slash after a prefix that ends within a segment: `/api/admin` for `/apiadmin`.
+/// With `strip_path`, the upstream can't tell the two apart.
+pub fn with_slash_after(path: &str, prefix: usize) -> String {
+    let start = path.get(..prefix).unwrap_or(path);
+    format!("{start}/{}", rest(path, prefix))
+}
+
 fn stripped(base: &str, path: &str, rest: &str, out: &mut String) {
     let trimmed = base.strip_suffix('/').unwrap_or(base);
     out.push_str(trimmed);

@@ -307,11 +307,29 @@ impl EffectivePlugins {
             .map(|(row, _)| row)
     }
 
+    /// What one of these plugins does here. Without a consumer, limits count by IP address.
+    pub fn summary_of(&self, row: &PluginRow, descriptor: &Descriptor) -> Option<String> {
+        let text = summary::of(descriptor, row.config.as_object()?);
+        if descriptor.purpose == Purpose::RateLimit
+            && let Some((limits, "consumer" | "credential")) = text.rsplit_once(" per ")
+            && !self.may_identify()
+        {
+            return Some(format!("{limits} per ip"));
+        }
+        Some(text)
+    }
+
+    /// Whether requests can have a consumer or a credential.
+    fn may_identify(&self) -> bool {
+        self.authenticating().next().is_some()
+            || self.descriptors().any(|(_, plugin)| plugin.may_identify)
+    }
+
     fn summaries(&self, purpose: Purpose) -> impl Iterator<Item = String> {
         self.descriptors()
             .filter(move |(_, descriptor)| descriptor.purpose == purpose)
             .filter_map(move |(row, descriptor)| {
-                let mut text = summary::of(descriptor, row.config.as_object()?);
+                let mut text = self.summary_of(row, descriptor)?;
                 if purpose == Purpose::Restriction && self.has_exceptions(row) {
                     text.push_str(" (differs for some consumers)");
                 }

@@ -58,7 +58,8 @@ use crate::model::pem::PemCertificate;
 use crate::plugin::exchange::Captures;
 use crate::plugin::unusable::PluginProblems;
 use crate::plugin::{ConfigView, Exchange, Instance, SecretError};
-use crate::router::{PathHandling, Router, RouterFlavor, RouterInput};
+use crate::router::{PathHandling, Router, RouterFlavor, RouterInput, with_slash_after};
+use service::splits_segment;
 
 pub use build::{Destinations, SnapshotBuilder};
 pub use certificate_requests::CertificateRequests;
@@ -95,6 +96,16 @@ pub struct RouteEntry {
     /// `request_buffering`
     pub buffers: bool,
     pub latencies: PluginLatencies,
+}
+
+impl RouteEntry {
+    /// Whether one of its plugins keeps some or all clients away from the upstream.
+    fn is_protected(&self) -> bool {
+        let planned = self.plan.plugins.iter();
+        planned
+            .filter_map(|planned| crate::plugins::plugin(planned.name))
+            .any(|plugin| plugin.guards_route() || plugin.replaces_upstream || plugin.is_custom())
+    }
 }
 
 impl AsRef<Route> for RouteEntry {
@@ -176,13 +187,34 @@ impl Snapshot {
     /// Whether the path matches the same route without path parameters, which Java servers ignore.
     /// Otherwise, `/a;x/b` would get around the plugins of `/a/b`.
     pub fn matches_without_parameters(&self, x: &mut Exchange, entry: &Arc<RouteEntry>) -> bool {
-        let path = std::mem::take(&mut x.path);
-        x.path = without_parameters(&path);
-        let same = self
-            .find_route(x)
-            .is_some_and(|found| Arc::ptr_eq(found.entry, entry));
-        x.path = path;
-        same
+        let path = without_parameters(&x.path);
+        self.route_for_path(x, path)
+            .is_some_and(|other| Arc::ptr_eq(other, entry))
+    }
+
+    /// Whether a missing slash gets around the protection of another route. `/api` also matches
+    /// `/apiadmin`, and `strip_path` sends that to the upstream as if it were `/api/admin`.
+    pub fn bypasses_by_missing_slash(
+        &self,
+        x: &mut Exchange,
+        entry: &RouteEntry,
+        prefix: Option<usize>,
+    ) -> bool {
+        let stripped = prefix.filter(|_| entry.rewrite.strip_path);
+        let Some(prefix) = stripped.filter(|at| splits_segment(&x.path, *at)) else {
+            return false;
+        };
+        let path = without_parameters(&with_slash_after(&x.path, prefix));
+        self.route_for_path(x, path)
+            .is_some_and(|other| !Arc::ptr_eq(&other.plan, &entry.plan) && other.is_protected())
+    }
+
+    /// The route that the request would match with another path.
+    fn route_for_path(&self, x: &mut Exchange, path: String) -> Option<&Arc<RouteEntry>> {
+        let own = std::mem::replace(&mut x.path, path);
+        let found = self.find_route(x);
+        x.path = own;
+        found.map(|found| found.entry)
     }
 
     /// Selects addresses for a request: those of the service, or of the host that a plugin has

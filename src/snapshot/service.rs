@@ -181,7 +181,7 @@ impl ServiceEntry {
 
 /// Whether the path continues after `length` bytes without a new segment, such as
 /// `/public..;/admin` after `/public`.
-fn splits_segment(path: &str, length: usize) -> bool {
+pub(super) fn splits_segment(path: &str, length: usize) -> bool {
     let (start, rest) = path.as_bytes().split_at_checked(length).unwrap_or_default();
     !start.ends_with(b"/") && !matches!(rest, [] | [b'/', ..])
 }

@@ -42,7 +42,7 @@ fn the_page_and_the_admin_api_have_the_same_address() {
 #[test]
 fn responses_can_be_told_from_those_of_a_proxy() {
     let (_node, console) = node(&[]);
-    for path in ["/session", "/api/services", "/api/services/none"] {
+    for path in ["/session", "/api/services/none"] {
         assert_eq!(console.get(path).header("x-troop-console"), Some("1"));
     }
 }
@@ -626,4 +626,21 @@ fn disabling_a_service_can_bypass_its_routes() {
         tried.expect(200)["bypassed"],
         json!([{"route": "admin", "through": "open"}])
     );
+}
+
+#[test]
+fn only_signed_in_callers_learn_which_node_has_responded() {
+    let (_node, console) = node(&[("password", "first-token")]);
+    for path in ["/", "/session", "/api/", "/api/status"] {
+        assert_eq!(console.get(path).header("x-troop-console"), Some("1"));
+    }
+    let token = [("Authorization", "Bearer first-token")];
+    let signed_in = console.send("POST", "/session", &token, "");
+    let body = signed_in.expect(200);
+    let session = body["session"].as_str().expect("a session");
+    let cookie = signed_in.header("set-cookie").expect("a cookie");
+    let cookie = cookie.split(';').next().expect("a value");
+    let root = with_session(&console, session, cookie, "/api/");
+    let marker = root.header("x-troop-console").expect("a marker");
+    assert_eq!(root.expect(200)["node_id"], marker);
 }

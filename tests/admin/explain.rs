@@ -310,7 +310,7 @@ fn the_plugins_of_a_route_are_listed_with_their_meaning() {
         fallback["access"],
         json!({"public": true, "summary": "public"})
     );
-    assert_eq!(fallback["rate_limit"], "1,000/min per consumer");
+    assert_eq!(fallback["rate_limit"], "1,000/min per ip");
     assert_eq!(node.admin.get("/routes/none/effective").status, 404);
 }
 
@@ -777,4 +777,15 @@ fn the_closest_route_is_found_despite_a_typo() {
     let request = json!({"url": "/roders/1"});
     let explained = node.admin.post("/explain", request).expect(200);
     assert_eq!(names(&explained["other_routes"]), ["orders", "robots"]);
+}
+
+#[test]
+fn an_unnamed_route_is_called_by_its_address() {
+    let node = Node::start(&[]);
+    node.admin.add("/routes", json!({"paths": ["/demo"]}));
+    let request = json!({"url": "http://shop.test/demo"});
+    let explained = node.admin.post("/explain", request).expect(200);
+    assert_eq!(explained["route"]["label"], "/demo");
+    let summary = explained["summary"].as_str().expect("a text");
+    assert!(summary.contains("the route /demo."), "{summary}");
 }

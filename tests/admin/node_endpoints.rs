@@ -172,6 +172,19 @@ fn commands_for_another_node_are_rejected() {
 }
 
 #[test]
+fn reads_check_the_node_id_too() {
+    let node = InMemoryNode::start();
+    let other = "12345678-0000-4000-8000-000000000000";
+    for path in ["/status/ready", "/debug/node/log-level"] {
+        for (id, status) in [(other, 412), ("gw-1", 400)] {
+            node.admin
+                .get(&format!("{path}?node_id={id}"))
+                .expect(status);
+        }
+    }
+}
+
+#[test]
 fn the_log_level_of_the_cluster_can_be_changed() {
     let node = InMemoryNode::start();
     let path = "/debug/cluster/control-planes-nodes/log-level/info";

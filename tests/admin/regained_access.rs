@@ -153,3 +153,31 @@ fn a_blocked_route_is_not_public_but_another_service_can_bypass_it() {
         json!([{"route": "admin", "through": "site"}])
     );
 }
+
+#[test]
+fn a_revived_certificate_is_called_by_its_sni() {
+    let node = Node::start(&[]);
+    let [old, new] = ["shop.test"; 2].map(|sni| {
+        let made = rcgen::generate_simple_self_signed([sni.to_owned()]).expect("valid");
+        json!({"cert": made.cert.pem(), "key": made.signing_key.serialize_pem(), "snis": [sni]})
+    });
+    let path = add(&node, "/certificates", old);
+    node.admin.patch(&path, new).expect(200);
+    assert_eq!(revived(&node)["secrets"], json!(["certificate shop.test"]));
+}
+
+#[test]
+fn a_trigger_lifts_a_block() {
+    let node = Node::start(&[]);
+    let plugin = node
+        .admin
+        .add("/plugins", json!({"name": "request-termination"}));
+    let path = format!("/plugins/{}?dry_run=1", plugin["id"].as_str().unwrap());
+    let tried = node
+        .admin
+        .patch(&path, json!({"config": {"trigger": "x-stop"}}));
+    assert_eq!(
+        tried.expect(200)["lifted_restrictions"],
+        json!(["request-termination"])
+    );
+}

@@ -274,3 +274,27 @@ fn a_team_cannot_delete_the_inactive_entities_of_others() {
     // it is still there
     send(&root, "DELETE", &path, "").expect(204);
 }
+
+fn delete_in_batch(node: &Node, id: &str) -> u16 {
+    let request = json!({"method": "DELETE", "path": format!("/key-auths/{id}")});
+    let batch = json!({"requests": [request]});
+    node.admin.post("/batch", batch).status
+}
+
+#[test]
+fn a_batch_only_confirms_deletions_that_take_effect() {
+    let linked = LinkedCluster::start(3);
+    let nodes = &linked.cluster.nodes;
+    nodes[0].admin.add("/consumers", json!({"username": "ann"}));
+    linked.cluster.meet();
+    for number in 0..20 {
+        assert_eq!(delete_in_batch(&nodes[2], &add_key(&nodes[0], number)), 200);
+    }
+    let unknown = "12345678-0000-4000-8000-000000000000";
+    assert_eq!(delete_in_batch(&nodes[2], unknown), 200);
+    linked.cluster.meet();
+    let left = nodes[0].admin.get("/key-auths").expect(200);
+    assert_eq!(left["data"], json!([]));
+    linked.isolate(2);
+    assert_eq!(delete_in_batch(&nodes[2], &key_of(&nodes[0], "ann")), 503);
+}

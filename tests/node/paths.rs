@@ -137,6 +137,35 @@ fn path_parameters_do_not_bypass_the_plugins_of_a_route() {
     }
 }
 
+/// `strip_path` sends `/apiadmin` to the upstream as `/admin`.
+#[test]
+fn a_missing_slash_does_not_bypass_a_protected_route() {
+    let upstream = Upstream::start("ok");
+    for (setting, expected) in [("reject_traversal", 400), ("allow", 200)] {
+        let node = node(&upstream, &[("ambiguous_paths", setting)]);
+        add_route(&node, json!({"paths": ["/api"]}));
+        add_route(&node, json!({"paths": ["/api/docs"]}));
+        add_route(
+            &node,
+            json!({"name": "inner", "paths": ["/api/admin/users"]}),
+        );
+        protect(&node, "inner");
+        for path in [
+            "/apiadmin/users",
+            "/api%61dmin/users/1",
+            "/api../admin/users",
+            "/api./admin/users",
+            "/apiadmin;x/users",
+        ] {
+            assert_eq!(status(&node, path), expected, "{setting}: {path}");
+        }
+        for path in ["/apiother", "/apidocs", "/api.json"] {
+            assert_eq!(status(&node, path), 200, "{setting}: {path}");
+        }
+        assert_eq!(status(&node, "/api/admin/users1"), 401);
+    }
+}
+
 #[test]
 fn the_setting_ambiguous_paths_decides_what_is_rejected() {
     let upstream = Upstream::start("ok");

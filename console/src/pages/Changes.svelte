@@ -23,6 +23,8 @@
 
   /** How many groups of changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
+  const UNKNOWN =
+    "This node can't find this change. It may be too old, gone after a restore, or hidden from your role.";
   const MANUAL = ["admin_api", "console"];
   /** The gateway applies the filter of a view, if it has one. */
   const VIEWS: [view: string, name: string, has: (change: Row) => boolean, filter?: string][] = [
@@ -141,7 +143,8 @@
       const found = await get(apiPath`/changes/${wanted}?size=100`);
       if (wanted === id) [shown, error] = [found, ""];
     } catch (failure) {
-      if (wanted === id) [shown, error] = [null, (failure as Error).message];
+      const { status, message } = failure as ApiError;
+      if (wanted === id) [shown, error] = [null, status === 404 ? UNKNOWN : message];
     }
   });
 
@@ -173,6 +176,11 @@
   $effect(() => {
     void [source, view];
     newest = untrack(() => entries[0]?.id ?? "");
+  });
+
+  // a restore can remove the change that is shown by default
+  $effect(() => {
+    if (error === UNKNOWN) newest = entries[0]?.id ?? "";
   });
 
   /** All changes of the groups that continue on the next page. */
@@ -353,7 +361,7 @@
     </p>
   </div>
   <div class="detail">
-    {#if error}<p class="note bad" role="alert">{error}</p>{/if}
+    {#if id && error}<p class="note bad" role="alert">{error}</p>{/if}
     {#if id && shown && first}
       <section class="region stack">
         <div class="row between">

@@ -106,7 +106,7 @@
           : lost
             ? `${lost} of ${count(nodes.length, "node")} ${lost === 1 ? "doesn't" : "don't"} respond`
             : behind
-              ? `${count(behind, "node")} catching up`
+              ? `${count(behind, "node")} out of sync`
               : `All ${count(nodes.length, "node")} in sync`,
   );
 

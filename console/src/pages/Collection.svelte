@@ -184,11 +184,13 @@
     return total && `${percent(total.rejected, total.requests)}%`;
   }
 
-  function healthOf({ details }: Row): string {
+  function healthOf({ details, health }: Row): string {
+    const drained = health?.targets?.filter(({ weight }: Row) => !weight).length;
+    const rest = drained ? `, ${drained} drained` : "";
     if (!details?.targets || !details.checks || isBelowThreshold(details)) {
-      return targetHealth(details ?? {});
+      return targetHealth(details ?? {}) + rest;
     }
-    return `${details.available_targets} of ${details.targets} healthy`;
+    return `${details.available_targets} of ${details.targets} healthy${rest}`;
   }
 
   function nodesOf(row: Row): string {

@@ -5,7 +5,7 @@
   import { health, isCurrent, outage, ownName } from "../live.svelte";
   import Empty from "../parts/Empty.svelte";
   import History from "../parts/History.svelte";
-  import Review from "../parts/Review.svelte";
+  import AccessSummary from "../parts/AccessSummary.svelte";
   import Icon from "../parts/Icon.svelte";
   import Lanes from "../parts/Lanes.svelte";
   import Nodes from "../parts/Nodes.svelte";
@@ -31,11 +31,11 @@
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
 
-  /** Whether more than 1% of the latest requests have failed, though too few for an alert. */
-  const hasFailures = $derived.by(() => {
-    const { requests = [], failed = [] } = traffic?.data[0]?.points ?? {};
-    return [-1, -2].some((at) => 100 * (failed.at(at) ?? 0) > (requests.at(at) ?? 0));
-  });
+  /** Whether more than this share of the latest requests have failed or were rejected. */
+  function exceeds(measure: "failed" | "rejected", share: number): boolean {
+    const { requests = [], [measure]: counts = [] } = traffic?.data[0]?.points ?? {};
+    return [-1, -2].some((at) => (counts.at(at) ?? 0) > share * (requests.at(at) ?? 0));
+  }
 
   /** `1 route failing, 3 warnings` */
   const answer = $derived.by(() => {
@@ -46,6 +46,8 @@
     for (const { is, kind, entity } of open) {
       if (is === "bad") failing.set(kind, (failing.get(kind) ?? new Set<string>()).add(entity));
     }
+    // a sync renames a route by replacing it, and then both have an alert
+    for (const { successor } of open) if (successor) failing.get("routes")?.delete(successor);
     const warnings = open.filter((problem) => problem.is === "warn").length;
     const parts = [...failing].map(
       ([kind, { size }]) =>
@@ -54,7 +56,9 @@
     if (warnings) parts.push(count(warnings, "warning"));
     const ended = health.problems.length - open.length;
     if (ended) parts.push(`${count(ended, "problem")} ended`);
-    return parts.join(", ") || (hasFailures ? "No alerts" : "All healthy");
+    if (parts.length) return parts.join(", ");
+    if (exceeds("rejected", 0.5)) return "No alerts, but most requests are rejected";
+    return exceeds("failed", 0.01) ? "No alerts" : "All healthy";
   });
 </script>
 
@@ -104,7 +108,7 @@
   {#if connection.includesAllRows}
     <div class="both">
       <History size={6} />
-      <Review />
+      <AccessSummary />
     </div>
   {/if}
 </div>

@@ -20,7 +20,6 @@
   } from "../format";
   import { pageOf } from "../kinds";
   import { health, problemOf } from "../live.svelte";
-  import { slashBypasses } from "../parts/bypasses";
   import Bulk from "../parts/Bulk.svelte";
   import { exported, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
@@ -150,12 +149,6 @@
   const views = $derived(VIEWS.filter(([name]) => hasDetails || !DETAILED.includes(name)));
   /** In place of details. Routes that aren't served have none. */
   const unknown = $derived(hasDetails ? "–" : "Hidden");
-
-  const bypasses = $derived(slashBypasses(routes, byId));
-  function accessOf({ id, details }: Row): string | undefined {
-    const [path, summary] = [bypasses.get(id), details?.access.summary];
-    return path ? `may be public as ${path}; otherwise ${summary}` : summary;
-  }
 
   function isDisabled(route: Row): boolean {
     return byId.get(route.service?.id)?.enabled === false;
@@ -307,7 +300,7 @@
       route.methods,
       route.hosts,
       route.expression ?? route.paths,
-      accessOf(route) ?? (isDisabled(route) ? "disabled" : hidden),
+      route.details?.access.summary ?? (isDisabled(route) ? "disabled" : hidden),
       route.details ? (route.details.rate_limit ?? "none") : hidden,
       route.details?.plugins ?? hidden,
       route.tags,
@@ -427,9 +420,9 @@
               <code>{match(route)}</code>
               <span class="dim small">{rest}</span>
             </td>
-            <td class={{ warn: isOpen || bypasses.has(route.id) }} title={accessOf(route)}>
+            <td class={{ warn: isOpen }} title={details?.access.summary}>
               {#if !details}<span class="dim">{unknown}</span>
-              {:else}{capitalized(accessOf(route)!)}{/if}
+              {:else}{capitalized(details.access.summary)}{/if}
             </td>
             <td class={["above-900", { warn: isOpen }]} title={details?.rate_limit}>
               {#if !details}<span class="dim">{unknown}</span>

@@ -3,7 +3,7 @@
   import { all, ApiError, apiPath, connection, get, request, writes } from "../api.svelte";
   import { UNCONFIRMED, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { confirmed, needsCheck, reachOf } from "../confirm.svelte";
+  import { confirmed, reachOf } from "../confirm.svelte";
   import { curl } from "../document";
   import { count, nameOf } from "../format";
   import { newId } from "../keys";
@@ -416,7 +416,7 @@
     }
   }
 
-  /** Plugins, routes and groups decide who has access. A new plugin can replace a stricter one. */
+  /** Tries the change, and asks if it has effects that the form doesn't show. */
   async function isConfirmed(): Promise<boolean> {
     const becomesGlobal = isGlobal && (isNew || SCOPE.some((name) => before[name]));
     let reach = "";
@@ -430,13 +430,9 @@
     if (isNew) {
       const change: [string, string, Row] = ["POST", creation.path, creation.body];
       if (kind.path === "acls") return confirmed("Add to group", change);
-      // a plugin may already name a consumer as its anonymous one
-      if (["consumers", "routes", "services", "upstreams"].includes(kind.path))
-        return confirmed(`Create ${kind.one}`, change);
-      return kind.path !== "plugins" || confirmed(`Add ${plugin}`, change, reach);
+      return confirmed(plugin ? `Add ${plugin}` : `Create ${kind.one}`, change, reach);
     }
     reach ||= lostChain(before.cert, doc.cert) || lostChain(before.cert_alt, doc.cert_alt);
-    if (!reach && !needsCheck(kind.path, body)) return true;
     return confirmed("Save changes", ["PATCH", path, body], reach);
   }
 

@@ -36,7 +36,7 @@
     [shown, text] = [key, key ?? ""];
     if (!untrack(() => value?.id)) return;
     get(apiPath`/${kindOf(reference)?.path ?? reference}/${key}`).then(
-      (row) => key === shown && (text = nameOf(row)),
+      (row) => key === shown && (text = labelOf(row)),
       () => {},
     );
   });
@@ -48,6 +48,12 @@
 
   async function search() {
     options = await candidates(reference, text).catch(() => []);
+  }
+
+  /** Routes without names can have the same label. */
+  function textOf(row: Row): string {
+    const isShared = options.some((other) => other !== row && labelOf(other) === labelOf(row));
+    return isShared ? nameOf(row) : labelOf(row);
   }
 
   function edit({ currentTarget }: { currentTarget: HTMLInputElement }) {
@@ -83,6 +89,6 @@
   onchange={choose}
 />
 <datalist id="{id}-options">
-  {#each options as row}<option value={nameOf(row)} label={labelOf(row)}></option>{/each}
+  {#each options as row}<option value={textOf(row)} label={labelOf(row)}></option>{/each}
 </datalist>
 {#if problem && !isWrong}<p class="err" role="alert">{problem}</p>{/if}

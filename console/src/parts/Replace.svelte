@@ -80,11 +80,13 @@
     // files come in alphabetical order, so look for the certificate that the key belongs to
     const [all, own] = [certificatesIn(body.cert), body.key];
     await preview();
+    const [given, reason] = [text, error];
     for (const leaf of all.slice(1, MAX_CHAIN)) {
       if (!own || !error) return;
       text = [leaf, ...all.filter((other) => other !== leaf), own].join("");
       await preview();
     }
+    if (error) [text, error] = [given, reason];
   }
 
   function edit() {

@@ -118,8 +118,8 @@
   async function run(target: Row, method: string, action: string, body?: Row) {
     try {
       const address = `${targetsPath}/${target.id}${action}`;
-      const drains = body?.weight === 0;
-      if (drains && !(await confirmed(`Drain ${target.target}`, [method, address, body]))) return;
+      const question = `${body?.weight ? "Stop draining" : "Drain"} ${target.target}`;
+      if (body && !(await confirmed(question, [method, address, body]))) return;
       if (action === "/unhealthy") {
         // for requests, this is like deleting it, but its weight still counts
         const row = { entity: "targets", id: target.id, before: { upstream }, isMarked: true };

@@ -1,14 +1,28 @@
 //! Entities that are stored but not in effect, because another one has their unique value or their
 //! parent is missing. The catalog doesn't have them.
 
+use std::time::Duration;
+
 use ahash::{HashMap, HashSet};
 use cluster::engine::{Draft, RecordStatus};
 use schema::EntitySchema;
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{Replication, records};
 use crate::catalog::history::ChangedRow;
 use crate::catalog::{Catalog, Row, WriteError, grants_access};
+
+/// How long dry runs and batches wait for the engine, which stalls if the disk hangs. Longer than
+/// a catch-up may take.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Fails with 503 if `read` takes too long.
+pub(super) async fn in_time<T>(read: impl Future<Output = T>) -> Result<T, WriteError> {
+    timeout(READ_TIMEOUT, read).await.map_err(|_| {
+        WriteError::unavailable("timeout while reading this node's cluster state; try again later")
+    })
+}
 
 impl Replication {
     /// The entity, if it is stored but not in effect.
@@ -17,7 +31,7 @@ impl Replication {
         entity: &'static EntitySchema,
         id: Uuid,
     ) -> Result<Option<Row>, WriteError> {
-        let status = self.handle.record_status(records::key(entity, id)).await;
+        let status = in_time(self.handle.record_status(records::key(entity, id))).await?;
         Ok(inactive_row(&status.map_err(WriteError::unavailable)?))
     }
 
@@ -29,7 +43,7 @@ impl Replication {
         after: &Catalog,
         changed: &[ChangedRow],
     ) -> Result<Vec<Row>, WriteError> {
-        let conflicts = self.handle.conflicts().await;
+        let conflicts = in_time(self.handle.conflicts()).await?;
         let conflicts = conflicts.map_err(WriteError::unavailable)?;
         let mut rows = Vec::from_iter(conflicts.iter().filter_map(inactive_row));
         if rows.is_empty() {
@@ -41,7 +55,7 @@ impl Replication {
             None => Draft::deletion(records::key(row.entity, row.id)),
         }));
         let by_key = HashMap::from_iter(drafts.iter().map(|draft| (&draft.key, draft)));
-        let revoked = self.duplicates(&by_key).await;
+        let revoked = in_time(self.duplicates(&by_key)).await?;
         let revoked = revoked.map_err(WriteError::unavailable)?;
         rows.retain(|row| {
             !row.expired()

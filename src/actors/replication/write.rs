@@ -16,7 +16,7 @@ use cluster::record::RecordVersion;
 use cluster::{ClusterError, NodeStopped};
 use schema::{EntitySchema, Object, Value};
 
-use super::inactive::inactive_row;
+use super::inactive::{in_time, inactive_row};
 use super::{Replication, records, send};
 use crate::actors::authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt, validate};
 use crate::catalog::{Catalog, Change, Edit, Plan, Row, RowKey, WriteError, Written};
@@ -120,8 +120,8 @@ impl Replication {
     }
 
     /// Waits for changes that live nodes have and this node does not.
-    async fn catch_up(&self) -> Result<(), WriteError> {
-        let behind = self.handle.catch_up(CATCH_UP_TIMEOUT).await;
+    pub async fn catch_up(&self) -> Result<(), WriteError> {
+        let behind = in_time(self.handle.catch_up(CATCH_UP_TIMEOUT)).await?;
         match behind.map_err(WriteError::unavailable)?.as_slice() {
             [] => Ok(()),
             nodes => Err(WriteError::unavailable(format!(
@@ -130,6 +130,45 @@ impl Replication {
                 nodes.len()
             ))),
         }
+    }
+
+    fn require_ready(&self) -> Result<(), WriteError> {
+        if self.is_ready() {
+            return Ok(());
+        }
+        Err(WriteError::unavailable(
+            "the node is not ready and may not have the entity yet; try again later",
+        ))
+    }
+
+    /// For entities that a batch deletes but doesn't find after a catch-up. Rejects IDs that
+    /// unreachable nodes may have, as only a single deletion would reach them later.
+    pub async fn require_absent(
+        &self,
+        missing: &[(&'static EntitySchema, RowKey)],
+    ) -> Result<(), WriteError> {
+        self.require_ready()?;
+        let overview = in_time(self.status())
+            .await?
+            .map_err(WriteError::unavailable)?;
+        let live = overview.status.peers.iter().filter(|peer| peer.live);
+        let live = Vec::from_iter(live.map(|peer| peer.node));
+        let mut members = overview.status.members.iter();
+        if members.all(|node| *node == overview.node || live.contains(node)) {
+            return Ok(());
+        }
+        for (entity, key) in missing {
+            let RowKey::Id(id) = key else { continue };
+            let record = in_time(self.handle.record(records::key(entity, *id))).await?;
+            if record.map_err(WriteError::unavailable)?.is_none() {
+                return Err(WriteError::unavailable(format!(
+                    "cannot find {}/{id} on this node, but an unreachable node may have it; \
+                     delete it outside of a batch, or try again later",
+                    entity.path()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Deletes an entity that is not in effect here, and those that reference it: it lost a
@@ -141,11 +180,7 @@ impl Replication {
         origin: &ChangeOrigin,
         concern: WriteConcern,
     ) -> Result<Option<WriteReceipt>, AttemptError> {
-        if !self.is_ready() {
-            return Err(AttemptError::Rejected(WriteError::unavailable(
-                "the node is not ready and may not have the entity yet; try again later",
-            )));
-        }
+        self.require_ready().map_err(AttemptError::Rejected)?;
         let RowKey::Id(id) = key else { return Ok(None) };
         let conflicts = self.handle.conflicts().await.map_err(stopped)?;
         let mut keys = vec![records::key(entity, *id)];

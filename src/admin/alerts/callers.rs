@@ -40,7 +40,7 @@ pub struct RouteCallers {
 }
 
 /// The consumers whose changes can have caused a problem.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ProblemCallers {
     /// The consumers and groups that have sent many of its requests.
     pub affected: HashSet<Uuid>,

@@ -10,8 +10,9 @@ use uuid::Uuid;
 
 use super::callers::ProblemCallers;
 use super::dependents::DependentPlugins;
-use super::reasons;
-use crate::admin::changes::{groups, shown, summary};
+use super::{reasons, scan};
+use crate::admin::changes::deleted::DeletedNames;
+use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, Row, Schemas, WriteError, row};
@@ -19,16 +20,6 @@ use crate::model::{PluginRow, Route, Service, Target, Upstream};
 
 /// How long before a problem a change can be, in milliseconds.
 pub const MAX_DISTANCE: u64 = 120_000;
-/// How many changes are considered: the last ones, and the first rows of each. decK makes a change
-/// for each entity.
-const MAX_CHANGES: usize = 5_000;
-const MAX_ROWS: usize = 5_000;
-/// In a larger change, these entities come first, so that thousands of consumers don't hide them.
-const CORE: [&str; 5] = ["routes", "services", "upstreams", "targets", "plugins"];
-/// How many rows of a change are read to find them.
-const MAX_READ: usize = 50_000;
-/// Maximum number of rows of all these changes.
-const MAX_TOTAL: usize = 20_000;
 /// Fields without an effect on requests.
 const LABELS: [&str; 5] = [
     "tags",
@@ -40,12 +31,13 @@ const LABELS: [&str; 5] = [
 /// The fields of a service that can make the gateway reject requests.
 const REJECTING: [&str; 2] = ["enabled", "path"];
 
-/// A change and its rows.
+/// A change and its relevant rows.
 pub struct EarlierChange {
     change: PastChange,
     rows: Vec<ChangedRow>,
     /// What the rows apply to, each with its index in `rows`. Only rows that affect requests.
     effects: Vec<(usize, RowEffect)>,
+    deleted: Arc<DeletedNames>,
 }
 
 /// A change that can have caused a problem of a route.
@@ -105,6 +97,19 @@ impl CallerEffect {
 }
 
 impl RowEffect {
+    /// The effects of both versions of a row, and of the plugins that need them.
+    fn all(changed: &ChangedRow, dependents: &DependentPlugins<'_>) -> Vec<Self> {
+        let mut effects = Vec::new();
+        if affects_requests(changed) {
+            for version in changed.versions() {
+                effects.push(Self::of(version, changed));
+                let plugins = dependents.of(version).into_iter();
+                effects.extend(plugins.map(|plugin| Self::of(plugin, changed)));
+            }
+        }
+        effects
+    }
+
     fn of(row: &Row, changed: &ChangedRow) -> Self {
         let is = |entity: &EntitySchema| row.schema.name == entity.name;
         let owners = match is(PluginRow::entity()) || is(Target::entity()) {
@@ -124,38 +129,17 @@ impl RowEffect {
     }
 }
 
-/// The changes in a period, newest first. Times are in milliseconds since the Unix epoch.
-pub async fn changes(context: &AdminContext, from: u64, until: u64) -> Vec<EarlierChange> {
-    let with_effects = |changes: Vec<(PastChange, Vec<ChangedRow>)>, catalog: &Catalog| {
-        let dependents = DependentPlugins::new(catalog);
-        let changes = changes.into_iter();
-        let changes = changes.map(|(change, rows)| EarlierChange::new(change, rows, &dependents));
-        changes.collect::<Vec<_>>()
-    };
-    examine(context, from, until, |_| true, with_effects).await
-}
-
-/// Runs `work` on a blocking thread, with the wanted changes in a period and their rows.
-pub async fn examine<T: Default + Send + 'static>(
+/// The changes that affect any of these scopes, newest first. `from` is in milliseconds since the
+/// Unix epoch.
+pub async fn changes(
     context: &AdminContext,
     from: u64,
-    until: u64,
-    is_wanted: fn(&PastChange) -> bool,
-    work: fn(Vec<(PastChange, Vec<ChangedRow>)>, &Catalog) -> T,
-) -> T {
-    let history = Arc::clone(&context.history);
-    let catalog = context.catalog.load_full();
-    let done = spawn_blocking(move || {
-        read(&*history, from, until, is_wanted).map(|changes| work(changes, &catalog))
-    });
-    match done.await {
-        Ok(Ok(found)) => found,
-        Ok(Err(error)) => {
-            tracing::warn!(%error, "cannot read the history to find the cause of an alert");
-            T::default()
-        }
-        Err(_) => T::default(),
-    }
+    scopes: Vec<RouteScope>,
+) -> Vec<EarlierChange> {
+    scan::with_history(context, move |history, catalog| {
+        read(history, catalog, from, &scopes)
+    })
+    .await
 }
 
 /// The last recent change of an entity that has just begun to fail. Changes before it last `worked`
@@ -168,12 +152,15 @@ pub async fn last_change_of(
 ) -> Option<Value> {
     let id: Uuid = id.parse().ok()?;
     let from = row::now().saturating_sub(MAX_DISTANCE);
-    let changes = changes(context, from.max(worked.unwrap_or(0)), u64::MAX).await;
-    changes.iter().find_map(|change| {
-        let mut rows = change.rows.iter();
-        let row = rows.find(|row| row.id == id && row.before.is_some() && affects_requests(row))?;
-        Some(described(&change.change, row, catalog, &context.schemas))
-    })
+    let from = from.max(worked.unwrap_or(0));
+    let changes = scan::with_history(context, move |history, _| {
+        let is_relevant =
+            |row: &ChangedRow| row.id == id && row.before.is_some() && affects_requests(row);
+        scan::relevant_changes(history, from, |_| true, is_relevant)
+    });
+    let (change, rows) = changes.await.into_iter().next()?;
+    let (row, deleted) = (rows.first()?, DeletedNames::default());
+    Some(described(&change, row, catalog, &deleted, &context.schemas))
 }
 
 /// Whether a problem that begins now can have a change before it.
@@ -189,53 +176,43 @@ pub async fn has_recent_change(context: &AdminContext) -> bool {
 
 fn read(
     history: &dyn ChangeHistory,
+    catalog: &Arc<Catalog>,
     from: u64,
-    until: u64,
-    is_wanted: fn(&PastChange) -> bool,
-) -> Result<Vec<(PastChange, Vec<ChangedRow>)>, WriteError> {
-    let filter = HistoryFilter {
-        from,
-        until,
-        ..HistoryFilter::default()
-    };
-    let (mut changes, mut total) = (Vec::new(), 0);
-    let mut wanted = history.page(&filter, None, MAX_CHANGES)?.changes;
-    wanted.retain(is_wanted);
-    groups::join_parts(history, &mut wanted)?;
-    for change in wanted {
-        if total >= MAX_TOTAL {
-            break;
-        }
-        let has_core = CORE.iter().any(|name| change.rows.contains_key(*name));
-        let mut rows = history.rows(&change, if has_core { MAX_READ } else { MAX_ROWS })?;
-        if rows.len() > MAX_ROWS {
-            rows.sort_by_key(|row| {
-                CORE.iter()
-                    .position(|name| *name == row.entity.name)
-                    .unwrap_or(CORE.len())
-            });
-            rows.truncate(MAX_ROWS);
-        }
-        total += rows.len();
-        changes.push((change, rows));
+    scopes: &[RouteScope],
+) -> Result<Vec<EarlierChange>, WriteError> {
+    let dependents = DependentPlugins::new(catalog);
+    let is_in_scope = |effect: &RowEffect| scopes.iter().any(|scope| scope.is_affected_by(effect));
+    let is_relevant = |row: &ChangedRow| RowEffect::all(row, &dependents).iter().any(is_in_scope);
+    let found = scan::relevant_changes(history, from, |_| true, is_relevant)?;
+    let mut deleted = DeletedNames::unrestricted(Arc::clone(catalog));
+    // one by one, as each row is described without the others
+    for row in found.iter().flat_map(|(_, rows)| rows) {
+        deleted.load(history, std::slice::from_ref(row));
     }
-    Ok(changes)
+    let deleted = Arc::new(deleted);
+    let changes = found
+        .into_iter()
+        .map(|(change, rows)| EarlierChange::new(change, rows, &dependents, Arc::clone(&deleted)));
+    Ok(changes.collect())
 }
 
 impl EarlierChange {
-    fn new(change: PastChange, rows: Vec<ChangedRow>, dependents: &DependentPlugins<'_>) -> Self {
+    fn new(
+        change: PastChange,
+        rows: Vec<ChangedRow>,
+        dependents: &DependentPlugins<'_>,
+        deleted: Arc<DeletedNames>,
+    ) -> Self {
         let mut effects = Vec::new();
         for (at, row) in rows.iter().enumerate() {
-            for version in row.versions().filter(|_| affects_requests(row)) {
-                effects.push((at, RowEffect::of(version, row)));
-                let plugins = dependents.of(version).into_iter();
-                effects.extend(plugins.map(|plugin| (at, RowEffect::of(plugin, row))));
-            }
+            let own = RowEffect::all(row, dependents).into_iter();
+            effects.extend(own.map(|effect| (at, effect)));
         }
         Self {
             change,
             rows,
             effects,
+            deleted,
         }
     }
 
@@ -269,7 +246,7 @@ impl EarlierChange {
         let row = summary::main_row(&self.rows[*at], |_, id| {
             self.rows.iter().find(|row| row.id == id).cloned()
         });
-        let mut shown = described(&self.change, &row, catalog, schemas);
+        let mut shown = described(&self.change, &row, catalog, &self.deleted, schemas);
         if self.is_creation(scope) {
             shown["is_creation"] = true.into();
         }
@@ -328,9 +305,10 @@ pub fn described(
     change: &PastChange,
     row: &ChangedRow,
     catalog: &Catalog,
+    deleted: &DeletedNames,
     schemas: &Schemas,
 ) -> Value {
-    let mut text = summary::of_row(row, catalog, schemas).unwrap_or_default();
+    let mut text = summary::of_row(row, catalog, deleted, schemas).unwrap_or_default();
     // no numbers, as the client's role may not include the others
     if change.rows.values().flatten().sum::<u32>() > 1 {
         text.push_str("; other entities changed too");
@@ -378,6 +356,7 @@ fn can_reject(changed: &ChangedRow) -> bool {
 
 /// What can affect the requests to a route: itself, its service, upstream and targets, plugins with
 /// their vaults and the entities that they name, and what belongs to its callers.
+#[derive(Clone)]
 pub struct RouteScope {
     ids: Vec<Uuid>,
     /// The service's host, which can be the name of an upstream.
@@ -454,6 +433,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::catalog::Edit;
 
     fn row(entity: &'static EntitySchema, body: Value) -> Arc<Row> {
         let id = body["id"].as_str().and_then(|id| id.parse().ok());
@@ -479,7 +459,12 @@ mod tests {
             after: Some(row),
             missed: false,
         };
-        EarlierChange::new(change, vec![row], &DependentPlugins::new(catalog))
+        EarlierChange::new(
+            change,
+            vec![row],
+            &DependentPlugins::new(catalog),
+            Arc::default(),
+        )
     }
 
     fn vault(number: u128, prefix: &str) -> Arc<Row> {
@@ -558,7 +543,12 @@ mod tests {
         sync.rows.extend(own.rows);
         let counts = ["plugins", "routes"].map(|entity| (entity.to_owned(), [1, 0, 0]));
         sync.change.rows = counts.into();
-        let sync = EarlierChange::new(sync.change, sync.rows, &DependentPlugins::new(&catalog));
+        let sync = EarlierChange::new(
+            sync.change,
+            sync.rows,
+            &DependentPlugins::new(&catalog),
+            Arc::default(),
+        );
         let found = sync.affecting(&scope, &catalog, &Schemas::bare());
         let expected = "Route pay created; other entities changed too";
         assert_eq!(found.expect("a change")["summary"], expected);
@@ -667,5 +657,46 @@ mod tests {
         assert!(sync.is_creation(&scope));
         sync.rows.extend(change(route, Some(before), &catalog).rows);
         assert!(!sync.is_creation(&scope));
+    }
+
+    /// The summaries of the changes that affect a scope, with one change for each edit.
+    fn summaries(rows: &[Arc<Row>], edits: Vec<Edit>, scope: &RouteScope) -> Vec<Value> {
+        let changes = edits.into_iter().map(|edit| vec![edit]).collect();
+        let (_directory, store) = scan::testing::history(rows, changes);
+        let (catalog, schemas) = (Arc::new(Catalog::default()), Schemas::bare());
+        let found = read(&store, &catalog, 0, std::slice::from_ref(scope)).expect("a history");
+        let shown = found
+            .iter()
+            .map(|change| change.affecting(scope, &catalog, &schemas));
+        shown
+            .map(|shown| shown.expect("a relevant change")["summary"].clone())
+            .collect()
+    }
+
+    #[test]
+    fn thousands_of_later_changes_do_not_hide_the_cause() {
+        let [before, after] = [60, 3].map(|timeout| {
+            let body = json!({"id": id(2), "name": "pay", "read_timeout": timeout});
+            row(Service::entity(), body)
+        });
+        let route = json!({"id": id(1), "service": {"id": id(2)}});
+        let scope = RouteScope::of(&row(Route::entity(), route), &Catalog::default());
+        let edits = [after].into_iter().chain(scan::testing::consumers());
+        let found = summaries(&[before], edits.map(Edit::Put).collect(), &scope);
+        assert_eq!(found, ["pay read_timeout 60 → 3 ms", "Service pay created"]);
+    }
+
+    #[test]
+    fn deleted_owners_keep_their_names() {
+        let entity = crate::entities::entity("consumers").expect("an entity");
+        let anna = row(entity, json!({"id": id(2), "username": "anna"}));
+        let plugin = json!({"id": id(3), "name": "cors", "consumer": {"id": id(2)}});
+        let rows = [row(PluginRow::entity(), plugin), anna];
+        let route = row(Route::entity(), json!({"id": id(1)}));
+        let mut scope = RouteScope::of(&route, &Catalog::default());
+        scope.callers.affected.insert(id(2));
+        let edits = rows.iter().map(|row| Edit::Remove(row.schema, row.id));
+        let found = summaries(&rows, edits.collect(), &scope);
+        assert_eq!(found[0], "Plugin cors on consumer anna deleted");
     }
 }

@@ -77,7 +77,11 @@ pub async fn alerts(
         return Vec::new();
     }
     let from = (now * 1000).saturating_sub(cause::MAX_DISTANCE);
-    let changes = cause::changes(context, from, u64::MAX).await;
+    let routes = suspects
+        .keys()
+        .filter_map(|id| catalog.get(Route::entity().name, &uuid(id)?));
+    let scopes = routes.map(|route| RouteScope::of(route, catalog)).collect();
+    let changes = cause::changes(context, from, scopes).await;
     let alerts = suspects.iter().filter_map(|(id, series)| {
         let route = catalog.get(Route::entity().name, &uuid(id)?)?;
         let mut alert = Alert::new(AlertRule::ClientErrors, AlertEntity::of(route), known);

@@ -16,6 +16,7 @@ use super::routing::{self, RoutingChange, RoutingChanges};
 use super::strays::{self, ProbedRequests, RouteProbe, StrayGroup};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, cause};
 use crate::admin::all_nodes::NodeLabel;
+use crate::admin::changes::deleted::DeletedNames;
 use crate::admin::context::AdminContext;
 use crate::catalog::{Catalog, Row};
 use crate::model::{Route, grouped};
@@ -98,7 +99,8 @@ pub async fn alerts(
         if alerts.len() < MAX_ROUTES && alerts.iter().all(|other| other.id != alert.id) {
             let from = change.position.0;
             alert.since = from;
-            alert.change = Some(cause::described(change, row, catalog, &context.schemas));
+            let (deleted, schemas) = (DeletedNames::default(), &context.schemas);
+            alert.change = Some(cause::described(change, row, catalog, &deleted, schemas));
             alerts.push(describe(alert, loss, found, catalog, from, now));
         }
     }

@@ -19,9 +19,11 @@
 //! | [`escalation`] | the later change that made a problem worse |
 //! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
+//! | [`scan`] | reads the relevant rows of recent changes |
 //! | [`reasons`] | the fields that the reason of a failure points to |
 //! | [`dependents`] | the plugins that need an entity or a Redis server |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
+//! | [`quarantine`] | nodes with quarantined entities |
 //! | [`expiry`] | certificates and credentials that expire |
 
 pub mod callers;
@@ -34,11 +36,13 @@ mod lost;
 mod nodes;
 pub mod onset;
 pub mod pause;
+mod quarantine;
 mod reasons;
 pub mod report;
 mod requests;
 mod routing;
 pub mod saved;
+mod scan;
 mod silence;
 pub mod strays;
 
@@ -110,6 +114,8 @@ pub enum AlertRule {
     Store,
     /// A node has an outdated configuration or isn't reachable.
     Lag,
+    /// A node has quarantined entities.
+    Quarantine,
     /// A node tells load balancers to send it no requests.
     Draining,
     /// A node can't use a Redis server that plugins use.
@@ -148,6 +154,7 @@ impl AlertRule {
             Self::Credential => "credential",
             Self::Store => "store",
             Self::Lag => "lag",
+            Self::Quarantine => "quarantine",
             Self::Draining => "draining",
             Self::Redis => "redis",
             Self::Vault => "vault",
@@ -472,6 +479,7 @@ async fn evaluate(
     alerts.extend(nodes::targets(&catalog, &all.responses, known));
     alerts.extend(nodes::canaries(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
+    alerts.extend(quarantine::alerts(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
     alerts.extend(nodes::redis(&catalog, &all.responses, known));
     for (mut alert, worked) in nodes::vaults(&catalog, &all.responses, known) {

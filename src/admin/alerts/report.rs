@@ -7,7 +7,7 @@ use schema::{EntityType, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Alert, nodes, requests};
+use super::{Alert, nodes, quarantine, requests};
 use crate::actors::vaults::{FailingSecret, FailingSecrets};
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
@@ -67,6 +67,9 @@ pub struct NodeReport {
     pub own_certificates: Vec<SettingCertificate>,
     #[serde(default)]
     pub conflicts: Vec<Alert>,
+    /// The number of quarantined entities.
+    #[serde(default)]
+    pub quarantined: usize,
 }
 
 /// The traffic of a route. The renamed fields keep the names that other nodes expect.
@@ -133,6 +136,7 @@ impl NodeQuery for ReportQuery {
             unusable_certificates: context.running.certificate_problems(),
             own_certificates: Vec::clone(&context.node.certificates.load()),
             conflicts: nodes::own_conflicts(context),
+            quarantined: quarantine::count(context),
         }
     }
 }

@@ -263,7 +263,7 @@ pub async fn alerts(
     described.collect()
 }
 
-/// The requests since each problem began, by alert. Some are missing if there are many problems.
+/// The requests during each problem, by alert. Some are missing if there are many problems.
 async fn totals(
     context: &Arc<AdminContext>,
     unusual: &[UnusualRoute<'_>],
@@ -289,7 +289,9 @@ async fn totals(
         let counted_at = last_start.unwrap_or(now) + traffic::MAX_DELAY.as_secs();
         let whole = counted_at / step + 1;
         let begin = u64::from(first) * step * 1000;
-        let end = row::now().min(whole * step * 1000);
+        let has_ended = routes
+            .iter()
+            .any(|route| route.state() == ProblemState::Ended);
         let ids = routes.iter().map(|route| route.row.id.to_string());
         let query = TrafficQuery {
             of: TrafficSubject::Route,
@@ -298,14 +300,23 @@ async fn totals(
             resolution,
             first,
             last: u32::MAX,
-            steps_before: whole as u32,
+            steps_before: if has_ended { u32::MAX } else { whole as u32 },
         };
         let (series, _) = series::collect(context, query).await;
         let totals = routes.into_iter().filter_map(move |route| {
-            let found = series.get(&route.row.id.to_string())?;
+            let mut found = series.get(&route.row.id.to_string())?.clone();
+            let last = match route.state() {
+                ProblemState::Ended => cut_at_end(route.rule, route.usual, &mut found),
+                _ => None,
+            };
+            found
+                .steps
+                .retain(|at, _| u64::from(*at) < whole || Some(*at) == last);
+            let next = last.map_or(whole, |last| u64::from(last) + 1);
+            let end = row::now().min(next * step * 1000);
             let after = end.saturating_sub(route.alert.since) as f64;
             let part = after / end.saturating_sub(begin).max(1) as f64;
-            let counts = since_start(route.rule, found, part);
+            let counts = since_start(route.rule, &found, part);
             Some((route.alert.id.clone(), counts))
         });
         totals.collect::<Vec<_>>()
@@ -313,8 +324,21 @@ async fn totals(
     join_all(queries).await.into_iter().flatten().collect()
 }
 
-/// The total of a series, minus the estimated requests before the problem. Its `steps` are those
-/// in which the problem began, and `part` is the fraction of their time after that.
+/// Removes the steps after a problem from a series that has all its steps. Returns the last one.
+fn cut_at_end(rule: AlertRule, usual: f64, series: &mut FoundSeries) -> Option<u32> {
+    let is_bad =
+        |counts: &TrafficCounts| share(rule, &RequestTotals::from(counts)) > end_limit(rule, usual);
+    let last = *series.steps.iter().rfind(|(_, counts)| is_bad(counts))?.0;
+    series.steps.retain(|step, _| *step <= last);
+    series.total = TrafficCounts::default();
+    for counts in series.steps.values() {
+        series.total.add(counts);
+    }
+    Some(last)
+}
+
+/// The total of a series, minus the estimated requests outside the problem. Its `steps` are those
+/// in which the problem began or ended, and `part` is the fraction of their time after it began.
 fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCounts {
     let mut mixed = TrafficCounts::default();
     for counts in series.steps.values() {
@@ -326,7 +350,7 @@ fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCount
     });
     let estimate = match all_count.saturating_sub(count) {
         0 => requests as f64 * part,
-        // the same share as in later steps
+        // the same share as in the other steps
         later => count as f64 * all_requests.saturating_sub(requests) as f64 / later as f64,
     };
     let earlier = requests.saturating_sub(count.max(estimate.round() as u64));
@@ -398,9 +422,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     let has_worked = relevant(rule, earlier.requests, earlier.rejected) > counted(rule, earlier);
     let usually = match has_worked {
         false => String::new(),
-        true => format!("; usually {usual}%"),
+        true => format!(" ({percent}%, usually {usual}%)"),
     };
-    alert.detail = Some(format!("{count} of {all} requests {done}{quiet}{usually}"));
+    alert.detail = Some(format!("{count} of {all} requests {done}{usually}{quiet}"));
     alert.extent["ongoing"] = (state != ProblemState::Ended).into();
     alert.extent["idle"] = (state == ProblemState::Idle).into();
     alert.extent["requests"] = requests.into();

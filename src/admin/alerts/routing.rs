@@ -6,11 +6,12 @@ use std::sync::Arc;
 use schema::{EntityType, Object};
 use uuid::Uuid;
 
-use super::cause::{self, MAX_DISTANCE};
+use super::cause::MAX_DISTANCE;
+use super::scan;
 use super::strays::RouteProbe;
 use crate::admin::context::AdminContext;
-use crate::catalog::history::{ChangedRow, PastChange};
-use crate::catalog::{Catalog, Row, row};
+use crate::catalog::history::{ChangeHistory, ChangedRow, PastChange};
+use crate::catalog::{Catalog, Row, WriteError, row};
 use crate::model::{Route, Service};
 
 /// The conditions of a route that recorded requests can be compared with.
@@ -42,11 +43,21 @@ pub struct RoutingChange {
 
 pub async fn changes(context: &AdminContext) -> RoutingChanges {
     let from = row::now().saturating_sub(MAX_DISTANCE);
-    let is_wanted = |change: &PastChange| {
-        let entities = [Route::entity().name, Service::entity().name];
-        entities.iter().any(|name| change.rows.contains_key(*name))
-    };
-    cause::examine(context, from, u64::MAX, is_wanted, by_route).await
+    scan::with_history(context, move |history, catalog| {
+        read(history, catalog, from)
+    })
+    .await
+}
+
+fn read(
+    history: &dyn ChangeHistory,
+    catalog: &Catalog,
+    from: u64,
+) -> Result<RoutingChanges, WriteError> {
+    let is_wanted = |name: &str| name == Route::entity().name || name == Service::entity().name;
+    let is_relevant = |row: &ChangedRow| !routes(row, catalog).is_empty();
+    let changes = scan::relevant_changes(history, from, is_wanted, is_relevant)?;
+    Ok(by_route(changes, catalog))
 }
 
 fn by_route(changes: Vec<(PastChange, Vec<ChangedRow>)>, catalog: &Catalog) -> RoutingChanges {
@@ -134,6 +145,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::catalog::Edit;
 
     const ID: Uuid = Uuid::from_u128(1);
 
@@ -183,6 +195,21 @@ mod tests {
         ] {
             let found = probed(versions.as_array().expect("a list"));
             assert_eq!(found, expected, "{versions}");
+        }
+    }
+
+    #[test]
+    fn a_deleted_route_is_found_among_thousands_of_deleted_consumers() {
+        let body = json!({"id": ID, "paths": ["/a"]});
+        let route = Row::new(Route::entity(), ID, body.as_object().expect("an object"));
+        let mut rows = scan::testing::consumers();
+        rows.push(Arc::new(route));
+        let edits = Vec::from_iter(rows.iter().map(|row| Edit::Remove(row.schema, row.id)));
+        let one_by_one = Vec::from_iter(edits.iter().rev().map(|edit| vec![edit.clone()]));
+        for changes in [one_by_one, vec![edits]] {
+            let (_directory, store) = scan::testing::history(&rows, changes);
+            let found = read(&store, &Catalog::default(), 0).expect("a history");
+            assert!(found[&ID][0].after.is_none());
         }
     }
 }

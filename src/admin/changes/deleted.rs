@@ -15,7 +15,8 @@ const MAX_NAMES: usize = 5_000;
 const MAX_SCANNED: usize = 1_000_000;
 
 /// The names that were looked up for a request. Only has those that its user may read.
-pub(super) struct DeletedNames {
+#[derive(Default)]
+pub struct DeletedNames {
     user: Option<Arc<AdminUser>>,
     catalog: Arc<Catalog>,
     names: HashMap<Uuid, Option<String>>,
@@ -29,6 +30,14 @@ impl DeletedNames {
             catalog: Arc::clone(&call.catalog),
             names: HashMap::new(),
             scanned: 0,
+        }
+    }
+
+    /// With all names. The caller checks who may see them.
+    pub fn unrestricted(catalog: Arc<Catalog>) -> Self {
+        Self {
+            catalog,
+            ..Self::default()
         }
     }
 

@@ -21,7 +21,7 @@
 //! | [`times`] | points in time, as clients write them |
 
 pub mod copy;
-mod deleted;
+pub mod deleted;
 mod fold;
 pub mod groups;
 pub mod list;

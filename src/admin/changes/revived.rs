@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use schema::{EntitySchema, ValidationContext, Value};
 
 use super::places::Places;
-use super::shown;
+use super::{shown, summary};
 use crate::admin::usage;
 use crate::catalog::history::ChangedRow;
 use crate::catalog::{Row, Schemas};
 use crate::entities;
+use crate::model::pem;
 
 /// What gives access, apart from the credentials of consumers.
 const OTHER_CREDENTIALS: [&str; 4] = ["oauth2_tokens", "rbac_users", "ca_certificates", "keys"];
@@ -42,7 +43,7 @@ pub fn by_kind(
             found
                 .entry(kind)
                 .or_default()
-                .push(label(row, after, places));
+                .push(label(row, after, rows, places));
         }
     }
     found.values_mut().for_each(|labels| labels.sort());
@@ -116,7 +117,7 @@ fn secrets(row: &Row, context: &ValidationContext) -> BTreeSet<String> {
 }
 
 /// `API key of consumer anna`, `user ola`
-fn label(row: &ChangedRow, after: &Row, places: &Places<'_>) -> String {
+fn label(row: &ChangedRow, after: &Row, rows: &[ChangedRow], places: &Places<'_>) -> String {
     let place = places.of(row).or_else(|| {
         let (entity, id) = *after.parents().first()?;
         let noun = entities::entity(entity)?.singular();
@@ -124,8 +125,19 @@ fn label(row: &ChangedRow, after: &Row, places: &Places<'_>) -> String {
     });
     let name = match place {
         Some(_) => after.name(),
-        None => Some(places.name(row.entity.name, row.id)),
+        None => certificate_name(row, rows, places)
+            .or_else(|| Some(places.name(row.entity.name, row.id))),
     };
     let parts = [Some(row.entity.singular()), name, place];
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
+}
+
+/// A certificate's first SNI, or else its subject. `None` for other rows.
+fn certificate_name(row: &ChangedRow, rows: &[ChangedRow], places: &Places<'_>) -> Option<String> {
+    let snis = summary::server_names(row, rows, places.catalog);
+    snis.into_iter().min().or_else(|| {
+        let fields = row.after.as_ref()?.object();
+        let leaf = pem::leaves(&fields, str::to_owned).next()?;
+        Some(leaf.subject).filter(|subject| !subject.is_empty())
+    })
 }

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use schema::{EntitySchema, Field, FieldKind, Object, RecordSchema, Value, form, validate};
 use uuid::Uuid;
 
+use super::deleted::DeletedNames;
 use super::places::Places;
 use super::shown;
 use crate::catalog::history::ChangedRow;
@@ -114,9 +115,15 @@ fn can_belong(entity: &EntitySchema, owner: &str, depth: usize) -> bool {
 
 /// Describes the change of a single row. All roles get the same text, so changed references are
 /// shown as short IDs.
-pub fn of_row(row: &ChangedRow, catalog: &Catalog, schemas: &Schemas) -> Option<String> {
+pub fn of_row(
+    row: &ChangedRow,
+    catalog: &Catalog,
+    deleted: &DeletedNames,
+    schemas: &Schemas,
+) -> Option<String> {
     let rows = std::slice::from_ref(row);
-    let (places, empty) = (Places::new(rows, catalog), Catalog::default());
+    let places = Places::new(rows, catalog).with_deleted(deleted);
+    let empty = Catalog::default();
     describe(rows, 1, &places, &Places::new(rows, &empty), schemas)
 }
 
@@ -233,7 +240,11 @@ pub(super) fn searched(row: &ChangedRow, places: &Places<'_>, schemas: &Schemas)
 }
 
 /// Certificates are known by their SNIs. Those of a deleted one are in `rows`.
-fn server_names(row: &ChangedRow, rows: &[ChangedRow], catalog: &Catalog) -> Vec<String> {
+pub(super) fn server_names(
+    row: &ChangedRow,
+    rows: &[ChangedRow],
+    catalog: &Catalog,
+) -> Vec<String> {
     if row.entity.name != "certificates" {
         return Vec::new();
     }

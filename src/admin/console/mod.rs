@@ -43,6 +43,7 @@ const SECURITY_HEADERS: [(&str, &str); 4] = [
 ];
 
 /// Lets the page tell the gateway's responses from those of a proxy in front of it.
+/// See [`node_marker`].
 const MARKER_HEADER: (&str, &str) = ("x-troop-console", "1");
 
 /// The path of the console for `admin_gui_path`, with a slash at both ends.
@@ -70,8 +71,13 @@ pub async fn handle(
             let path = &rest["api".len()..];
             match prepare(&mut request, &service, path).await {
                 Ok(()) => {
+                    let marker = node_marker(&request, &service);
                     let mut response = next.call(request).await?.map_into_boxed_body();
                     secure(response.headers_mut());
+                    if let Some(marker) = marker.filter(|_| response.status().is_success()) {
+                        let name = HeaderName::from_static(MARKER_HEADER.0);
+                        response.headers_mut().insert(name, marker);
+                    }
                     // credentials and private keys don't belong on the browser's disk
                     let no_store = HeaderValue::from_static("no-store");
                     response
@@ -102,6 +108,18 @@ pub async fn handle(
     let mut response = request.into_response(response);
     secure(response.headers_mut());
     Ok(response)
+}
+
+/// Outside of a cluster, a node only knows its own alerts and traffic. Signed-in callers then get
+/// its ID as the marker, so that the page notices if a load balancer alternates between nodes.
+fn node_marker(request: &ServiceRequest, service: &AdminService) -> Option<HeaderValue> {
+    let context = &service.context;
+    let is_signed_in = request.extensions().contains::<TokenOrigin>()
+        || !context.options.access.is_enforced(&context.catalog.load());
+    if !is_signed_in || context.cluster.is_some() {
+        return None;
+    }
+    HeaderValue::from_str(&context.node.id.to_string()).ok()
 }
 
 fn secure(headers: &mut HeaderMap) {

@@ -37,6 +37,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 }
 
 async fn get(call: AdminRequest) -> AdminResult {
+    call.require_intended_node()?;
     Ok(AdminResponse::message(
         200,
         format!("log level: {}", call.context.log_levels.current().as_str()),

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::admin::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::admin::context::AdminContext;
-use crate::admin::node::{dry_run, explain, series};
+use crate::admin::node::{explain, limit_preview, series};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -91,7 +91,7 @@ fn first_minute() -> u32 {
 fn limits_of(catalog: &Catalog, id: Uuid) -> Option<RequestLimits> {
     let row = catalog.get(PluginRow::entity().name, &id)?;
     let row = row.typed::<PluginRow>()?;
-    let limits = dry_run::limits_of(&row)?;
+    let limits = limit_preview::limits_of(&row)?;
     (limits.per == LimitedClient::Consumer).then_some(limits)
 }
 
@@ -123,7 +123,7 @@ fn nearest(catalog: &Catalog, nodes: &[(NodeLabel, LimitCounters)]) -> Vec<Value
             let namespace = limits.namespace.unwrap_or_else(|| plugin.to_string());
             for window in limits.windows {
                 let key = (namespace.clone(), window.seconds, consumer, node);
-                dry_run::add(sums.entry(key.clone()).or_default(), minutes);
+                limit_preview::add(sums.entry(key.clone()).or_default(), minutes);
                 windows.push((*counter, window, key));
             }
         }

@@ -120,6 +120,7 @@ fn size(bytes: u64, query: &QueryParams) -> Result<Value, AdminResponse> {
 }
 
 async fn ready(call: AdminRequest) -> AdminResult {
+    call.require_intended_node()?;
     let running = &call.context.running;
     let readiness = running.readiness();
     let status = if readiness == Readiness::Ready {

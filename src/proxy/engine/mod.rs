@@ -241,6 +241,13 @@ impl ProxyEngine {
         }
         if let Some(service) = &entry.service {
             service.set_upstream(x, found.prefix, entry.rewrite);
+            if x.upstream.composed
+                && self.options.ambiguous_paths != AmbiguousPaths::Allow
+                && snapshot.bypasses_by_missing_slash(x, entry, found.prefix)
+            {
+                entry.plan.add_remaining_plugins(x, 0);
+                return Err(Reply::error(400, "ambiguous path: a slash is missing").into());
+            }
         }
         // plugins may read the body
         if let Err(reply) = self.limit_body(x) {

@@ -88,19 +88,23 @@ pub async fn find(
         .chain(displaced.map(|cause| cause.displaced_at))
         .min();
     let from = earliest.unwrap_or_default().saturating_sub(MAX_DISTANCE);
-    let history = cause::changes(context, from, u64::MAX).await;
     let problems = routes
         .iter()
         .map(|route| (route.row.id, outcome(route.rule)));
     let callers = callers::of_problems(context, catalog, problems.collect()).await;
-
-    let (mut all, mut pauses) = (Vec::new(), Vec::new());
+    let mut scopes = Vec::new();
     for (route, callers) in routes.iter().zip(callers) {
         let mut scope = RouteScope::of(route.row, catalog);
         scope.callers = callers;
         if route.rule == AlertRule::Rejections {
             scope = scope.without_upstream(catalog);
         }
+        scopes.push(scope);
+    }
+    let history = cause::changes(context, from, scopes.clone()).await;
+
+    let (mut all, mut pauses) = (Vec::new(), Vec::new());
+    for (route, scope) in routes.iter().zip(scopes) {
         let affecting = history.iter().filter_map(|change| {
             Some((
                 change,

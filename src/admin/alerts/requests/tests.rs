@@ -103,6 +103,19 @@ fn requests_before_a_problem_do_not_count() {
 }
 
 #[test]
+fn requests_after_a_problem_do_not_count() {
+    let (rule, mut series) = (AlertRule::Failures, FoundSeries::default());
+    for (step, failed) in [(1, 50), (2, 100), (3, 20), (4, 0), (5, 0)] {
+        let counts = series.steps.entry(step).or_default();
+        (counts.requests, counts.failed) = (100, failed);
+    }
+    assert_eq!(cut_at_end(rule, 0.0, &mut series), Some(3));
+    series.steps.remove(&2);
+    let found = since_start(rule, &series, 0.5);
+    assert_eq!((found.requests, found.failed), (170, 170));
+}
+
+#[test]
 fn a_total_outage_is_never_usual() {
     let rule = AlertRule::Failures;
     for (earlier, expected) in [((1, 1), 0.0), ((1000, 1000), 1.0)] {
@@ -173,7 +186,7 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
                 last_two_steps: totals(rule, last),
                 tail: totals(rule, tail),
                 window: totals(rule, (200, 100)),
-                ..RouteTraffic::default()
+                usual: totals(rule, (200, 0)),
             },
             alert: Alert::new(rule, AlertEntity::of(&row), &AlertList::default()),
             is_new: true,
@@ -185,7 +198,9 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
             failures,
             ..TrafficCounts::default()
         };
-        let message = describe(route, &counts).message;
+        let alert = describe(route, &counts);
+        let (message, detail) = (alert.message, alert.detail.expect("a detail"));
+        assert!(detail.starts_with("100 of 200 requests failed (50%, usually 0%)"));
         assert_eq!(message, format!("/pay {expected} for 50% of requests"));
     }
 }

@@ -187,7 +187,7 @@ fn explanation(
         missing_credentials.clone_from(&identity.missing_credentials);
         assumptions.push(identify(x, identity));
     }
-    let mut response = early_response(snapshot, x, entry.as_ref(), ambiguous_paths);
+    let mut response = early_response(snapshot, x, entry.as_ref(), prefix, ambiguous_paths);
     let mut trial = PluginTrial::default();
     if let Some(entry) = &entry {
         x.route = Some(EntityRef::new(Arc::clone(entry)));
@@ -314,12 +314,15 @@ fn early_response(
     snapshot: &Snapshot,
     x: &mut Exchange,
     entry: Option<&Arc<RouteEntry>>,
+    prefix: Option<usize>,
     ambiguous_paths: AmbiguousPaths,
 ) -> Option<Value> {
     let ambiguity = Ambiguity::of(&x.path);
-    let evades_route = ambiguity.parameters
-        && ambiguous_paths != AmbiguousPaths::Allow
-        && entry.is_some_and(|entry| !snapshot.matches_without_parameters(x, entry));
+    let evades_route = ambiguous_paths != AmbiguousPaths::Allow
+        && entry.is_some_and(|entry| {
+            ambiguity.parameters && !snapshot.matches_without_parameters(x, entry)
+                || entry.service.is_some() && snapshot.bypasses_by_missing_slash(x, entry, prefix)
+        });
     let response = if evades_route || !ambiguous_paths.allows(ambiguity) {
         Some((
             400,

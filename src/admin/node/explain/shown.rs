@@ -58,7 +58,11 @@ pub fn reply(found: &PluginReply) -> Value {
 pub fn reference(snapshot: &Snapshot, entity: &str, id: Uuid) -> Value {
     let row = snapshot.catalog.get(entity, &id);
     let name = row.and_then(|row| row.object().remove(row.schema.endpoint_key?));
-    json!({"id": id, "name": name})
+    let mut shown = json!({"id": id, "name": name});
+    if entity == "routes" && shown["name"].is_null() {
+        shown["label"] = row.and_then(|row| row.display_name()).into();
+    }
+    shown
 }
 
 pub fn route(snapshot: &Snapshot, route: &Route) -> Value {
@@ -115,14 +119,16 @@ pub fn plugins(snapshot: &Snapshot, plugins: &EffectivePlugins) -> Vec<Value> {
     plugins
         .plugins
         .iter()
-        .map(|plugin| effective(snapshot, plugin))
+        .map(|plugin| effective(snapshot, plugin, plugins))
         .collect()
 }
 
-fn effective(snapshot: &Snapshot, effective: &EffectivePlugin) -> Value {
+fn effective(snapshot: &Snapshot, effective: &EffectivePlugin, among: &EffectivePlugins) -> Value {
     let mut shown = match &effective.running {
         Some(row) => {
             let mut shown = configured(snapshot, row);
+            let summary = plugin(&row.name).and_then(|own| among.summary_of(row, own));
+            shown["summary"] = summary.into();
             shown["config"] = config(row).into();
             shown
         }
@@ -301,6 +307,8 @@ fn responds(response: &Value) -> String {
 
 /// The name of an entity, or else its ID.
 fn name(entity: &Value) -> &str {
-    let name = entity["name"].as_str().or(entity["id"].as_str());
+    let name = ["name", "label", "id"]
+        .into_iter()
+        .find_map(|field| entity[field].as_str());
     name.unwrap_or_default()
 }

@@ -1,0 +1,131 @@
+//! Reads the history page by page and keeps only relevant rows, so that a large sync doesn't hide
+//! the cause of a problem.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use actix_web::rt::task::spawn_blocking;
+
+use crate::admin::changes::groups::GroupIds;
+use crate::admin::context::AdminContext;
+use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
+use crate::catalog::{Catalog, WriteError};
+
+/// How many changes, or rows of a change, are read at a time.
+const PAGE: usize = 1_000;
+/// After this many rows of an entity, older changes are only read if they also have other entities.
+const MAX_READ: usize = 50_000;
+/// Maximum number of relevant rows.
+const MAX_KEPT: usize = 20_000;
+
+/// Runs `work` on a blocking thread. Returns the default if it fails.
+pub async fn with_history<T: Default + Send + 'static>(
+    context: &AdminContext,
+    work: impl FnOnce(&dyn ChangeHistory, &Arc<Catalog>) -> Result<T, WriteError> + Send + 'static,
+) -> T {
+    let history = Arc::clone(&context.history);
+    let catalog = context.catalog.load_full();
+    match spawn_blocking(move || work(&*history, &catalog)).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "cannot read the history to find the cause of an alert");
+            T::default()
+        }
+        Err(_) => T::default(),
+    }
+}
+
+/// The changes that have relevant rows, with these rows, newest first. `from` is in milliseconds
+/// since the Unix epoch. Rows are only read if their change has an entity that `is_wanted`.
+pub fn relevant_changes(
+    history: &dyn ChangeHistory,
+    from: u64,
+    is_wanted: impl Fn(&str) -> bool,
+    is_relevant: impl Fn(&ChangedRow) -> bool,
+) -> Result<Vec<(PastChange, Vec<ChangedRow>)>, WriteError> {
+    let filter = HistoryFilter {
+        from,
+        ..HistoryFilter::default()
+    };
+    let (mut found, mut before, mut room) = (Vec::new(), None, MAX_KEPT);
+    let (mut groups, mut read) = (GroupIds::default(), HashMap::<String, usize>::new());
+    loop {
+        let page = history.page(&filter, before, PAGE)?;
+        for mut change in page.changes {
+            let mut should_read = false;
+            for (entity, counts) in &change.rows {
+                let total = read.entry(entity.clone()).or_default();
+                should_read |= *total < MAX_READ && is_wanted(entity.as_str());
+                *total += counts.iter().sum::<u32>() as usize;
+            }
+            if !should_read {
+                continue;
+            }
+            let rows = relevant_rows(history, &change, room, &is_relevant)?;
+            if !rows.is_empty() {
+                room -= rows.len();
+                groups.join(history, &mut change)?;
+                found.push((change, rows));
+            }
+        }
+        before = page.next;
+        if before.is_none() || room == 0 {
+            return Ok(found);
+        }
+    }
+}
+
+/// At most `max` rows of a change.
+fn relevant_rows(
+    history: &dyn ChangeHistory,
+    change: &PastChange,
+    max: usize,
+    is_relevant: impl Fn(&ChangedRow) -> bool,
+) -> Result<Vec<ChangedRow>, WriteError> {
+    let (mut found, mut first, mut has_more) = (Vec::new(), 0, true);
+    while has_more && found.len() < max {
+        let rows = history.rows_from(change, first, PAGE)?;
+        has_more = rows.len() == PAGE;
+        first += PAGE as u32;
+        found.extend(rows.into_iter().filter(&is_relevant));
+    }
+    found.truncate(max);
+    Ok(found)
+}
+
+#[cfg(test)]
+pub mod testing {
+    use serde_json::json;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::catalog::{Edit, Row, StoredChange, row};
+    use crate::store::{Embedded, Store};
+
+    /// Enough consumers for several pages.
+    pub fn consumers() -> Vec<Arc<Row>> {
+        let entity = crate::entities::entity("consumers").expect("an entity");
+        let rows = (100..5_200).map(|number| {
+            let id = Uuid::from_u128(number);
+            let body = json!({"id": id, "username": format!("c{number}")});
+            Arc::new(Row::new(entity, id, body.as_object().expect("an object")))
+        });
+        rows.collect()
+    }
+
+    /// A store in which `rows` were created, followed by these changes.
+    pub fn history(rows: &[Arc<Row>], changes: Vec<Vec<Edit>>) -> (tempfile::TempDir, Embedded) {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = Embedded::open(directory.path()).expect("a new store");
+        let created = Vec::from_iter(rows.iter().cloned().map(Edit::Put));
+        for changes in [vec![created], changes] {
+            let changes = changes.into_iter().map(|edits| {
+                let origin = json!({"id": Uuid::new_v4(), "source": "admin_api", "at": row::now()});
+                let origin = origin.to_string().into();
+                StoredChange { origin, edits }
+            });
+            store.commit(&Vec::from_iter(changes)).expect("a commit");
+        }
+        (directory, store)
+    }
+}
