@@ -242,7 +242,8 @@
       </nav>
       <div class="foot">
         <p>
-          Connected to {ownName()}<br />Troop {node.info.troop_version} · Kong
+          {connection.lostAt ? "Disconnected from" : "Connected to"}
+          {ownName()}<br />Troop {node.info.troop_version} · Kong
           {node.info.version} API
         </p>
         <div class="row">

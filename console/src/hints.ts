@@ -23,6 +23,11 @@ export function pathHint(path: string): string {
   return isLiteral ? "This is one literal prefix; patterns start with ~" : "";
 }
 
+/** Whether active checks get an HTTP status. Other probes only connect. */
+export function probesHttp(active?: Row): boolean {
+  return ["http", "https"].includes(active?.type);
+}
+
 /**
  * Why health checks never mark a target unhealthy, or never healthy again. The rules are those of
  * `actors/health_checker.rs`. `recovery` is the node's `passive_recovery_interval`.
@@ -30,8 +35,7 @@ export function pathHint(path: string): string {
 export function healthHints({ active, passive }: Row, recovery = 0): string[] {
   const [healthy, unhealthy] = [active?.healthy ?? {}, active?.unhealthy ?? {}];
   const counters = ["tcp_failures", "timeouts", "http_failures"];
-  // other probes only connect
-  const probed = ["http", "https"].includes(active?.type) ? counters : counters.slice(0, 2);
+  const probed = probesHttp(active) ? counters : counters.slice(0, 2);
   const counts = probed.some((name) => unhealthy[name]);
   const passiveMarks = counters.some((name) => passive?.unhealthy?.[name]);
   const toMark = [

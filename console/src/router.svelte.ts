@@ -16,6 +16,8 @@ export const place = $state({
 let hasEdits: (() => boolean) | null = null;
 /** The address of the page that is shown. */
 let shown = "";
+/** The timer that saves the scroll position, and the frame that restores it. */
+let [saving, restoring] = [0, 0];
 
 /** From now on, people are asked before they leave a page with edits. */
 export function protect(edits: () => boolean): () => void {
@@ -84,7 +86,8 @@ function withRange(address: string): string {
 /** `stays` is for links that only change a part of the page. */
 export function go(address: string, stays = false): void {
   if (!mayLeave()) return;
-  history.replaceState({ top: scrollY }, "");
+  stopScrollingBack();
+  savePosition();
   history.pushState(null, "", withRange(address));
   place.visits++;
   read();
@@ -96,18 +99,47 @@ function revisit(event: PopStateEvent): void {
   if (!mayLeave()) return history.pushState(null, "", shown);
   place.visits++;
   read();
+  clearTimeout(saving);
+  stopScrollingBack();
   scrollBack(event.state?.top ?? 0);
 }
 
 /** Scrolls to where the reader was, once the page is long enough again. */
 function scrollBack(top: number, until = Date.now() + 3_000): void {
   scrollTo(0, top);
-  if (scrollY < top - 1 && Date.now() < until) requestAnimationFrame(() => scrollBack(top, until));
+  if (scrollY < top - 1 && Date.now() < until) {
+    restoring = requestAnimationFrame(() => scrollBack(top, until));
+  }
+}
+
+function stopScrollingBack(): void {
+  cancelAnimationFrame(restoring);
+}
+
+function savePosition(): void {
+  history.replaceState({ top: scrollY }, "");
+}
+
+/** Back, Forward and Reload give no notice, so the position is saved whenever scrolling pauses. */
+function keepPosition(): void {
+  if (history.state?.top) scrollBack(history.state.top);
+  addEventListener("scroll", () => {
+    clearTimeout(saving);
+    saving = window.setTimeout(savePosition, 300);
+  });
+  for (const input of ["wheel", "touchmove", "keydown"]) {
+    addEventListener(input, (event) => {
+      // a swipe that goes back ends with sideways wheel events
+      const isSwipe =
+        event instanceof WheelEvent && Math.abs(event.deltaX) >= Math.abs(event.deltaY);
+      if (!isSwipe) stopScrollingBack();
+    });
+  }
 }
 
 /** Replaces the address without a new entry in the browser's history. */
 export function replace(address: string): void {
-  history.replaceState(null, "", address);
+  history.replaceState(history.state, "", address);
   read();
 }
 
@@ -142,6 +174,7 @@ function redirectBookmark(): void {
 export function startRouter(): void {
   redirectBookmark();
   read();
+  keepPosition();
   addEventListener("popstate", revisit);
   addEventListener("click", follow);
   addEventListener("beforeunload", (event) => {

@@ -4,6 +4,8 @@ import type { Row } from "./api.svelte";
 
 const SEARCHED = `name username custom_id instance_name host hosts path paths expression snis target
   group prefix kid subject_name tags`.split(/\s+/);
+/** Shorter words, such as `db`, would match IDs by chance. */
+const MIN_ID_PREFIX = 6;
 
 /** A field, and one of its texts in lower case. */
 type FieldText = [field: string, text: string];
@@ -32,6 +34,8 @@ function wordMatcher(word: string): (text: FieldText) => boolean {
   return ([field, text]) => {
     // a plain number would match the ports of most services
     if (field === "address" && !word.includes(":")) return false;
-    return field === "id" ? text.startsWith(word) : text.includes(word);
+    return field === "id"
+      ? word.length >= MIN_ID_PREFIX && text.startsWith(word)
+      : text.includes(word);
   };
 }

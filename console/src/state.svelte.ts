@@ -100,6 +100,7 @@ export async function saySaved(
 
 /** Once its message has gone, the change is named in a question first. */
 export async function undoLast(): Promise<void> {
+  if (writes.divert) return say({ text: "Changes can't be undone with database = off" });
   if (!connection.includesAllRows) {
     return say({ text: "Your role can't undo changes, as it doesn't include the history" });
   }

@@ -193,6 +193,8 @@ export interface Mark {
   address: string;
   /** What the change has reverted. */
   reverts: string | null;
+  /** The entity that the revert was limited to. */
+  revertsOnly?: string;
 }
 
 const MAX_MARKS = 50;
@@ -227,7 +229,22 @@ export function markOf(change: Row): Mark {
     by: author(change),
     address: to("changes", id),
     reverts: change.reverts ?? null,
+    revertsOnly: change.reverts_only,
   };
+}
+
+/** The last revert of an alert's change, or of the entity that it names. */
+export function revertOf(marks: Mark[], change: Row | null): Mark | undefined {
+  return marks.findLast(
+    ({ reverts, revertsOnly }) =>
+      reverts &&
+      [change?.id, change?.group].includes(reverts) &&
+      (!revertsOnly || revertsOnly === change?.entity?.id),
+  );
+}
+
+export function revertLabel(isPartial: boolean): string {
+  return isPartial ? "Partly reverted" : "Reverted";
 }
 
 /** The values until a time, and those since then. They meet in one point. */

@@ -76,6 +76,7 @@ export function forDeck(path: string, entity: Row): Row {
 /** An entity that others are in. decK resets the fields that its `entry` lacks. */
 export interface Parent {
   path: string;
+  id?: string;
   entry: Row;
 }
 

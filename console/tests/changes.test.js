@@ -283,3 +283,34 @@ test("an alert reverts the whole sync, and warns if a part would open a route", 
   assert.equal((await fetch(`${node.proxy}/pay`)).status, 401);
   await close(page);
 });
+
+test("an alert reverts one entity of a change, and says when nothing is left", async (t) => {
+  const node = await gateway(t);
+  const route = await node.add("/routes", { name: "pay", paths: ["/pay"] });
+  await node.add("/consumers", { username: "anna" });
+  const requests = ["/routes/pay", "/consumers/anna"].map((path) => ({ method: "DELETE", path }));
+  await fetch(`${node.admin}/batch`, {
+    method: "POST",
+    headers: { "Content-Type": "application/json", "User-Agent": "decK/v1.49.0" },
+    body: JSON.stringify({ requests }),
+  });
+  const entity = { kind: "routes", ...route };
+  const change = { ...(await node.get("/changes")).data[0], entity };
+  const page = await openWithAlert(node, "/", { rule: "lost_requests", entity, change });
+  const confirm = page.getByRole("button", { name: "Revert", exact: true });
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByRole("button", { name: "Only pay" }).click();
+  await confirm.click();
+  await page.locator(".alert .chip", { hasText: "Partly reverted" }).waitFor();
+  assert.deepEqual((await node.get("/consumers")).data, []);
+  await close(page);
+
+  const history = await open(browser, node, `/changes/${change.id}`);
+  const again = history.getByRole("button", { name: "Revert", exact: true });
+  await history.getByRole("button", { name: "Revert change" }).click();
+  await again.click({ trial: true });
+  await fetch(`${node.admin}/changes/${change.id}/revert`, { method: "POST" });
+  await again.click();
+  await history.getByText("Nothing is left to restore").waitFor();
+  await close(history);
+});

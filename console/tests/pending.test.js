@@ -241,3 +241,19 @@ test("only a dry run assumes changes, and says if it can't", async (t) => {
   await assert.rejects(node.add("/batch?dry_run=1", batch), /404 .*"assumed":/);
   await close(page);
 });
+
+test("a new service is checked for its port, and against routes that wait", async (t) => {
+  const [, page] = await begin(t, "/routes/cart");
+  await press(page, "Edit Paths");
+  await page.locator(".in-place input").first().fill("/basket");
+  await press(page, "Save changes");
+  await page.getByText("Saved, but not applied yet").waitFor();
+  await page.keyboard.press("z");
+  await page.getByText("Changes can't be undone with database = off").waitFor();
+  await page.keyboard.press("n");
+  await page.getByRole("textbox", { name: "Service URL" }).fill("https://127.0.0.1:80");
+  await page.getByText("https usually needs 443").waitFor();
+  await page.getByRole("textbox", { name: "Path" }).fill("/basket");
+  await page.getByText("Will go to cart").waitFor();
+  await close(page);
+});

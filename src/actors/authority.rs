@@ -72,6 +72,9 @@ pub struct ChangeOrigin {
     /// The change or group that this one reverts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reverts: Option<Uuid>,
+    /// The entity that a revert was limited to, if it left others as they are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reverts_only: Option<Uuid>,
     /// Whether the node has made the change by itself, for lack of these entities. In a cluster, it
     /// then loses against all other changes of them, also earlier ones.
     #[serde(skip)]
@@ -135,6 +138,7 @@ impl ChangeOrigin {
             client,
             at: row::now(),
             reverts: None,
+            reverts_only: None,
             is_default: false,
             guard: None,
         }

@@ -33,6 +33,8 @@ pub const SEARCHED: &[&str] = &[
 ];
 /// Maximum number of words and conditions.
 const MAX_TERMS: usize = 20;
+/// Shorter words, such as `db`, would match IDs by chance.
+const MIN_ID_PREFIX: usize = 6;
 /// Operators of conditions. Longer ones come first.
 const OPERATORS: &[(&str, ConditionOperator)] = &[
     ("!=", ConditionOperator::NotEqual),
@@ -111,6 +113,9 @@ impl RowSearch {
 
     /// A search for words in all entities.
     pub fn words(q: &str) -> Result<Self, WriteError> {
+        if q.split_whitespace().count() > MAX_TERMS {
+            return Err(WriteError::invalid_option("q", "too many words"));
+        }
         let mut search = Self::default();
         for word in q.split_whitespace() {
             let word = word.to_lowercase();
@@ -132,10 +137,6 @@ impl RowSearch {
                     search.words.push(word);
                 }
             }
-        }
-        let count = search.words.len() + search.field_words.len() + search.plugins.len();
-        if count > MAX_TERMS {
-            return Err(WriteError::invalid_option("q", "too many words"));
         }
         Ok(search)
     }
@@ -191,7 +192,7 @@ impl RowSearch {
         }
         self.words.iter().all(|word| {
             fields.values().any(|value| contains(value, word))
-                || row.id.to_string().starts_with(word.as_str())
+                || word.len() >= MIN_ID_PREFIX && row.id.to_string().starts_with(word.as_str())
         }) && self.field_words.iter().all(|(field, word)| {
             if row.schema.name == "consumers" && field == "group" {
                 let mut groups = group_names(catalog, row.id).into_iter();
@@ -483,6 +484,23 @@ mod tests {
         ] {
             assert_eq!(names(q, &[], None).expect("valid"), expected, "{q}");
         }
+    }
+
+    #[test]
+    fn short_words_do_not_match_ids() {
+        let id = uuid::Uuid::from_u128(0xdb23_5e27 << 96);
+        let body = json!({"id": id, "host": "a.test"});
+        let row = Arc::new(Row::new(
+            Service::entity(),
+            id,
+            body.as_object().expect("an object"),
+        ));
+        let matches = |q| {
+            RowSearch::words(q)
+                .expect("valid")
+                .matches(&Catalog::default(), &row)
+        };
+        assert_eq!(["db", "db235e"].map(matches), [false, true]);
     }
 
     #[test]

@@ -438,6 +438,7 @@ fn author(change: &Value) -> String {
 fn revert_note(change: &Value) -> String {
     match short(&change["reverts"]) {
         "" => String::new(),
+        id if change["reverts_only"].is_string() => format!(" (partial revert of {id})"),
         id => format!(" (revert of {id})"),
     }
 }

@@ -247,7 +247,7 @@ settings! {
     /// What to do with paths that an upstream could interpret differently. `reject_traversal`
     /// returns 400 if a path contains `..` or `.` segments after decoding, as in
     /// `/public/..%2fadmin`, if it would match another route without path parameters, as in
-    /// `/public;x/admin`, or if a missing slash bypasses a protected route, as in `/publicadmin`.
+    /// `/public;x/admin`, or if a missing slash bypasses a route's plugins, as in `/publicadmin`.
     /// `reject_separators` also rejects all other paths with an encoded slash, a backslash or a
     /// semicolon. `allow` accepts all paths, as Kong does.
     ambiguous_paths: AmbiguousPaths = "reject_traversal" [live];

@@ -98,16 +98,6 @@ pub struct RouteEntry {
     pub latencies: PluginLatencies,
 }
 
-impl RouteEntry {
-    /// Whether one of its plugins keeps some or all clients away from the upstream.
-    fn is_protected(&self) -> bool {
-        let planned = self.plan.plugins.iter();
-        planned
-            .filter_map(|planned| crate::plugins::plugin(planned.name))
-            .any(|plugin| plugin.guards_route() || plugin.replaces_upstream || plugin.is_custom())
-    }
-}
-
 impl AsRef<Route> for RouteEntry {
     fn as_ref(&self) -> &Route {
         &self.route
@@ -192,7 +182,7 @@ impl Snapshot {
             .is_some_and(|other| Arc::ptr_eq(other, entry))
     }
 
-    /// Whether a missing slash gets around the protection of another route. `/api` also matches
+    /// Whether a missing slash gets around the plugins of another route. `/api` also matches
     /// `/apiadmin`, and `strip_path` sends that to the upstream as if it were `/api/admin`.
     pub fn bypasses_by_missing_slash(
         &self,
@@ -206,7 +196,7 @@ impl Snapshot {
         };
         let path = without_parameters(&with_slash_after(&x.path, prefix));
         self.route_for_path(x, path)
-            .is_some_and(|other| !Arc::ptr_eq(&other.plan, &entry.plan) && other.is_protected())
+            .is_some_and(|other| !entry.plan.includes(&other.plan))
     }
 
     /// The route that the request would match with another path.

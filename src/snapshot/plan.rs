@@ -35,6 +35,17 @@ enum ScopeLevel {
     Groups(Arc<AHashMap<Uuid, Instance>>),
 }
 
+impl PartialEq for ScopeLevel {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Anyone(own), Self::Anyone(other)) => own.id == other.id,
+            (Self::Consumers(own), Self::Consumers(other))
+            | (Self::Groups(own), Self::Groups(other)) => Arc::ptr_eq(own, other),
+            _ => false,
+        }
+    }
+}
+
 /// A plugin instance with its scope.
 #[derive(Clone)]
 pub struct ScopedInstance {
@@ -195,6 +206,12 @@ fn remove(table: &mut Option<Arc<AHashMap<Uuid, Instance>>>, id: Uuid, instance:
 }
 
 impl PluginPlan {
+    /// Whether it runs all plugins of the other plan, with the same configurations.
+    pub fn includes(&self, other: &Self) -> bool {
+        let has = |other: &PlannedPlugin| self.plugins.iter().any(|own| own.levels == other.levels);
+        other.plugins.iter().all(has)
+    }
+
     /// The plugins with this phase that run for everyone.
     pub fn unscoped(&self, phase: Phases) -> Vec<Instance> {
         self.plugins

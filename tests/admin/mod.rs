@@ -23,6 +23,7 @@ mod limit_preview;
 mod moves;
 mod node_endpoints;
 mod openapi;
+mod partial_reverts;
 mod plugin_endpoints;
 mod regained_access;
 mod requests;

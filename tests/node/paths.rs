@@ -139,7 +139,7 @@ fn path_parameters_do_not_bypass_the_plugins_of_a_route() {
 
 /// `strip_path` sends `/apiadmin` to the upstream as `/admin`.
 #[test]
-fn a_missing_slash_does_not_bypass_a_protected_route() {
+fn a_missing_slash_does_not_bypass_the_plugins_of_a_route() {
     let upstream = Upstream::start("ok");
     for (setting, expected) in [("reject_traversal", 400), ("allow", 200)] {
         let node = node(&upstream, &[("ambiguous_paths", setting)]);
@@ -150,7 +150,13 @@ fn a_missing_slash_does_not_bypass_a_protected_route() {
             json!({"name": "inner", "paths": ["/api/admin/users"]}),
         );
         protect(&node, "inner");
+        add_route(&node, json!({"name": "login", "paths": ["/api/login"]}));
+        for (path, hour) in [("/plugins", 1000), ("/routes/login/plugins", 3)] {
+            let limit = json!({"name": "rate-limiting", "config": {"hour": hour}});
+            node.admin.add(path, limit);
+        }
         for path in [
+            "/apilogin",
             "/apiadmin/users",
             "/api%61dmin/users/1",
             "/api../admin/users",

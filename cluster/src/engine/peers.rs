@@ -204,6 +204,13 @@ impl Engine {
         }
     }
 
+    /// The difference between the two middle clocks, if the median is close to neither.
+    pub(super) fn clock_split(&self) -> Option<u64> {
+        let offsets = self.clock_offsets();
+        let gap = offsets[(offsets.len() - 1) / 2].abs_diff(offsets[offsets.len() / 2]);
+        (gap / 2 > self.config.max_clock_offset).then_some(gap)
+    }
+
     /// The offset of the majority's time. `None` if no majority is connected or agrees.
     pub(super) fn agreed_offset(&self, members: &BTreeSet<NodeId>) -> Option<i64> {
         let median = self.median_offset();

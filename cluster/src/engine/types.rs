@@ -382,6 +382,9 @@ pub enum Rejection {
     /// How far the cluster's clock is ahead of the node's, in milliseconds.
     #[error("the node's clock is {} the cluster's", clock_difference(*.0))]
     WrongClock(i64),
+    /// How far half of the clocks are ahead of the other half, in milliseconds.
+    #[error("the nodes' clocks differ by {} s; check the time on each node", seconds(*.0))]
+    ClocksDiffer(u64),
     #[error("too many pending changes")]
     Busy,
     #[error("{0} was changed by someone else")]
@@ -496,5 +499,9 @@ pub struct NodeStatus {
 /// `2.5 s behind` for a clock that is 2500 milliseconds behind, `2.5 s ahead of` for -2500.
 fn clock_difference(behind: i64) -> String {
     let direction = if behind < 0 { "ahead of" } else { "behind" };
-    format!("{} s {direction}", behind.unsigned_abs() as f64 / 1000.0)
+    format!("{} s {direction}", seconds(behind.unsigned_abs()))
+}
+
+fn seconds(millis: u64) -> f64 {
+    millis as f64 / 1000.0
 }

@@ -116,8 +116,10 @@ impl Engine {
             return Some(Rejection::Storage(reason.clone()));
         }
         let offset = self.median_offset();
-        (offset.unsigned_abs() > self.config.max_clock_offset)
-            .then_some(Rejection::WrongClock(offset))
+        (offset.unsigned_abs() > self.config.max_clock_offset).then(|| {
+            self.clock_split()
+                .map_or(Rejection::WrongClock(offset), Rejection::ClocksDiffer)
+        })
     }
 
     pub(super) fn write(

@@ -61,6 +61,7 @@
     same: string;
     size: number;
     isReverted: boolean;
+    isPartlyReverted: boolean;
   }
 
   let changes: Row[] = $state.raw([]);
@@ -201,12 +202,13 @@
   });
 
   /** What has been reverted, unless the revert has been reverted too. */
-  const reverted = $derived.by(() => {
-    const ids = new Set<string>();
-    for (const { id, group, reverts } of [...unfiltered, ...(counted ?? changes)]) {
-      if (reverts && !ids.has(id) && !ids.has(group)) ids.add(reverts);
+  const { reverted, partly } = $derived.by(() => {
+    const [ids, partly] = [new Set<string>(), new Set<string>()];
+    for (const { id, group, reverts, reverts_only } of [...unfiltered, ...(counted ?? changes)]) {
+      if (!reverts || ids.has(id) || ids.has(group)) continue;
+      (reverts_only || partly.has(id) ? partly : ids).add(reverts);
     }
-    return ids;
+    return { reverted: ids, partly };
   });
 
   const entries = $derived.by(() => {
@@ -224,6 +226,7 @@
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
         size: sizeOf(own),
         isReverted: reverted.has(group) || own.every(({ id }) => reverted.has(id)),
+        isPartlyReverted: partly.has(group) || own.some(({ id }) => partly.has(id)),
       });
     }
     return result;
@@ -324,7 +327,10 @@
                 >
                   {entry.text}
                 </a>
-                {#if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>{/if}
+                {#if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>
+                {:else if entry.isPartlyReverted}
+                  <span class="chip" style:flex="none">Partly reverted</span>
+                {/if}
                 {#if entry.size > 1}
                   <span class="dim">
                     {count(entry.size, filter.length ? "matching change" : "change")}
@@ -399,6 +405,15 @@
             {:else}<b class="m cut">{labelOf(row)}</b>{/if}
             {#if row.place}<span class="mid cut" title={row.place}>{row.place}</span>{/if}
             <span class="dim small end">{row.action}</span>
+            {#if shown.total > 1}
+              <Revert
+                id={shown.id}
+                part={{ id: row.id, name: nameOfChanged(row) }}
+                startsWithPart
+                summary="only {noun(row.entity)} {nameOfChanged(row)}"
+                done={(made) => go(to("changes", made))}
+              />
+            {/if}
           </div>
           <VersionDiff before={row.before} after={row.after} rows={shown.rows} />
         </section>

@@ -11,6 +11,7 @@
   import { schemaOf } from "../schema";
   import { counted, selection } from "../selection.svelte";
   import { keepFresh, nameBy, saySaved } from "../state.svelte";
+  import type { Parent } from "../yaml";
 
   /**
    * Creates an entity: `/create/routes?service=ID`, `/create/plugins/cors`, or below a parent,
@@ -67,13 +68,13 @@
         ],
   );
 
-  let declared = $state.raw(
+  let declared = $state.raw<Parent | undefined>(
     parent && { path: parent.path, entry: { [parent.key!]: owner } as Row },
   );
   keepFresh(async () => {
     if (!parent) return;
     const [fields, row] = await Promise.all([schemaOf(parent.schema), get(above)]);
-    declared = { path: parent.path, entry: entryOf(parent.path, fields, row) };
+    declared = { path: parent.path, id: row.id, entry: entryOf(parent.path, fields, row) };
   });
 
   function done(row: Row, response: Response) {

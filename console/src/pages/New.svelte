@@ -23,6 +23,7 @@
   import Copy from "../parts/Copy.svelte";
   import { entryOf } from "../parts/export";
   import Icon from "../parts/Icon.svelte";
+  import { mistakesOf } from "../parts/mistakes";
   import Status from "../parts/Status.svelte";
   import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
@@ -30,6 +31,7 @@
   import { needs, ownFields, restriction } from "../roles";
   import { protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
+  import { partsOfUrl } from "../shorthands";
   import { adminUrl, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
   import { yaml } from "../yaml";
 
@@ -309,8 +311,12 @@
     return afterPause(async (isCurrent) => {
       const found = await Promise.all([currentRoute(), shadowedRoute()]);
       if (!isCurrent()) return;
-      [taken, shadowed] = found;
-      isFree = !taken && !shadowed && connection.includesAllRows;
+      // the gateway only explains the routes that are in effect
+      const waiting = (pending.outcome.rows as Row[]).flatMap(({ entity, after }) =>
+        entity === "routes" && after ? [after as Row] : [],
+      );
+      [taken, shadowed] = [waiting.find(isTwin) ?? found[0], found[1]];
+      isFree = !taken && !shadowed && !waiting.length && connection.includesAllRows;
     });
   });
 
@@ -496,6 +502,9 @@
         />
       </div>
       {@render errorsOf(["url", "name"])}
+      {#each mistakesOf("services", partsOfUrl(fullUrl) ?? {}) as text}
+        <p class="note warn" role="status">{text}</p>
+      {/each}
       <p class="hint" role="status">
         {#if reached?.reachable}
           <span class="ok"><Icon name="check" /> Reachable</span>
@@ -543,7 +552,9 @@
           {/if}
         {:else if taken}
           <span class="warn">
-            <Status is="warn" label="Note" /> Now goes to {labelBy("routes", taken)}{isTwin(taken)
+            <Status is="warn" label="Note" />
+            {pending.affects(taken.id) ? "Will go" : "Now goes"} to
+            {labelBy("routes", taken)}{isTwin(taken)
               ? ", which has the same path and may keep its requests"
               : ""}
           </span> ·

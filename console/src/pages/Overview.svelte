@@ -58,7 +58,7 @@
     if (ended) parts.push(`${count(ended, "problem")} ended`);
     if (parts.length) return parts.join(", ");
     if (exceeds("rejected", 0.5)) return "No alerts, but most requests are rejected";
-    return exceeds("failed", 0.01) ? "No alerts" : "All healthy";
+    return health.cutOffFrom || exceeds("failed", 0.01) ? "No alerts" : "All healthy";
   });
 </script>
 

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { all, allowed, type Row } from "../api.svelte";
   import { capitalized, count, nameOf } from "../format";
+  import { probesHttp } from "../hints";
   import { pageOf } from "../kinds";
   import { none } from "../roles";
   import { keepFresh } from "../state.svelte";
@@ -16,9 +17,9 @@
   });
 
   /** `unhealthy after 3 HTTP failures or 2 timeouts` */
-  function thresholds({ unhealthy }: Row): string {
+  function thresholds({ unhealthy }: Row, hasStatus = true): string {
     const counts: [number, string][] = [
-      [unhealthy.http_failures, "HTTP failure"],
+      [hasStatus ? unhealthy.http_failures : 0, "HTTP failure"],
       [unhealthy.tcp_failures, "TCP failure"],
       [unhealthy.timeouts, "timeout"],
     ];
@@ -42,11 +43,11 @@
     <dd>
       {#if !interval}None
       {:else}
-        <code>{active.type.startsWith("http") ? `GET ${active.http_path}` : active.type}</code>
+        <code>{probesHttp(active) ? `GET ${active.http_path}` : active.type}</code>
         {[
           `every ${interval} s`,
           active.healthy.interval
-            ? thresholds(active) || "never marks a target unhealthy"
+            ? thresholds(active, probesHttp(active)) || "never marks a target unhealthy"
             : "only unhealthy targets",
         ]
           .filter(Boolean)

@@ -171,6 +171,11 @@
     takesLinks && changed > 0 && !hasSecrets(fields, body) && !repeatsPairs(body, before),
   );
 
+  /** The reference to the parent, which the form has no field for. */
+  const inherited: Row = $derived(parent ? { [parent.path.slice(0, -1)]: { id: parent.id } } : {});
+  /** The entity, with the form's edits. */
+  const whole: Row = $derived({ ...loaded, ...doc, ...inherited });
+  const knowsScope = $derived(isReady && (!parent || !!parent.id));
   const choosesScope = $derived(!!plugin && isReady && !targets.length && !parent);
   const isGlobal = $derived(choosesScope && !SCOPE.some((name) => doc[name]));
   /** A role that only includes some entities may be unable to apply a plugin to all routes. */
@@ -269,7 +274,7 @@
       throw error;
     });
     const theirs = complete(fields, row);
-    outdated = "";
+    [outdated, loaded] = ["", row];
     recognizeSave(theirs);
     if (isSaving || !Object.keys(changes(fields, before, theirs)).length) return;
     if (isEdited) {
@@ -535,13 +540,9 @@
   /** Finds the plugin with the same name and scope, and returns whether there is one. */
   async function findTwin(): Promise<boolean> {
     const found = await all(apiPath`/plugins?q=${plugin!}`).catch((): Row[] => []);
-    const own = {
-      ...doc,
-      ...(parent && { [parent.path.slice(0, -1)]: await get(path.replace(/\/plugins.*/, "")) }),
-    };
     const scopes: Row[] = targets.length
       ? targets.map(({ path, row }) => ({ [path.slice(0, -1)]: row }))
-      : [own];
+      : [whole];
     const isTwin = (row: Row) =>
       scopes.some((scope) => SCOPE.every((name) => row[name]?.id === scope[name]?.id));
     holder = found.find((row) => row.name === plugin && isTwin(row)) ?? null;
@@ -628,7 +629,7 @@
 
 {#snippet hints()}
   {#if doc.healthchecks}<HealthHints checks={doc.healthchecks} />{/if}
-  {#if isReady}<Mistakes schema={kind.schema} {plugin} row={{ ...loaded, ...doc }} />{/if}
+  {#if knowsScope}<Mistakes schema={kind.schema} {plugin} {targets} row={whole} />{/if}
   {#if kind.schema === "routes" && isReady && !textError}
     <RouteHints
       route={snapshot}
@@ -699,8 +700,8 @@
                 errors={unsolved.config}
                 saved={isNew ? undefined : before.config}
               />{/key}
-            {#if doc.route?.id}
-              {#key doc.route.id}<OtherScopes route={doc.route.id} name={plugin!} {id} />{/key}
+            {#if whole.route?.id}
+              {#key whole.route.id}<OtherScopes route={whole.route.id} name={plugin!} {id} />{/key}
             {/if}
           {:else}
             <Fields
@@ -734,6 +735,7 @@
             field={unknownField}
           />{/if}
         <p class="hint">Fields that are missing here have their defaults.</p>
+        <LocalLimit config={doc.config} />
       {/if}
     </section>
     <div>
@@ -765,8 +767,8 @@
             </p>{/if}
         </section>
         <!-- the gateway would compare with the limit that is in effect -->
-        {#if hasDryRun && !targets.length && !(id && pending.affects(id))}
-          <LimitImpact {id} {body} />
+        {#if hasDryRun && knowsScope && !targets.length && !(id && pending.affects(id))}
+          <LimitImpact {id} body={{ ...body, ...inherited }} />
         {/if}
       </div>
     </div>

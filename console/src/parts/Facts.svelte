@@ -138,7 +138,7 @@
             {nameBy(kind?.path ?? field.reference!, value.id, kind?.key)}
           </a>
         {:else if ["hosts", "paths", "methods"].includes(field.name)}
-          {#each value as each}<code>{each}</code>{" "}{/each}
+          {#each value as each, at}{at ? ", " : ""}<code>{each}</code>{/each}
         {:else if field.fields}
           {#each settings(field, value) as each}<div>{each}</div>{/each}
         {:else}{readable(field, value)}{/if}

@@ -12,6 +12,8 @@
     latest,
     loadSeries,
     rates,
+    revertLabel,
+    revertOf,
     split,
     withCause,
     type Mark,
@@ -44,11 +46,7 @@
 
   const change = $derived(problem.change);
   const measure = $derived(problem.kind === "routes" ? MEASURES[problem.rule] : undefined);
-  const reverted = $derived(revertOf(change));
-
-  function revertOf(some: Row | null): Mark | undefined {
-    return marks.findLast(({ reverts }) => reverts && [some?.id, some?.group].includes(reverts));
-  }
+  const reverted = $derived(revertOf(marks, change));
 
   /** Why most of the recent requests have failed, or were canceled or rejected. */
   let reason = $state("");
@@ -128,7 +126,9 @@
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
-    {#if change && !reverted}<Revert id={change.id} group={change.group} about={problem} />{/if}
+    {#if change && (!reverted || reverted.revertsOnly)}
+      <Revert id={change.id} group={change.group} part={change.entity} about={problem} />
+    {/if}
   </span>
   <div class="about">
     <div class="stack">
@@ -137,7 +137,9 @@
       {#if change}
         <p>
           {#if reverted}
-            <span class="chip ok">Reverted {elapsed(clock.now - reverted.at)} ago</span>
+            <span class="chip ok">
+              {`${revertLabel(!!reverted.revertsOnly)} ${elapsed(clock.now - reverted.at)} ago`}
+            </span>
           {:else}
             <span class="chip edge {problem.is}">
               Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
@@ -189,6 +191,7 @@
   {#if change && problem.otherChanges?.length}
     <div class="stack other-changes">
       {#each problem.otherChanges as other (other.id)}
+        {const revert = $derived(revertOf(marks, other))}
         <div>
           <span class="dim">
             {seconds(other.at) > seconds(change.at) ? "After" : "Before"} that, at {timeOfDay(
@@ -196,9 +199,15 @@
             )}:
           </span>
           <a href={to("changes", other.id)}>{summary(other)}</a>
-          {#if revertOf(other)}<span class="chip ok">Reverted</span>
+          {#if revert}<span class="chip ok">{revertLabel(!!revert.revertsOnly)}</span>
           {:else if !other.is_creation}
-            <Revert id={other.id} group={other.group} about={problem} summary={summary(other)} />
+            <Revert
+              id={other.id}
+              group={other.group}
+              part={other.entity}
+              about={problem}
+              summary={summary(other)}
+            />
           {/if}
         </div>
       {/each}

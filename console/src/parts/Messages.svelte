@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { mayRevert } from "../roles";
   import { messages, undoLast } from "../state.svelte";
 </script>
 
@@ -6,7 +7,9 @@
   {#each messages.list as { text, undo, isError }}
     <div class={["toast", { error: isError }]}>
       <span>{text}</span>
-      {#if undo}<button type="button" onclick={undoLast}>Undo<kbd>Z</kbd></button>{/if}
+      {#if undo && mayRevert()}<button type="button" onclick={undoLast}>
+          Undo<kbd>Z</kbd>
+        </button>{/if}
     </div>
   {/each}
 </div>

@@ -27,6 +27,7 @@
       {:else if lost}{lost} of {count(health.nodes.length, "node")} unhealthy
       {:else if draining.length}{draining.length} draining
       {:else if unready.length}{unready.length} not ready
+      {:else if health.cutOffFrom}Can't reach {health.cutOffFrom}
       {:else}All healthy{/if}
     </span>
   </span>

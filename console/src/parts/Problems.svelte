@@ -3,7 +3,7 @@
   import { clock, health, isFailing, type Problem } from "../live.svelte";
   import { place } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
-  import { loadMarks, type Mark } from "../traffic";
+  import { revertLabel, revertOf, loadMarks, type Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
   import Status from "./Status.svelte";
@@ -19,9 +19,8 @@
   let opened: string[] = $state([]);
   let isWhole = $state(false);
 
-  const reverted = $derived(marks.flatMap((mark) => mark.reverts ?? []));
   function isReverted({ change }: Problem): boolean {
-    return !!change && (reverted.includes(change.id) || reverted.includes(change.group));
+    return !!revertOf(marks, change);
   }
   /** In the gateway's order. Among equals, what is still to do, then what was reverted last. */
   const sorted = $derived.by(() => {
@@ -54,7 +53,11 @@
         <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
         <p>
           <Sentence {problem} />
-          {#if isReverted(problem)}<span class="chip ok">Reverted</span>{/if}
+          {#if isReverted(problem)}
+            <span class="chip ok">
+              {revertLabel(!!revertOf(marks, problem.change)?.revertsOnly)}
+            </span>
+          {/if}
           {#if problem.detail}<span class="dim aside">{problem.detail}</span>{/if}
         </p>
         <span class="since">

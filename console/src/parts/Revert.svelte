@@ -17,6 +17,9 @@
     id: string;
     /** The group that the change belongs to, such as a sync. */
     group?: string | null;
+    /** An entity of the change that can be reverted without the others. */
+    part?: { id: string; name?: string | null };
+    startsWithPart?: boolean;
     /** What the change was, for a small button next to it. */
     summary?: string;
     /** The entity that has a problem. What concerns it is shown first. */
@@ -24,7 +27,7 @@
     /** Gets the ID of the revert. */
     done?: (id: string) => void;
   }
-  let { id, group, summary, about, done }: Props = $props();
+  let { id, group, part, startsWithPart = false, summary, about, done }: Props = $props();
 
   /** How many entities and later changes are shown. */
   const SHOWN = 3;
@@ -38,11 +41,13 @@
   let confirm: HTMLButtonElement;
   let cancel: HTMLButtonElement;
   /** The change that the dialog is about, even if the page continues with another one. */
-  let target: Pick<Props, "id" | "group"> = $state.raw({ id: "" });
+  let target: Pick<Props, "id" | "group" | "part"> = $state.raw({ id: "" });
   /** How many changes its group has. 0 until that is known. */
   let groupSize = $state(0);
   let isWholeGroup = $state(false);
-  const path = $derived(`/changes/${isWholeGroup ? target.group : target.id}/revert`);
+  let isOnlyPart = $state(false);
+  /** Whether the change has more to restore than its `part`. */
+  let offersPart = $state(false);
   let subject: Props["about"];
   let restored: Row[] = $state.raw([]);
   let total = $state(0);
@@ -54,6 +59,12 @@
   let isReady = $state(false);
   let hasChanged = $state(false);
   let turn = 0;
+
+  function address(...query: string[]): string {
+    if (isOnlyPart) query.push(`only=${target.part!.id}`);
+    const path = `/changes/${isWholeGroup ? target.group : target.id}/revert`;
+    return query.length ? `${path}?${query.join("&")}` : path;
+  }
 
   function isConflict(failure: unknown): boolean {
     const { status, body } = failure as ApiError;
@@ -113,10 +124,10 @@
         isWholeGroup = groupSize > 1 && isSync(found);
       }
       let newer: Row[] | null = null;
-      const tried = await post(`${path}?dry_run=1`, {}).catch(async (failure: ApiError) => {
+      const tried = await post(address("dry_run=1"), {}).catch(async (failure: ApiError) => {
         if (!isConflict(failure)) throw failure;
         newer = await described(failure.body);
-        return post(`${path}?dry_run=1&force=1`, {});
+        return post(address("dry_run=1", "force=1"), {});
       });
       const [texts, rows] = await Promise.all([
         effectsOfRevert(tried),
@@ -125,29 +136,36 @@
       ]);
       if (own !== turn) return false;
       [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
+      offersPart ||= !isWholeGroup && total > 1;
       return !!dialog?.open;
     } catch (failure) {
-      if (own === turn) explain(failure);
+      if (own !== turn) return false;
+      explain(failure);
+      // the obstacle may be another entity
+      offersPart ||= !isWholeGroup && [400, 403, 409].includes((failure as ApiError).status);
       return false;
     }
   }
 
   async function focus() {
     await tick();
-    (isReady && !isRisky && !hasChanged ? confirm : cancel)?.focus();
+    (isReady && !isEmpty && !isRisky && !hasChanged ? confirm : cancel)?.focus();
   }
 
   const gist = () => gistOf(effects, [total, ...restored, ...(later ?? []).map(({ id }) => id)]);
 
+  const isEmpty = $derived(isReady && !problem && !total);
   const isRisky = $derived(effects.length > 0 || !!later);
 
   function open() {
-    [target, subject, groupSize] = [{ id, group }, about, 0];
+    [target, subject, groupSize] = [{ id, group, part }, about, 0];
+    offersPart = startsWithPart;
     dialog.showModal();
-    void show(false).then(focus);
+    void show(false, startsWithPart).then(focus);
   }
 
-  function show(wholeGroup: boolean): Promise<boolean> {
+  function show(wholeGroup: boolean, onlyPart = false): Promise<boolean> {
+    isOnlyPart = onlyPart;
     [isWholeGroup, restored, total, shown, effects, later] = [wholeGroup, [], 0, SHOWN, [], null];
     return preview();
   }
@@ -160,10 +178,10 @@
       return focus();
     }
     hasChanged = gist() !== seen;
-    if (hasChanged) return focus();
+    if (hasChanged || isEmpty) return focus();
     isReady = false;
     try {
-      const [made, response] = await request("POST", path + (later ? "?force=1" : ""), {});
+      const [made, response] = await request("POST", later ? address("force=1") : address(), {});
       dialog?.close();
       done?.(made.id);
       await saySaved("Reverted", made.rows[0]?.id ?? "", response);
@@ -188,7 +206,9 @@
   {#if summary}Revert{:else}<Icon name="revert" />Revert change{/if}
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
-  <h2 class="big">Revert {isWholeGroup ? "these changes" : "this change"}?</h2>
+  <h2 class="big">
+    Revert {isOnlyPart ? "a part of " : ""}{isWholeGroup ? "these changes" : "this change"}?
+  </h2>
   {#if groupSize > 1}
     <div class="row between">
       <span class="mid">{number(groupSize)} changes were made together.</span>
@@ -201,7 +221,25 @@
       </div>
     </div>
   {/if}
-  {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
+  {#if target.part && offersPart && !isWholeGroup}
+    <div class="row between">
+      <span class="mid">You can leave the other entities as they are.</span>
+      <div class="seg" role="group" aria-label="Entities to revert">
+        {#each [false, true] as only}
+          <button
+            type="button"
+            aria-pressed={isOnlyPart === only}
+            onclick={() => show(false, only)}
+          >
+            {only ? `Only ${target.part.name ?? "this entity"}` : "All entities"}
+          </button>
+        {/each}
+      </div>
+    </div>
+  {/if}
+  {#if isEmpty}
+    <p class="note" role="alert">Nothing is left to restore. This is already reverted.</p>
+  {:else if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
   {#if !isReady && !problem}
     <p class="mid" role="status">{total ? "Reverting…" : "Checking what this changes…"}</p>
   {/if}
@@ -243,7 +281,7 @@
       type="button"
       class={["btn", isRisky ? "risk" : "solid"]}
       bind:this={confirm}
-      disabled={!isReady}
+      disabled={!isReady || isEmpty}
       onclick={revert}
     >
       {later ? "Revert anyway" : "Revert"}

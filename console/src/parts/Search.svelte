@@ -111,12 +111,13 @@
       .filter(({ name }) => !places.some((place) => place.name === name));
   }
 
-  /** Those with a matching name come first. */
+  /** Those with a matching name come first, the shortest at the top. */
   function pluginsToAdd(wanted: string): Hit[] {
     if (wanted.length < 3 || isRequest) return [];
-    const rank = ({ name }: Row) => (name.startsWith(wanted.split(" ")[0]) ? name.length : 99);
+    const word = wanted.split(" ")[0].replaceAll("-", "");
+    const rank = ({ name }: Row) => (name.replaceAll("-", "").includes(word) ? name.length : 99);
     const best = matchingPlugins(available, wanted).sort((a, b) => rank(a) - rank(b));
-    return best.slice(0, 4).map(({ name, title }) => ({
+    return best.slice(0, 6).map(({ name, title }) => ({
       group: "Add a plugin",
       name,
       text: title,

@@ -46,8 +46,11 @@
     const links = [...document.querySelectorAll<HTMLElement>("[data-row] a[href], a[data-row]")];
     const rows = [...new Set(links.map((link) => link.closest("[data-row]")))];
     const at = rows.indexOf(row() ?? null);
-    const next = rows[at < 0 ? 0 : Math.max(0, Math.min(rows.length - 1, at + step))];
-    links.find((link) => next?.contains(link))?.focus();
+    // without a focused row, as after Back, it starts at the first one on the screen
+    const wanted =
+      at < 0 ? rows.findIndex((one) => one!.getBoundingClientRect().top >= 0) : at + step;
+    const next = rows[Math.max(0, Math.min(rows.length - 1, wanted))];
+    links.find((link) => next?.contains(link))?.focus({ preventScroll: true });
     next?.scrollIntoView({ block: "nearest" });
   }
 

@@ -272,7 +272,8 @@ impl EarlierChange {
     pub fn undoes(&self, earlier: &Self) -> bool {
         let ids = ["id", "group"].map(|field| earlier.change.text(field));
         let reverted = self.change.text("reverts");
-        if reverted.is_some() && ids.contains(&reverted) {
+        let is_whole = self.change.text("reverts_only").is_none();
+        if is_whole && reverted.is_some() && ids.contains(&reverted) {
             return true;
         }
         if self.rows.len() != earlier.rows.len() {

@@ -1,6 +1,7 @@
 //! Reads the history page by page and keeps only relevant rows, so that a large sync doesn't hide
 //! the cause of a problem.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use actix_web::rt::task::spawn_blocking;
 use crate::admin::changes::groups::GroupIds;
 use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
-use crate::catalog::{Catalog, WriteError};
+use crate::catalog::{Catalog, WriteError, row};
 
 /// How many changes, or rows of a change, are read at a time.
 const PAGE: usize = 1_000;
@@ -17,6 +18,8 @@ const PAGE: usize = 1_000;
 const MAX_READ: usize = 50_000;
 /// Maximum number of relevant rows.
 const MAX_KEPT: usize = 20_000;
+/// How far a change can be dated after the current time, in milliseconds.
+const MAX_AHEAD: u64 = 60_000;
 
 /// Runs `work` on a blocking thread. Returns the default if it fails.
 pub async fn with_history<T: Default + Send + 'static>(
@@ -37,6 +40,10 @@ pub async fn with_history<T: Default + Send + 'static>(
 
 /// The changes that have relevant rows, with these rows, newest first. `from` is in milliseconds
 /// since the Unix epoch. Rows are only read if their change has an entity that `is_wanted`.
+///
+/// After the clock was set back, the history dates new changes ahead to keep their order. Here,
+/// their positions have the real time, so they can't be used to read the history. Changes that were
+/// made while the clock was ahead are skipped, as their real time is unknown.
 pub fn relevant_changes(
     history: &dyn ChangeHistory,
     from: u64,
@@ -49,9 +56,16 @@ pub fn relevant_changes(
     };
     let (mut found, mut before, mut room) = (Vec::new(), None, MAX_KEPT);
     let (mut groups, mut read) = (GroupIds::default(), HashMap::<String, usize>::new());
+    let latest = row::now() + MAX_AHEAD;
     loop {
         let page = history.page(&filter, before, PAGE)?;
         for mut change in page.changes {
+            let made = change.origin.get("at").and_then(|at| at.as_u64());
+            let listed = change.position.0;
+            let at = made.filter(|_| listed > latest).unwrap_or(listed);
+            if !(from..=latest).contains(&at) {
+                continue;
+            }
             let mut should_read = false;
             for (entity, counts) in &change.rows {
                 let total = read.entry(entity.clone()).or_default();
@@ -65,11 +79,13 @@ pub fn relevant_changes(
             if !rows.is_empty() {
                 room -= rows.len();
                 groups.join(history, &mut change)?;
+                change.position.0 = at;
                 found.push((change, rows));
             }
         }
         before = page.next;
         if before.is_none() || room == 0 {
+            found.sort_by_key(|(change, _)| Reverse(change.position.0));
             return Ok(found);
         }
     }
@@ -99,7 +115,7 @@ pub mod testing {
     use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::{Edit, Row, StoredChange, row};
+    use crate::catalog::{Edit, Row, StoredChange};
     use crate::store::{Embedded, Store};
 
     /// Enough consumers for several pages.
@@ -127,5 +143,32 @@ pub mod testing {
             store.commit(&Vec::from_iter(changes)).expect("a commit");
         }
         (directory, store)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::catalog::{Edit, StoredChange};
+    use crate::store::{Embedded, Store};
+
+    #[test]
+    fn changes_have_their_real_time_after_the_clock_was_set_back() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = Embedded::open(directory.path()).expect("a new store");
+        let now = row::now();
+        let times = [now + 7_200_000, now - 600_000, now - 1_000];
+        for (at, consumer) in times.into_iter().zip(testing::consumers()) {
+            let origin = json!({"id": Uuid::new_v4(), "source": "admin_api", "at": at});
+            let (origin, edits) = (origin.to_string().into(), vec![Edit::Put(consumer)]);
+            let change = StoredChange { origin, edits };
+            store.commit(&[change]).expect("a commit");
+        }
+        let found = relevant_changes(&store, now - 120_000, |_| true, |_| true).expect("changes");
+        let times = Vec::from_iter(found.iter().map(|(change, _)| change.position.0));
+        assert_eq!(times, [now - 1_000]);
     }
 }

@@ -11,6 +11,7 @@
 //! | [`groups`] | recognizes changes that belong together, such as those of a sync |
 //! | [`list`] | the list of changes |
 //! | [`one`] | a change or group, with its rows |
+//! | [`only`] | limits a revert to one entity |
 //! | [`past`] | the configuration at an earlier time |
 //! | [`places`] | where plugins, credentials and targets belong |
 //! | [`revert`] | reverts a change or group |
@@ -26,6 +27,7 @@ mod fold;
 pub mod groups;
 pub mod list;
 mod one;
+mod only;
 pub mod past;
 pub mod places;
 mod revert;

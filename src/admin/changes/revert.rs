@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::one::{FoundChange, PARTIAL};
 use super::places::Places;
-use super::{read, times};
+use super::{only, read, times};
 use crate::actors::authority::ChangeGuard;
 use crate::admin::access::is_set_up;
 use crate::admin::request::AdminRequest;
@@ -26,6 +26,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     let mut found = FoundChange::of(&call).await?;
     // tokens that the user may not read stay deleted, as clients can get new ones
     found.ignore(|row| row.entity.issued && row.after.is_none() && !call.may_read(row.entity.name));
+    let only = only::select(&call, &mut found)?;
     let in_effect = found.rows_in_effect(&call.context.catalog.load());
     let all = || found.rows.iter().chain(&in_effect);
     // before any validation, whose errors could contain their values
@@ -72,6 +73,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     }
     let mut origin = call.origin();
     origin.reverts = Some(found.id);
+    origin.reverts_only = only;
     // the guard of a user never allows this
     if !force {
         origin.guard.get_or_insert_with(|| Arc::new(AccessGuard));

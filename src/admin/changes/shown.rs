@@ -19,6 +19,9 @@ pub fn change(may_read: impl Fn(&str) -> bool, change: &PastChange) -> Value {
     for field in ["group", "source", "tool", "user", "client", "reverts"] {
         shown[field] = change.origin.get(field).cloned().unwrap_or_default();
     }
+    if let Some(id) = change.text("reverts_only") {
+        shown["reverts_only"] = id.into();
+    }
     let counts = change
         .rows
         .iter()

@@ -77,7 +77,7 @@ impl NodeQuery for LimitQuery {
             return found;
         };
         let history = &context.services.traffic;
-        found.since = history.is_enabled().then_some(history.since);
+        found.since = history.is_enabled().then_some(history.since());
         let reach = PluginReach::new(snapshot, descriptor, self.id, self.scope);
         let routes = snapshot.served_routes();
         let routes: HashMap<_, _> = routes.map(|entry| (entry.route.id, entry)).collect();

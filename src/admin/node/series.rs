@@ -165,7 +165,7 @@ impl NodeQuery for TrafficQuery {
         });
         found.sort_by_key(|(_, series)| std::cmp::Reverse(series.total.requests));
         found.truncate(MAX_SERIES);
-        (traffic.since, found)
+        (traffic.since(), found)
     }
 }
 

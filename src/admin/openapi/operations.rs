@@ -303,6 +303,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "1: first reads the latest changes from PostgreSQL",
     ),
     (
+        "/changes/{change}/revert",
+        "only",
+        "string",
+        "The ID of the one entity to revert, with what was created or deleted along with it",
+    ),
+    (
         "/search",
         "q",
         "string",

@@ -17,7 +17,7 @@ pub mod series;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use ahash::AHashMap;
 use parking_lot::Mutex;
@@ -68,7 +68,9 @@ pub struct TrafficHistory {
     /// Maximum memory, in bytes. 0 if nothing is counted.
     limit: usize,
     /// When counting began, in seconds since the Unix epoch.
-    pub since: u64,
+    since: u64,
+    /// The same moment on the monotonic clock.
+    started: Instant,
     sender: mpsc::Sender<Vec<CountedRequests>>,
     /// Dropped messages that the metric doesn't contain yet.
     dropped: AtomicU64,
@@ -107,6 +109,7 @@ impl TrafficHistory {
         Self {
             limit,
             since: now(),
+            started: Instant::now(),
             sender,
             dropped: AtomicU64::new(0),
             all: Mutex::new(AllSeries {
@@ -116,6 +119,12 @@ impl TrafficHistory {
                 used_routes: AHashMap::new(),
             }),
         }
+    }
+
+    /// When counting began, in seconds since the Unix epoch. Follows a clock that is set back.
+    pub fn since(&self) -> u64 {
+        let age = self.started.elapsed().as_secs();
+        self.since.min(now().saturating_sub(age))
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -325,6 +334,14 @@ mod tests {
         let kept = |key: &TrafficKey| all.series.contains_key(key);
         assert!(kept(&TrafficKey::Node) && kept(&route(1)) && kept(&consumer(100)));
         assert!(!kept(&consumer(1)));
+    }
+
+    #[test]
+    fn the_start_follows_a_clock_that_is_set_back() {
+        let mut traffic = TrafficHistory::new(1);
+        traffic.since += 7_200;
+        traffic.started -= Duration::from_secs(5);
+        assert!(traffic.since() <= now() - 5);
     }
 
     #[test]

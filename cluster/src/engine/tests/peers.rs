@@ -22,6 +22,16 @@ fn the_median_corrects_a_clock_if_all_clocks_differ() {
 }
 
 #[test]
+fn clocks_without_a_majority_report_their_whole_difference() {
+    let mut engine = engine(|_| ());
+    for (node, split) in [(PEER, Some(HOUR.unsigned_abs())), (OTHER, None)] {
+        engine.handle(Event::PeerUp(node), now(0));
+        engine.handle(Event::ClockOffset { node, millis: HOUR }, now(0));
+        assert_eq!(engine.clock_split(), split);
+    }
+}
+
+#[test]
 fn two_different_clocks_correct_neither() {
     assert_eq!(applied_offset(&[(PEER, HOUR)]), 0);
 }

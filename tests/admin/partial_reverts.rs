@@ -1,0 +1,44 @@
+//! Reverts of one entity of a change.
+
+use serde_json::{Value, json};
+
+use crate::support::Node;
+
+fn id(row: &Value) -> &str {
+    row["id"].as_str().expect("an ID")
+}
+
+#[test]
+fn one_entity_is_reverted_with_its_plugins_and_the_rest_later() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    let service = admin.add("/services", json!({"name": "s", "host": "old.test"}));
+    let route = admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+    let plugin = admin.add("/routes/r/plugins", json!({"name": "key-auth"}));
+    admin.add("/consumers", json!({"username": "anna"}));
+    let batch = json!({"requests": [
+        {"method": "PATCH", "path": "/services/s", "body": {"host": "new.test"}},
+        {"method": "DELETE", "path": "/routes/r"},
+        {"method": "DELETE", "path": "/consumers/anna"},
+    ]});
+    admin.post("/batch", batch).expect(200);
+    let last = || admin.get("/changes?size=1").expect(200)["data"][0].clone();
+    let change = last();
+    let path = format!("/changes/{}/revert", id(&change));
+    let revert = |only: &str| admin.post(&format!("{path}?only={only}"), json!({}));
+    revert("").expect(400);
+    revert(id(&change)).expect(404);
+
+    revert(id(&service)).expect(200);
+    assert_eq!(last()["reverts_only"], service["id"]);
+    assert_eq!(admin.get("/services/s").expect(200)["host"], "old.test");
+    admin.get("/routes/r").expect(404);
+
+    revert(id(&route)).expect(200);
+    admin.get(&format!("/plugins/{}", id(&plugin))).expect(200);
+    admin.get("/consumers/anna").expect(404);
+
+    admin.post(&path, json!({})).expect(200);
+    admin.get("/consumers/anna").expect(200);
+    assert!(last()["reverts_only"].is_null());
+}
