@@ -206,7 +206,7 @@ fn remove(table: &mut Option<Arc<AHashMap<Uuid, Instance>>>, id: Uuid, instance:
 }
 
 impl PluginPlan {
-    /// Whether it runs all plugins of the other plan, with the same configurations.
+    /// Whether it runs all plugin instances of the other plan.
     pub fn includes(&self, other: &Self) -> bool {
         let has = |other: &PlannedPlugin| self.plugins.iter().any(|own| own.levels == other.levels);
         other.plugins.iter().all(has)

@@ -223,7 +223,10 @@
   {/if}
   {#if target.part && offersPart && !isWholeGroup}
     <div class="row between">
-      <span class="mid">You can leave the other entities as they are.</span>
+      <span class="mid">
+        {#if isOnlyPart && total > 1}These {number(total)} entities can only be reverted together.
+        {:else}You can leave the other entities as they are.{/if}
+      </span>
       <div class="seg" role="group" aria-label="Entities to revert">
         {#each [false, true] as only}
           <button
