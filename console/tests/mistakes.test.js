@@ -211,7 +211,7 @@ test("what can't be read is an error at its field", async () => {
   await minute.pressSequentially("1199.0");
   await minute.press("ArrowUp");
   await page.getByRole("button", { name: "Save changes" }).click();
-  await page.getByText("1,200/min, 900,000/h per consumer").first().waitFor();
+  await page.getByText("1,200/min, 900,000/h per ip").first().waitFor();
   await page.getByRole("link", { name: "Changes" }).first().click();
   const summary = "rate-limiting on route checkout config.minute 600 → 1,200";
   await page.getByRole("row", { name: `${summary} Console` }).waitFor();
