@@ -45,7 +45,7 @@ test("an edit starts from the earlier ones, which the page and the review show",
     await press(page, "Save changes");
     await waits(page, at + 1);
   }
-  await page.locator(".facts dd", { hasText: /\/cart\s+\/a\s+\/b\s+Not applied/ }).waitFor();
+  await page.locator(".facts dd", { hasText: /\/cart, \/a, \/b\s+Not applied/ }).waitFor();
   assert.equal(await page.locator(".facts .waiting").count(), 1);
   assert.deepEqual(await problems(page), []);
   await press(page, "Review");
