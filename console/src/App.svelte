@@ -146,6 +146,13 @@
     menu?.hidePopover();
   });
 
+  // if the focused element has gone with its page, Tab and screen readers continue on the new one
+  $effect(() => {
+    if (place.visits && document.activeElement === document.body) {
+      document.getElementById("main")?.focus({ preventScroll: true });
+    }
+  });
+
   function switchTheme() {
     const root = document.documentElement;
     const isDark =

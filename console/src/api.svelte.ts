@@ -336,9 +336,14 @@ function reset(): void {
   location.reload();
 }
 
-// signing out in one tab does so in all
-addEventListener("storage", ({ key, newValue }) => {
-  if (key === SESSION && newValue === null) reset();
+// signing in or out in one tab does so in all
+addEventListener("storage", async ({ key, newValue }) => {
+  if (key !== SESSION) return;
+  if (newValue === null) return reset();
+  const { user } = connection;
+  await checkSession().catch(() => {});
+  if (user && user !== connection.user) reset();
+  else connection.changes++;
 });
 
 export async function signIn(token: string): Promise<void> {

@@ -160,9 +160,10 @@ export function mostFrequent(rows: Row[], field: string): Row[] {
   return groups.sort((a, b) => b.length - a.length)[0] ?? [];
 }
 
-/** The first and last characters of a secret. */
-export function masked(secret: string): string {
-  return secret.length > 12 ? `${secret.slice(0, 4)}…${secret.slice(-4)}` : "••••••••";
+/** The first and last characters of a secret, at most a quarter of it. */
+export function abridged(secret: string): string {
+  const ends = Math.min(4, Math.floor(secret.length / 8));
+  return ends > 1 ? `${secret.slice(0, ends)}…${secret.slice(-ends)}` : "••••••••";
 }
 
 /** What a row is called. */

@@ -1,7 +1,7 @@
 // The entities that the console has pages for. Their fields come from the gateway's schemas.
 
 import { isPathSegment, type Row } from "./api.svelte";
-import { UUID } from "./keys";
+import { UUID } from "./credentials";
 import { to } from "./router.svelte";
 
 export interface Kind {

@@ -5,7 +5,7 @@
 import { ApiError, connection, send, writes, type Row } from "./api.svelte";
 import { rejection, type BatchedRequest } from "./bulk";
 import { download } from "./document";
-import { newId } from "./keys";
+import { newId } from "./credentials";
 
 /** What doesn't change the configuration, and the configuration itself. */
 const OTHERS = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;

@@ -36,6 +36,11 @@ export function isEdited(): boolean {
   return hasEdits?.() ?? false;
 }
 
+/** Whether a dialog or the sign-in form is in front of the page, which then ignores keys. */
+export function isCovered(): boolean {
+  return connection.needsToken || !!document.querySelector("dialog[open]");
+}
+
 function mayLeave(): boolean {
   if (isEdited() && !confirm("Discard your changes?")) return false;
   release();
@@ -158,7 +163,7 @@ function follow(event: MouseEvent): void {
 function redirectBookmark(): void {
   const path = location.pathname.slice(base.length);
   const own = path
-    .replace(/^default\/snis(\/.*)?$/, "certificates")
+    .replace(/^(default\/)?snis(\/.*)?$/, "certificates")
     .replace(/^default\/plugins\/select\/?$/, "plugins")
     .replace(/^default\/((?:plugins\/)?[\w-]+)\/create$/, "create/$1")
     .replace(/^default(\/|$)/, "")

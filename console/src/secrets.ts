@@ -1,4 +1,4 @@
-// Recognizes secrets that no schema marks, by the same names as the gateway's `redact.rs`.
+// Recognizes secrets that no schema marks, by the built-in names of the gateway's `redact.rs`.
 
 const SUFFIXES = `accesskey apikey assertion authkey authorization functionskey jwt passcode
   passphrase passwd password privatekey pwd secret secretkey sessid sessionid signature

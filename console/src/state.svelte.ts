@@ -3,7 +3,8 @@
 import { onDestroy } from "svelte";
 import { allowed, apiPath, connection, get, ofAllRows, post, sentAt, writes } from "./api.svelte";
 import type { ApiError, Row } from "./api.svelte";
-import { effectsOfRevert, stillAccepted } from "./confirm.svelte";
+import { stillAccepted } from "./confirm.svelte";
+import { effectsOfRevert } from "./effects";
 import { labelOf, nameOf } from "./format";
 import { summary } from "./parts/changes";
 
@@ -47,17 +48,10 @@ export interface Message {
   undo?: boolean;
 }
 
-/** How long a message is shown, in milliseconds. */
-const SHOWN = 10_000;
-
-export const messages = $state({ list: [] as Message[] });
-
-let hiding = 0;
+export const toast = $state({ message: null as Message | null });
 
 export function say(message: Message): void {
-  messages.list = [message];
-  clearTimeout(hiding);
-  hiding = window.setTimeout(() => (messages.list = []), SHOWN);
+  toast.message = message;
 }
 
 export function sayError(error: unknown): void {
@@ -106,8 +100,8 @@ export async function undoLast(): Promise<void> {
   }
   const { change, user } = last;
   if (!change || user !== connection.user) return say({ text: "Nothing to undo" });
-  const named = messages.list.at(-1)?.undo ? [] : [`This reverts: ${summary(change)}`];
-  messages.list = [];
+  const named = toast.message?.undo ? [] : [`This reverts: ${summary(change)}`];
+  toast.message = null;
   try {
     const path = `/changes/${change.id}/revert`;
     const preview = async () => [

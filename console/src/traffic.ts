@@ -141,8 +141,13 @@ export function loadOverview(of: string): Promise<Traffic> {
 }
 
 /** Whether `loadOverview` has returned everything that has had requests. */
-export function isWholeList({ data, missing }: Traffic): boolean {
-  return data.length < Number(LIST_SIZE) && !missing.length;
+export function isWholeList(traffic: Traffic): boolean {
+  return !isCutOff(traffic) && !traffic.missing.length;
+}
+
+/** Whether `loadOverview` has only returned the busiest. */
+export function isCutOff({ data }: Traffic): boolean {
+  return data.length >= Number(LIST_SIZE);
 }
 
 /** The last minutes, in which intervals are short. */
@@ -234,13 +239,18 @@ export function markOf(change: Row): Mark {
 }
 
 /** The last revert of an alert's change, or of the entity that it names. */
-export function revertOf(marks: Mark[], change: Row | null): Mark | undefined {
+export function lastRevertOf(marks: Mark[], change: Row | null): Mark | undefined {
   return marks.findLast(
     ({ reverts, revertsOnly }) =>
       reverts &&
       [change?.id, change?.group].includes(reverts) &&
       (!revertsOnly || revertsOnly === change?.entity?.id),
   );
+}
+
+/** The same, unless something has overwritten that revert. */
+export function revertOf(marks: Mark[], change: Row | null): Mark | undefined {
+  return change?.in_effect ? undefined : lastRevertOf(marks, change);
 }
 
 export function revertLabel(isPartial: boolean): string {

@@ -314,3 +314,36 @@ test("an alert reverts one entity of a change, and says when nothing is left", a
   await history.getByText("Nothing is left to restore").waitFor();
   await close(history);
 });
+
+test("a revert that restores over 1,000 entities names the one that it deletes", async (t) => {
+  const node = await gateway(t);
+  const consumers = Array.from({ length: 1_100 }, (_, at) => ({ username: `user-${at}` }));
+  await node.addAll("/consumers", consumers);
+  const requests = [
+    ...consumers.map(({ username }) => ({ method: "DELETE", path: `/consumers/${username}` })),
+    { method: "POST", path: "/services", body: { name: "checkout", host: "shop.test" } },
+  ];
+  await fetch(`${node.admin}/batch`, {
+    method: "POST",
+    headers: { "Content-Type": "application/json", "User-Agent": "decK/v1.49.0" },
+    body: JSON.stringify({ requests }),
+  });
+  const page = await open(browser, node, `/changes/${(await node.get("/changes")).data[0].id}`);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  const warnings = page.locator("dialog[open] .note.warn");
+  await warnings.first().waitFor();
+  assert.deepEqual(await warnings.allInnerTexts(), ["This deletes 1 service (checkout)."]);
+  await close(page);
+});
+
+test("an alert offers the revert again if its change is back in effect", async (t) => {
+  const node = await gateway(t);
+  const entity = { kind: "routes", ...(await node.add("/routes", { name: "pay", paths: ["/a"] })) };
+  await node.send("PATCH", "/routes/pay", { paths: ["/b"] });
+  const change = { ...(await node.get("/changes")).data[0], entity, in_effect: true };
+  await fetch(`${node.admin}/changes/${change.id}/revert`, { method: "POST" });
+  const page = await openWithAlert(node, "/", { rule: "lost_requests", entity, change });
+  await page.getByText("Back in effect after a revert").waitFor();
+  await page.getByRole("button", { name: "Revert change" }).waitFor();
+  await close(page);
+});

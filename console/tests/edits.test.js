@@ -139,6 +139,15 @@ test("Explain reads a pasted command, and shows its request", async () => {
   await close(page);
 });
 
+test("Explain moves the focus to its empty fields", async () => {
+  const page = await open(browser, node, "/services");
+  await page.locator(".side").getByRole("link", { name: "Explain a request" }).click();
+  await page.locator("[aria-label='URL or curl command']:focus").waitFor();
+  await page.getByRole("button", { name: "Add header" }).click();
+  await page.locator("[aria-label='Header 1']:focus").waitFor();
+  await close(page);
+});
+
 test("Explain takes another request from the search", async () => {
   const page = await open(browser, node, "/explain?url=http://a.test/old");
   const url = page.getByRole("textbox", { name: "URL or curl command" });

@@ -310,6 +310,8 @@ test("less usual routes are found, told apart and explained", async (t) => {
     { name: "order", methods: ["POST"], paths: ["/orders"] },
     { name: "beta", paths: ["/beta"], headers: { version: ["2"] } },
     { name: "db", protocols: ["tcp"], destinations: [{ port: 5432 }] },
+    { name: "rpc", protocols: ["grpc"], paths: ["/rpc"] },
+    { name: "tier", paths: ["/tier"], headers: { tier: ["~*^t[0-9]+"] } },
     { name: "put", expression: 'http.path ^= "/put" && http.method == "PUT"' },
   ]);
   const page = await open(browser, own, "/");
@@ -320,6 +322,8 @@ test("less usual routes are found, told apart and explained", async (t) => {
     ["/routes/soap", "its service old is disabled"],
     ["/explain?route=soap", "its service old is disabled"],
     ["/explain?route=put", "Matches the route put."],
+    ["/explain?route=rpc", "Request: POST http://localhost/rpc"],
+    ["/explain?route=tier", "Matches the route tier."],
   ]) {
     await page.goto(own.console + path);
     await page.getByText(text).first().waitFor();

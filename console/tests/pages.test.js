@@ -420,7 +420,7 @@ test("a consumer opens next to the list, or on its page if the screen is narrow"
   await page.keyboard.press("Enter");
   await panel.getByRole("heading", { name: "client-7", exact: true }).waitFor();
   await page.reload();
-  await panel.getByRole("row", { name: /key-auth a-lo…-key/ }).waitFor();
+  await panel.getByRole("row", { name: /key-auth a-…ey/ }).waitFor();
   await panel.getByRole("row", { name: /checkout .* Allowed/ }).waitFor();
   await panel.getByRole("img", { name: /^Requests: / }).waitFor();
   assert.match(await page.locator("tr[aria-current]").innerText(), /client-7\s/);

@@ -54,3 +54,15 @@ test("on a phone, long names fit in dialogs and messages, which cover no actions
   assert.ok(toast.y + toast.height <= bar.y, JSON.stringify({ toast, bar }));
   await close(page);
 });
+
+test("a message stays under the pointer, and can be dismissed", async () => {
+  const page = await open(browser, node, "/");
+  await page.clock.install();
+  await page.waitForSelector(".side");
+  await page.keyboard.press("z");
+  await page.hover(".toast");
+  await page.clock.fastForward(10_000);
+  await page.getByRole("button", { name: "Dismiss" }).click();
+  assert.equal(await page.locator(".toast").count(), 0);
+  await close(page);
+});

@@ -56,6 +56,7 @@ use crate::clock;
 use crate::plugins::PLUGINS;
 use crate::store::{Embedded, StoreError};
 pub use commands::{Commands, is_command};
+pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad};
 pub use quota::{LimitStats, SharedLimits};
 

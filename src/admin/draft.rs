@@ -18,6 +18,7 @@ use crate::actors::replication::Replication;
 use crate::admin::access::AdminUser;
 use crate::admin::batch;
 use crate::admin::changes::places::Places;
+use crate::admin::changes::sample::RowSample;
 use crate::admin::changes::{self, revived};
 use crate::admin::context::AdminContext;
 use crate::admin::lost_names::LostNames;
@@ -207,7 +208,8 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         });
     }
     let places = Places::new(&rows, &readable);
-    let shown = rows.iter().take(MAX_SHOWN);
+    let sample = RowSample::of(&rows, MAX_SHOWN);
+    let shown = sample.rows.into_iter();
     let shown = shown.map(|row| places.shown(row, &draft.context.schemas, true));
     let mut tried = json!({
         "dry_run": true,
@@ -215,6 +217,9 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         "rows": shown.collect::<Vec<_>>(),
         "total": rows.len(),
     });
+    if !sample.omitted.is_empty() {
+        tried["omitted"] = sample.omitted.into();
+    }
     if is_revert {
         for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
             tried["revived"][kind] = labels.into();

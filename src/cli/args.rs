@@ -255,6 +255,9 @@ pub enum Command {
     Revert {
         /// The ID in `troop changes`.
         id: String,
+        /// Only revert this entity. `troop changes show` lists the IDs.
+        #[arg(long, value_name = "ENTITY_ID")]
+        only: Option<uuid::Uuid>,
         #[command(flatten)]
         options: RevertOptions,
     },

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use schema::EntitySchema;
 use serde_json::Value;
+use uuid::Uuid;
 
 use super::args::{ChangesCommand, ChangesOptions, NodeAccess, RevertOptions};
 use super::connection::NodeConnection;
@@ -202,9 +203,14 @@ fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn revert(id: &str, options: &RevertOptions, name: Program) -> CommandResult {
+pub fn revert(
+    id: &str,
+    only: Option<Uuid>,
+    options: &RevertOptions,
+    name: Program,
+) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
-    revert_in(&node, id, None, options, name)
+    revert_in(&node, id, only, None, options, name)
 }
 
 /// Reverts the last call of the Admin API, or all calls of the last command.
@@ -227,7 +233,7 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     }
     let warning =
         (last.changes.len() > 1).then(|| format!("this reverts {}", counted(&last.changes)));
-    let code = revert_in(&node, id, warning, options, name)
+    let code = revert_in(&node, id, None, warning, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))?;
     if earlier > 0 {
         print_line(&format!(
@@ -248,11 +254,13 @@ fn asks_first(options: &RevertOptions) -> bool {
 fn revert_in(
     node: &NodeConnection,
     id: &str,
+    only: Option<Uuid>,
     warning: Option<String>,
     options: &RevertOptions,
     name: Program,
 ) -> CommandResult {
-    let path = format!("/changes/{}/revert?force={}", escape(id), options.force);
+    let mut path = format!("/changes/{}/revert?force={}", escape(id), options.force);
+    path.extend(only.map(|entity| format!("&only={entity}")));
     let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
     let text = "this restores these routes without authentication";
     let public = with_names(text, &done["created_public"]).map(|text| one_line(&text));
@@ -292,7 +300,8 @@ fn revert_in(
     if !options.dry_run {
         let revert = short(&done["id"]);
         print_line(&format!(
-            "reverted {}; to make the change again: {} revert {revert}",
+            "reverted {}{}; to make the change again: {} revert {revert}",
+            only.map_or("", |_| "a part of "),
             short(&done["reverts"]),
             name.command
         ));

@@ -170,7 +170,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::Explain(options) => explain::run(&options, name),
         Command::Hybrid { command } => hybrid::run(&command),
         Command::Changes { command, options } => changes::run(command.as_ref(), &options, name),
-        Command::Revert { id, options } => changes::revert(&id, &options, name),
+        Command::Revert { id, only, options } => changes::revert(&id, only, &options, name),
         Command::Undo { options } => changes::undo(&options, name),
         Command::Cluster { command } => cluster::run(&command, name),
         Command::Admin { command } => admin::run(&command, name),

@@ -53,18 +53,16 @@ pub struct Route {
     /// A unique string representing a UTF-8 encoded name.
     #[field(unique)]
     pub name: Option<UtfName>,
-    /// An array of the protocols this Route should allow.
+    /// The protocols that clients may use.
     #[field(default = ["http", "https"], len_min(1), exclusive(EXCLUSIVE), elements(protocol))]
     pub protocols: Set<String>,
-    /// The status code Kong responds with when all properties of a Route match except the protocol
+    /// The response to plain HTTP if the route only allows HTTPS. All but 426 redirect.
     #[field(default = 426, one_of(&[426, 301, 302, 307, 308]))]
     pub https_redirect_status_code: u16,
-    /// When matching a Route via one of the paths, strip the matching prefix from the upstream
-    /// request URL.
+    /// Whether to remove the matched prefix: with `/orders`, the service gets `/orders/7` as `/7`.
     #[field(default = true)]
     pub strip_path: bool,
-    /// When matching a Route via one of the hosts domain names, use the request Host header in the
-    /// upstream request headers.
+    /// Whether to send the client's Host header, instead of the service's host.
     #[field(default = false)]
     pub preserve_host: bool,
     /// Whether to enable request body buffering or not. With HTTP 1.1.
@@ -74,10 +72,10 @@ pub struct Route {
     #[field(default = true)]
     pub response_buffering: bool,
     pub tags: Option<Tags>,
-    /// The Service this Route is associated to. This is where the Route proxies traffic to.
+    /// Where matching requests are sent.
     #[field(parent("services"))]
     pub service: Option<ForeignKey>,
-    /// A list of SNIs that match this Route.
+    /// The server name in the TLS handshake must be one of these.
     #[field(elements(|_| WildcardHost::field()))]
     pub snis: Option<Set<String>>,
     /// A set of sources, each of which is a record with at least one of 'ip' or 'port'.
@@ -98,8 +96,7 @@ pub struct Route {
     /// The request must have each of these headers, with one of its values. Case doesn't matter.
     #[field(keys(header), cost(check_headers))]
     pub headers: Option<BTreeMap<String, Vec<String>>>,
-    /// A number used to choose which route resolves a given request when several routes match it
-    /// using regexes simultaneously.
+    /// If several regular expressions match, the highest number wins.
     #[field(default = 0)]
     pub regex_priority: Option<i64>,
     /// Controls how the Service path, Route path and requested path are combined when sending a

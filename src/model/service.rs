@@ -30,7 +30,7 @@ pub struct Service {
     /// A unique string representing a UTF-8 encoded name.
     #[field(unique)]
     pub name: Option<UtfName>,
-    /// The number of retries to execute upon failure to proxy.
+    /// How many more attempts are made after a connection error or timeout.
     #[field(default = 5, between(0, 32767))]
     pub retries: Option<i64>,
     /// A string representing a protocol, such as HTTP or HTTPS.
@@ -42,27 +42,25 @@ pub struct Service {
     #[field(default = 80, between(0, 65535))]
     pub port: u16,
     pub path: Option<Path>,
-    /// The timeout in milliseconds for establishing a connection to the upstream server.
+    /// How long to wait for a connection, in milliseconds.
     #[field(default = 60000, between(1, 2147483646))]
     pub connect_timeout: Option<u64>,
-    /// The timeout in milliseconds between two successive write operations.
+    /// The longest pause while sending the request, in milliseconds.
     #[field(default = 60000, between(1, 2147483646))]
     pub write_timeout: Option<u64>,
-    /// The timeout in milliseconds between two successive read operations.
+    /// The longest wait for the response or its next part, in milliseconds.
     #[field(default = 60000, between(1, 2147483646))]
     pub read_timeout: Option<u64>,
     pub tags: Option<Tags>,
-    /// Certificate to be used as client certificate while TLS handshaking to the upstream server.
+    /// The certificate that Troop presents to the service, for mutual TLS.
     #[field(parent("certificates"))]
     pub client_certificate: Option<ForeignKey>,
-    /// Whether to enable verification of upstream server TLS certificate. If not set, the global
-    /// level config `proxy_ssl_verify` will be used.
+    /// Whether to verify the service's certificate. Unset: as in `nginx_proxy_proxy_ssl_verify`.
     pub tls_verify: Option<bool>,
-    /// Maximum depth of chain while verifying Upstream server's TLS certificate.
+    /// The maximum depth of the service's certificate chain.
     #[field(default = (), between(0, 64))]
     pub tls_verify_depth: Option<i64>,
-    /// Array of CA Certificate object UUIDs that are used to build the trust store while verifying
-    /// upstream server's TLS certificate.
+    /// The CAs to trust when verifying the service's certificate.
     #[field(elements(|id| id.names_entity("ca_certificates")))]
     pub ca_certificates: Option<Vec<Uuid>>,
     #[field(default = true, doc("Whether the Service is active. "))]

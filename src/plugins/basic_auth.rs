@@ -96,7 +96,7 @@ pub struct BasicAuthCredential {
     pub consumer: ForeignKey,
     #[field(unique)]
     pub username: String,
-    /// Kept as the hexadecimal SHA-1 of the password followed by the id of the consumer.
+    /// Stored as a hash, so it can't be shown again.
     #[field(encrypted)]
     pub password: String,
     pub tags: Option<Tags>,

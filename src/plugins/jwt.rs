@@ -164,10 +164,13 @@ pub struct JwtSecret {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
+    /// Tokens must have this in their `iss` claim, or in the plugin's `key_claim_name`.
     #[field(optional, auto, unique)]
     pub key: String,
+    /// The shared secret, for HS256, HS384 and HS512.
     #[field(optional, auto, sensitive)]
     pub secret: String,
+    /// The public key as PEM, for all other algorithms.
     #[field(multiline)]
     pub rsa_public_key: Option<String>,
     #[field(optional, default = "HS256", one_of(ALGORITHMS))]

@@ -34,7 +34,10 @@ fn one_entity_is_reverted_with_its_plugins_and_the_rest_later() {
     assert_eq!(admin.get("/services/s").expect(200)["host"], "old.test");
     admin.get("/routes/r").expect(404);
 
-    revert(id(&route)).expect(200);
+    assert!(
+        node.run(&["revert", id(&change), "--only", id(&route)])
+            .success
+    );
     admin.get(&format!("/plugins/{}", id(&plugin))).expect(200);
     admin.get("/consumers/anna").expect(404);
 

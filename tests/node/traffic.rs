@@ -177,6 +177,28 @@ fn an_open_alert_names_the_change_before_the_next_problem() {
 }
 
 #[test]
+fn an_alert_follows_a_change_that_is_made_again_right_after_its_revert() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    let cause = || node.admin.get("/alerts").expect(200)["data"][0]["change"].clone();
+    for _round in 0..2 {
+        node.admin
+            .patch("/services/s", json!({"port": 1}))
+            .expect(200);
+        let id = node.admin.get("/changes").expect(200)["data"][0]["id"].clone();
+        wait_for("an alert names the change", || {
+            node.proxy.get("/");
+            cause()["id"] == id
+        });
+        assert_eq!(cause()["in_effect"], true);
+        assert_eq!(cause()["imprint"], Value::Null);
+        let path = format!("/changes/{}/revert", id.as_str().expect("an ID"));
+        node.admin.post(&path, json!({})).expect(200);
+        assert_eq!(cause()["in_effect"], false);
+    }
+}
+
+#[test]
 fn the_creation_of_a_route_that_has_worked_is_not_blamed() {
     let upstream = Upstream::respond(|request| {
         let mut response = Response::ok("");

@@ -2,7 +2,7 @@
   import { untrack } from "svelte";
   import { all, allowed, apiPath, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
   import { csv, download } from "../document";
-  import { capitalized, count, dayOf, labelOf, timeOfDay, utc } from "../format";
+  import { capitalized, count, dayOf, labelOf, number, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy, health } from "../live.svelte";
   import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
@@ -225,8 +225,10 @@
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
         size: sizeOf(own),
-        isReverted: reverted.has(group) || own.every(({ id }) => reverted.has(id)),
-        isPartlyReverted: partly.has(group) || own.some(({ id }) => partly.has(id)),
+        isReverted:
+          reverted.has(group) || own.filter(({ id }) => reverted.has(id)).length === sizeOf(own),
+        isPartlyReverted:
+          partly.has(group) || own.some(({ id }) => partly.has(id) || reverted.has(id)),
       });
     }
     return result;
@@ -415,12 +417,19 @@
               />
             {/if}
           </div>
-          <VersionDiff before={row.before} after={row.after} rows={shown.rows} />
+          <VersionDiff
+            before={row.before}
+            after={row.after}
+            rows={shown.rows}
+            same={shown.changes.length > 1
+              ? "No differences in the end. It may have been changed and changed back."
+              : undefined}
+          />
         </section>
       {/each}
       {#key shown.id}<Impact change={first} rows={shown.rows} total={shown.total} />{/key}
       {#if shown.total > shown.rows.length}
-        <p class="bar dim small">The first {shown.rows.length} of {shown.total}</p>
+        <p class="bar dim small">The first {shown.rows.length} of {number(shown.total)}</p>
       {/if}
     {/if}
   </div>

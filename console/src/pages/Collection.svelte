@@ -39,7 +39,7 @@
   import { place, to, withQuery } from "../router.svelte";
   import { matcher, searchedTexts } from "../search";
   import { keepFresh, sayError } from "../state.svelte";
-  import { average, loadOverview, type Series, type Traffic } from "../traffic";
+  import { average, isCutOff, loadOverview, type Series, type Traffic } from "../traffic";
 
   interface ExportedColumn extends Column {
     /** What the cell says, for CSV files. */
@@ -513,6 +513,11 @@
       <p class="note gap-x">These are all consumers: your role doesn't include that view.</p>
     {/if}
     {#if isConsumers || kind.path === "upstreams"}<Incomplete />{/if}
+    {#if isConsumers && traffic && isCutOff(traffic)}
+      <p class="note gap-x">
+        Only the {loads.size} busiest consumers have traffic figures. For others, open their pages.
+      </p>
+    {/if}
     {#if own === null}<Empty {loading} title={kind.many} />{/if}
     {#key view}
       <List

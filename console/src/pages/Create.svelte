@@ -2,7 +2,7 @@
   import { untrack } from "svelte";
   import { apiPath, get, type Row } from "../api.svelte";
   import { labelOf } from "../format";
-  import { UUID } from "../keys";
+  import { UUID } from "../credentials";
   import { kindOf, kinds, noun, pageOf, type FormSubject } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import { entryOf } from "../parts/export";

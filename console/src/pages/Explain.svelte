@@ -1,9 +1,10 @@
 <script lang="ts">
+  import { tick } from "svelte";
   import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
   import { capitalized, count, date, duration, expiry, labelOf, nameOf } from "../format";
   import { pathHint } from "../hints";
-  import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../keys";
+  import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../credentials";
   import { pageOf } from "../kinds";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -18,6 +19,7 @@
 
   const isHandedOver = place.query.url === shareable(handedOver.request);
   const asked = isHandedOver ? handedOver.request : (place.query.url ?? "");
+  const isBlank = !asked && !place.query.route;
   let url = $state(asked);
   let method = $state(place.query.method ?? "GET");
   let headers: { name: string; value: string }[] = $state([]);
@@ -43,14 +45,17 @@
       route.expression?.match(`http\\.${field}\\s*[=^]=\\s*(?:r#)?"([^"]+)"`)?.[1];
     const paths: string[] = route.paths ?? [compared("path") ?? "/"];
     const path = paths.find((each) => !each.startsWith("~")) ?? example(paths[0] ?? "/");
-    const scheme = route.protocols.includes("http") ? "http" : "https";
+    const isGrpc = route.protocols.some((name: string) => name.startsWith("grpc"));
+    const scheme = route.protocols.includes(isGrpc ? "grpc" : "http") ? "http" : "https";
     const host = route.hosts?.[0] ?? route.snis?.[0] ?? compared("host") ?? "localhost";
     url = `${scheme}://${host.replace("*", "www")}${path}`;
-    method = route.methods?.[0] ?? compared("method") ?? "GET";
+    method = route.methods?.[0] ?? compared("method") ?? (isGrpc ? "POST" : "GET");
+    if (isGrpc) headers.push({ name: "Content-Type", value: "application/grpc" });
     for (const [name, values] of Object.entries(
       (route.headers ?? {}) as Record<string, string[]>,
     )) {
-      headers.push({ name, value: values[0] });
+      const isPattern = values.length === 1 && values[0].startsWith("~*");
+      headers.push({ name, value: isPattern ? example(`~${values[0].slice(2)}`) : values[0] });
     }
     await explain();
     if (found && found.route?.id !== route.id) missed = route;
@@ -64,6 +69,12 @@
         (/^\[(?!\^|.*(9|\\[dw]))/.test(set) ? set[1] : "1").repeat(times ?? 1),
       )
       .replace(/\((\?P?<\w+>|\?:)?|\|[^)]*|[)?\\]/g, "");
+  }
+
+  async function addHeader() {
+    headers.push({ name: "", value: "" });
+    await tick();
+    document.getElementById(`header-${headers.length - 1}`)?.focus();
   }
 
   async function explain(event?: Event) {
@@ -152,17 +163,16 @@
 <Top title="Explain a request" />
 <form class="pad" onsubmit={explain}>
   <div class="row url">
-    <select class="input short" aria-label="Method" bind:value={method}>
+    <select class="input short" aria-label="Method" disabled={isCurl(url)} bind:value={method}>
       {#each new Set([...METHODS, method]) as each}<option>{each}</option>{/each}
     </select>
-    <!-- svelte-ignore a11y_autofocus -->
     <input
       class="input code grow"
       aria-label="URL or curl command"
       placeholder="https://shop.example.com/checkout, a curl command, or a request ID"
       spellcheck="false"
       required
-      autofocus={!asked}
+      {@attach (input) => void (isBlank && input.focus())}
       bind:value={url}
     />
     <button class="btn solid">Explain</button>
@@ -172,6 +182,7 @@
       <span class="pair">
         <TextInput
           class="input short"
+          id="header-{at}"
           aria-label="Header {at + 1}"
           placeholder="Header"
           bind:value={header.name}
@@ -192,9 +203,7 @@
         </button>
       </span>
     {/each}
-    <button type="button" class="link small" onclick={() => headers.push({ name: "", value: "" })}>
-      + Add header
-    </button>
+    <button type="button" class="link small" onclick={addHeader}> + Add header </button>
     <label class="row small mid">
       Client IP <TextInput class="input short" placeholder="127.0.0.1" bind:value={client} />
     </label>

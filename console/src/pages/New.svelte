@@ -17,7 +17,7 @@
   import { curl, quoted } from "../document";
   import { capitalized, duration, grouped } from "../format";
   import { HOST_ERROR, hostError, lacksTilde, pathHint } from "../hints";
-  import { newId, newSecret } from "../keys";
+  import { newId, newSecret } from "../credentials";
   import { pageOf } from "../kinds";
   import { ownName as nodeName } from "../live.svelte";
   import Copy from "../parts/Copy.svelte";
@@ -29,7 +29,7 @@
   import Top from "../parts/Top.svelte";
   import { pending } from "../pending.svelte";
   import { needs, ownFields, restriction } from "../roles";
-  import { protect, to } from "../router.svelte";
+  import { isCovered, protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
   import { partsOfUrl } from "../shorthands";
   import { adminUrl, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
@@ -286,17 +286,17 @@
       const { route } = await post("/explain", { url });
       return route && get(`/routes/${route.id}`);
     }
-    const { data } = await get(apiPath`/routes?q=${ownPath}`);
-    return (data as Row[]).find((route) => route.id !== own && isTwin(route)) ?? null;
+    const routes = await all(apiPath`/routes?q=${ownPath}`);
+    return routes.find((route) => route.id !== own && isTwin(route)) ?? null;
   }
 
   /** A route for all hosts with a longer path. It can lose requests, as a host counts for more. */
   async function shadowedRoute(): Promise<Row | null> {
     if (!hosts.length) return null;
-    const { data } = await get(apiPath`/routes?size=1000&q=${ownPath}`);
+    const routes = await all(apiPath`/routes?q=${ownPath}`);
     const isBelow = (each: string) =>
       each !== ownPath && each.replace(/^~\^?/, "").startsWith(ownPath);
-    return data.find((route: Row) => !route.hosts?.length && route.paths?.some(isBelow)) ?? null;
+    return routes.find((route) => !route.hosts?.length && route.paths?.some(isBelow)) ?? null;
   }
 
   function isTwin(route: Row): boolean {
@@ -460,7 +460,7 @@
   }
 
   function keys(event: KeyboardEvent) {
-    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey) || isCovered()) return;
     event.preventDefault();
     form.requestSubmit();
   }
@@ -482,12 +482,11 @@
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">1</span>Service URL</legend>
       <div class="row">
-        <!-- svelte-ignore a11y_autofocus -->
         <input
           class="input code grow"
           aria-label="Service URL"
           placeholder="http://invoices.internal:8080"
-          autofocus
+          {@attach (input) => input.focus()}
           required
           spellcheck="false"
           {...validity("url")}

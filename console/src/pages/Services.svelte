@@ -156,7 +156,7 @@
 
   const q = $derived((place.query.q ?? "").trim());
   const isLimited = $derived(!connection.includesAllRows);
-  const isUrl = $derived(/^https?:\/\//.test(q));
+  const isUrl = $derived(/^(https?:\/|localhost|[\w.-]+(\.[a-z]{2,}|:\d+))\//.test(q));
   const isFlat = $derived(place.query.flat === "1");
 
   $effect(() => {
@@ -189,7 +189,12 @@
     return hasWords(searched.get(route.id) ?? textsOf(route));
   }
 
-  const found = $derived(q ? routes.filter(matches) : routes);
+  const found = $derived.by(() => {
+    const rows = q ? routes.filter(matches) : routes;
+    // the path of a request is longer than that of its route
+    const isPrefix = (path: string) => path !== "/" && q.startsWith(path);
+    return rows.length || /\s/.test(q) ? rows : routes.filter(({ paths }) => paths?.some(isPrefix));
+  });
   const chosen = $derived(views.find(([name]) => name === (place.query.view ?? "")) ?? views[0]);
   const sorted = $derived(place.query.sort ?? "name");
   const figure = $derived(FIGURES.get(sorted.replace(/^-/, "")));

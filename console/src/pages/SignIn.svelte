@@ -27,13 +27,12 @@
   {#if connection.user}<p class="mid">Your session has ended. Your edits are kept.</p>{/if}
   <form onsubmit={submit}>
     <label class="label" for="token">Token</label>
-    <!-- svelte-ignore a11y_autofocus -->
     <input
       id="token"
       class="input"
       type="password"
       autocomplete="current-password"
-      autofocus
+      {@attach (input) => input.focus()}
       required
       aria-invalid={!!error}
       aria-describedby="token-hint"

@@ -1,7 +1,8 @@
 <script lang="ts">
   import { request, type Row } from "../api.svelte";
   import { deleted, refreshed, rejection, retagged, switched, type BatchedRequest } from "../bulk";
-  import { CHANGED, effectsOf, gistOf } from "../confirm.svelte";
+  import { CHANGED, gistOf } from "../confirm.svelte";
+  import { effectsOf } from "../effects";
   import { capitalized, count, labelOf } from "../format";
   import { needs } from "../roles";
   import { to } from "../router.svelte";

@@ -15,7 +15,12 @@
 
   const loading = keepFresh(async () => {
     if (pending.creates(id)) return;
-    const found: Row[] = (await get(`/requests?${scope}=${id}&size=1000`)).data;
+    // in one list, a scanner's 401s would displace the requests of consumers
+    const address = `/requests?${scope}=${id}&size=1000&outcome=`;
+    const pages = await Promise.all(
+      ["ok", "failed", "canceled", "rejected"].map((outcome) => get(address + outcome)),
+    );
+    const found: Row[] = pages.flatMap((page) => page.data);
     const known = found
       .filter((each) => each.consumer)
       .sort((a, b) => Date.parse(b.at) - Date.parse(a.at));

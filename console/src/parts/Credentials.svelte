@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
-  import { DAY, elapsed, hoursAgo, masked, SOON } from "../format";
+  import { abridged, DAY, elapsed, hoursAgo, SOON } from "../format";
   import { keyOf, pageOf } from "../kinds";
   import { blocked, needs, restriction, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
@@ -129,7 +129,7 @@
             kind === "key-auth-enc"
               ? `Hashed key ${row.id.slice(0, 8)}`
               : isSecret
-                ? masked(text)
+                ? abridged(text)
                 : text,
           )}
           <tr>

@@ -1,7 +1,8 @@
 <script lang="ts">
   import { all, allowed, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { CHANGED, effectsOf, gistOf, listed, reachOf } from "../confirm.svelte";
+  import { CHANGED, gistOf } from "../confirm.svelte";
+  import { deletions, effectsOf, listed, reachOf } from "../effects";
   import { count, joined, labelOf } from "../format";
   import { noun } from "../kinds";
   import { mayRevert, needs, seesPart } from "../roles";
@@ -23,9 +24,8 @@
 
   let dialog: HTMLDialogElement;
   let requests: Row[] = [];
-  let affected: Row[] = $state.raw([]);
-  /** A dry run only lists its first rows. */
-  let total = $state(0);
+  /** The dry run. */
+  let outcome: Row = $state.raw({ rows: [] });
   /** What the deletion means for requests. */
   let effects: string[] = $state.raw([]);
   let error = $state("");
@@ -34,16 +34,12 @@
   let turn = 0;
 
   const others = $derived.by(() => {
-    if (total > affected.length) return [count(total - 1, "other entity", "other entities")];
-    const counts = new Map<string, number>();
-    for (const each of affected) {
-      if (each.id !== row.id) counts.set(each.entity, (counts.get(each.entity) ?? 0) + 1);
-    }
-    return [...counts].map(([entity, number]) => count(number, noun(entity)));
+    const rows = outcome.rows.filter(({ id }: Row) => id !== row.id);
+    return deletions({ ...outcome, rows }).map(([size]) => size);
   });
 
   function open() {
-    [affected, total, effects] = [[], 0, []];
+    [outcome, effects] = [{ rows: [] }, []];
     dialog.showModal();
     void preview();
   }
@@ -63,7 +59,7 @@
       const reach = one === "plugin" ? await reachOf(row) : "";
       const texts = [reach, ...(await effectsOf(tried))].filter(Boolean);
       if (own !== turn) return false;
-      [requests, affected, total, effects, isReady] = [found, tried.rows, tried.total, texts, true];
+      [requests, outcome, effects, isReady] = [found, tried, texts, true];
       return !!dialog?.open;
     } catch (failure) {
       const users = await usersOf(failure).catch(() => "");
@@ -82,7 +78,8 @@
     return `This is the client certificate of ${names}. Remove it there first.`;
   }
 
-  const gist = () => gistOf(effects, [total, ...requests, ...affected.map(({ id }) => id)]);
+  const gist = () =>
+    gistOf(effects, [outcome.total, ...requests, ...outcome.rows.map(({ id }: Row) => id)]);
 
   async function run() {
     const seen = gist();
@@ -133,7 +130,7 @@
   {/if}
   <div class="row">
     <button type="button" class="btn risk" disabled={!isReady} onclick={run}>
-      Delete {total > 1 ? count(total, "entity", "entities") : one}
+      Delete {outcome.total > 1 ? count(outcome.total, "entity", "entities") : one}
     </button>
     <button type="button" class="btn plain" onclick={() => dialog.close()}>Cancel</button>
   </div>

@@ -1,8 +1,9 @@
 <script lang="ts">
   import { diff, type DiffLine } from "../document";
 
-  /** How two texts differ, or lines that are already compared. */
-  let props: { before: string; after: string } | { lines: DiffLine[] } = $props();
+  /** How two texts differ, or lines that are already compared. `same` is shown if they don't. */
+  type Compared = { before: string; after: string } | { lines: DiffLine[] };
+  let props: Compared & { same?: string } = $props();
   const lines = $derived("lines" in props ? props.lines : diff(props.before, props.after));
   const words = { a: "added", d: "removed", c: "" };
 </script>
@@ -14,6 +15,6 @@
       {#if words[kind]}<span class="hidden">{words[kind]}: </span>{/if}{text}
     </div>
   {:else}
-    <div class="c">No differences</div>
+    <div class="c">{props.same ?? "No differences"}</div>
   {/each}
 </div>

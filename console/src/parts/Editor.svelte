@@ -3,15 +3,16 @@
   import { all, ApiError, apiPath, connection, get, request, writes } from "../api.svelte";
   import { UNCONFIRMED, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
-  import { confirmed, reachOf } from "../confirm.svelte";
+  import { confirmed } from "../confirm.svelte";
+  import { reachOf } from "../effects";
   import { curl } from "../document";
   import { count, nameOf } from "../format";
-  import { newId } from "../keys";
+  import { newId } from "../credentials";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
   import { pending } from "../pending.svelte";
   import { lookUp } from "../references";
   import { ownFields } from "../roles";
-  import { protect, release } from "../router.svelte";
+  import { isCovered, protect, release } from "../router.svelte";
   import {
     availablePlugins,
     changes,
@@ -596,7 +597,7 @@
   }
 
   function keys(event: KeyboardEvent) {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey) && !isCovered()) {
       event.preventDefault();
       void save();
     }

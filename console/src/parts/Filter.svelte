@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { identify, mayContainKey, shareable } from "../keys";
+  import { identify, mayContainKey, shareable } from "../credentials";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import Icon from "./Icon.svelte";
 
@@ -65,6 +65,8 @@
     onpaste={paste}
     onkeydown={({ key, isComposing }) => {
       if (key === "Enter" && !isComposing && place.query.q?.trim()) submit?.();
+      // the browser clears a text first
+      if (key === "Escape" && !input.value) input.blur();
     }}
     {@attach (input) => void (isFocused && setTimeout(() => input.focus()))}
   />

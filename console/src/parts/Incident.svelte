@@ -2,13 +2,14 @@
   import { allowed, get, ofAllRows, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, mostFrequent, seconds, timeOfDay, utc } from "../format";
-  import { clock, gatewayTime, type Problem } from "../live.svelte";
+  import { clock, gatewayTime, health, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
   import { keepFresh } from "../state.svelte";
   import {
     ends,
+    lastRevertOf,
     latest,
     loadSeries,
     rates,
@@ -47,6 +48,8 @@
   const change = $derived(problem.change);
   const measure = $derived(problem.kind === "routes" ? MEASURES[problem.rule] : undefined);
   const reverted = $derived(revertOf(marks, change));
+  /** Alerts from before the revert can't tell. */
+  const isBack = $derived(!reverted && (lastRevertOf(marks, change)?.at ?? Infinity) < health.at);
 
   /** Why most of the recent requests have failed, or were canceled or rejected. */
   let reason = $state("");
@@ -140,6 +143,8 @@
             <span class="chip ok">
               {`${revertLabel(!!reverted.revertsOnly)} ${elapsed(clock.now - reverted.at)} ago`}
             </span>
+          {:else if isBack}
+            <span class="chip edge {problem.is}">Back in effect after a revert</span>
           {:else}
             <span class="chip edge {problem.is}">
               Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}

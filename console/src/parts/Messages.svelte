@@ -1,15 +1,32 @@
 <script lang="ts">
   import { mayRevert } from "../roles";
-  import { messages, undoLast } from "../state.svelte";
+  import { toast, undoLast } from "../state.svelte";
+  import Icon from "./Icon.svelte";
+
+  /** How long a message is shown, in milliseconds. */
+  const SHOWN = 10_000;
+
+  const dismiss = () => (toast.message = null);
+
+  /** A message stays while it has the pointer or the focus. */
+  function expire(element: HTMLElement) {
+    const timer = setInterval(() => element.matches(":hover, :focus-within") || dismiss(), SHOWN);
+    return () => clearInterval(timer);
+  }
 </script>
 
 <div class="toasts" role="status">
-  {#each messages.list as { text, undo, isError }}
-    <div class={["toast", { error: isError }]}>
-      <span>{text}</span>
-      {#if undo && mayRevert()}<button type="button" onclick={undoLast}>
-          Undo<kbd>Z</kbd>
-        </button>{/if}
-    </div>
-  {/each}
+  {#key toast.message}
+    {#if toast.message}
+      <div class={["toast", { error: toast.message.isError }]} {@attach expire}>
+        <span>{toast.message.text}</span>
+        {#if toast.message.undo && mayRevert()}
+          <button type="button" onclick={undoLast}>Undo<kbd>Z</kbd></button>
+        {/if}
+        <button type="button" class="dismiss" aria-label="Dismiss" onclick={dismiss}>
+          <Icon name="cross" />
+        </button>
+      </div>
+    {/if}
+  {/key}
 </div>

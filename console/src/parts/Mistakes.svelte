@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, apiPath, get, type Row } from "../api.svelte";
-  import { listed } from "../confirm.svelte";
+  import { listed } from "../effects";
   import { labelOf } from "../format";
   import type { Selected } from "../selection.svelte";
   import { lacksOptions, mistakesOf } from "./mistakes";

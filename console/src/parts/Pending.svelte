@@ -1,6 +1,7 @@
 <script lang="ts">
   import { connection, get } from "../api.svelte";
-  import { accepted, effectsOf } from "../confirm.svelte";
+  import { accepted } from "../confirm.svelte";
+  import { effectsOf } from "../effects";
   import { download } from "../document";
   import { capitalized, count, labelOf } from "../format";
   import { noun } from "../kinds";

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { allowed, all, get, request, type Row } from "../api.svelte";
-  import { confirmed, reachOf } from "../confirm.svelte";
+  import { confirmed } from "../confirm.svelte";
+  import { reachOf } from "../effects";
   import { kindOf } from "../kinds";
   import { pending } from "../pending.svelte";
   import { needs, none, seesPart } from "../roles";

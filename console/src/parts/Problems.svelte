@@ -53,11 +53,8 @@
         <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
         <p>
           <Sentence {problem} />
-          {#if isReverted(problem)}
-            <span class="chip ok">
-              {revertLabel(!!revertOf(marks, problem.change)?.revertsOnly)}
-            </span>
-          {/if}
+          {const revert = $derived(revertOf(marks, problem.change))}
+          {#if revert}<span class="chip ok">{revertLabel(!!revert.revertsOnly)}</span>{/if}
           {#if problem.detail}<span class="dim aside">{problem.detail}</span>{/if}
         </p>
         <span class="since">

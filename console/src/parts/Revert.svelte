@@ -1,7 +1,8 @@
 <script lang="ts">
   import { tick } from "svelte";
   import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
-  import { CHANGED, effectsOfRevert, gistOf } from "../confirm.svelte";
+  import { CHANGED, gistOf } from "../confirm.svelte";
+  import { effectsOfRevert } from "../effects";
   import { capitalized, number, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { nameOfChanged } from "../references";
@@ -29,10 +30,16 @@
   }
   let { id, group, part, startsWithPart = false, summary, about, done }: Props = $props();
 
+  /** What is reverted. */
+  const SUBJECTS = { group: "these changes", change: "this change", part: "a part of this change" };
+  type Extent = keyof typeof SUBJECTS;
+
   /** How many entities and later changes are shown. */
   const SHOWN = 3;
   /** How many more entities a click shows. */
   const MORE = 50;
+  /** How many later changes the gateway names at most. */
+  const MAX_LATER = 20;
   const FROM_FILE =
     "This node is configured from a file (database = off), so changes can't be reverted. " +
     "Edit the entity, or load the earlier configuration again.";
@@ -44,8 +51,7 @@
   let target: Pick<Props, "id" | "group" | "part"> = $state.raw({ id: "" });
   /** How many changes its group has. 0 until that is known. */
   let groupSize = $state(0);
-  let isWholeGroup = $state(false);
-  let isOnlyPart = $state(false);
+  let extent = $state<Extent>("change");
   /** Whether the change has more to restore than its `part`. */
   let offersPart = $state(false);
   let subject: Props["about"];
@@ -61,8 +67,8 @@
   let turn = 0;
 
   function address(...query: string[]): string {
-    if (isOnlyPart) query.push(`only=${target.part!.id}`);
-    const path = `/changes/${isWholeGroup ? target.group : target.id}/revert`;
+    if (extent === "part") query.push(`only=${target.part!.id}`);
+    const path = `/changes/${extent === "group" ? target.group : target.id}/revert`;
     return query.length ? `${path}?${query.join("&")}` : path;
   }
 
@@ -121,7 +127,7 @@
         const found = await loadGroup();
         if (own !== turn) return false;
         groupSize = found.changes.length;
-        isWholeGroup = groupSize > 1 && isSync(found);
+        if (extent === "change" && groupSize > 1 && isSync(found)) extent = "group";
       }
       let newer: Row[] | null = null;
       const tried = await post(address("dry_run=1"), {}).catch(async (failure: ApiError) => {
@@ -136,13 +142,13 @@
       ]);
       if (own !== turn) return false;
       [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
-      offersPart ||= !isWholeGroup && total > 1;
+      offersPart ||= extent !== "group" && total > 1;
       return !!dialog?.open;
     } catch (failure) {
       if (own !== turn) return false;
       explain(failure);
       // the obstacle may be another entity
-      offersPart ||= !isWholeGroup && [400, 403, 409].includes((failure as ApiError).status);
+      offersPart ||= extent !== "group" && [400, 403, 409].includes((failure as ApiError).status);
       return false;
     }
   }
@@ -157,16 +163,27 @@
   const isEmpty = $derived(isReady && !problem && !total);
   const isRisky = $derived(effects.length > 0 || !!later);
 
+  const choices = $derived.by(() => {
+    const all: [Extent, string][] =
+      groupSize > 1
+        ? [
+            ["group", "All of them"],
+            ["change", "Only this one"],
+          ]
+        : [["change", "All entities"]];
+    if (target.part && offersPart) all.push(["part", `Only ${target.part.name ?? "this entity"}`]);
+    return all;
+  });
+
   function open() {
     [target, subject, groupSize] = [{ id, group, part }, about, 0];
     offersPart = startsWithPart;
     dialog.showModal();
-    void show(false, startsWithPart).then(focus);
+    void show(startsWithPart ? "part" : "change").then(focus);
   }
 
-  function show(wholeGroup: boolean, onlyPart = false): Promise<boolean> {
-    isOnlyPart = onlyPart;
-    [isWholeGroup, restored, total, shown, effects, later] = [wholeGroup, [], 0, SHOWN, [], null];
+  function show(chosen: Extent): Promise<boolean> {
+    [extent, restored, total, shown, effects, later] = [chosen, [], 0, SHOWN, [], null];
     return preview();
   }
 
@@ -206,35 +223,19 @@
   {#if summary}Revert{:else}<Icon name="revert" />Revert change{/if}
 </button>
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
-  <h2 class="big">
-    Revert {isOnlyPart ? "a part of " : ""}{isWholeGroup ? "these changes" : "this change"}?
-  </h2>
-  {#if groupSize > 1}
-    <div class="row between">
-      <span class="mid">{number(groupSize)} changes were made together.</span>
-      <div class="seg" role="group" aria-label="What to revert">
-        {#each [true, false] as whole}
-          <button type="button" aria-pressed={isWholeGroup === whole} onclick={() => show(whole)}>
-            {whole ? "All of them" : "Only this one"}
-          </button>
-        {/each}
-      </div>
-    </div>
-  {/if}
-  {#if target.part && offersPart && !isWholeGroup}
+  <h2 class="big">Revert {SUBJECTS[extent]}?</h2>
+  {#if choices.length > 1}
     <div class="row between">
       <span class="mid">
-        {#if isOnlyPart && total > 1}These {number(total)} entities can only be reverted together.
+        {#if extent === "part" && total > 1}
+          These {number(total)} entities can only be reverted together.
+        {:else if groupSize > 1}{number(groupSize)} changes were made together.
         {:else}You can leave the other entities as they are.{/if}
       </span>
-      <div class="seg" role="group" aria-label="Entities to revert">
-        {#each [false, true] as only}
-          <button
-            type="button"
-            aria-pressed={isOnlyPart === only}
-            onclick={() => show(false, only)}
-          >
-            {only ? `Only ${target.part.name ?? "this entity"}` : "All entities"}
+      <div class="seg" role="group" aria-label="What to revert">
+        {#each choices as [choice, label]}
+          <button type="button" aria-pressed={extent === choice} onclick={() => show(choice)}>
+            {label}
           </button>
         {/each}
       </div>
@@ -253,7 +254,7 @@
   {/each}
   {#if total > Math.min(shown, restored.length)}
     <p class="row">
-      <span class="dim">and {total - Math.min(shown, restored.length)} more</span>
+      <span class="dim">and {number(total - Math.min(shown, restored.length))} more</span>
       {#if restored.length > shown}
         <button type="button" class="link" onclick={() => (shown += MORE)}>Show more</button>
       {/if}
@@ -270,7 +271,11 @@
           <span class="mid">at {timeOfDay(change.at)} by {author(change)}</span>
         </p>
       {/each}
-      {#if later.length > SHOWN}<p class="mid">and {later.length - SHOWN} more</p>{/if}
+      {#if later.length > SHOWN}
+        <p class="mid">
+          and {later.length < MAX_LATER ? "" : "at least "}{later.length - SHOWN} more
+        </p>
+      {/if}
     </div>
   {/if}
   {#if problem}

@@ -2,7 +2,7 @@
   import { connection, get, request, writes, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { elapsed } from "../format";
-  import { newSecret } from "../keys";
+  import { newSecret } from "../credentials";
   import { needs } from "../roles";
   import { saySaved } from "../state.svelte";
   import Copy from "./Copy.svelte";

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
-  import { handedOver, identify, isCurl, shareable } from "../keys";
+  import { handedOver, identify, isCurl, shareable } from "../credentials";
   import { formKinds, kindOf, kinds, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";

@@ -7,7 +7,7 @@
   import { to } from "../router.svelte";
   import { otherConditions } from "../routes";
   import { keepFresh } from "../state.svelte";
-  import { average, loadOverview, type Traffic } from "../traffic";
+  import { average, isCutOff, loadOverview, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
   import RouteName from "./RouteName.svelte";
@@ -76,6 +76,11 @@
         {/each}
       </tbody>
     </table>
+    {#if traffic && isCutOff(traffic)}
+      <p class="dim small">
+        Only the {traffic.data.length} busiest of all routes have figures. For others, open their pages.
+      </p>
+    {/if}
   {:else}
     <Empty {loading}>
       <p class="dim">{none("No routes, so the service gets no requests", "routes")}</p>

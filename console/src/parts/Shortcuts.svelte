@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { go, to } from "../router.svelte";
+  import { go, isCovered, to } from "../router.svelte";
   import { undoLast } from "../state.svelte";
 
   /** Keys for people who don't want to use a mouse. */
@@ -68,7 +68,7 @@
     const target = event.target as HTMLElement;
     const isTyping = target.closest?.("input:not(.pick *), textarea, select");
     // the focus may have left an open dialog, for example with a button that was disabled
-    if (document.querySelector("dialog[open]")) return;
+    if (isCovered()) return;
     if (!isOn || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
     // Esc closes menus first
     if (key === "escape" && document.querySelector(":popover-open")) return;

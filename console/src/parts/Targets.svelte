@@ -1,6 +1,7 @@
 <script lang="ts">
   import { get, ofAllRows, request, writes, type Row } from "../api.svelte";
-  import { confirmed, effectsOf, stillAccepted } from "../confirm.svelte";
+  import { confirmed, stillAccepted } from "../confirm.svelte";
+  import { effectsOf } from "../effects";
   import { capitalized, duration, elapsed, isBelowThreshold, percent, rate } from "../format";
   import { keyOf } from "../kinds";
   import { clock } from "../live.svelte";
@@ -103,7 +104,7 @@
   async function formerWeight(target: Row): Promise<number> {
     const { data } = await ofAllRows(() => get(`/changes?id=${target.id}&size=1`), { data: [] });
     if (writes.divert || !data.length) return 0;
-    const { rows } = await get(`/changes/${data[0].id}`);
+    const { rows } = await get(`/changes/${data[0].id}?size=1000`);
     return rows.find(({ id }: Row) => id === target.id)?.before?.weight ?? 0;
   }
 

@@ -15,7 +15,13 @@
   import Diff from "./Diff.svelte";
 
   /** How two versions of an entity differ. Deleted entities that they refer to are in `rows`. */
-  let { before, after, rows }: { before: Row | null; after: Row | null; rows?: Row[] } = $props();
+  interface Props {
+    before: Row | null;
+    after: Row | null;
+    rows?: Row[];
+    same?: string;
+  }
+  let { before, after, rows, same }: Props = $props();
 
   void loadFormat();
 </script>
@@ -24,5 +30,6 @@
   <Diff
     before={format(readableVersion(before, rows))}
     after={format(readableVersion(after, rows))}
+    {same}
   />
 {/if}

@@ -18,7 +18,7 @@ use crate::catalog::{Catalog, Row, WriteError, grants_access};
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fails with 503 if `read` takes too long.
-pub(super) async fn in_time<T>(read: impl Future<Output = T>) -> Result<T, WriteError> {
+pub async fn in_time<T>(read: impl Future<Output = T>) -> Result<T, WriteError> {
     timeout(READ_TIMEOUT, read).await.map_err(|_| {
         WriteError::unavailable("timeout while reading this node's cluster state; try again later")
     })

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::callers::ProblemCallers;
 use super::dependents::DependentPlugins;
+use super::imprint::{self, Imprint};
 use super::{reasons, scan};
 use crate::admin::changes::deleted::DeletedNames;
 use crate::admin::changes::{shown, summary};
@@ -288,6 +289,20 @@ impl EarlierChange {
         })
     }
 
+    /// Whether it does again what an earlier change did to a row. A new row can have another ID.
+    pub fn repeats(&self, earlier: &Self, id: Uuid) -> bool {
+        let edit = |row: &ChangedRow| {
+            let [before, mut after] =
+                [&row.before, &row.after].map(|version| version.as_deref().map(without_labels));
+            if let Some(fields) = &mut after {
+                fields.remove("id");
+            }
+            (before, after)
+        };
+        let first = earlier.rows.iter().find(|row| row.id == id).map(edit);
+        first.is_some_and(|first| self.rows.iter().any(|row| edit(row) == first))
+    }
+
     /// Whether it created the route or its service, so that a revert can't repair the route. If it
     /// also moved the route to the new service, a revert moves it back.
     fn is_creation(&self, scope: &RouteScope) -> bool {
@@ -320,6 +335,7 @@ pub fn described(
     }
     let entity = shown::row(row, schemas, false);
     change["summary"] = text.into();
+    change[imprint::FIELD] = json!(Imprint::of(row));
     change["entity"] = json!({"kind": row.entity.path(), "id": row.id, "name": entity["name"]});
     change
 }
@@ -337,7 +353,8 @@ fn affects_requests(changed: &ChangedRow) -> bool {
     without_labels(before) != without_labels(after)
 }
 
-fn without_labels(row: &Row) -> schema::Object {
+/// The fields that can affect requests.
+pub fn without_labels(row: &Row) -> schema::Object {
     // services refer to upstreams by name
     let is_label = [Route::entity().name, Service::entity().name].contains(&row.schema.name);
     let mut fields = row.object();

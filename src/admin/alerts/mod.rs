@@ -19,6 +19,7 @@
 //! | [`escalation`] | the later change that made a problem worse |
 //! | [`callers`] | the consumers that a problem is about |
 //! | [`cause`] | the change before a problem |
+//! | [`imprint`] | whether that change is still in effect |
 //! | [`scan`] | reads the relevant rows of recent changes |
 //! | [`reasons`] | the fields that the reason of a failure points to |
 //! | [`dependents`] | the plugins that need an entity or a Redis server |
@@ -32,6 +33,7 @@ mod client_errors;
 mod dependents;
 mod escalation;
 mod expiry;
+mod imprint;
 mod lost;
 mod nodes;
 pub mod onset;
@@ -566,9 +568,10 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     // an earlier change must not look like the cause
     let change = alert.change.as_ref().filter(is_readable);
     shown["change_hidden"] = (alert.change.is_some() && change.is_none()).into();
-    shown["change"] = change.cloned().unwrap_or_default();
+    let with_state = |change| imprint::shown(change, &call.catalog);
+    shown["change"] = change.map(with_state).unwrap_or_default();
     let others = alert.other_changes.iter().filter(is_readable);
-    shown["other_changes"] = others.cloned().collect();
+    shown["other_changes"] = others.map(with_state).collect();
     shown
 }
 

@@ -187,7 +187,7 @@ pub fn redis(
         let plugins = Vec::from_iter(redis_plugins(catalog, &servers));
         alert.detail = Some(match plugins.is_empty() {
             true => effect.to_owned(),
-            false => format!("may affect {}: {effect}", plugins.join(", ")),
+            false => format!("{effect}; check {}", plugins.join(", ")),
         });
         alert.extent = json!({"servers": servers, "plugins": plugins});
         Some(alert)

@@ -137,6 +137,8 @@ pub fn keep_open(
             // nothing has confirmed it since the restart
             let mut alert = alert.clone();
             alert.extent["idle"] = true.into();
+            // its counts are from when it was saved
+            alert.detail = None;
             alert.message = in_past_tense(&alert).unwrap_or(alert.message);
             found.push(alert);
         }

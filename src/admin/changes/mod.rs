@@ -16,6 +16,7 @@
 //! | [`places`] | where plugins, credentials and targets belong |
 //! | [`revert`] | reverts a change or group |
 //! | [`revived`] | the credentials and secrets that a revert brings back |
+//! | [`sample`] | the rows to list if a dry run has too many |
 //! | [`search`] | finds changes by words, or by what their entities belong to |
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
@@ -32,6 +33,7 @@ pub mod past;
 pub mod places;
 mod revert;
 pub mod revived;
+pub mod sample;
 mod search;
 pub mod shown;
 pub mod summary;

@@ -9,9 +9,9 @@ use crate::admin::request::AdminRequest;
 use crate::admin::response::AdminResponse;
 use crate::catalog::history::{ChangedRow, equivalent};
 
-type RowKey = (&'static str, Uuid);
+type EntityAndId = (&'static str, Uuid);
 
-fn key(row: &ChangedRow) -> RowKey {
+fn key(row: &ChangedRow) -> EntityAndId {
     (row.entity.name, row.id)
 }
 
@@ -46,9 +46,9 @@ pub fn select(call: &AdminRequest, found: &mut FoundChange) -> Result<Option<Uui
 
 /// A row with those that must be reverted with it. A created or deleted row takes its children
 /// along, so that a route never comes back without its plugins. A child needs its deleted parents.
-fn inseparable(first: RowKey, rows: &[ChangedRow]) -> HashSet<RowKey> {
+fn inseparable(first: EntityAndId, rows: &[ChangedRow]) -> HashSet<EntityAndId> {
     let by_key: HashMap<_, _> = rows.iter().map(|row| (key(row), row)).collect();
-    let mut needs: HashMap<RowKey, Vec<RowKey>> = HashMap::new();
+    let mut needs: HashMap<EntityAndId, Vec<EntityAndId>> = HashMap::new();
     for row in rows {
         let parents = row.versions().flat_map(|version| version.parents());
         for parent in parents.filter_map(|parent| by_key.get(&parent).copied()) {

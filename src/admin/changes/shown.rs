@@ -34,6 +34,15 @@ pub fn change(may_read: impl Fn(&str) -> bool, change: &PastChange) -> Value {
     shown
 }
 
+/// What a change does to a row.
+pub fn action(row: &ChangedRow) -> &'static str {
+    match (&row.before, &row.after) {
+        (_, None) => "deleted",
+        (None, Some(_)) if !row.missed => "created",
+        _ => "updated",
+    }
+}
+
 /// A row: what happened to it, and with `versions`, how it was before and after.
 pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
     let context = schemas.context();
@@ -42,11 +51,7 @@ pub fn row(row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
             .as_deref()
             .map(|version| with_end(version, &context))
     });
-    let action = match (&before, &after) {
-        (_, None) => "deleted",
-        (None, Some(_)) if !row.missed => "created",
-        _ => "updated",
-    };
+    let action = action(row);
     let name = after.as_ref().or(before.as_ref()).and_then(|body| {
         let names = row.entity.endpoint_key.iter().chain(NAMES);
         let mut texts = names.filter_map(|name| body.get(*name)?.as_str());

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use cluster::engine::{NodeState, PeerStatus, Rejection, Unready};
 use cluster::id::{NodeId, RecordKey};
-use cluster::{ClusterError, Overview};
+use cluster::{ClusterError, NodeStopped, Overview};
 use serde_json::{Value, json};
 
-use crate::actors::replication::Replication;
+use crate::actors::replication::{Replication, in_time};
 use crate::admin::context::{AdminContext, TROOP_VERSION};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -80,9 +80,14 @@ fn stopped<E: std::fmt::Display>(error: E) -> AdminResponse {
     AdminResponse::message(503, error.to_string())
 }
 
+/// Reads this node's cluster state, which can hang on the disk.
+async fn read<T>(state: impl Future<Output = Result<T, NodeStopped>>) -> Result<T, AdminResponse> {
+    in_time(state).await?.map_err(stopped)
+}
+
 async fn status(call: AdminRequest) -> AdminResult {
     let cluster = cluster(&call)?;
-    let overview = cluster.status().await.map_err(stopped)?;
+    let overview = read(cluster.status()).await?;
     let (own, status) = (overview.node, &overview.status);
     let problems = call.context.running.plugin_problems();
     let mut all: BTreeSet<NodeId> = status

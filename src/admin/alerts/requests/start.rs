@@ -12,7 +12,7 @@ use crate::admin::alerts::cause::{self, EarlierChange, MAX_DISTANCE, RouteScope,
 use crate::admin::alerts::escalation::{self, DELAY, Escalation, STEP};
 use crate::admin::alerts::onset::{self, Onset};
 use crate::admin::alerts::pause::{self, Pause};
-use crate::admin::alerts::{AlertRule, callers};
+use crate::admin::alerts::{Alert, AlertRule, callers};
 use crate::admin::context::AdminContext;
 use crate::admin::node::series::{self, FoundSeries, TrafficQuery, TrafficSubject};
 use crate::catalog::{Catalog, row};
@@ -135,6 +135,7 @@ pub async fn find(
     let times = onset::times(context, &onsets).await;
     for ((route, evidence), first_request) in routes.into_iter().zip(all).zip(times) {
         evidence.set_start(route, first_request);
+        evidence.follow_repeats(&mut route.alert);
         evidence.follow_later_changes(route);
     }
 }
@@ -194,6 +195,24 @@ impl Evidence<'_> {
         let others = others.take(MAX_OTHER_CHANGES);
         alert.other_changes = others.map(|other| other.shown.clone()).collect();
         alert.displaced.clear();
+    }
+
+    /// Names the change that has brought back an undone cause. A reconciler can do that before a
+    /// single request succeeds.
+    fn follow_repeats(&self, alert: &mut Alert) {
+        let found = alert.change.as_ref().and_then(|named| {
+            let row = named["entity"]["id"].as_str()?.parse().ok()?;
+            let is_named = |suspect: &SuspectChange| suspect.shown["id"] == named["id"];
+            let index = self.suspects.iter().position(is_named)?;
+            let (mut later, cause) = (self.changes[..index].iter(), self.changes[index]);
+            Some(&self.suspects[later.position(|change| change.repeats(cause, row))?])
+        });
+        let Some(repeat) = found else { return };
+        alert.change = Some(repeat.shown.clone());
+        alert.since = alert.since.max(repeat.at);
+        if let Some(earlier) = alert.displaced.last_mut() {
+            earlier.displaced_at = repeat.at;
+        }
     }
 
     /// Names a change that has made the problem worse, until it is undone.

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use uuid::Uuid;
 
-use super::{cluster, kind, stopped};
+use super::{cluster, kind, read, stopped};
 use crate::actors::replication::{Replication, is_command, records};
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::changes::shown::hide_secrets;
@@ -34,11 +34,7 @@ pub async fn of_record(call: AdminRequest) -> AdminResult {
     if !call.may_read(&key.kind) {
         return Err(AdminResponse::not_found());
     }
-    let status = cluster(&call)?
-        .handle()
-        .record_status(key)
-        .await
-        .map_err(stopped)?;
+    let status = read(cluster(&call)?.handle().record_status(key)).await?;
     let mut versions = Vec::new();
     if let Some(record) = &status.record {
         let reasons = reasons(&status);
@@ -113,7 +109,7 @@ impl NodeQuery for LostVersionQuery {
             return Vec::new();
         };
         let found = Handle::current()
-            .block_on(cluster.handle().conflicts())
+            .block_on(read(cluster.handle().conflicts()))
             .unwrap_or_default();
         let statuses = found.iter().filter(|status| !is_command(&status.key));
         let entries = statuses.flat_map(|status| {
@@ -134,7 +130,7 @@ fn lost_versions(context: &AdminContext, status: &RecordStatus) -> impl Iterator
 
 /// The unresolved conflicts that this node has seen and the user may read.
 pub async fn unresolved(call: &AdminRequest) -> Result<Vec<Value>, AdminResponse> {
-    let standings = cluster(call)?.handle().conflicts().await.map_err(stopped)?;
+    let standings = read(cluster(call)?.handle().conflicts()).await?;
     let mut data = Vec::new();
     for status in standings
         .iter()
@@ -155,11 +151,7 @@ pub async fn unresolved(call: &AdminRequest) -> Result<Vec<Value>, AdminResponse
 
 /// `GET /cluster/quarantine`
 pub async fn quarantine(call: AdminRequest) -> AdminResult {
-    let standings = cluster(&call)?
-        .handle()
-        .quarantine()
-        .await
-        .map_err(stopped)?;
+    let standings = read(cluster(&call)?.handle().quarantine()).await?;
     let data: Vec<Value> = standings
         .iter()
         .filter(|standing| call.may_read(&standing.key.kind))

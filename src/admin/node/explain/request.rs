@@ -28,6 +28,7 @@ pub struct ExplainedRequest {
     #[field(default = "GET")]
     method: Option<MethodName>,
     /// The request headers.
+    #[field(len_max(1_000))]
     headers: Option<BTreeMap<String, String>>,
     /// A curl command, instead of the URL, method and headers.
     #[field(len_max(1_000_000))]
@@ -86,7 +87,7 @@ impl ExplainedRequest {
             url.insert_str(0, "http://");
         }
         let parsed = Url::parse(&url);
-        let (scheme, default_port) = match parsed.scheme.unwrap_or_default() {
+        let (scheme, default_port) = match &*parsed.scheme.unwrap_or_default().to_lowercase() {
             "http" | "ws" | "grpc" => ("http", 80),
             "https" | "wss" | "grpcs" => ("https", 443),
             _ => return Err(violation("url", "a URL begins with http:// or https://")),

@@ -1,0 +1,404 @@
+// Turns a dry run into warnings about what the change means for requests.
+
+import { all, allowed, apiPath, connection, get, type Row } from "./api.svelte";
+import { count, labelOf, nameOf, rate } from "./format";
+import { noun } from "./kinds";
+import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT } from "./traffic";
+
+/** The response to `?dry_run=1`. See "Try changes" in docs/admin-api.md. */
+interface DryRun {
+  rows?: Row[];
+  omitted?: { entity: string; action: string; count: number }[];
+  made_public?: string[];
+  created_public?: string[];
+  made_closed?: string[];
+  more_credentials?: string[];
+  lifted_restrictions?: string[];
+  activated?: string[];
+  bypassed?: { route: string; through: string }[];
+  broken_references?: Row[];
+  names_in_use?: Row[];
+  revived?: Partial<Record<"deleted" | "secrets" | "extended" | "memberships", string[]>>;
+}
+
+/** The unit of a request rate in a warning. */
+const RATE = "/s in the last 5 minutes";
+
+/** A warning without its request rate, which changes while people read it. */
+export function withoutRate(effect: string): string {
+  return effect.replace(new RegExp(`[^(]*${RATE}`), "");
+}
+
+/** How many entities are named. */
+const NAMED = 5;
+
+/** Names each once, as plugins and credentials share their names. */
+export function listed(repeated: string[]): string {
+  const names = [...new Set(repeated)];
+  return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
+}
+
+/** Says which routes no longer need a credential after a dry run. Empty if there are none. */
+function madePublic({ made_public: names = [] }: DryRun): string {
+  if (!names.length) return "";
+  return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
+}
+
+/** Says which protected routes lose requests to a less protected one. Empty if there are none. */
+function bypassed({ bypassed: pairs }: DryRun): string {
+  if (!pairs) return "";
+  const [from, to] = ["route", "through"].map((at) => listed(pairs.map((pair: Row) => pair[at])));
+  return `Requests of ${from} will go to ${to}, without the same protection.`;
+}
+
+/** Says on which routes `acl` rejects everybody after a dry run. Empty if there are none. */
+function madeClosed({ made_closed: names = [] }: DryRun): string {
+  if (!names.length) return "";
+  const routes = `${count(names.length, "route")}: ${listed(names)}`;
+  return `Without a plugin that identifies consumers, acl rejects all requests to ${routes}`;
+}
+
+/** Says on which routes the credentials of today's clients are no longer enough. */
+function moreCredentials({ more_credentials: names = [] }: DryRun): string {
+  if (!names.length) return "";
+  const routes = `${count(names.length, "route")}: ${listed(names)}`;
+  return `Requests must pass every authentication plugin, not just one of them, on ${routes}`;
+}
+
+/** Whether the row of a dry run is deleted or disabled. */
+function isStopped({ before, after }: Row): boolean {
+  const isActive = (version: Row | null) => !!version && version.enabled !== false;
+  return isActive(before) && !isActive(after);
+}
+
+/** Says which requests stop, because their service, route or consumer is deleted or disabled. */
+async function lostRequests(rows: Row[]): Promise<string[]> {
+  // a service whose routes have all moved to another one has no requests to lose
+  const isVacated = ({ id, after }: Row) => {
+    const routes = rows.filter((row) => row.entity === "routes" && row.before?.service?.id === id);
+    return !after && routes.length > 0 && routes.every((route) => route.after);
+  };
+  const gone = rows.filter((row) => isStopped(row) && !isVacated(row));
+  const ids = new Set(gone.map(({ id }) => id));
+  const texts = ["service", "route", "consumer"].map(async (one) => {
+    // the requests of a service include those of its routes
+    const own = gone.filter((row) => row.entity === `${one}s` && !ids.has(row.before.service?.id));
+    if (!own.length) return "";
+    const named = (some: Row[]) => {
+      const kind = some.length > 1 ? `${count(some.length, one)}:` : one;
+      return `${one === "consumer" ? "of" : "to"} ${kind} ${listed(some.map(labelOf))}`;
+    };
+    const query = [["size", String(own.length)], ...own.map(({ id }) => ["id", id])];
+    const traffic = await loadTraffic(one, query, RECENT).catch(() => null);
+    if (!traffic) return `This stops all requests ${named(own)}. It is unknown if there are any.`;
+    const busy = traffic.data.filter(({ total }) => total.requests);
+    if (!busy.length) return "";
+    const requests = busy.reduce((sum, { total }) => sum + total.requests, 0);
+    const load = rate(requests / (traffic.until - traffic.from));
+    const whose = named(own.filter((row) => busy.some(({ id }) => id === row.id)));
+    const unless = one === "consumer" ? "" : ", unless another route matches them";
+    return `This stops the requests ${whose} (${load}${RATE})${unless}.`;
+  });
+  return Promise.all(texts);
+}
+
+/** Says which restrictions are deleted, disabled or narrowed while what they protect stays. */
+function unrestricted({ lifted_restrictions: names = [] }: DryRun): string {
+  if (!names.length) return "";
+  return `This can let in requests that are now rejected by ${listed(names)}.`;
+}
+
+/** Says which entities take effect, as their parent is back or what they duplicate is gone. */
+function activated({ activated: names = [] }: DryRun): string {
+  if (!names.length) return "";
+  const what = count(names.length, "entity", "entities");
+  const advice = "To prevent this, first resolve the conflict on the Cluster page.";
+  return `This activates ${what} that lost a conflict: ${listed(names)}. ${advice}`;
+}
+
+/** Says which plugins refer to something that is deleted or renamed. */
+function brokenReferences({ broken_references: found = [] }: DryRun): string[] {
+  const kinds = Map.groupBy(found, ({ entity }) => noun(entity));
+  return [...kinds].map(([kind, own]) => {
+    const fields = listed(own.map(({ label, field }) => `${field} of ${label}`));
+    const names = listed(own.map(({ value }) => value));
+    return `Plugins still use the ${kind} ${names}: ${fields}. Requests that need it will fail.`;
+  });
+}
+
+/** The names that no entity of a kind has after a dry run. */
+function lostNames(rows: Row[], entity: string, field: string): string[] {
+  const own = rows.filter((row) => row.entity === entity);
+  const kept = new Set(own.map(({ after }) => after?.[field]));
+  return own.map(({ before }) => before?.[field]).filter((name) => name && !kept.has(name));
+}
+
+/** The entities of a list as they are after a dry run. */
+async function afterwards(rows: Row[], path: string): Promise<Row[]> {
+  const own = rows.filter(({ entity }) => path === `/${entity}`);
+  const current: Row[] = await allowed(all(path), []);
+  return [
+    ...current.filter(({ id }) => !own.some((row) => row.id === id)),
+    ...own.flatMap(({ after }) => after ?? []),
+  ];
+}
+
+/** Says which entities still use a name that disappears. */
+function dangling({ names_in_use: found = [] }: DryRun): string[] {
+  return found.map(({ entity, field, used_by: rows, effect }: Row) => {
+    const names = listed(rows.map(({ value }: Row) => value));
+    const users = listed(rows.map((row: Row) => `${noun(row.entity)} ${nameOf(row)}`));
+    return `Others still use the ${noun(entity)} ${field} ${names}: ${users}. ${effect}`;
+  });
+}
+
+/** Says which services leave their upstream for a host that isn't one, as with a typo. */
+async function unbalanced(rows: Row[]): Promise<string> {
+  const moved = rows.filter(
+    ({ entity, before, after }) =>
+      entity === "services" && before && after && before.host !== after.host,
+  );
+  if (!moved.length) return "";
+  const names = new Set((await afterwards(rows, "/upstreams")).map(({ name }) => name));
+  const left = moved.filter((row) => names.has(row.before.host) && !names.has(row.after.host));
+  if (!left.length) return "";
+  const [old, hosts] = ["before", "after"].map((at) => listed(left.map((row) => row[at].host)));
+  return `No upstream is called ${hosts}. Requests will go to this host, no longer to ${old}.`;
+}
+
+/** Says which services get an upstream without targets, by its new name or their new host. */
+async function withoutTargets(rows: Row[]): Promise<string[]> {
+  const names = rows.flatMap(({ entity, before, after }) => {
+    const field = entity === "upstreams" ? "name" : entity === "services" && before && "host";
+    return field && after && before?.[field] !== after[field] ? after[field] : [];
+  });
+  if (!names.length) return [];
+  const upstreams = (await afterwards(rows, "/upstreams")).filter(({ name }) =>
+    names.includes(name),
+  );
+  const services = upstreams.length ? await afterwards(rows, "/services") : [];
+  const texts = upstreams.map(async ({ id, name }) => {
+    const users = services.filter(({ host, enabled }) => enabled && host === name).map(nameOf);
+    if (!users.length || rows.some(({ after }) => after?.upstream?.id === id)) return "";
+    const isNew = rows.some((row) => row.id === id && !row.before);
+    const targets = isNew ? [] : await allowed(all(`/upstreams/${id}/targets`), null);
+    if (!targets || targets.some(({ weight }: Row) => weight)) return "";
+    return (
+      `Requests to ${listed(users)} will fail with 503 until the upstream ${name} has a target. ` +
+      "To avoid this, add targets to an upstream with an unused name, then make it the host."
+    );
+  });
+  return Promise.all(texts);
+}
+
+/** Says which services get a protocol that Troop doesn't speak. */
+function unsupported(rows: Row[]): string {
+  const protocols = rows
+    .filter(
+      ({ entity, before, after }) => entity === "services" && before?.protocol !== after?.protocol,
+    )
+    .flatMap(({ after }) => after?.protocol ?? [])
+    .filter((protocol) => !protocol.startsWith("http"));
+  return protocols.length ? `Troop only speaks HTTP to services, not ${listed(protocols)}.` : "";
+}
+
+/** Says which server names lose their certificate. */
+function uncertified(rows: Row[]): string {
+  const names = lostNames(rows, "snis", "name");
+  if (!names.length) return "";
+  return `Clients of ${listed(names)} will get another certificate, which they may reject.`;
+}
+
+/** Says if the user takes away their own access. */
+async function lockedOut(rows: Row[]): Promise<string> {
+  const changed = rows.filter(({ entity, before }) => entity.startsWith("rbac_") && before);
+  if (!changed.length || !connection.user) return "";
+  const own = changed.find(
+    ({ entity, before }) => entity === "rbac_users" && before.name === connection.user,
+  );
+  if (own && isStopped(own)) {
+    return `This ${own.after ? "disables" : "deletes"} your own user. You will be locked out.`;
+  }
+  if (own && ["user_token", "expires_at"].some((at) => own.before[at] !== own.after[at])) {
+    return "This changes your own token or its expiry. You may be locked out.";
+  }
+  const held = await allowed(get(apiPath`/rbac/users/${connection.user}/roles`), null);
+  if (!held) return "";
+  const ids = new Set([held.user, ...held.roles].map(({ id }) => id));
+  const loses = changed.some(
+    ({ id, before, after }) => (!after && ids.has(id)) || ids.has((before.user ?? before.role)?.id),
+  );
+  return loses ? "This changes your own roles or their permissions. You may be locked out." : "";
+}
+
+/** Whether each of these targets has failed at least half of its latest requests. */
+async function areFailing(upstream: string, targets: Row[]): Promise<boolean> {
+  // the question is a help: without the numbers, the change must still be possible
+  const periods = await Promise.all(
+    [CURRENT, RECENT].map((range) => loadTargets(upstream, range).catch(() => ({ data: [] }))),
+  );
+  return targets.every((target) => {
+    const load = periods.map(({ data }) => loadOf(target, data)).find(({ requests }) => requests);
+    return load && 2 * load.failed >= load.requests;
+  });
+}
+
+/** The total weight of targets. Each address has that of its target. */
+function weightOf(targets: Row[]): number {
+  return targets.reduce(
+    (sum, { weight, nodes }) => sum + weight * (nodes[0]?.addresses.length ?? 1),
+    0,
+  );
+}
+
+function isUsable({ weight, nodes, isMarked }: Row): boolean {
+  const isUp = ({ state }: Row) => !["UNHEALTHY", "DNS_ERROR"].includes(state);
+  return weight > 0 && !isMarked && (!nodes.length || nodes.some(isUp));
+}
+
+function isAvailable(targets: Row[], threshold: number): boolean {
+  return 100 * weightOf(targets.filter(isUsable)) > threshold * weightOf(targets);
+}
+
+/** A drained target has no health on a node, but gets its last one back with its weight. */
+function undrained(node: Row): Row {
+  const wasDown = ({ transitions }: Row) => transitions?.at(-1)?.healthy === false;
+  return node.addresses.length && node.addresses.every(wasDown)
+    ? { ...node, state: "UNHEALTHY" }
+    : node;
+}
+
+/** An upstream's targets after a change. Those with a new address count as healthy. */
+function targetsAfter(targets: Row[], rows: Row[]): Row[] {
+  const changed = rows.flatMap(({ id, after, isMarked }) => {
+    const known = targets.find((each) => each.id === id);
+    if (isMarked) return known ? { ...known, isMarked } : [];
+    if (!after) return [];
+    if (!known || known.target !== after.target) return { ...after, nodes: [] };
+    return { ...after, nodes: known.weight ? known.nodes : known.nodes.map(undrained) };
+  });
+  return [...targets.filter(({ id }) => !rows.some((row) => row.id === id)), ...changed];
+}
+
+/** Says which upstreams are left with too few targets that get requests, or that answer them. */
+async function drained(rows: Row[]): Promise<string[]> {
+  const targets = rows.filter(({ entity }) => entity === "targets");
+  const upstreams = Map.groupBy(targets, ({ before, after }) => (after ?? before).upstream.id);
+  for (const { id, before, after } of rows.filter(({ entity }) => entity === "upstreams")) {
+    if (!before || !after) upstreams.delete(id);
+    else if (after.healthchecks.threshold && !upstreams.has(id)) upstreams.set(id, []);
+  }
+  const texts = [...upstreams].map(async ([id, own]) => {
+    const upstream = await allowed(get(`/upstreams/${id}?health=1`), null);
+    const now: Row[] = upstream?.health.targets ?? [];
+    if (!upstream || !now.some(isUsable)) return "";
+    const next = targetsAfter(now, own);
+    const left = next.filter(isUsable);
+    if (left.length) {
+      const { threshold } = (rows.find((row) => row.id === id)?.after ?? upstream).healthchecks;
+      if (isAvailable(now, upstream.healthchecks.threshold) && !isAvailable(next, threshold)) {
+        const need = `${upstream.name} needs more than ${threshold}% of its weight to be healthy`;
+        return `${need}. After this, all its requests can fail with 503.`;
+      }
+      if (left.length >= now.filter(isUsable).length || !(await areFailing(id, left))) return "";
+      const names = listed(left.map(({ target }) => target));
+      return `This leaves ${upstream.name} only with targets that have been failing: ${names}`;
+    }
+    const services: Row[] = await allowed(all("/services"), []);
+    const users = services
+      .filter(({ host, enabled }) => enabled !== false && host === upstream.name)
+      .map(nameOf);
+    const whose = users.length ? `${count(users.length, "service")} (${listed(users)})` : "it";
+    const result = `Requests to ${whose} will fail with 503.`;
+    return `This leaves ${upstream.name} without a healthy target. ${result}`;
+  });
+  return Promise.all(texts);
+}
+
+/** Says which of the updated or deleted entities a large dry run doesn't list. */
+function unchecked({ omitted = [] }: DryRun): string {
+  const kinds = omitted
+    .filter(({ action }) => action !== "created")
+    .map((each) => count(each.count, `${each.action} ${noun(each.entity)}`));
+  return kinds.length ? `This is too large to check in full. Not checked: ${listed(kinds)}` : "";
+}
+
+/** What a dry run deletes, by kind: how many (`3 routes`), and those of them that it lists. */
+export function deletions({ rows = [], omitted = [] }: DryRun): [string, Row[]][] {
+  const deleted = (some: Row[]) => some.filter(({ action }) => action === "deleted");
+  return [...Map.groupBy(deleted(rows), ({ entity }) => entity)].map(([entity, own]) => {
+    const others = deleted(omitted).find((each) => each.entity === entity)?.count ?? 0;
+    return [count(own.length + others, noun(entity)), own];
+  });
+}
+
+/** What the change of a dry run means for requests. */
+export async function effectsOf(tried: DryRun): Promise<string[]> {
+  const { rows = [] } = tried;
+  const moved = new Set(tried.bypassed?.map(({ route }: Row) => route));
+  const isMoved = (row: Row) => moved.has(labelOf(row)) || moved.has(row.id);
+  const texts = await Promise.all([
+    lockedOut(rows),
+    activated(tried),
+    unrestricted(tried),
+    moreCredentials(tried),
+    lostRequests(rows.filter((row: Row) => row.entity !== "routes" || !isMoved(row))),
+    drained(rows),
+    brokenReferences(tried),
+    dangling(tried),
+    unbalanced(rows),
+    withoutTargets(rows),
+    unsupported(rows),
+    uncertified(rows),
+  ]);
+  const rest = rows.some(isStopped) ? unchecked(tried) : "";
+  return [madePublic(tried), bypassed(tried), madeClosed(tried), ...texts.flat(), rest].filter(
+    Boolean,
+  );
+}
+
+/** Says which deleted credentials come back. They may have been revoked because they leaked. */
+function revived(own?: string[]): string {
+  if (!own) return "";
+  const names = listed(own);
+  const [what, it] =
+    own.length > 1
+      ? [`${count(own.length, "deleted credential")} (${names})`, "one"]
+      : [`The deleted ${names}`, "it"];
+  return (
+    `${what} will work again, for anyone who has ${it}. ` +
+    `If ${it} was leaked or stolen, create a new one instead.`
+  );
+}
+
+/** Says which routes come back unprotected. Their plugins may have been deleted before them. */
+function restoredPublic({ created_public: names = [] }: DryRun): string {
+  if (!names.length) return "";
+  return `This restores ${count(names.length, "route")} without authentication: ${listed(names)}`;
+}
+
+/** The same for a revert, which doesn't say by its name that it deletes something. */
+export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<string[]> {
+  const texts = deletions(tried).map(([size, own]) => `${size} (${listed(own.map(labelOf))})`);
+  const { deleted, secrets, extended, memberships } = tried.revived ?? {};
+  return [
+    !isUndo && restoredPublic(tried),
+    revived(deleted),
+    secrets && `This restores earlier secrets, which may have leaked: ${listed(secrets)}`,
+    extended && `These credentials will work again, or for longer: ${listed(extended)}`,
+    memberships && !isUndo && `This restores memberships or permissions: ${listed(memberships)}`,
+    texts.length ? `This deletes ${texts.join(", ")}.` : "",
+    ...(await effectsOf(tried)),
+    !tried.rows?.some(isStopped) && unchecked(tried),
+  ].flatMap((text) => text || []);
+}
+
+/** Says how many routes a plugin applies to. Empty unless there are several. */
+export async function reachOf({ route, service, consumer, consumer_group }: Row): Promise<string> {
+  if (route) return "";
+  const path = `${service ? `/services/${service.id}` : ""}/routes?size=1&total=1`;
+  const { total } = await allowed(get(path), { total: 0 });
+  const routes = `all ${count(total, "route")}${service ? " of its service" : ""}`;
+  const whom = consumer ? ", for one consumer" : consumer_group ? ", for one group" : "";
+  return total > 1 ? `This plugin applies to ${routes}${whom}.` : "";
+}
