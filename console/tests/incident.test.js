@@ -215,6 +215,11 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   assert.equal(await page.getByText("Live", { exact: false }).count(), 0);
   await nodes[0].restart();
   await page.getByText("The gateway doesn't respond.").waitFor({ state: "hidden" });
+  // a restarted node takes a moment to find the others
+  await page.waitForResponse(async (response) => {
+    if (!response.url().endsWith("/cluster/status") || !response.ok()) return false;
+    return (await response.json()).nodes.filter(({ alive }) => alive).length === 3;
+  });
   await healthy.waitFor();
 
   await page.getByRole("link", { name: "Changes" }).first().click();
