@@ -11,6 +11,7 @@ interface DryRun {
   omitted?: { entity: string; action: string; count: number }[];
   made_public?: string[];
   created_public?: string[];
+  restored_unrestricted?: string[];
   made_closed?: string[];
   more_credentials?: string[];
   lifted_restrictions?: string[];
@@ -383,6 +384,8 @@ export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<st
   const { deleted, secrets, extended, memberships } = tried.revived ?? {};
   return [
     !isUndo && restoredPublic(tried),
+    tried.restored_unrestricted &&
+      `These routes come back less protected: ${listed(tried.restored_unrestricted)}`,
     revived(deleted),
     secrets && `This restores earlier secrets, which may have leaked: ${listed(secrets)}`,
     extended && `These credentials will work again, or for longer: ${listed(extended)}`,

@@ -119,7 +119,11 @@ export function matchingPlugins(available: Row[], search: string): Row[] {
   const stems = search.toLowerCase().replace(/(?<=\w{4})(ing|ion|(?<![ip])s)\b/g, "");
   return available.filter(({ name, title, group, keywords }) => {
     const text = `${name} ${name.replaceAll("-", "")} ${title} ${group} ${keywords}`.toLowerCase();
-    return stems.split(/[\s_-]+/).every((stem) => text.includes(stem));
+    // `ip` is a part of many words
+    const words = text.split(/\W/);
+    const has = (stem: string) =>
+      stem.length > 2 ? text.includes(stem) : words.some((word) => word.startsWith(stem));
+    return stems.split(/[\s_-]+/).every(has);
   });
 }
 

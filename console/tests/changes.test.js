@@ -347,3 +347,25 @@ test("an alert offers the revert again if its change is back in effect", async (
   await page.getByRole("button", { name: "Revert change" }).waitFor();
   await close(page);
 });
+
+test("an alert restores a route with the service that a later call of the sync deleted", async (t) => {
+  const node = await gateway(t);
+  await node.add("/consumers", { username: "anna" });
+  await node.add("/services", { name: "shop", host: "shop.test" });
+  const route = await node.add("/services/shop/routes", { name: "pay", paths: ["/pay"] });
+  for (const path of ["/consumers/anna", "/routes/pay", "/services/shop"]) {
+    await fetch(node.admin + path, { method: "DELETE", headers: { "User-Agent": "decK/v1.49.0" } });
+  }
+  const entity = { kind: "routes", ...route };
+  const change = { ...(await node.get("/changes")).data[1], entity };
+  const page = await openWithAlert(node, "/", { rule: "lost_requests", entity, change });
+  await page.setViewportSize({ width: 390, height: 800 });
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByRole("button", { name: "Only pay" }).click();
+  assert.ok(await page.$eval("dialog[open]", (box) => box.scrollWidth <= box.clientWidth));
+  await page.getByRole("button", { name: "Revert", exact: true }).click();
+  await page.locator(".alert .chip", { hasText: "Partly reverted" }).waitFor();
+  assert.equal((await node.get("/routes/pay/service")).name, "shop");
+  assert.deepEqual((await node.get("/consumers")).data, []);
+  await close(page);
+});

@@ -19,7 +19,7 @@ use crate::admin::access::AdminUser;
 use crate::admin::batch;
 use crate::admin::changes::places::Places;
 use crate::admin::changes::sample::RowSample;
-use crate::admin::changes::{self, revived};
+use crate::admin::changes::{self, revived, unrestricted};
 use crate::admin::context::AdminContext;
 use crate::admin::lost_names::LostNames;
 use crate::admin::node::config;
@@ -223,6 +223,12 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     if is_revert {
         for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
             tried["revived"][kind] = labels.into();
+        }
+        if user.as_ref().is_none_or(|user| user.may_read("plugins")) {
+            let routes = unrestricted::routes(&draft.context, &rows).await?;
+            if !routes.is_empty() {
+                tried["restored_unrestricted"] = json!(routes);
+            }
         }
     }
     if !activated.is_empty() {

@@ -335,6 +335,10 @@ fn warnings_of(tried: &Value) -> Vec<String> {
             "lifted_restrictions",
             "this can let in requests that these plugins reject",
         ),
+        (
+            "restored_unrestricted",
+            "these routes come back less protected",
+        ),
     ];
     let lists = texts
         .into_iter()

@@ -45,3 +45,26 @@ fn one_entity_is_reverted_with_its_plugins_and_the_rest_later() {
     admin.get("/consumers/anna").expect(200);
     assert!(last()["reverts_only"].is_null());
 }
+
+#[test]
+fn a_dry_run_names_a_route_that_comes_back_without_the_acl_of_its_service() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "bill.test"}));
+    let route = admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+    let acl = json!({"name": "acl", "instance_name": "fin", "config": {"allow": ["finance"]}});
+    admin.add("/services/s/plugins", acl);
+    let requests =
+        ["/routes/r", "/plugins/fin"].map(|path| json!({"method": "DELETE", "path": path}));
+    admin
+        .post("/batch", json!({"requests": requests}))
+        .expect(200);
+    let change = admin.get("/changes?size=1").expect(200)["data"][0].clone();
+    let warning = |query: &str| {
+        let path = format!("/changes/{}/revert?dry_run=1{query}", id(&change));
+        admin.post(&path, json!({})).expect(200)["restored_unrestricted"].clone()
+    };
+    assert_eq!(warning(""), Value::Null);
+    let only = format!("&only={}", id(&route));
+    assert_eq!(warning(&only), json!(["r without acl"]));
+}

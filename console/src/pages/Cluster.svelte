@@ -95,7 +95,10 @@
   /** Behind a load balancer, `readiness` is that of any node. */
   const ownState = $derived(reports.find(({ id }) => id === ownId)?.state ?? readiness);
   const lost = $derived(Math.max(node.lost.length, nodes.filter((each) => !each.alive).length));
-  const behind = $derived(nodes.filter((each) => each.alive && each.lag > 0).length);
+  /** How long nodes usually take to agree after a change, in milliseconds. */
+  const USUAL_LAG = 3_000;
+  const behind = $derived(nodes.filter(({ lag }) => lag > USUAL_LAG).length);
+  const isSyncing = $derived(nodes.some(({ lag }) => lag > 0));
   const answer = $derived(
     !isClustered
       ? `${ownName()}${!readiness ? "" : isReady ? " is ready" : " isn't ready"}`
@@ -107,7 +110,7 @@
             ? `${lost} of ${count(nodes.length, "node")} ${lost === 1 ? "doesn't" : "don't"} respond`
             : behind
               ? `${count(behind, "node")} out of sync`
-              : `All ${count(nodes.length, "node")} in sync`,
+              : `All ${count(nodes.length, "node")} ${isSyncing ? "up, syncing a change" : "in sync"}`,
   );
 
   async function change(method: string, path: string, body: Row, done: string) {

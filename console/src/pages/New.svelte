@@ -406,6 +406,7 @@
       return `A service's URL can't have a query. ${capitalized(text)}`;
     }
     if (field === "url" && /^(remove|the port) /.test(text)) return capitalized(text);
+    if (input === "url" && /^\s*https?(\/|:\/[^/])/.test(url)) return URL_ERRORS.protocol;
     if (input === "url") return URL_ERRORS[field] ?? "Enter a URL such as http://invoices.internal";
     if (input === "name" && !name) return "Enter a name";
     if (input === "name" && text.includes("accepted ascii")) {

@@ -178,9 +178,9 @@
   const searched = $derived(new Map(routes.map((route) => [route.id, textsOf(route)])));
 
   function textsOf(route: Row) {
-    const { name, host, port, tags } = byId.get(route.service?.id) ?? {};
+    const { id, name, host, port, tags } = byId.get(route.service?.id) ?? {};
     const address = host && `${host}:${port}`;
-    return searchedTexts(route, { name, host, address, tags, plugin: route.details?.plugins });
+    return searchedTexts(route, { id, name, host, address, tags, plugin: route.details?.plugins });
   }
 
   const hasWords = $derived(matcher(q));

@@ -68,7 +68,8 @@
 
   function address(...query: string[]): string {
     if (extent === "part") query.push(`only=${target.part!.id}`);
-    const path = `/changes/${extent === "group" ? target.group : target.id}/revert`;
+    // an entity can need what another call of the group has deleted
+    const path = `/changes/${groupSize > 1 && extent !== "change" ? target.group : target.id}/revert`;
     return query.length ? `${path}?${query.join("&")}` : path;
   }
 
@@ -142,13 +143,13 @@
       ]);
       if (own !== turn) return false;
       [restored, total, effects, later, isReady] = [rows, tried.total, texts, newer, true];
-      offersPart ||= extent !== "group" && total > 1;
+      offersPart ||= total > 1;
       return !!dialog?.open;
     } catch (failure) {
       if (own !== turn) return false;
       explain(failure);
       // the obstacle may be another entity
-      offersPart ||= extent !== "group" && [400, 403, 409].includes((failure as ApiError).status);
+      offersPart ||= [400, 403, 409].includes((failure as ApiError).status);
       return false;
     }
   }
@@ -225,14 +226,20 @@
 <dialog class="roomy" bind:this={dialog} aria-label="Revert change">
   <h2 class="big">Revert {SUBJECTS[extent]}?</h2>
   {#if choices.length > 1}
-    <div class="row between">
+    <div class="row between" style:flex-wrap="wrap">
       <span class="mid">
         {#if extent === "part" && total > 1}
           These {number(total)} entities can only be reverted together.
         {:else if groupSize > 1}{number(groupSize)} changes were made together.
         {:else}You can leave the other entities as they are.{/if}
       </span>
-      <div class="seg" role="group" aria-label="What to revert">
+      <div
+        class="seg"
+        style:flex-wrap="wrap"
+        style:max-width="100%"
+        role="group"
+        aria-label="What to revert"
+      >
         {#each choices as [choice, label]}
           <button type="button" aria-pressed={extent === choice} onclick={() => show(choice)}>
             {label}

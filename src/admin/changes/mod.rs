@@ -21,6 +21,7 @@
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
 //! | [`times`] | points in time, as clients write them |
+//! | [`unrestricted`] | the routes that a revert restores without their restrictions |
 
 pub mod copy;
 pub mod deleted;
@@ -38,6 +39,7 @@ mod search;
 pub mod shown;
 pub mod summary;
 pub mod times;
+pub mod unrestricted;
 
 use std::sync::Arc;
 

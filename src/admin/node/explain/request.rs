@@ -17,6 +17,9 @@ use crate::catalog::WriteError;
 use crate::http::{Body, Method, Request};
 use crate::plugin::exchange::{ClientInfo, ClientTls};
 
+/// Maximum number of headers.
+const MAX_HEADERS: usize = 1_000;
+
 /// A request to explain.
 #[derive(Debug, Deserialize, Record)]
 #[record(check(Check::only_one_of(&["url", "curl"])))]
@@ -28,7 +31,7 @@ pub struct ExplainedRequest {
     #[field(default = "GET")]
     method: Option<MethodName>,
     /// The request headers.
-    #[field(len_max(1_000))]
+    #[field(len_max(MAX_HEADERS))]
     headers: Option<BTreeMap<String, String>>,
     /// A curl command, instead of the URL, method and headers.
     #[field(len_max(1_000_000))]
@@ -64,6 +67,12 @@ impl ExplainedRequest {
         let mut defaults = Vec::new();
         if let Some(command) = &self.curl {
             let command = curl::parse(command).map_err(|error| violation("curl", &error))?;
+            if command.headers.len() > MAX_HEADERS {
+                return Err(violation(
+                    "curl",
+                    &format!("more than {MAX_HEADERS} headers"),
+                ));
+            }
             (url, method) = (command.url, Some(command.method));
             for (name, value) in command.headers {
                 request.headers.append(&name, &value);
