@@ -121,7 +121,12 @@
 
   /** Browsers remember a failed import until the page is reloaded. */
   function reloadAfterOutage() {
-    if (hadOutage && !connection.lostAt && !pending.size) location.reload();
+    if (!hadOutage || connection.lostAt || pending.size) return;
+    // in a new outage, the browser's error page would replace the console
+    fetch(document.baseURI, { cache: "no-store" }).then(
+      ({ ok }) => ok && location.reload(),
+      () => {},
+    );
   }
 
   /** The problems of a section of the navigation. The overview has all. */

@@ -215,15 +215,11 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   assert.equal(await page.getByText("Live", { exact: false }).count(), 0);
   await nodes[0].restart();
   await page.getByText("The gateway doesn't respond.").waitFor({ state: "hidden" });
-  // a restarted node takes a moment to find the others
-  await page.waitForResponse(async (response) => {
-    if (!response.url().endsWith("/cluster/status") || !response.ok()) return false;
-    return (await response.json()).nodes.filter(({ alive }) => alive).length === 3;
-  });
   await healthy.waitFor();
 
-  await page.getByRole("link", { name: "Changes" }).first().click();
+  // the page fails to load before the console has noticed the outage
   nodes[0].kill();
+  await page.getByRole("link", { name: "Changes" }).first().click();
   await page.getByRole("link", { name: "Switch to gw-2" }).click();
   await page.getByText("Connected to gw-2").waitFor();
   assert.equal(page.url(), `${nodes[1].console}/changes`);
