@@ -4,7 +4,7 @@ import { allowed, base, connection, ofAllRows, poll, sessionHeader } from "./api
 import { isFromGateway, type Row } from "./api.svelte";
 import { seconds } from "./format";
 import { kindOf, pageOf } from "./kinds";
-import { to } from "./router.svelte";
+import { to, withQuery } from "./router.svelte";
 import { mayHavePeers, node } from "./state.svelte";
 
 /** An alert of the Admin API, or something else that the overview shows like one. */
@@ -210,7 +210,7 @@ export function otherConsole(): { name: string; address: string } | undefined {
   if (!port || !other) return undefined;
   const scheme = listen[0].includes("ssl") ? "https" : "http";
   const host = other.address.replace(/:\d+$/, "");
-  const address = `${scheme}://${host}:${port}${location.pathname}${location.search}`;
+  const address = `${scheme}://${host}:${port}${withQuery({})}`;
   return { name: other.name ?? other.id, address };
 }
 

@@ -2,7 +2,7 @@
 // they are applied, or the updated file is downloaded. Meanwhile, pages, forms and previews get the
 // entities as they will be, so that each change builds on the earlier ones.
 
-import { ApiError, connection, send, writes, type Row } from "./api.svelte";
+import { ApiError, connection, send, UNCONFIRMED, writes, type Row } from "./api.svelte";
 import { rejection, type BatchedRequest } from "./bulk";
 import { download } from "./document";
 import { newId } from "./credentials";
@@ -33,6 +33,8 @@ class Pending {
   private reads: Read[] = [];
   /** Whether `outcome` includes changes by others that the user hasn't reviewed. */
   private needsReview = false;
+  /** Whether an attempt to apply the changes got no response. */
+  isUnconfirmed = false;
   /** The dry run of all changes. Its `rows` are only the first of `total`. */
   outcome: Row = $state.raw({ rows: [], total: 0 });
   /** The first change that the node now rejects. `outcome` is then from before that. */
@@ -147,7 +149,7 @@ class Pending {
 
   private keep(requests: BatchedRequest[], outcome: Row = { rows: [], total: 0 }): void {
     [this.requests, this.outcome, this.misfit] = [requests, outcome, null];
-    if (!requests.length) this.needsReview = false;
+    if (!requests.length) this.needsReview = this.isUnconfirmed = false;
     connection.changes++;
   }
 
@@ -202,9 +204,10 @@ class Pending {
     return this.withFile(async (config) => {
       await send("POST", "/config", { config }, { "If-Match": this.outcome.config_etag });
       this.keep([]);
-    }).catch((error) => {
+    }).catch((error: ApiError) => {
       // somebody else was faster; the review shows the new outcome
-      if ((error as ApiError).status === 412) return false;
+      if (error.status === 412) return false;
+      this.isUnconfirmed ||= error.message === UNCONFIRMED;
       throw error;
     });
   }

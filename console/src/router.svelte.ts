@@ -5,7 +5,9 @@ import { base, connection } from "./api.svelte";
 /** The time range of pages without one in their address. See range.ts. */
 export const DEFAULT_RANGE = "1h";
 
+/** Pages read this instead of `location`, whose changes don't update them. */
 export const place = $state({
+  path: base,
   segments: [] as string[],
   query: {} as Record<string, string>,
   /** Counts navigations, but not what a page writes to its own address. */
@@ -58,6 +60,7 @@ function decoded(segment: string): string {
 
 function read(): void {
   shown = location.href;
+  place.path = location.pathname;
   // `groups` is short for `consumer_groups`
   const path = location.pathname.slice(base.length).replace(/^groups(?=\/|$)/, "consumer_groups");
   place.segments = path.split("/").filter(Boolean).map(decoded);
@@ -73,7 +76,7 @@ export function to(...segments: string[]): string {
 }
 
 /** The same view with other values in its query; empty ones are removed. */
-export function withQuery(changes: Record<string, string>, path = location.pathname): string {
+export function withQuery(changes: Record<string, string>, path = place.path): string {
   const query = new URLSearchParams({ ...place.query, ...changes });
   for (const [name, value] of [...query]) if (!value) query.delete(name);
   return `${path}${query.size ? `?${query}` : ""}`;

@@ -207,3 +207,8 @@ export function keepFresh(load: () => Promise<unknown>, everySeconds = 0): Loadi
   });
   return loading;
 }
+
+/** Whether the node is configured from a file, and rejects writes to single entities. */
+export function isDbless(): boolean {
+  return node.info?.configuration.troop_store === "off";
+}

@@ -217,10 +217,13 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   await page.getByText("The gateway doesn't respond.").waitFor({ state: "hidden" });
   await healthy.waitFor();
 
-  // the page fails to load before the console has noticed the outage
+  // the page may fail to load before the console has noticed the outage
   nodes[0].kill();
+  await page.getByRole("link", { name: "Cluster" }).first().click();
+  const other = page.getByRole("link", { name: "Switch to gw-2" });
+  await other.waitFor();
   await page.getByRole("link", { name: "Changes" }).first().click();
-  await page.getByRole("link", { name: "Switch to gw-2" }).click();
+  await other.click();
   await page.getByText("Connected to gw-2").waitFor();
   assert.equal(page.url(), `${nodes[1].console}/changes`);
   await close(page);

@@ -89,6 +89,29 @@ test("a deployment is only overwritten after a review that shows it", async (t) 
   await close(page);
 });
 
+test("after a lost response, a retry doesn't claim that nothing was applied", async (t) => {
+  const [node, page] = await begin(t, "/routes/cart");
+  await editPaths(page, "/cart2");
+  await page.route("**/api/config", (route) => route.fetch().then(() => route.abort()));
+  await press(page, "Apply 1 change");
+  await page.getByText("Check whether your change was saved.").waitFor();
+  assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart2"]);
+  await press(page, "Apply 1 change");
+  await page.getByText("Your changes may already be in effect.").waitFor();
+  assert.equal(await page.getByText("Nothing was applied.").count(), 0);
+  await close(page);
+});
+
+test("forms offer no curl command, as the node would reject it", async (t) => {
+  const [node, page] = await begin(t, "/");
+  for (const path of ["/new", "/create/consumers"]) {
+    await page.goto(node.console + path);
+    await page.getByRole("button", { name: "Copy for decK" }).waitFor();
+    assert.equal(await page.getByRole("button", { name: "Copy as curl" }).count(), 0);
+  }
+  await close(page);
+});
+
 test("a form doesn't overwrite what somebody else has changed meanwhile", async (t) => {
   const [node, page] = await begin(t, "/routes/cart");
   await press(page, "Edit Paths");

@@ -35,7 +35,7 @@ use crate::entities::ENTITIES;
 use crate::model::PluginRow;
 use crate::router::RouterFlavor;
 use crate::snapshot::Snapshot;
-use crate::snapshot::access_change::AccessChange;
+use crate::snapshot::access_change::{AccessChange, may_admit_more};
 
 /// Maximum number of rows in the response to a dry run.
 const MAX_SHOWN: usize = 1_000;
@@ -394,22 +394,6 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
         (is_needed && (loosens || stops && !may_be_replaced)).then_some(kind.name)
     });
     lifted.collect()
-}
-
-/// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
-/// stopped all requests gets a `trigger`.
-fn may_admit_more(old: &Value, new: &Value) -> bool {
-    let lists = |field: &str| {
-        [old, new].map(|config| {
-            let entries = config[field].as_array().into_iter().flatten();
-            BTreeSet::from_iter(entries.filter_map(Value::as_str))
-        })
-    };
-    let mut allowed = ["allow", "allow_patterns"].into_iter().map(lists);
-    let mut denied = ["deny", "deny_patterns"].into_iter().map(lists);
-    allowed.any(|[was, is]| !was.is_empty() && (is.is_empty() || !is.is_subset(&was)))
-        || denied.any(|[was, is]| !was.is_subset(&is))
-        || old["trigger"].is_null() && new["trigger"].is_string()
 }
 
 /// Whether a row is deleted or renamed.

@@ -337,7 +337,7 @@ fn warnings_of(tried: &Value) -> Vec<String> {
         ),
         (
             "restored_unrestricted",
-            "these routes come back less protected",
+            "these routes may be less protected than before",
         ),
     ];
     let lists = texts

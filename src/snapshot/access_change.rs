@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use serde_json::Value;
 use uuid::Uuid;
 
 use crate::catalog::{Catalog, Row};
@@ -69,6 +70,59 @@ impl<'a> AccessChange<'a> {
         }
         change
     }
+}
+
+/// A restriction that a route no longer has, or not in the same form.
+pub struct LostRestriction<'a> {
+    pub route: &'a Row,
+    pub plugin: &'static str,
+    /// Whether the plugin still applies, with another configuration.
+    pub is_replaced: bool,
+}
+
+/// What these routes had with the `former` plugins, and lack with those of the catalog. Of two
+/// former plugins with the same name and scope, the last one counts.
+pub fn lost_restrictions<'a>(
+    routes: &'a [Arc<Row>],
+    former: &[Arc<Row>],
+    catalog: &Catalog,
+) -> Vec<LostRestriction<'a>> {
+    let (old, new) = (
+        AccessPlugins::with(catalog, former.iter()),
+        AccessPlugins::of(catalog),
+    );
+    let mut lost = Vec::new();
+    for route in routes {
+        let (was, is) = (old.guards(route), new.guards(route));
+        let plugins = was.missing_in(&is).chain(was.loosened_in(&is));
+        lost.extend(plugins.map(|plugin| {
+            LostRestriction {
+                route,
+                plugin,
+                is_replaced: is
+                    .restrictions
+                    .iter()
+                    .any(|(_, other)| other.name == plugin),
+            }
+        }));
+    }
+    lost
+}
+
+/// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
+/// stopped all requests gets a `trigger`.
+pub fn may_admit_more(old: &Value, new: &Value) -> bool {
+    let lists = |field: &str| {
+        [old, new].map(|config| {
+            let entries = config[field].as_array().into_iter().flatten();
+            BTreeSet::from_iter(entries.filter_map(Value::as_str))
+        })
+    };
+    let mut allowed = ["allow", "allow_patterns"].into_iter().map(lists);
+    let mut denied = ["deny", "deny_patterns"].into_iter().map(lists);
+    allowed.any(|[was, is]| !was.is_empty() && (is.is_empty() || !is.is_subset(&was)))
+        || denied.any(|[was, is]| !was.is_subset(&is))
+        || old["trigger"].is_null() && new["trigger"].is_string()
 }
 
 /// A consumer, or any member of a group, with its groups before and after a change.
@@ -310,6 +364,16 @@ impl RouteGuards {
         missing.map(|(_, plugin)| plugin.name)
     }
 
+    /// The names of the restrictions that the others have in a looser version.
+    fn loosened_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
+        let loosened = self.restrictions.iter().filter(|(own, _)| {
+            let mut others = others.restrictions.iter();
+            others
+                .any(|(other, _)| other.id == own.id && may_admit_more(&own.config, &other.config))
+        });
+        loosened.map(|(_, plugin)| plugin.name)
+    }
+
     fn are_weaker_than(&self, others: &Self) -> bool {
         let opens = self.access.is_public && !others.access.is_public;
         !self.stops_all && (opens || others.missing_in(self).next().is_some())
@@ -326,8 +390,12 @@ struct AccessPlugins<'a> {
 
 impl<'a> AccessPlugins<'a> {
     fn of(catalog: &'a Catalog) -> Self {
+        Self::with(catalog, catalog.rows("plugins"))
+    }
+
+    /// With these plugins instead of the catalog's own.
+    fn with(catalog: &'a Catalog, plugins: impl Iterator<Item = &'a Arc<Row>>) -> Self {
         let (mut by_name, mut rows) = (HashMap::new(), HashMap::new());
-        let plugins = catalog.rows("plugins");
         for row in plugins.filter_map(|row| row.typed::<PluginRow>()) {
             let Some(descriptor) = plugin(&row.name) else {
                 continue;

@@ -46,16 +46,16 @@ fn one_entity_is_reverted_with_its_plugins_and_the_rest_later() {
     assert!(last()["reverts_only"].is_null());
 }
 
-#[test]
-fn a_dry_run_names_a_route_that_comes_back_without_the_acl_of_its_service() {
+/// Deletes a route together with these changes to `fin`, the `acl` of its service. Returns the
+/// warning of a revert that only restores the route.
+fn warning_after(changes: &[Value]) -> Value {
     let node = Node::start(&[]);
     let admin = &node.admin;
     admin.add("/services", json!({"name": "s", "host": "bill.test"}));
     let route = admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
-    let acl = json!({"name": "acl", "instance_name": "fin", "config": {"allow": ["finance"]}});
+    let acl = json!({"name": "acl", "instance_name": "fin", "config": {"allow": ["cfo", "tax"]}});
     admin.add("/services/s/plugins", acl);
-    let requests =
-        ["/routes/r", "/plugins/fin"].map(|path| json!({"method": "DELETE", "path": path}));
+    let requests = [&[delete("/routes/r")], changes].concat();
     admin
         .post("/batch", json!({"requests": requests}))
         .expect(200);
@@ -65,6 +65,41 @@ fn a_dry_run_names_a_route_that_comes_back_without_the_acl_of_its_service() {
         admin.post(&path, json!({})).expect(200)["restored_unrestricted"].clone()
     };
     assert_eq!(warning(""), Value::Null);
-    let only = format!("&only={}", id(&route));
-    assert_eq!(warning(&only), json!(["r without acl"]));
+    warning(&format!("&only={}", id(&route)))
+}
+
+fn delete(path: &str) -> Value {
+    json!({"method": "DELETE", "path": path})
+}
+
+fn allow(method: &str, path: &str, groups: &[&str]) -> Value {
+    json!({"method": method, "path": path, "body": {"name": "acl", "config": {"allow": groups}}})
+}
+
+#[test]
+fn a_dry_run_names_a_route_that_comes_back_without_the_acl_of_its_service() {
+    assert_eq!(
+        warning_after(&[delete("/plugins/fin")]),
+        json!(["r without acl"])
+    );
+}
+
+#[test]
+fn a_dry_run_names_a_route_that_comes_back_with_another_acl() {
+    let replaced =
+        |path, groups| warning_after(&[delete("/plugins/fin"), allow("POST", path, groups)]);
+    for path in ["/plugins", "/services/s/plugins"] {
+        assert_eq!(
+            replaced(path, &["staff"]),
+            json!(["r with a different acl"])
+        );
+        assert_eq!(replaced(path, &["cfo", "tax"]), Value::Null);
+    }
+}
+
+#[test]
+fn a_dry_run_names_a_route_that_comes_back_with_a_loosened_acl() {
+    let edited = |groups| warning_after(&[allow("PATCH", "/plugins/fin", groups)]);
+    assert_eq!(edited(&["cfo", "staff"]), json!(["r with a different acl"]));
+    assert_eq!(edited(&["cfo"]), Value::Null);
 }

@@ -14,7 +14,7 @@
   import Top from "../parts/Top.svelte";
   import { timeRange } from "../range";
   import { needs, restriction } from "../roles";
-  import { keepFresh, node, say, sayError } from "../state.svelte";
+  import { isDbless, keepFresh, node, say, sayError } from "../state.svelte";
   import { type Traffic, loadByNode, rateOfNode, periodOf } from "../traffic";
 
   const SECONDS = 5;
@@ -362,7 +362,7 @@
         {#if logLevel}
           <dt>Log level</dt>
           <dd>
-            {#if node.info.configuration.troop_store === "off"}{logLevel}
+            {#if isDbless()}{logLevel}
             {:else}{@render levels("/debug/node", logLevel, "Log level")}{/if}
           </dd>
         {/if}

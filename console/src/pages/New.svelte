@@ -32,7 +32,7 @@
   import { isCovered, protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
   import { partsOfUrl } from "../shorthands";
-  import { adminUrl, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
+  import { adminUrl, isDbless, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
   import { yaml } from "../yaml";
 
   /** What clients need to send, with the plugin that checks it. */
@@ -654,10 +654,12 @@
       <h2>Summary</h2>
       <span class="dim small wide">Creates {requests.length} entities, all or nothing</span>
       <div class="end">
-        <Copy
-          label="Copy as curl"
-          text={() => curl("POST", `${adminUrl()}/batch`, body, !!connection.user)}
-        />
+        {#if !isDbless()}
+          <Copy
+            label="Copy as curl"
+            text={() => curl("POST", `${adminUrl()}/batch`, body, !!connection.user)}
+          />
+        {/if}
         <Copy label="Copy for decK" text={forDeck} />
       </div>
     </div>

@@ -38,7 +38,16 @@
   import { repeatsPairs } from "../secrets";
   import type { Selected } from "../selection.svelte";
   import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
-  import { adminUrl, keepFresh, keyBy, node, say, sayError, saySaved } from "../state.svelte";
+  import {
+    adminUrl,
+    isDbless,
+    keepFresh,
+    keyBy,
+    node,
+    say,
+    sayError,
+    saySaved,
+  } from "../state.svelte";
   import { deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../yaml";
   import { lostChain } from "./chain";
   import Clashes, { type Clash } from "./Clashes.svelte";
@@ -746,10 +755,8 @@
             <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>
             {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
             <div class="end">
-              <Copy label="Copy as curl" text={forCurl} /><Copy
-                label="Copy for decK"
-                text={forDeck}
-              />
+              {#if !isDbless()}<Copy label="Copy as curl" text={forCurl} />{/if}
+              <Copy label="Copy for decK" text={forDeck} />
             </div>
           </div>
           {#if targets.length}

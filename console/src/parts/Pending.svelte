@@ -8,7 +8,7 @@
   import { health, loadHealth } from "../live.svelte";
   import { pending } from "../pending.svelte";
   import { needsWholeConfig } from "../roles";
-  import { node, say, sayError } from "../state.svelte";
+  import { isDbless, say, sayError } from "../state.svelte";
   import VersionDiff from "./VersionDiff.svelte";
   import Icon from "./Icon.svelte";
 
@@ -18,15 +18,15 @@
   const SHOWN = 50;
   let dialog: HTMLDialogElement;
   let isReviewed = $state(false);
-  /** Says in the review that others have changed the configuration. */
+  /** Says in the review that the configuration has changed. */
   let warning = $state("");
-  const OVERLAP =
-    "Somebody else has changed the configuration, so your changes may have another effect.";
+  const OVERLAP = "The configuration has changed, so your changes may have a different effect.";
+  const LOST = "An earlier attempt got no response. Your changes may already be in effect.";
   const { rows, total } = $derived(pending.outcome);
   let effects: string[] = $state.raw([]);
 
   $effect(() => {
-    if (node.info?.configuration.troop_store === "off") pending.start();
+    if (isDbless()) pending.start();
   });
 
   async function run(work: () => Promise<void>) {
@@ -37,7 +37,8 @@
 
   async function apply() {
     const text = `Applied ${count(pending.size, "change")}`;
-    if (!(await pending.apply())) return review("Nothing was applied.");
+    if (!(await pending.apply()))
+      return review(pending.isUnconfirmed ? LOST : "Nothing was applied.");
     dialog.close();
     say({ text });
     void loadHealth().catch(() => {});
@@ -146,7 +147,7 @@
     {#each rows.slice(0, SHOWN) as row (row.id)}
       <p>{capitalized(noun(row.entity))} <b class="m">{labelOf(row)}</b> is {row.action}</p>
       <VersionDiff before={row.before} after={row.after} {rows} />
-    {:else}<p class="mid">These changes cancel each other out.</p>{/each}
+    {:else}<p class="mid">These changes make no difference.</p>{/each}
     {#if total > SHOWN}<p class="dim">and {count(total - SHOWN, "other")}</p>{/if}
     <div class="row wrap">
       <p class="grow mid">

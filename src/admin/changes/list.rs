@@ -40,7 +40,7 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         }
     }
     let mut deleted = DeletedNames::new(&call);
-    let found = read(&call, move |history| {
+    let found = read(&call.context, move |history| {
         // before the page, which then has this change even if others are being saved
         let last = history.last_number()?;
         let read_page = |before: Option<HistoryPosition>, size: usize| match &search {

@@ -45,6 +45,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
+use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::AdminResponse;
 use crate::admin::table::{EndpointTable, handler};
@@ -69,10 +70,10 @@ static READERS: Semaphore = Semaphore::const_new(2);
 
 /// Reads the history on another thread.
 async fn read<T: Send + 'static>(
-    call: &AdminRequest,
+    context: &AdminContext,
     work: impl FnOnce(&dyn ChangeHistory) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, AdminResponse> {
-    let history = Arc::clone(&call.context.history);
+    let history = Arc::clone(&context.history);
     let done = run_limited(&READERS, move || work(&*history));
     Ok(done.await.map_err(|_| AdminResponse::unexpected())??)
 }

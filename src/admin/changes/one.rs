@@ -44,7 +44,7 @@ impl FoundChange {
             AdminResponse::not_found()
                 .hint("GET /changes lists the changes that this node knows of")
         };
-        let found = read(call, move |history| load(history, first, last)).await?;
+        let found = read(&call.context, move |history| load(history, first, last)).await?;
         let found = found.ok_or_else(unknown)??;
         let mut rows = found.rows.iter();
         match found.rows.is_empty() || rows.any(|row| call.may_read(row.entity.name)) {
@@ -149,7 +149,7 @@ pub async fn get(call: AdminRequest) -> AdminResult {
     let page = visible.iter().copied().skip(skipped).take(size);
     let rows: Vec<ChangedRow> = page.clone().cloned().collect();
     let mut deleted = DeletedNames::new(&call);
-    let deleted = read(&call, move |history| {
+    let deleted = read(&call.context, move |history| {
         deleted.load(history, &rows);
         Ok(deleted)
     });

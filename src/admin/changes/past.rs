@@ -46,7 +46,7 @@ async fn config_at(call: &AdminRequest, at: u64) -> AdminResult {
     let catalog = Arc::clone(&call.catalog);
     let hides_secrets = call.query.is_on("hide_secrets");
     let schemas = call.context.schemas.clone();
-    let found = read(call, move |history| {
+    let found = read(&call.context, move |history| {
         let since = history.since()?;
         if at < since {
             return Ok(Err(since));

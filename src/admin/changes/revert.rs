@@ -106,7 +106,7 @@ async fn deleted_again(
     let own: HashSet<Uuid> = found.changes.iter().map(PastChange::id).collect();
     let times = found.changes.iter().map(|change| change.position.0);
     let from = times.min().unwrap_or_default();
-    let changed = read(call, move |history| {
+    let changed = read(&call.context, move |history| {
         let mut changed = Vec::new();
         for (entity, id) in deleted {
             let filter = HistoryFilter {
@@ -237,7 +237,7 @@ async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) 
     let own: Vec<Uuid> = found.changes.iter().map(PastChange::id).collect();
     // others may have made changes between those of a group
     let first = found.changes.first().map_or((0, 0), |first| first.position);
-    let later = read(call, move |history| {
+    let later = read(&call.context, move |history| {
         let mut later: Vec<PastChange> = Vec::new();
         for id in ids {
             let filter = HistoryFilter {

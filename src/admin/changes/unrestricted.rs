@@ -1,19 +1,18 @@
 //! Finds the routes that a revert restores without a restriction that they had, such as the `acl`
 //! of their service.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::READERS;
+use super::read;
 use crate::admin::context::AdminContext;
 use crate::admin::response::AdminResponse;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter};
-use crate::catalog::{Row, WriteError};
-use crate::model::{PluginRow, Route};
-use crate::plugins::plugin;
-use crate::services::tasks::run_limited;
+use crate::catalog::{Catalog, Row, WriteError};
+use crate::snapshot::access_change::lost_restrictions;
 
 /// A sync can delete plugins this long before their routes, in milliseconds.
 const LEAD: u64 = 60_000;
@@ -32,32 +31,31 @@ pub async fn routes(
     let Some(first) = restored.first().map(|route| route.id) else {
         return Ok(BTreeSet::new());
     };
-    let (history, catalog) = (Arc::clone(&draft.history), draft.catalog.load_full());
-    let found = run_limited(&READERS, move || {
-        let former = former_restrictions(&*history, first)?;
-        let present = Vec::from_iter(catalog.rows("plugins").filter_map(|row| restriction(row)));
-        let mut labels = BTreeSet::new();
-        for row in &restored {
-            let Some(route) = row.typed::<Route>() else {
-                continue;
+    let catalog = draft.catalog.load_full();
+    let labels = read(draft, move |history| {
+        let former = former_plugins(history, &catalog, first)?;
+        let lost = lost_restrictions(&restored, &former, &catalog).into_iter();
+        let labels = lost.map(|lost| {
+            let route = lost.route;
+            let name = route.display_name().unwrap_or_else(|| route.id.to_string());
+            let how = if lost.is_replaced {
+                "with a different"
+            } else {
+                "without"
             };
-            let name = row.display_name().unwrap_or_else(|| row.id.to_string());
-            let [had, has] = [&former, &present].map(|all| applying(all, &route));
-            labels.extend(
-                had.difference(&has)
-                    .map(|lost| format!("{name} without {lost}")),
-            );
-        }
-        Ok::<_, WriteError>(labels)
+            format!("{name} {how} {}", lost.plugin)
+        });
+        Ok(labels.collect())
     });
-    Ok(found.await.map_err(|_| AdminResponse::unexpected())??)
+    labels.await
 }
 
-/// The earlier versions of the restrictions that were changed with a route's deletion, or since.
-fn former_restrictions(
+/// The plugins as they were before a route was deleted. Those that changed first come last.
+fn former_plugins(
     history: &dyn ChangeHistory,
+    catalog: &Catalog,
     route: Uuid,
-) -> Result<Vec<Arc<PluginRow>>, WriteError> {
+) -> Result<Vec<Arc<Row>>, WriteError> {
     let of_route = HistoryFilter {
         row: Some(route),
         ..HistoryFilter::default()
@@ -70,36 +68,25 @@ fn former_restrictions(
         from: deletion.position.0.saturating_sub(LEAD),
         ..HistoryFilter::default()
     };
-    let mut former = HashMap::new();
+    let mut versions = HashMap::new();
     for change in history.page(&of_plugins, None, MAX_CHANGES)?.changes {
-        for row in history.rows(&change, usize::MAX)? {
-            if let Some(plugin) = row.before.as_deref().and_then(restriction) {
-                former.insert(row.id, plugin);
-            } else if change.position >= deletion.position {
-                // the route never had it
-                former.remove(&row.id);
+        let rows = history.rows(&change, usize::MAX)?.into_iter();
+        for row in rows.filter(|row| row.entity.name == "plugins") {
+            let version = row.before.filter(|plugin| !plugin.is_disabled());
+            // the route did have a plugin that was added just before its deletion
+            if version.is_some() || change.position >= deletion.position {
+                versions.insert(row.id, (change.position, version));
             }
         }
     }
-    Ok(former.into_values().collect())
-}
-
-/// The row, if it is an enabled plugin that restricts all clients.
-fn restriction(row: &Row) -> Option<Arc<PluginRow>> {
-    if row.schema.name != "plugins" {
-        return None;
-    }
-    let row = row.typed::<PluginRow>()?;
-    let is_for_all = row.consumer.is_none() && row.consumer_group.is_none();
-    (row.enabled && is_for_all && plugin(&row.name)?.restricts_access()).then_some(row)
-}
-
-/// The names of the plugins that apply to a route.
-fn applying(plugins: &[Arc<PluginRow>], route: &Route) -> BTreeSet<String> {
-    let service = route.service.map(|key| key.id);
-    let own = plugins.iter().filter(|row| {
-        row.route.is_none_or(|key| key.id == route.id)
-            && row.service.is_none_or(|key| Some(key.id) == service)
-    });
-    own.map(|row| row.name.to_string()).collect()
+    let present = catalog.rows("plugins");
+    let mut former = Vec::from_iter(
+        present
+            .filter(|row| !versions.contains_key(&row.id))
+            .cloned(),
+    );
+    let mut versions = Vec::from_iter(versions.into_values());
+    versions.sort_by_key(|(position, _)| Reverse(*position));
+    former.extend(versions.into_iter().filter_map(|(_, version)| version));
+    Ok(former)
 }
