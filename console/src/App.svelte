@@ -121,8 +121,11 @@
 
   /** Browsers remember a failed import until the page is reloaded. */
   function reloadAfterOutage() {
-    if (!hadOutage || connection.lostAt || pending.size) return;
-    // in a new outage, the browser's error page would replace the console
+    if (hadOutage && !connection.lostAt && !pending.size) reloadIfUp();
+  }
+
+  /** In an outage, the browser's error page would replace the console. */
+  function reloadIfUp() {
     fetch(document.baseURI, { cache: "no-store" }).then(
       ({ ok }) => ok && location.reload(),
       () => {},
@@ -188,7 +191,9 @@
   <div class="void" {@attach reloadAfterOutage}>
     <h1>This page can't be loaded</h1>
     <p>
-      <button type="button" class="btn" onclick={() => location.reload()}>Load it again</button>
+      <button type="button" class="btn" disabled={!!connection.lostAt} onclick={reloadIfUp}>
+        Load it again
+      </button>
     </p>
   </div>
 {/snippet}

@@ -276,7 +276,7 @@ test("nodes with the same name are told apart, and each has its address", async 
   await nodes[0].add("/consumers", { username: "anna" });
   for (const path of ["/consumers", "/consumers/anna"]) {
     await page.goto(nodes[0].console + path);
-    await page.getByText("knows is missing here").waitFor();
+    await page.getByText("is missing here: requests").waitFor();
     await page.getByText(`This node can't reach ${other}.`).waitFor();
   }
   await close(page);

@@ -224,7 +224,10 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
             tried["revived"][kind] = labels.into();
         }
-        if user.as_ref().is_none_or(|user| user.may_read("plugins")) {
+        if user
+            .as_ref()
+            .is_none_or(|user| user.may_read("plugins") && user.may_read("routes"))
+        {
             let routes = unrestricted::routes(&draft.context, &rows).await?;
             if !routes.is_empty() {
                 tried["restored_unrestricted"] = json!(routes);

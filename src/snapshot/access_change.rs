@@ -27,7 +27,7 @@ const MAX_MIXED: usize = 16;
 pub struct AccessChange<'a> {
     /// The routes that no longer need a credential.
     pub opened: Vec<&'a Arc<Row>>,
-    /// The new routes that need no credential.
+    /// The routes that need no credential, and are new or were disabled with their service.
     pub created_public: Vec<&'a Arc<Row>>,
     /// The routes that needed a credential, and now need another one as well.
     pub stacked: Vec<&'a Arc<Row>>,
@@ -59,9 +59,12 @@ impl<'a> AccessChange<'a> {
             let (was, is) = (old.guards(former), new.guards(route));
             if is.access.is_public && !was.access.is_public {
                 change.opened.push(route);
+            } else if is.access.is_public && !is_enabled(former, before) && is_enabled(route, after)
+            {
+                change.created_public.push(route);
             } else if is.access.is_closed && !was.access.is_closed {
                 change.closed.push(route);
-            } else if is.credentials > was.credentials.max(1) {
+            } else if is.credentials.len() > was.credentials.len().max(1) {
                 change.stacked.push(route);
             }
             let for_some = lifted_for(&clients, (&old, &was.plan), (&new, &is.plan));
@@ -91,10 +94,16 @@ pub fn lost_restrictions<'a>(
         AccessPlugins::with(catalog, former.iter()),
         AccessPlugins::of(catalog),
     );
+    // in reverse, for the clients that had a restriction of their own
+    let clients = affected_clients(&new, &old);
     let mut lost = Vec::new();
     for route in routes {
         let (was, is) = (old.guards(route), new.guards(route));
-        let plugins = was.missing_in(&is).chain(was.loosened_in(&is));
+        let plugins = was
+            .missing_in(&is)
+            .chain(was.loosened_in(&is))
+            .chain(was.credentials_missing_in(&is))
+            .chain(lifted_for(&clients, (&old, &was.plan), (&new, &is.plan)));
         lost.extend(plugins.map(|plugin| {
             LostRestriction {
                 route,
@@ -341,8 +350,8 @@ impl<'a> CatalogRouter<'a> {
 struct RouteGuards {
     access: RouteAccess,
     restrictions: Vec<(Arc<PluginRow>, &'static Descriptor)>,
-    /// How many credentials each request needs.
-    credentials: usize,
+    /// The authentication plugins that each request must pass.
+    credentials: Vec<&'static str>,
     /// Whether no request reaches the service.
     stops_all: bool,
     plan: PluginPlan,
@@ -372,6 +381,12 @@ impl RouteGuards {
                 .any(|(other, _)| other.id == own.id && may_admit_more(&own.config, &other.config))
         });
         loosened.map(|(_, plugin)| plugin.name)
+    }
+
+    /// The authentication plugins that the others don't require, unless they are public anyway.
+    fn credentials_missing_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
+        let own = self.credentials.iter().copied();
+        own.filter(|name| !others.access.is_public && !others.credentials.contains(name))
     }
 
     fn are_weaker_than(&self, others: &Self) -> bool {
@@ -432,7 +447,7 @@ impl<'a> AccessPlugins<'a> {
         let authenticates = authenticating.clone().next().is_some();
         let required = authenticating.filter(|(row, _)| anonymous_consumer(row).is_none());
         RouteGuards {
-            credentials: required.count(),
+            credentials: required.map(|(_, plugin)| plugin.name).collect(),
             access: RouteAccess::of(rows, &plan, self.catalog),
             restrictions: running
                 .filter(|(_, plugin)| plugin.restricts_access())

@@ -103,3 +103,47 @@ fn a_dry_run_names_a_route_that_comes_back_with_a_loosened_acl() {
     assert_eq!(edited(&["cfo", "staff"]), json!(["r with a different acl"]));
     assert_eq!(edited(&["cfo"]), Value::Null);
 }
+
+#[test]
+fn a_dry_run_names_what_a_route_has_lost_while_it_was_out_of_service() {
+    let disable = json!({"method": "PATCH", "path": "/services/s", "body": {"enabled": false}});
+    for stop in [disable, delete("/routes/r")] {
+        let node = Node::start(&[]);
+        let admin = &node.admin;
+        admin.add("/services", json!({"name": "s", "host": "bill.test"}));
+        admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+        for name in ["key-auth", "jwt"] {
+            admin.add(
+                "/services/s/plugins",
+                json!({"name": name, "instance_name": name}),
+            );
+        }
+        admin.add("/consumers", json!({"username": "eve"}));
+        let ban = json!({"name": "request-termination", "instance_name": "ban"});
+        admin.add("/consumers/eve/plugins", ban);
+        admin
+            .post("/batch", json!({"requests": [stop]}))
+            .expect(200);
+        let change = admin.get("/changes?size=1").expect(200)["data"][0].clone();
+        let revert = format!("/changes/{}/revert?dry_run=1", id(&change));
+        for (deleted, unrestricted, public) in [
+            (
+                "/plugins/ban",
+                Some(["r without request-termination"]),
+                None,
+            ),
+            ("/consumers/eve", None, None),
+            ("/plugins/jwt", Some(["r without jwt"]), None),
+            ("/plugins/key-auth", None, Some(["r"])),
+        ] {
+            admin.delete(deleted).expect(204);
+            let tried = admin.post(&revert, json!({})).expect(200);
+            assert_eq!(
+                tried["restored_unrestricted"],
+                json!(unrestricted),
+                "{deleted}"
+            );
+            assert_eq!(tried["created_public"], json!(public), "{deleted}");
+        }
+    }
+}

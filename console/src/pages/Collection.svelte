@@ -200,7 +200,7 @@
 
   function remainingOf(row: Row): string {
     const { is, days } = expiry(row);
-    return is === "off" ? "" : is === "bad" ? "Expired" : count(days, "day");
+    return is === "off" ? "" : is === "bad" ? "Expired" : days ? count(days, "day") : "< 1 day";
   }
 
   /** What stands in for the SNIs of a certificate that has none. */

@@ -6,7 +6,7 @@
 <!-- otherwise, what only these nodes have seen would look unused -->
 {#if node.lost.length}
   <p class="note warn gap-x">
-    What {node.lost.join(", ")} knows is missing here: requests, last uses and health checks.
+    Data from {node.lost.join(", ")} is missing here: requests, last uses and health checks.
   </p>
 {:else if health.isLocal}
   <p class="note gap-x">

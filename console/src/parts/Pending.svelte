@@ -102,7 +102,7 @@
     <button type="button" class="btn" onclick={() => run(review)}>Review</button>
     {@render saveButton()}
     {@render applyButton()}
-    <button type="button" class="btn plain" onclick={discard}>Discard</button>
+    <button type="button" class="btn plain" disabled={isBusy} onclick={discard}>Discard</button>
   </div>
 {:else if health.differsFromFile}
   <div class="note pending" role="status">

@@ -1,5 +1,5 @@
-//! Finds the routes that a revert restores without a restriction that they had, such as the `acl`
-//! of their service.
+//! Finds the routes that a revert restores, or enables with their service, without a restriction
+//! that they had, such as the `acl` of their service.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -10,13 +10,13 @@ use uuid::Uuid;
 use super::read;
 use crate::admin::context::AdminContext;
 use crate::admin::response::AdminResponse;
-use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter};
+use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, HistoryPosition};
 use crate::catalog::{Catalog, Row, WriteError};
 use crate::snapshot::access_change::lost_restrictions;
 
 /// A sync can delete plugins this long before their routes, in milliseconds.
 const LEAD: u64 = 60_000;
-/// How many of the last changes of plugins are read.
+/// How many of the last changes are read.
 const MAX_CHANGES: usize = 5_000;
 
 /// Labels such as `bill without acl`. `draft` has the configuration with the reverted `rows`.
@@ -24,16 +24,29 @@ pub async fn routes(
     draft: &AdminContext,
     rows: &[ChangedRow],
 ) -> Result<BTreeSet<String>, AdminResponse> {
-    let restored = rows
+    let catalog = draft.catalog.load_full();
+    let (mut restored, mut first) = (Vec::new(), None);
+    for row in rows
         .iter()
-        .filter(|row| row.entity.name == "routes" && row.before.is_none());
-    let restored = Vec::from_iter(restored.filter_map(|row| row.after.clone()));
-    let Some(first) = restored.first().map(|route| route.id) else {
+        .filter(|row| !is_active(row.before.as_deref()) && is_active(row.after.as_deref()))
+    {
+        match row.entity.name {
+            "routes" => restored.extend(row.after.clone()),
+            "services" if row.before.is_some() => {
+                restored.extend(catalog.children("routes", "service", row.id).cloned());
+            }
+            _ => continue,
+        }
+        first.get_or_insert(row.id);
+    }
+    let Some(first) = first else {
         return Ok(BTreeSet::new());
     };
-    let catalog = draft.catalog.load_full();
     let labels = read(draft, move |history| {
-        let former = former_plugins(history, &catalog, first)?;
+        let Some(stop) = last_stop(history, first)? else {
+            return Ok(BTreeSet::new());
+        };
+        let former = former_plugins(history, &catalog, stop)?;
         let lost = lost_restrictions(&restored, &former, &catalog).into_iter();
         let labels = lost.map(|lost| {
             let route = lost.route;
@@ -50,22 +63,36 @@ pub async fn routes(
     labels.await
 }
 
-/// The plugins as they were before a route was deleted. Those that changed first come last.
+fn is_active(version: Option<&Row>) -> bool {
+    version.is_some_and(|row| !row.is_disabled())
+}
+
+/// When a row was last deleted or disabled.
+fn last_stop(history: &dyn ChangeHistory, id: Uuid) -> Result<Option<HistoryPosition>, WriteError> {
+    let of_row = HistoryFilter {
+        row: Some(id),
+        ..HistoryFilter::default()
+    };
+    for change in history.page(&of_row, None, MAX_CHANGES)?.changes {
+        if history
+            .row(&change, id)?
+            .is_some_and(|row| is_active(row.before.as_deref()))
+        {
+            return Ok(Some(change.position));
+        }
+    }
+    Ok(None)
+}
+
+/// The plugins as they were before a route stopped. Those that changed first come last.
 fn former_plugins(
     history: &dyn ChangeHistory,
     catalog: &Catalog,
-    route: Uuid,
+    stop: HistoryPosition,
 ) -> Result<Vec<Arc<Row>>, WriteError> {
-    let of_route = HistoryFilter {
-        row: Some(route),
-        ..HistoryFilter::default()
-    };
-    let Some(deletion) = history.page(&of_route, None, 1)?.changes.pop() else {
-        return Ok(Vec::new());
-    };
     let of_plugins = HistoryFilter {
         entity: Some("plugins"),
-        from: deletion.position.0.saturating_sub(LEAD),
+        from: stop.0.saturating_sub(LEAD),
         ..HistoryFilter::default()
     };
     let mut versions = HashMap::new();
@@ -73,8 +100,8 @@ fn former_plugins(
         let rows = history.rows(&change, usize::MAX)?.into_iter();
         for row in rows.filter(|row| row.entity.name == "plugins") {
             let version = row.before.filter(|plugin| !plugin.is_disabled());
-            // the route did have a plugin that was added just before its deletion
-            if version.is_some() || change.position >= deletion.position {
+            // the route did have a plugin that was added just before it stopped
+            if version.is_some() || change.position >= stop {
                 versions.insert(row.id, (change.position, version));
             }
         }
@@ -87,6 +114,9 @@ fn former_plugins(
     );
     let mut versions = Vec::from_iter(versions.into_values());
     versions.sort_by_key(|(position, _)| Reverse(*position));
-    former.extend(versions.into_iter().filter_map(|(_, version)| version));
+    let versions = versions.into_iter().filter_map(|(_, version)| version);
+    // a deleted consumer doesn't need its restrictions
+    let exists = |(entity, id): &(&str, Uuid)| catalog.get(entity, id).is_some();
+    former.extend(versions.filter(|plugin| plugin.parents().iter().all(exists)));
     Ok(former)
 }
