@@ -149,7 +149,8 @@ function dangling({ names_in_use: found = [] }: DryRun): string[] {
   return found.map(({ entity, field, used_by: rows, effect }: Row) => {
     const names = listed(rows.map(({ value }: Row) => value));
     const users = listed(rows.map((row: Row) => `${noun(row.entity)} ${nameOf(row)}`));
-    return `Others still use the ${noun(entity)} ${field} ${names}: ${users}. ${effect}`;
+    const missing = `No ${noun(entity)} will have the ${field} ${names}`;
+    return `${missing}, which is used by ${users}. ${effect}`;
   });
 }
 

@@ -421,7 +421,9 @@ test("renaming an upstream that a service uses asks first", async (t) => {
   const text = page.getByRole("textbox", { name: /YAML/ });
   await text.fill(JSON.stringify({ ...load(await text.inputValue()), name: "other" }));
   await page.getByRole("button", { name: /^Save/ }).click();
-  await page.getByText("Others still use the upstream name pool: service pay.").waitFor();
+  await page
+    .getByText("No upstream will have the name pool, which is used by service pay.")
+    .waitFor();
   await close(page);
 });
 

@@ -19,7 +19,7 @@ use crate::admin::access::AdminUser;
 use crate::admin::batch;
 use crate::admin::changes::places::Places;
 use crate::admin::changes::sample::RowSample;
-use crate::admin::changes::{self, revived, unrestricted};
+use crate::admin::changes::{self, lookback, revived, unrestricted};
 use crate::admin::context::AdminContext;
 use crate::admin::lost_names::LostNames;
 use crate::admin::node::config;
@@ -28,7 +28,7 @@ use crate::admin::response::{AdminResponse, AdminResult, ResponseBody};
 use crate::admin::table::MethodHandler;
 use crate::catalog::history::{ChangedRow, same};
 use crate::catalog::{
-    Catalog, Change, Plan, Row, RowKey, Schemas, WriteError, Written, is_access_control,
+    Catalog, Change, Edit, Plan, Row, RowKey, Schemas, WriteError, Written, is_access_control,
 };
 use crate::declarative::present::label;
 use crate::entities::ENTITIES;
@@ -220,7 +220,9 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     if !sample.omitted.is_empty() {
         tried["omitted"] = sample.omitted.into();
     }
+    let mut missing = Vec::new();
     if is_revert {
+        missing = lookback::missing_rows(&draft.context, &rows).await?;
         for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
             tried["revived"][kind] = labels.into();
         }
@@ -237,13 +239,13 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     if !activated.is_empty() {
         tried["activated"] = activated.into();
     }
-    let loses_name = rows.iter().any(may_lose_name);
+    let loses_name = !missing.is_empty() || rows.iter().any(may_lose_name);
     let before = Arc::clone(&draft.authority.before);
     for (field, list) in changed_access(&draft.context, before, rows, user.clone()).await? {
         tried[field] = list;
     }
     if loses_name {
-        for (field, list) in uses_of_lost_names(&draft, user.clone()).await? {
+        for (field, list) in uses_of_lost_names(&draft, missing, user.clone()).await? {
             tried[field] = list;
         }
     }
@@ -409,13 +411,16 @@ fn may_lose_name(row: &ChangedRow) -> bool {
 }
 
 /// What still uses an entity that the draft deletes or renames, as fields of the response.
+/// The names of the `missing` rows, which earlier changes have removed, count as lost too.
 async fn uses_of_lost_names(
     draft: &DraftNode,
+    missing: Vec<Arc<Row>>,
     user: Option<Arc<AdminUser>>,
 ) -> Result<Object, AdminResponse> {
     let before = Arc::clone(&draft.authority.before);
     let after = draft.context.catalog.load_full();
     let found = actix_web::rt::task::spawn_blocking(move || {
+        let before = before.edited(&Vec::from_iter(missing.into_iter().map(Edit::Put)));
         let lost = LostNames {
             before: &before,
             after: &after,

@@ -11,7 +11,7 @@ use crate::catalog::{Catalog, Row};
 use crate::declarative::present::label;
 use crate::model::PluginRow;
 use crate::snapshot::authentication::acl_groups;
-use crate::snapshot::references::references;
+use crate::snapshot::references::{named_entities, named_rows, references};
 
 /// Maximum length of each list.
 const MAX_LISTED: usize = 1_000;
@@ -69,6 +69,39 @@ fn acl_consumer_groups(plugin: &Row) -> Vec<String> {
 fn vault_prefixes(row: &Row) -> Vec<String> {
     let parts = row.text().split("{vault://").skip(1);
     Vec::from_iter(parts.filter_map(|part| Some(part.split_once('/')?.0.to_owned())))
+}
+
+/// A kind of entity, and the name or ID of one.
+pub type EntityAndName = (&'static str, String);
+
+/// The names that a row uses, and that nothing in the catalog has. They include hosts in DNS.
+pub fn unresolved_names(row: &Row, catalog: &Catalog) -> Vec<EntityAndName> {
+    let mut names = match row.schema.name {
+        "plugins" => named_entities(row),
+        _ => Vec::new(),
+    };
+    for kind in NAME_USES
+        .iter()
+        .filter(|kind| kind.used_by.contains(&row.schema.name))
+    {
+        names.extend(
+            (kind.names)(row)
+                .into_iter()
+                .map(|name| (kind.entity, name)),
+        );
+    }
+    names.retain(|(entity, name)| named_rows(entity, name, catalog).next().is_none());
+    names
+}
+
+/// The names by which others can use a row.
+pub fn names_of(row: &Row) -> impl Iterator<Item = EntityAndName> {
+    let name = row
+        .schema
+        .endpoint_key
+        .and_then(|key| string_field(row, key));
+    let names = name.into_iter().chain([row.id.to_string()]);
+    names.map(|name| (row.schema.name, name))
 }
 
 /// Compares the names in two configurations.

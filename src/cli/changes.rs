@@ -388,7 +388,7 @@ fn still_used(found: &Value) -> String {
     let [entity, field, effect] =
         ["entity", "field", "effect"].map(|at| found[at].as_str().unwrap_or_default());
     let kind = noun(entity);
-    format!("others still use the {kind} {field} {names}: {users}. {effect}")
+    format!("no {kind} will have the {field} {names}, which is used by {users}. {effect}")
 }
 
 fn call(node: &NodeConnection, method: &str, path: &str) -> anyhow::Result<Value> {

@@ -147,3 +147,75 @@ fn a_dry_run_names_what_a_route_has_lost_while_it_was_out_of_service() {
         }
     }
 }
+
+/// A node with a route that needs an upstream, a consumer and a vault by their names.
+fn with_named_entities() -> (Node, Value) {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    for name in ["pool", "spare"] {
+        admin.add("/upstreams", json!({"name": name}));
+    }
+    admin.add("/upstreams/pool/targets", json!({"target": "127.0.0.1:1"}));
+    admin.add("/consumers", json!({"username": "guest"}));
+    admin.add("/vaults", json!({"name": "env", "prefix": "own"}));
+    admin.add("/services", json!({"name": "s", "host": "pool"}));
+    let route = admin.add("/services/s/routes", json!({"name": "r", "paths": ["/"]}));
+    for plugin in [
+        json!({"name": "key-auth", "config": {"anonymous": "guest"}}),
+        json!({"name": "session", "config": {"secret": "{vault://own/secret}"}}),
+    ] {
+        admin.add("/routes/r/plugins", plugin);
+    }
+    (node, route)
+}
+
+/// Deletes entities in one change, and returns the path that reverts it.
+fn delete_together(node: &Node, paths: &[&str]) -> String {
+    let requests = Vec::from_iter(paths.iter().copied().map(delete));
+    node.admin
+        .post("/batch", json!({"requests": requests}))
+        .expect(200);
+    let change = node.admin.get("/changes?size=1").expect(200)["data"][0].clone();
+    format!("/changes/{}/revert", id(&change))
+}
+
+#[test]
+fn a_route_comes_back_with_the_deleted_entities_that_it_uses_by_name() {
+    let (node, route) = with_named_entities();
+    let admin = &node.admin;
+    let all = [
+        "/routes/r",
+        "/services/s",
+        "/upstreams/pool",
+        "/upstreams/spare",
+        "/consumers/guest",
+        "/vaults/own",
+    ];
+    let revert = delete_together(&node, &all);
+    let successor = admin.add("/consumers", json!({"username": "guest"}));
+    admin
+        .post(&format!("{revert}?only={}", id(&route)), json!({}))
+        .expect(200);
+    admin.get("/upstreams/pool/targets/127.0.0.1:1").expect(200);
+    admin.get("/vaults/own").expect(200);
+    admin.get("/upstreams/spare").expect(404);
+    assert_eq!(
+        admin.get("/consumers/guest").expect(200)["id"],
+        successor["id"]
+    );
+}
+
+#[test]
+fn a_dry_run_names_what_a_restored_route_needs_and_other_changes_have_removed() {
+    let (node, _) = with_named_entities();
+    let admin = &node.admin;
+    let revert = delete_together(&node, &["/routes/r", "/services/s"]) + "?dry_run=1";
+    let tried = || admin.post(&revert, json!({})).expect(200).clone();
+    assert!(tried()["names_in_use"].is_null());
+    admin
+        .patch("/upstreams/pool", json!({"name": "renamed"}))
+        .expect(200);
+    admin.delete("/consumers/guest").expect(204);
+    assert_eq!(tried()["names_in_use"][0]["used_by"][0]["value"], "pool");
+    assert_eq!(tried()["broken_references"][0]["value"], "guest");
+}

@@ -10,6 +10,7 @@
 //! | [`fold`] | lists only the newest changes of large groups |
 //! | [`groups`] | recognizes changes that belong together, such as those of a sync |
 //! | [`list`] | the list of changes |
+//! | [`lookback`] | what else has changed since the rows of a revert were in effect |
 //! | [`one`] | a change or group, with its rows |
 //! | [`only`] | limits a revert to one entity |
 //! | [`past`] | the configuration at an earlier time |
@@ -28,6 +29,7 @@ pub mod deleted;
 mod fold;
 pub mod groups;
 pub mod list;
+pub mod lookback;
 mod one;
 mod only;
 pub mod past;

@@ -5,8 +5,10 @@ use std::collections::{HashMap, HashSet};
 use uuid::Uuid;
 
 use super::one::FoundChange;
+use crate::admin::lost_names::{names_of, unresolved_names};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::AdminResponse;
+use crate::catalog::Catalog;
 use crate::catalog::history::{ChangedRow, equivalent};
 
 type EntityAndId = (&'static str, Uuid);
@@ -30,8 +32,8 @@ pub fn select(call: &AdminRequest, found: &mut FoundChange) -> Result<Option<Uui
         let message = "the change has no entity with this ID";
         return Err(AdminResponse::message(404, message));
     };
-    let selected = inseparable(key(first), &found.rows);
     let catalog = call.context.catalog.load();
+    let selected = inseparable(key(first), &found.rows, &catalog);
     let mut others = found
         .rows
         .iter()
@@ -45,8 +47,9 @@ pub fn select(call: &AdminRequest, found: &mut FoundChange) -> Result<Option<Uui
 }
 
 /// A row with those that must be reverted with it. A created or deleted row takes its children
-/// along, so that a route never comes back without its plugins. A child needs its deleted parents.
-fn inseparable(first: EntityAndId, rows: &[ChangedRow]) -> HashSet<EntityAndId> {
+/// along, so that a route never comes back without its plugins. A row needs its deleted parents,
+/// and the deleted rows that it uses by name, such as the upstream of a service.
+fn inseparable(first: EntityAndId, rows: &[ChangedRow], catalog: &Catalog) -> HashSet<EntityAndId> {
     let by_key: HashMap<_, _> = rows.iter().map(|row| (key(row), row)).collect();
     let mut needs: HashMap<EntityAndId, Vec<EntityAndId>> = HashMap::new();
     for row in rows {
@@ -60,10 +63,21 @@ fn inseparable(first: EntityAndId, rows: &[ChangedRow]) -> HashSet<EntityAndId> 
             }
         }
     }
+    let mut deleted = HashMap::new();
+    for row in rows.iter().filter(|row| row.after.is_none()) {
+        let names = row.versions().flat_map(|version| names_of(version));
+        deleted.extend(names.map(|name| (name, key(row))));
+    }
     let (mut selected, mut pending) = (HashSet::new(), vec![first]);
     while let Some(next) = pending.pop() {
-        selected.insert(next);
+        if !selected.insert(next) {
+            continue;
+        }
         pending.extend(needs.remove(&next).unwrap_or_default());
+        if let Some(restored) = by_key.get(&next).and_then(|row| row.before.as_ref()) {
+            let names = unresolved_names(restored, catalog);
+            pending.extend(names.iter().filter_map(|name| deleted.get(name)));
+        }
     }
     selected
 }

@@ -7,17 +7,13 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::lookback::{changed_since, is_active, last_stop};
 use super::read;
 use crate::admin::context::AdminContext;
 use crate::admin::response::AdminResponse;
-use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, HistoryPosition};
+use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryPosition};
 use crate::catalog::{Catalog, Row, WriteError};
 use crate::snapshot::access_change::lost_restrictions;
-
-/// A sync can delete plugins this long before their routes, in milliseconds.
-const LEAD: u64 = 60_000;
-/// How many of the last changes are read.
-const MAX_CHANGES: usize = 5_000;
 
 /// Labels such as `bill without acl`. `draft` has the configuration with the reverted `rows`.
 pub async fn routes(
@@ -63,49 +59,20 @@ pub async fn routes(
     labels.await
 }
 
-fn is_active(version: Option<&Row>) -> bool {
-    version.is_some_and(|row| !row.is_disabled())
-}
-
-/// When a row was last deleted or disabled.
-fn last_stop(history: &dyn ChangeHistory, id: Uuid) -> Result<Option<HistoryPosition>, WriteError> {
-    let of_row = HistoryFilter {
-        row: Some(id),
-        ..HistoryFilter::default()
-    };
-    for change in history.page(&of_row, None, MAX_CHANGES)?.changes {
-        if history
-            .row(&change, id)?
-            .is_some_and(|row| is_active(row.before.as_deref()))
-        {
-            return Ok(Some(change.position));
-        }
-    }
-    Ok(None)
-}
-
 /// The plugins as they were before a route stopped. Those that changed first come last.
 fn former_plugins(
     history: &dyn ChangeHistory,
     catalog: &Catalog,
     stop: HistoryPosition,
 ) -> Result<Vec<Arc<Row>>, WriteError> {
-    let of_plugins = HistoryFilter {
-        entity: Some("plugins"),
-        from: stop.0.saturating_sub(LEAD),
-        ..HistoryFilter::default()
-    };
     let mut versions = HashMap::new();
-    for change in history.page(&of_plugins, None, MAX_CHANGES)?.changes {
-        let rows = history.rows(&change, usize::MAX)?.into_iter();
-        for row in rows.filter(|row| row.entity.name == "plugins") {
-            let version = row.before.filter(|plugin| !plugin.is_disabled());
-            // the route did have a plugin that was added just before it stopped
-            if version.is_some() || change.position >= stop {
-                versions.insert(row.id, (change.position, version));
-            }
+    changed_since(history, "plugins", stop, |position, row| {
+        let version = row.before.filter(|plugin| !plugin.is_disabled());
+        // the route did have a plugin that was added just before it stopped
+        if version.is_some() || position >= stop {
+            versions.insert(row.id, (position, version));
         }
-    }
+    })?;
     let present = catalog.rows("plugins");
     let mut former = Vec::from_iter(
         present
