@@ -386,7 +386,7 @@ export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<st
   return [
     !isUndo && restoredPublic(tried),
     tried.restored_unrestricted &&
-      `These routes may be less protected than before: ${listed(tried.restored_unrestricted)}`,
+      `This may give more access than before: ${listed(tried.restored_unrestricted)}`,
     revived(deleted),
     secrets && `This restores earlier secrets, which may have leaked: ${listed(secrets)}`,
     extended && `These credentials will work again, or for longer: ${listed(extended)}`,

@@ -19,7 +19,7 @@ use crate::admin::access::AdminUser;
 use crate::admin::batch;
 use crate::admin::changes::places::Places;
 use crate::admin::changes::sample::RowSample;
-use crate::admin::changes::{self, lookback, revived, unrestricted};
+use crate::admin::changes::{self, lookback, revived, unbanned, unrestricted};
 use crate::admin::context::AdminContext;
 use crate::admin::lost_names::LostNames;
 use crate::admin::node::config;
@@ -226,14 +226,9 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
             tried["revived"][kind] = labels.into();
         }
-        if user
-            .as_ref()
-            .is_none_or(|user| user.may_read("plugins") && user.may_read("routes"))
-        {
-            let routes = unrestricted::routes(&draft.context, &rows).await?;
-            if !routes.is_empty() {
-                tried["restored_unrestricted"] = json!(routes);
-            }
+        let labels = restored_unrestricted(&draft.context, &rows, user.as_deref()).await?;
+        if !labels.is_empty() {
+            tried["restored_unrestricted"] = labels.into();
         }
     }
     if !activated.is_empty() {
@@ -266,6 +261,23 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         tried["config_etag"] = tag.into();
     }
     Ok(AdminResponse::ok(&tried))
+}
+
+/// Names the routes and consumers that a revert brings back without one of their restrictions.
+async fn restored_unrestricted(
+    draft: &AdminContext,
+    rows: &[ChangedRow],
+    user: Option<&AdminUser>,
+) -> Result<Vec<String>, AdminResponse> {
+    let may_read = |entity: &&str| user.is_none_or(|user| user.may_read(entity));
+    let mut labels = Vec::new();
+    if unrestricted::REVEALED.iter().all(may_read) {
+        labels.extend(unrestricted::routes(draft, rows).await?);
+    }
+    if unbanned::REVEALED.iter().all(may_read) {
+        labels.extend(unbanned::consumers(draft, rows).await?);
+    }
+    Ok(labels)
 }
 
 /// Names the entities that lost a conflict in a cluster, and that the draft lets take effect.

@@ -337,7 +337,7 @@ fn warnings_of(tried: &Value) -> Vec<String> {
         ),
         (
             "restored_unrestricted",
-            "these routes may be less protected than before",
+            "this may give more access than before",
         ),
     ];
     let lists = texts

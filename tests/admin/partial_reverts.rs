@@ -219,3 +219,43 @@ fn a_dry_run_names_what_a_restored_route_needs_and_other_changes_have_removed() 
     assert_eq!(tried()["names_in_use"][0]["used_by"][0]["value"], "pool");
     assert_eq!(tried()["broken_references"][0]["value"], "guest");
 }
+
+#[test]
+fn a_dry_run_names_the_bans_that_a_restored_key_escapes() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add(
+        "/plugins",
+        json!({"name": "acl", "config": {"deny": ["bad"]}}),
+    );
+    admin.add("/consumers", json!({"username": "eve"}));
+    let key = admin.add("/consumers/eve/key-auth", json!({"key": "k"}));
+    for group in ["bad", "staff"] {
+        admin.add("/consumers/eve/acls", json!({"group": group}));
+    }
+    admin.add("/consumer_groups", json!({"name": "unpaid"}));
+    admin.add(
+        "/consumer_groups/unpaid/consumers",
+        json!({"consumer": "eve"}),
+    );
+    admin.add(
+        "/consumer_groups/unpaid/plugins",
+        json!({"name": "request-termination"}),
+    );
+    let ban = json!({"name": "request-termination", "instance_name": "ban"});
+    admin.add("/consumers/eve/plugins", ban);
+    let all = [
+        "/key-auths/k",
+        "/consumers/eve/acls/bad",
+        "/consumers/eve/acls/staff",
+        "/consumer_groups/unpaid/consumers/eve",
+        "/plugins/ban",
+    ];
+    let revert = delete_together(&node, &all) + "?dry_run=1";
+    let warning =
+        |path: &str| admin.post(path, json!({})).expect(200)["restored_unrestricted"].clone();
+    assert_eq!(warning(&revert), Value::Null);
+    let lost = ["group bad", "group unpaid", "request-termination"];
+    let lost = lost.map(|ban| format!("consumer eve without {ban}"));
+    assert_eq!(warning(&format!("{revert}&only={}", id(&key))), json!(lost));
+}

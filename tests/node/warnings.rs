@@ -27,9 +27,9 @@ fn a_diff_warns_about_names_that_are_still_used() {
     let text = troop(&["config", "diff", &new, "--against", &old], &[]).stderr;
     for part in [
         "plugin 'key-auth' of service 'pay' still has 'guest' in config.anonymous",
-        "upstream name pool: service 'pay'.",
-        "group name gold: plugin 'acl'.",
-        "vault prefix team: plugin 'rate-limiting'.",
+        "upstream will have the name pool, which is used by service 'pay'.",
+        "group will have the name gold, which is used by plugin 'acl'.",
+        "vault will have the prefix team, which is used by plugin 'rate-limiting'.",
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
@@ -44,7 +44,7 @@ fn undo_warns_about_an_upstream_that_is_still_used() {
     admin.add("/upstreams", json!({"name": "pool"}));
     let text = troop(&["undo", "-p", node.prefix_text()], &[]).stderr;
     assert!(
-        text.contains("upstream name pool: service 'pay'."),
+        text.contains("upstream will have the name pool, which is used by service 'pay'."),
         "{text}"
     );
 }

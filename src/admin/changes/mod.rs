@@ -22,6 +22,7 @@
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
 //! | [`times`] | points in time, as clients write them |
+//! | [`unbanned`] | the consumers whose access a revert restores without their bans |
 //! | [`unrestricted`] | the routes that a revert restores without their restrictions |
 
 pub mod copy;
@@ -41,6 +42,7 @@ mod search;
 pub mod shown;
 pub mod summary;
 pub mod times;
+pub mod unbanned;
 pub mod unrestricted;
 
 use std::sync::Arc;

@@ -15,6 +15,9 @@ use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryPosition};
 use crate::catalog::{Catalog, Row, WriteError};
 use crate::snapshot::access_change::lost_restrictions;
 
+/// The entities that the labels reveal.
+pub const REVEALED: &[&str] = &["routes", "plugins"];
+
 /// Labels such as `bill without acl`. `draft` has the configuration with the reverted `rows`.
 pub async fn routes(
     draft: &AdminContext,

@@ -1,0 +1,132 @@
+//! Finds the consumers whose access a revert restores without a ban that they had: a restricting
+//! plugin of their own, or a group that is denied or has such a plugin.
+
+use std::collections::{BTreeSet, HashSet};
+
+use serde_json::Value;
+use uuid::Uuid;
+
+use super::lookback::{changed_since, last_stop};
+use super::read;
+use crate::admin::context::AdminContext;
+use crate::admin::response::AdminResponse;
+use crate::admin::usage;
+use crate::catalog::history::ChangedRow;
+use crate::catalog::{Catalog, Row};
+use crate::kit::auth::acl_group::AclGroup;
+use crate::model::{ConsumerGroupConsumer, PluginRow};
+use crate::plugins::plugin;
+
+/// The entities that the labels reveal.
+pub const REVEALED: &[&str] = &["consumers", "plugins", "acls", "consumer_groups"];
+
+/// Labels such as `consumer eve without group banned`. `draft` has the configuration with the
+/// reverted `rows`.
+pub async fn consumers(
+    draft: &AdminContext,
+    rows: &[ChangedRow],
+) -> Result<BTreeSet<String>, AdminResponse> {
+    let (catalog, rows) = (draft.catalog.load_full(), rows.to_vec());
+    let labels = read(draft, move |history| {
+        let mut labels = BTreeSet::new();
+        let admitted = admitted(&rows);
+        let first = admitted.first().map(|(row, _)| last_stop(history, *row));
+        let Some(stop) = first.transpose()?.flatten() else {
+            return Ok(labels);
+        };
+        let consumers: HashSet<Uuid> = admitted.into_iter().map(|(_, consumer)| consumer).collect();
+        let rules = BanRules::of(&catalog);
+        for entity in ["plugins", "acls", "consumer_group_consumers"] {
+            changed_since(history, entity, stop, |_, row| {
+                if let Some(former) = row.before
+                    && let Some(consumer) = consumer_of(&former).filter(|id| consumers.contains(id))
+                {
+                    labels.extend(rules.label_if_lost(consumer, &former));
+                }
+            })?;
+        }
+        Ok(labels)
+    });
+    labels.await
+}
+
+/// The IDs of the restored consumers and credentials, each with that of its consumer.
+fn admitted(rows: &[ChangedRow]) -> Vec<(Uuid, Uuid)> {
+    let credentials = Vec::from_iter(usage::credentials().map(|entity| entity.name));
+    let admitted = rows.iter().filter_map(|row| match row.entity.name {
+        "consumers" if row.before.is_none() => Some((row.id, row.id)),
+        name if credentials.contains(&name) => Some((row.id, consumer_of(row.after.as_ref()?)?)),
+        _ => None,
+    });
+    admitted.collect()
+}
+
+fn consumer_of(row: &Row) -> Option<Uuid> {
+    let mut parents = row.parents().into_iter();
+    parents.find_map(|(entity, id)| (entity == "consumers").then_some(id))
+}
+
+fn restricts(row: &PluginRow) -> bool {
+    row.enabled && plugin(&row.name).is_some_and(|kind| kind.restricts_access())
+}
+
+/// Tells which plugins and memberships are bans.
+struct BanRules<'a> {
+    catalog: &'a Catalog,
+    /// The groups in the `deny` lists of `acl`.
+    denied: HashSet<String>,
+    /// The consumer groups with a restricting plugin.
+    restricted: HashSet<Uuid>,
+}
+
+impl<'a> BanRules<'a> {
+    fn of(catalog: &'a Catalog) -> Self {
+        let (mut denied, mut restricted) = (HashSet::new(), HashSet::new());
+        let plugins = catalog
+            .rows("plugins")
+            .filter_map(|row| row.typed::<PluginRow>());
+        for row in plugins.filter(|row| restricts(row)) {
+            restricted.extend(row.consumer_group.map(|group| group.id));
+            if row.name == "acl"
+                && let Some(groups) = row.config["deny"].as_array()
+            {
+                denied.extend(groups.iter().filter_map(Value::as_str).map(str::to_owned));
+            }
+        }
+        Self {
+            catalog,
+            denied,
+            restricted,
+        }
+    }
+
+    /// `group banned` or `ip-restriction`. `None` if the row isn't a ban.
+    fn ban(&self, row: &Row) -> Option<String> {
+        let (group, is_restricted) = match row.schema.name {
+            "plugins" => {
+                let row = row.typed::<PluginRow>()?;
+                return restricts(&row).then(|| row.name.to_string());
+            }
+            "acls" => (row.typed::<AclGroup>()?.group.clone(), false),
+            _ => {
+                let id = row.typed::<ConsumerGroupConsumer>()?.consumer_group.id;
+                let name = self.catalog.get("consumer_groups", &id)?.name()?;
+                (name, self.restricted.contains(&id))
+            }
+        };
+        (is_restricted || self.denied.contains(&group)).then(|| format!("group {group}"))
+    }
+
+    fn label_if_lost(&self, consumer: Uuid, former: &Row) -> Option<String> {
+        let (ban, scope) = (self.ban(former)?, former.parents());
+        let mut present = self
+            .catalog
+            .children(former.schema.name, "consumer", consumer);
+        if present.any(|row| row.parents() == scope && self.ban(row).as_ref() == Some(&ban)) {
+            return None;
+        }
+        let name = self.catalog.get("consumers", &consumer)?.display_name();
+        let name = name.unwrap_or_else(|| consumer.to_string());
+        Some(format!("consumer {name} without {ban}"))
+    }
+}
