@@ -144,7 +144,8 @@
       pending.size ? `This discards ${count(pending.size, "change")} not applied yet.` : "",
       isEdited() ? "This discards your edits on this page." : "",
     ];
-    if (await accepted("Sign out", effects.filter(Boolean))) await signOut().catch(sayError);
+    if (!(await accepted("Sign out", effects.filter(Boolean)))) return;
+    await signOut().catch(({ message }) => sayError(`You may still be signed in. ${message}`));
   }
 
   // the menu of phones closes when another page opens

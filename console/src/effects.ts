@@ -104,7 +104,7 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
 }
 
 /** Says which restrictions are deleted, disabled or narrowed while what they protect stays. */
-function unrestricted({ lifted_restrictions: names = [] }: DryRun): string {
+function liftedRestrictions({ lifted_restrictions: names = [] }: DryRun): string {
   if (!names.length) return "";
   return `This can let in requests that are now rejected by ${listed(names)}.`;
 }
@@ -342,7 +342,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
   const texts = await Promise.all([
     lockedOut(rows),
     activated(tried),
-    unrestricted(tried),
+    liftedRestrictions(tried),
     moreCredentials(tried),
     lostRequests(rows.filter((row: Row) => row.entity !== "routes" || !isMoved(row))),
     drained(rows),

@@ -24,7 +24,9 @@ function loadYaml(text: string): unknown {
     return load(text);
   } catch (error) {
     const { reason, mark } = error as Row;
-    throw mark ? new Error(`Line ${mark.line + 1}, column ${mark.column + 1}: ${reason}`) : error;
+    if (!mark) throw error;
+    const hint = /\balias\b/.test(reason) ? ". Put values that start with * in quotes." : "";
+    throw new Error(`Line ${mark.line + 1}, column ${mark.column + 1}: ${reason}${hint}`);
   }
 }
 

@@ -408,3 +408,53 @@ test("YAML has the names of other entities, and takes old names of fields", asyn
   assert.deepEqual([service.id, config.redis.host], [second.id, "redis.test"]);
   await close(page);
 });
+
+test("a form with input that it can't read copies nothing", async () => {
+  const { id } = await node.add("/services", { name: "typo", host: "a.test" });
+  const page = await open(browser, node, "/create/plugins/key-auth");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  const clipboard = () => page.evaluate(() => navigator.clipboard.readText());
+  async function assertRefused(...names) {
+    await page.evaluate(() => navigator.clipboard.writeText("unchanged"));
+    for (const name of ["Copy as curl", "Copy for decK", ...names]) {
+      await page.getByRole("button", { name }).click();
+      await page.getByRole("button", { name }).waitFor({ state: "hidden" });
+      assert.equal(await clipboard(), "unchanged", name);
+      assert.equal(await page.locator(":focus").getAttribute("aria-invalid"), "true");
+    }
+  }
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = page.getByLabel("The plugin as YAML");
+  await text.fill("service: typo\nconfig: { key_name: [key] }");
+  await assertRefused();
+  await text.fill("service: typo\nconfig: { key_names: [key] }");
+  await page.getByRole("button", { name: "Copy as curl" }).click();
+  await page.getByRole("button", { name: "Copied" }).waitFor();
+  const [, body] = (await clipboard()).match(/-d '(.*)'/);
+  assert.deepEqual((await node.add("/plugins", JSON.parse(body))).service, { id });
+
+  await page.goto(new URL("/services/typo/edit", page.url()).href);
+  await page.locator("[id='entity.port']").fill("80a");
+  await assertRefused("Copy as link");
+
+  await page.goto(new URL("/new", page.url()).href);
+  await page.locator("form input").first().fill("http://127.0.0.1:1");
+  await page.getByLabel("Requests", { exact: true }).fill("10k");
+  await assertRefused();
+  await close(page);
+});
+
+test("a wildcard origin becomes a pattern that matches only its subdomains", async () => {
+  await node.add("/routes", { name: "origins", paths: ["/origins"] });
+  const config = { origins: ["https://*.x.test"] };
+  const { id } = await node.add("/routes/origins/plugins", { name: "cors", config });
+  const page = await open(browser, node, `/plugins/${id}/edit`);
+  await page.getByRole("button", { name: "Convert it" }).click();
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByRole("button", { name: "Undo" }).waitFor();
+  for (const origin of ["https://a.x.test", "https://ax.test", "https://a.x.test.evil.test"]) {
+    const { headers } = await fetch(`${node.proxy}/origins`, { headers: { origin } });
+    assert.equal(headers.has("access-control-allow-origin"), origin === "https://a.x.test", origin);
+  }
+  await close(page);
+});

@@ -1,6 +1,7 @@
 //! The node, as endpoints see it.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -76,6 +77,7 @@ pub struct NodeIdentity {
     pub configuration: Arc<ArcSwap<Value>>,
     /// The certificates in the settings, as last loaded. Their files may have changed since.
     pub certificates: Arc<ArcSwap<Vec<SettingCertificate>>>,
+    pub last_reload_failed: Arc<AtomicBool>,
 }
 
 impl NodeIdentity {
@@ -85,6 +87,7 @@ impl NodeIdentity {
             hostname: crate::services::hostname(),
             configuration: Arc::new(ArcSwap::from_pointee(configuration(settings))),
             certificates: Arc::new(ArcSwap::from_pointee(settings.certificates())),
+            last_reload_failed: Arc::default(),
         }
     }
 

@@ -38,6 +38,10 @@ pub struct AddressHealth {
 }
 
 impl AddressHealth {
+    pub fn is_available(&self) -> bool {
+        matches!(self.state, TargetState::Healthy | TargetState::ChecksOff)
+    }
+
     /// When it last became healthy or unhealthy, in milliseconds since the Unix epoch.
     pub fn since(&self) -> Option<u64> {
         self.transitions.last().map(|transition| transition.at)
@@ -95,7 +99,7 @@ pub fn weights<'a>(addresses: impl Iterator<Item = &'a AddressHealth>) -> Value 
     let (mut total, mut available) = (0, 0);
     for address in addresses {
         total += address.weight;
-        if matches!(address.state, TargetState::Healthy | TargetState::ChecksOff) {
+        if address.is_available() {
             available += address.weight;
         }
     }

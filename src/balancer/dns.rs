@@ -128,6 +128,15 @@ pub enum DnsError {
 }
 
 impl DnsError {
+    /// The error in plain words, where Kong's message isn't required.
+    pub fn explanation(&self) -> String {
+        match self {
+            Self::NameError => "the host name doesn't exist in DNS".to_owned(),
+            Self::Empty => "the host name has no address in DNS".to_owned(),
+            Self::Failed(_) | Self::Busy => format!("the host name can't be resolved ({self})"),
+        }
+    }
+
     /// The response's status and message if a request needs the name.
     pub fn response(&self) -> (u16, &'static str) {
         match self {

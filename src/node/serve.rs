@@ -1,6 +1,7 @@
 //! Runs a node that has started: handles signals and reload requests, and shuts it down.
 
 use std::io::IsTerminal;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -55,6 +56,8 @@ impl Node {
             });
             reopen_logs(&self.services);
             let outcome = self.reload(file, &environment).await;
+            let failed = &self.admin.node.last_reload_failed;
+            failed.store(outcome.is_err(), Ordering::Relaxed);
             match &outcome {
                 Ok(_) => tracing::info!("reloaded settings and certificates"),
                 Err(error) => {

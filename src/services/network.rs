@@ -61,7 +61,7 @@ impl Network {
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<SocketAddr> {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let resolved = self.options()?.resolver.resolve(host).await;
-        let resolved = resolved.map_err(|error| io::Error::other(error.to_string()))?;
+        let resolved = resolved.map_err(io::Error::other)?;
         resolved
             .next(port)
             .ok_or_else(|| io::Error::other("the name has no address"))

@@ -122,7 +122,7 @@ impl AddressSelection {
             }
             Destination::Name(resolver) => match resolver.preview(host) {
                 None => preview.addresses = vec![format!("{host}:{port}")],
-                Some(Err(error)) => preview.problem = Some(error.to_string()),
+                Some(Err(error)) => preview.problem = Some(error.explanation()),
                 Some(Ok(resolved)) => {
                     for record in &resolved.records {
                         let port = record.port.unwrap_or(port);

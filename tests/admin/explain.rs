@@ -1,4 +1,4 @@
-//! `/explain`, `/routes/{route}/effective` and `/reachability`: what would happen to a request.
+//! `/explain` and `/routes/{route}/effective`: what would happen to a request.
 
 use serde_json::{Value, json};
 
@@ -346,30 +346,6 @@ fn the_command_prints_an_explanation() {
         "{}",
         done.stderr
     );
-}
-
-#[test]
-fn the_node_says_whether_it_can_connect_to_a_new_service() {
-    let upstream = Upstream::start("hello");
-    let node = Node::start(&[]);
-    let service = json!({"url": upstream.url()});
-    let found = node.admin.post("/reachability", service).expect(200);
-    assert_eq!(
-        (&found["reachable"], &found["problem"]),
-        (&json!(true), &json!(null))
-    );
-    assert_eq!(upstream.count(), 0, "no request is sent");
-    let closed = json!({"url": "http://127.0.0.1:1"});
-    let found = node.admin.post("/reachability", closed).expect(200);
-    assert_eq!(found["problem"], "port 1 refuses connections");
-    node.admin.add("/upstreams", json!({"name": "pool"}));
-    let empty = json!({"url": "http://pool"});
-    let found = node.admin.post("/reachability", empty).expect(200);
-    assert_eq!(found["problem"], "the upstream pool has no healthy target");
-    node.admin
-        .post("/reachability", json!({"url": "nothing"}))
-        .expect(400);
-    assert_eq!(node.admin.get("/services").expect(200)["data"], json!([]));
 }
 
 #[test]

@@ -25,6 +25,7 @@ mod node_endpoints;
 mod openapi;
 mod partial_reverts;
 mod plugin_endpoints;
+mod reachability;
 mod regained_access;
 mod requests;
 mod reverted_tokens;

@@ -259,3 +259,35 @@ fn a_dry_run_names_the_bans_that_a_restored_key_escapes() {
     let lost = lost.map(|ban| format!("consumer eve without {ban}"));
     assert_eq!(warning(&format!("{revert}&only={}", id(&key))), json!(lost));
 }
+
+#[test]
+fn a_dry_run_names_bans_that_were_loosened_or_deleted_with_their_plugin() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    let acl = json!({"name": "acl", "instance_name": "acl", "config": {"deny": ["bad"]}});
+    admin.add("/plugins", acl);
+    admin.add("/consumers", json!({"username": "eve"}));
+    admin.add("/consumers/eve/acls", json!({"group": "bad"}));
+    let key = admin.add("/consumers/eve/key-auth", json!({"key": "k"}));
+    let office = |allow: &str| {
+        let config = json!({"allow": [allow]});
+        json!({"name": "ip-restriction", "instance_name": "office", "config": config})
+    };
+    admin.add("/consumers/eve/plugins", office("10.0.0.1"));
+    let all = ["/key-auths/k", "/consumers/eve/acls/bad", "/plugins/acl"];
+    let revert = format!(
+        "{}?dry_run=1&only={}",
+        delete_together(&node, &all),
+        id(&key)
+    );
+    admin
+        .patch("/plugins/office", office("0.0.0.0/0"))
+        .expect(200);
+    assert_eq!(
+        admin.post(&revert, json!({})).expect(200)["restored_unrestricted"],
+        json!([
+            "consumer eve with a different ip-restriction",
+            "consumer eve without group bad"
+        ])
+    );
+}

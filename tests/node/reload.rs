@@ -319,3 +319,18 @@ fn a_reload_names_settings_of_the_file_that_an_earlier_reload_overrides() {
         "values can be secret: {said}"
     );
 }
+
+#[test]
+fn a_failed_reload_is_an_alert_until_one_succeeds() {
+    let folder = Folder::create();
+    let valid = "_format_version: '3.0'";
+    let file = folder.write("kong.yml", valid);
+    let node = Node::start(&[("database", "off"), ("declarative_config", &file)]);
+    let has_alert = || node.admin.get("/alerts").expect(200)["data"][0]["rule"] == "reload";
+    folder.write("kong.yml", "{invalid");
+    troop(&["reload", "-p", node.prefix_text()], &[]);
+    wait_for("the alert", has_alert);
+    folder.write("kong.yml", valid);
+    node.reload();
+    wait_for("the end of the alert", || !has_alert());
+}

@@ -156,6 +156,7 @@ pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<Adm
             hostname: "node.test".to_owned(),
             configuration: Arc::new(ArcSwap::from_pointee(json!({"pg_password": "******"}))),
             certificates: Arc::default(),
+            last_reload_failed: Arc::default(),
         },
         options,
         plugins: PLUGINS.iter().collect(),

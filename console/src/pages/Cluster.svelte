@@ -179,7 +179,7 @@
 <Top title={isClustered ? "Cluster" : "Node"}>
   {#if isClustered}<Range />{/if}
 </Top>
-<NodeProblems rules={["redis", "logs", "store", "lag"]} />
+<NodeProblems rules={["redis", "logs", "store", "lag", "reload"]} />
 {#if cluster?.quarantined.length}
   <p class="note warn gap-x">
     After crashes, {nodes.find(({ self }) => self)?.name} has quarantined

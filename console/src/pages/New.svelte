@@ -22,6 +22,7 @@
   import { ownName as nodeName } from "../live.svelte";
   import Copy from "../parts/Copy.svelte";
   import { entryOf } from "../parts/export";
+  import { focus } from "../parts/focus";
   import Icon from "../parts/Icon.svelte";
   import { mistakesOf } from "../parts/mistakes";
   import Status from "../parts/Status.svelte";
@@ -350,11 +351,14 @@
     return [result.results[1].body, response];
   }
 
+  /** Goes to a mistake that the gateway wouldn't reject, and returns whether there is one. */
+  function focusError(): boolean {
+    return (isUnsupported || !!limitProblem) && focus(form, "[aria-invalid=true]");
+  }
+
   async function create(event: Event) {
     event.preventDefault();
-    if (isSaving || created) return;
-    if (isUnsupported) return form.querySelector("input")?.focus();
-    if (limitProblem) return form.querySelector<HTMLElement>("[aria-label=Requests]")?.focus();
+    if (isSaving || created || focusError()) return;
     [isSaving, problem] = [true, null];
     try {
       const [route, response] = await save();
@@ -506,13 +510,15 @@
         <p class="note warn" role="status">{text}</p>
       {/each}
       <p class="hint" role="status">
-        {#if reached?.reachable}
+        {#if reached && !reached.problem}
           <span class="ok"><Icon name="check" /> Reachable</span>
-          {#if reached.milliseconds !== null}
-            · connected in {duration(reached.milliseconds)} from {nodeName()}
-          {/if}
+          · connected in {duration(reached.milliseconds)} from {nodeName()}
         {:else if reached}
-          <span class="warn"><Status is="warn" label="Warning" /> Not reachable</span> ·
+          <span class="warn">
+            <Status is="warn" label="Warning" />
+            {reached.reachable ? "Partly" : "Not"} reachable
+          </span>
+          ·
           {reached.problem}
         {/if}
       </p>
@@ -658,9 +664,10 @@
           <Copy
             label="Copy as curl"
             text={() => curl("POST", `${adminUrl()}/batch`, body, !!connection.user)}
+            {focusError}
           />
         {/if}
-        <Copy label="Copy for decK" text={forDeck} />
+        <Copy label="Copy for decK" text={forDeck} {focusError} />
       </div>
     </div>
     <div class="panel">
@@ -694,10 +701,10 @@
       </p>
     {/if}
     {#if created}
-      {const obstruction = $derived(reached && !reached.reachable ? reached.problem : "")}
+      {const obstruction = $derived(reached?.problem)}
       {const isRefused = $derived(!!refusal && !lacksCredential)}
       {const isPending = $derived(pending.affects(created.id))}
-      {const works = $derived(reached?.reachable && !rival && !isRefused && !lacksCredential)}
+      {const works = $derived(reached && !obstruction && !rival && !isRefused && !lacksCredential)}
       <div class={["note", obstruction || rival || isRefused ? "warn" : "ok"]} role="status">
         <p class="m">{name} is {isPending ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
@@ -709,7 +716,8 @@
           {:else if isRefused}
             A global plugin rejects the test request: {refusal}. Open the route to see its plugins.
           {:else if obstruction}
-            Requests fail until the service is reachable: {obstruction}
+            {#if reached?.reachable}Some requests may fail: {obstruction}
+            {:else}Requests fail until the service is reachable: {obstruction}{/if}
           {:else if !lacksCredential}
             {#if isPattern}Put a path that matches in the test request.
             {:else if reached && refusal === ""}Its server accepts connections. Send the test

@@ -47,6 +47,14 @@
   const NAME_AND_COMMA = /^[\p{L}\w .-]+,\S/u;
   /** Not the slashes of `https://`, while people type. */
   const FINAL_SLASH = /(?<=[^:/])\/+$/;
+  /** Not the comma of `{1,3}` in a regular expression. */
+  const SEPARATOR = /,(?!\d*\})(?=\s*\S)/;
+  const WILDCARD_ORIGIN = /^(https?:\/\/)?\*(\.[\w.:-]+)$/;
+
+  function originPattern(wildcard: string): string {
+    const [, scheme = "https://", domain] = wildcard.match(WILDCARD_ORIGIN)!;
+    return `${scheme}[\\w.-]+${domain.replaceAll(".", "\\.")}`;
+  }
 
   const isWrong = $derived(!!errors);
   const choices = $derived(optionsOf(field));
@@ -254,7 +262,7 @@
             isElement
             bind:value={value[at]}
           />
-          {#if field.comma_separated && typeof value[at] === "string" && /,\s*\S/.test(value[at])}
+          {#if field.comma_separated && typeof value[at] === "string" && SEPARATOR.test(value[at])}
             <p class="warn small">
               This is one value with a comma.
               <button type="button" class="link" onclick={() => split(at, value[at].split(","))}>
@@ -271,6 +279,17 @@
                 onclick={() => (value[at] = value[at].replace(FINAL_SLASH, ""))}
               >
                 Remove the slash
+              </button>
+            </p>
+          {:else if field.name === "origins" && WILDCARD_ORIGIN.test(value[at])}
+            <p class="warn small">
+              Subdomains need a regular expression.
+              <button
+                type="button"
+                class="link"
+                onclick={() => (value[at] = originPattern(value[at]))}
+              >
+                Convert it
               </button>
             </p>
           {/if}

@@ -2,14 +2,22 @@
   import { copy } from "../document";
 
   /** A button that copies a text, which is only made when it is needed. */
-  let { text, label }: { text: () => string; label: string } = $props();
+  interface Props {
+    text: () => string;
+    label: string;
+    /** Goes to input that the text would leave out, and returns whether there is any. */
+    focusError?: () => boolean;
+  }
+  let { text, label, focusError }: Props = $props();
   let result = $state("");
 
   async function run() {
-    result = await copy(text()).then(
-      () => "Copied",
-      () => "Copy failed",
-    );
+    result = focusError?.()
+      ? "Fix the error first"
+      : await copy(text()).then(
+          () => "Copied",
+          () => "Copy failed",
+        );
     setTimeout(() => (result = ""), 2000);
   }
 </script>

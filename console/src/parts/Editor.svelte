@@ -55,6 +55,7 @@
   import Diff from "./Diff.svelte";
   import FieldHint from "./FieldHint.svelte";
   import Fields from "./Fields.svelte";
+  import { focus } from "./focus";
   import HealthHints from "./HealthHints.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import LocalLimit from "./LocalLimit.svelte";
@@ -341,9 +342,10 @@
     return location.href.split("#")[0] + EDIT + encodeURIComponent(JSON.stringify(body));
   }
 
+  const pick = (next: typeof format) => focusUnreadable() || show(next);
+
   function show(next: typeof format) {
-    if ((textError || focusUnreadable()) && next !== format) return;
-    format = next;
+    [format, textError, unknownField] = [next, "", undefined];
     text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(named(visible));
     for (const own of [before, visible]) {
       for (const [field, name] of Object.entries(named(own))) {
@@ -404,17 +406,7 @@
 
   /** Goes to the first input whose text can't be saved, and returns whether there is one. */
   function focusUnreadable(): boolean {
-    return focus("[data-unreadable]");
-  }
-
-  function focus(selector: string): boolean {
-    const found = root?.querySelector<HTMLElement>(selector);
-    for (let fold = found; fold; fold = fold.parentElement) {
-      if (fold instanceof HTMLDetailsElement) fold.open = true;
-    }
-    found?.focus();
-    found?.scrollIntoView({ block: "center" });
-    return !!found;
+    return focus(root, "[data-unreadable]");
   }
 
   /** Replaces the names of other entities by their IDs. Unknown ones are errors of their fields. */
@@ -461,7 +453,7 @@
   }
 
   async function save(isMerged = false) {
-    if (isSaving || !isReady || textError || focusUnreadable()) return;
+    if (isSaving || !isReady || focusUnreadable()) return;
     isSaving = true;
     [errors, problem, clashes, holder] = [{}, null, [], null];
     try {
@@ -533,7 +525,7 @@
     const isUnique = error.body?.code === 5 && wrong;
     if (isUnique && plugin && !wrong.instance_name && (await findTwin())) {
       await tick();
-      return void focus(".note.twin");
+      return void focus(root, ".note.twin");
     }
     errors = isUnique
       ? Object.fromEntries(Object.keys(wrong).map((name) => [name, error.message]))
@@ -544,7 +536,7 @@
     problem = message || hint ? { message, hint } : null;
     if (isUnique) void findHolder(wrong);
     await tick();
-    if (!focus("[aria-invalid=true], [data-invalid]")) focus(".note.bad");
+    if (!focus(root, "[aria-invalid=true], [data-invalid]")) focus(root, ".note.bad");
   }
 
   /** Finds the plugin with the same name and scope, and returns whether there is one. */
@@ -637,6 +629,10 @@
   {#if clashes.length && format === "form"}<Clashes {clashes} bind:doc />{/if}
 {/snippet}
 
+{#snippet copier(label: string, text: () => string)}
+  <Copy {label} {text} focusError={focusUnreadable} />
+{/snippet}
+
 {#snippet hints()}
   {#if doc.healthchecks}<HealthHints checks={doc.healthchecks} />{/if}
   {#if knowsScope}<Mistakes schema={kind.schema} {plugin} {targets} row={whole} />{/if}
@@ -690,7 +686,7 @@
       {/if}
       <div class="seg" role="group" aria-label="Format">
         {#each ["form", "yaml", "json"] as const as each}
-          <button type="button" aria-pressed={format === each} onclick={() => show(each)}>
+          <button type="button" aria-pressed={format === each} onclick={() => pick(each)}>
             {each === "form" ? "Form" : each.toUpperCase()}
           </button>
         {/each}
@@ -736,6 +732,7 @@
           spellcheck="false"
           aria-label="The {kind.one} as {format.toUpperCase()}"
           aria-invalid={!!textError}
+          data-unreadable={textError || undefined}
           bind:value={text}
           oninput={readText}></textarea>
         {#if textError}<p class="err" role="alert">{textError}</p>{/if}
@@ -754,10 +751,10 @@
           <div class="head">
             <h2>{isNew ? `New ${kind.one}` : "Pending changes"}</h2>
             {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
-            <div class="end">
-              {#if !isDbless()}<Copy label="Copy as curl" text={forCurl} />{/if}
-              <Copy label="Copy for decK" text={forDeck} />
-            </div>
+            {#if isReady}<div class="end">
+                {#if !isDbless()}{@render copier("Copy as curl", forCurl)}{/if}
+                {@render copier("Copy for decK", forDeck)}
+              </div>{/if}
           </div>
           {#if targets.length}
             <p class="mid added-to">
@@ -773,6 +770,7 @@
           {:else}<p class="dim">
               {isNew ? "Only defaults so far" : "Nothing has changed yet"}
             </p>{/if}
+          {#if textError}<p class="warn spaced">Not updated until you fix the error</p>{/if}
         </section>
         <!-- the gateway would compare with the limit that is in effect -->
         {#if hasDryRun && knowsScope && !targets.length && !(id && pending.affects(id))}
@@ -787,8 +785,8 @@
         <Status is="bad" label="Error" />{count(invalid, "invalid field")}
       </span>
     {/if}
-    <span class="grow cut warn">{invalid ? "" : scopeWarning}</span>
-    {#if canShare}<Copy label="Copy as link" text={link} />{/if}
+    <span class="grow cut warn">{invalid || textError ? "" : scopeWarning}</span>
+    {#if canShare}{@render copier("Copy as link", link)}{/if}
     <button type="button" class="btn plain" onclick={discard}>
       {isEdited ? "Discard" : "Cancel"}
     </button>

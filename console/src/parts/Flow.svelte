@@ -122,7 +122,7 @@
       const own = alike.filter((request) => request.plugin === plugin);
       if (all && !alike.length && isFailure && !plugin) return [unexplained(all, true)];
       if (!own.length || !all) return [];
-      const weigh = scaleOf(alike, isFailure);
+      const weigh = alike.length < all ? scaleOf(alike, isFailure) : (some: Row[]) => some.length;
       const share = (requests: Row[]) => (weigh(requests) / weigh(alike)) * (all / total.requests);
       const usual = mostFrequent(own, "status");
       const [{ status, reason }] = mostFrequent(usual, "reason");

@@ -14,6 +14,7 @@
   /** How many certificates are tried with the key. */
   const MAX_CHAIN = 5;
 
+  let picker: HTMLInputElement;
   let dialog: HTMLDialogElement;
   let text = $state("");
   let next = $state.raw<Row | null>(null);
@@ -154,7 +155,10 @@
     <p class="mid">
       Choose the files of the certificate, its chain and its private key, or paste them.
     </p>
+    <p><button type="button" class="btn" onclick={() => picker.click()}>Choose files</button></p>
     <input
+      bind:this={picker}
+      hidden
       type="file"
       multiple
       accept=".pem,.crt,.cer,.key"

@@ -120,6 +120,8 @@ pub enum AlertRule {
     Quarantine,
     /// A node tells load balancers to send it no requests.
     Draining,
+    /// A node's last reload has failed.
+    Reload,
     /// A node can't use a Redis server that plugins use.
     Redis,
     /// A vault doesn't return secrets.
@@ -158,6 +160,7 @@ impl AlertRule {
             Self::Lag => "lag",
             Self::Quarantine => "quarantine",
             Self::Draining => "draining",
+            Self::Reload => "reload",
             Self::Redis => "redis",
             Self::Vault => "vault",
             Self::Logs => "logs",
@@ -482,6 +485,7 @@ async fn evaluate(
     alerts.extend(nodes::canaries(&catalog, &all.responses, known));
     alerts.extend(nodes::stores(&all.responses, known));
     alerts.extend(quarantine::alerts(&all.responses, known));
+    alerts.extend(nodes::reloads(&all.responses, known));
     alerts.extend(nodes::draining(&all.responses, known));
     alerts.extend(nodes::redis(&catalog, &all.responses, known));
     for (mut alert, worked) in nodes::vaults(&catalog, &all.responses, known) {

@@ -127,6 +127,20 @@ pub fn draining(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<A
     alerts.collect()
 }
 
+/// Nodes whose last reload has failed. The reason stays in the log, as it can quote their files.
+pub fn reloads(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Vec<Alert> {
+    let nodes = reports
+        .iter()
+        .filter(|(_, report)| report.last_reload_failed);
+    let alerts = nodes.map(|(node, _)| {
+        let mut alert = Alert::new(AlertRule::Reload, AlertEntity::node(node), known);
+        alert.message = format!("{} failed to reload", node.name);
+        alert.detail = Some("see its error log for the reason, then reload it again".to_owned());
+        alert
+    });
+    alerts.collect()
+}
+
 /// Canary releases that nodes have rolled back.
 pub fn canaries(
     catalog: &Catalog,

@@ -1,6 +1,7 @@
 //! What each node knows about current problems.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use prometheus::core::Collector;
 use schema::{EntityType, Value};
@@ -44,6 +45,8 @@ pub struct NodeReport {
     /// Whether the node tells load balancers to send it no requests.
     #[serde(default)]
     pub is_draining: bool,
+    #[serde(default)]
+    pub last_reload_failed: bool,
     /// All routes with recent requests.
     pub routes: Vec<(Uuid, RouteTraffic)>,
     /// Upstreams with unhealthy targets.
@@ -126,6 +129,7 @@ impl NodeQuery for ReportQuery {
             store_problem: store_problem(context),
             is_outdated: is_outdated(context),
             is_draining: context.running.readiness() == Readiness::Draining,
+            last_reload_failed: context.node.last_reload_failed.load(Ordering::Relaxed),
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),

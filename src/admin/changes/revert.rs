@@ -51,7 +51,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     // deleted rows that have expired since
     rows.retain(|row| row.before.is_some() || row.after.is_some());
     let restored = call.context.validate(|_, context| {
-        let restored = rows.into_iter().map(|row| current(row, context));
+        let restored = rows.into_iter().map(|row| revalidated(row, context));
         restored.collect::<Result<Vec<_>, _>>()
     });
     let mut rows = restored.await?;
@@ -74,7 +74,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     let mut origin = call.origin();
     origin.reverts = Some(found.id);
     origin.reverts_only = only;
-    // the guard of a user never allows this
+    // a user's own guard already rejects what `AccessGuard` does, even with `force`
     if !force {
         origin.guard.get_or_insert_with(|| Arc::new(AccessGuard));
     }
@@ -189,7 +189,7 @@ fn reversed(row: ChangedRow) -> ChangedRow {
 
 /// Validates a former version. The plugin may be disabled now, or an update of Troop may have added
 /// fields.
-fn current(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, WriteError> {
+fn revalidated(row: ChangedRow, context: &ValidationContext) -> Result<ChangedRow, WriteError> {
     let Some(former) = &row.after else {
         return Ok(row);
     };

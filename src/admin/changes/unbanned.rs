@@ -2,6 +2,7 @@
 //! plugin of their own, or a group that is denied or has such a plugin.
 
 use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
 
 use serde_json::Value;
 use uuid::Uuid;
@@ -16,6 +17,7 @@ use crate::catalog::{Catalog, Row};
 use crate::kit::auth::acl_group::AclGroup;
 use crate::model::{ConsumerGroupConsumer, PluginRow};
 use crate::plugins::plugin;
+use crate::snapshot::access_change::may_admit_more;
 
 /// The entities that the labels reveal.
 pub const REVEALED: &[&str] = &["consumers", "plugins", "acls", "consumer_groups"];
@@ -28,24 +30,27 @@ pub async fn consumers(
 ) -> Result<BTreeSet<String>, AdminResponse> {
     let (catalog, rows) = (draft.catalog.load_full(), rows.to_vec());
     let labels = read(draft, move |history| {
-        let mut labels = BTreeSet::new();
         let admitted = admitted(&rows);
         let first = admitted.first().map(|(row, _)| last_stop(history, *row));
         let Some(stop) = first.transpose()?.flatten() else {
-            return Ok(labels);
+            return Ok(BTreeSet::new());
         };
         let consumers: HashSet<Uuid> = admitted.into_iter().map(|(_, consumer)| consumer).collect();
-        let rules = BanRules::of(&catalog);
+        let admitted_owner = |row: &Row| consumer_of(row).filter(|id| consumers.contains(id));
+        let mut former = Vec::new();
         for entity in ["plugins", "acls", "consumer_group_consumers"] {
             changed_since(history, entity, stop, |_, row| {
-                if let Some(former) = row.before
-                    && let Some(consumer) = consumer_of(&former).filter(|id| consumers.contains(id))
-                {
-                    labels.extend(rules.label_if_lost(consumer, &former));
-                }
+                former.extend(
+                    row.before
+                        .filter(|row| restriction(row).is_some() || admitted_owner(row).is_some()),
+                );
             })?;
         }
-        Ok(labels)
+        let rules = BanRules::of(&catalog, &former);
+        let labels = former
+            .iter()
+            .filter_map(|row| rules.label_if_lost(admitted_owner(row)?, row));
+        Ok(labels.collect())
     });
     labels.await
 }
@@ -66,11 +71,13 @@ fn consumer_of(row: &Row) -> Option<Uuid> {
     parents.find_map(|(entity, id)| (entity == "consumers").then_some(id))
 }
 
-fn restricts(row: &PluginRow) -> bool {
-    row.enabled && plugin(&row.name).is_some_and(|kind| kind.restricts_access())
+/// The row as a plugin, if it is an enabled one that restricts access.
+fn restriction(row: &Row) -> Option<Arc<PluginRow>> {
+    let row = row.typed::<PluginRow>()?;
+    (row.enabled && plugin(&row.name)?.restricts_access()).then_some(row)
 }
 
-/// Tells which plugins and memberships are bans.
+/// Tells which plugins and memberships are or were bans.
 struct BanRules<'a> {
     catalog: &'a Catalog,
     /// The groups in the `deny` lists of `acl`.
@@ -80,12 +87,10 @@ struct BanRules<'a> {
 }
 
 impl<'a> BanRules<'a> {
-    fn of(catalog: &'a Catalog) -> Self {
+    fn of(catalog: &'a Catalog, former: &[Arc<Row>]) -> Self {
         let (mut denied, mut restricted) = (HashSet::new(), HashSet::new());
-        let plugins = catalog
-            .rows("plugins")
-            .filter_map(|row| row.typed::<PluginRow>());
-        for row in plugins.filter(|row| restricts(row)) {
+        let rows = catalog.rows("plugins").chain(former);
+        for row in rows.filter_map(|row| restriction(row)) {
             restricted.extend(row.consumer_group.map(|group| group.id));
             if row.name == "acl"
                 && let Some(groups) = row.config["deny"].as_array()
@@ -103,10 +108,7 @@ impl<'a> BanRules<'a> {
     /// `group banned` or `ip-restriction`. `None` if the row isn't a ban.
     fn ban(&self, row: &Row) -> Option<String> {
         let (group, is_restricted) = match row.schema.name {
-            "plugins" => {
-                let row = row.typed::<PluginRow>()?;
-                return restricts(&row).then(|| row.name.to_string());
-            }
+            "plugins" => return Some(restriction(row)?.name.to_string()),
             "acls" => (row.typed::<AclGroup>()?.group.clone(), false),
             _ => {
                 let id = row.typed::<ConsumerGroupConsumer>()?.consumer_group.id;
@@ -122,11 +124,17 @@ impl<'a> BanRules<'a> {
         let mut present = self
             .catalog
             .children(former.schema.name, "consumer", consumer);
-        if present.any(|row| row.parents() == scope && self.ban(row).as_ref() == Some(&ban)) {
-            return None;
-        }
+        let same =
+            present.find(|row| row.parents() == scope && self.ban(row).as_ref() == Some(&ban));
+        let how = match same {
+            None => "without",
+            Some(same) => {
+                let (was, is) = (restriction(former)?, restriction(same)?);
+                may_admit_more(&was.config, &is.config).then_some("with a different")?
+            }
+        };
         let name = self.catalog.get("consumers", &consumer)?.display_name();
         let name = name.unwrap_or_else(|| consumer.to_string());
-        Some(format!("consumer {name} without {ban}"))
+        Some(format!("consumer {name} {how} {ban}"))
     }
 }

@@ -4,21 +4,26 @@
 //! the same way. So nobody can find out more about the network than by creating services. Few
 //! connections per minute and their log messages keep this from being a faster way to scan it.
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use actix_web::http::Method;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::admin::context::AdminContext;
 use crate::admin::draft::DraftNode;
 use crate::admin::minute_limit::MinuteLimit;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{Endpoint, EndpointTable, handler};
-use crate::model::Service;
+use crate::balancer::DnsError;
+use crate::http::host::split_port;
+use crate::model::{Service, Upstream};
 use crate::services::counters::Moment;
 use crate::services::network::{Network, TlsServer};
 
@@ -29,8 +34,10 @@ const CHECKED: MinuteLimit = MinuteLimit {
     message: "too many services checked within a minute; try again later",
     max: 60,
 };
-/// How many connections are tried at the same time. Others are rejected.
-static CONNECTIONS: Semaphore = Semaphore::const_new(8);
+/// How many addresses of an upstream are checked.
+const MAX_TARGETS: usize = 16;
+/// How many services are checked at the same time. Others are rejected.
+static RUNNING: Semaphore = Semaphore::const_new(8);
 
 /// `table` must already have the endpoints of services.
 pub fn endpoints(table: &mut EndpointTable) {
@@ -59,11 +66,19 @@ async fn check(mut call: AdminRequest, services: Endpoint) -> AdminResult {
     let service = created.filter_map(|row| row.typed::<Service>()).next();
     let service = service.ok_or_else(AdminResponse::unexpected)?;
     let host: &str = &service.host;
-    if let Some(upstream) = draft.context.catalog.load().find("upstreams", "name", host) {
-        let health = context.health.balancer(upstream.id);
-        let problem = (!health.is_some_and(|health| health.healthy))
-            .then(|| format!("the upstream {host} has no healthy target"));
-        return Ok(outcome(problem, None));
+    let catalog = draft.context.catalog.load_full();
+    let upstream = catalog.find("upstreams", "name", host);
+    let servers = match upstream.and_then(|row| row.typed::<Upstream>()) {
+        Some(upstream) => targets(&context, &upstream),
+        None => vec![CheckedServer {
+            host: host.to_owned(),
+            port: service.port,
+            name: host.to_owned(),
+        }],
+    };
+    if servers.is_empty() {
+        let problem = format!("the upstream {host} has no healthy target");
+        return Ok(outcome(false, Some(problem), None));
     }
     if service.protocol == "udp" {
         let message = "services with the protocol udp have no connections to check";
@@ -78,50 +93,98 @@ async fn check(mut call: AdminRequest, services: Endpoint) -> AdminResult {
         port = service.port,
         "connecting to a service that may be created"
     );
-    let Ok(_permit) = CONNECTIONS.try_acquire() else {
+    let Ok(_permit) = RUNNING.try_acquire() else {
         let message = "too many connections are being checked; try again";
         return Err(AdminResponse::message(429, message));
     };
     let start = Instant::now();
-    let problem = match timeout(TIMEOUT, connect(&context.services.network, &service)).await {
-        Ok(Ok(())) => None,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            Some(format!("port {} refuses connections", service.port))
-        }
-        Ok(Err(error)) if is_not_tls(&error) => Some(format!(
-            "port {} doesn't use TLS; try http://",
-            service.port
-        )),
-        Ok(Err(error)) => Some(error.to_string()),
-        Err(_) => Some(format!("no connection within {} s", TIMEOUT.as_secs())),
-    };
-    Ok(outcome(problem, Some(start.elapsed())))
-}
-
-/// Opens a connection and closes it again. For protocols with TLS, includes the handshake.
-async fn connect(network: &Network, service: &Service) -> io::Result<()> {
-    let address = network.resolve(&service.host, service.port).await?;
     let has_tls = matches!(&*service.protocol, "https" | "grpcs" | "tls");
-    let tls = has_tls.then(|| TlsServer {
-        name: service.host.trim_matches(['[', ']']).to_owned(),
-        verify: false,
+    let checks = servers
+        .iter()
+        .map(|server| server.problem(&context.services.network, has_tls));
+    let problems = Vec::from_iter(join_all(checks).await.into_iter().flatten());
+    let (failed, checked) = (problems.len(), servers.len());
+    // without addresses, as the user may not be allowed to read targets
+    let problem = problems.into_iter().next().map(|reason| match upstream {
+        None => reason,
+        Some(_) if checked == 1 => format!("the target of {host} failed: {reason}"),
+        Some(_) => format!("{failed} of {checked} checked targets failed: {reason}"),
     });
-    let ip = address.ip().to_string();
-    network
-        .connect(&ip, address.port(), tls.as_ref())
-        .await
-        .map(drop)
+    Ok(outcome(failed < checked, problem, Some(start.elapsed())))
 }
 
-fn is_not_tls(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(rustls::Error::InvalidMessage(_)))
+/// The first addresses that get requests. Without health checks, that includes dead ones.
+fn targets(context: &AdminContext, upstream: &Upstream) -> Vec<CheckedServer> {
+    let balancer = context
+        .health
+        .balancer(upstream.id)
+        .filter(|balancer| balancer.healthy);
+    let mut servers = Vec::new();
+    for target in balancer.iter().flat_map(|balancer| &balancer.hosts) {
+        let name = upstream
+            .host_header
+            .as_deref()
+            .map_or(&*target.host, |header| split_port(header).0);
+        let used = target
+            .addresses
+            .iter()
+            .filter(|address| address.is_available() && address.weight > 0);
+        servers.extend(used.map(|address| CheckedServer {
+            host: address.ip.clone(),
+            port: address.port,
+            name: name.to_owned(),
+        }));
+    }
+    servers.truncate(MAX_TARGETS);
+    servers
 }
 
-fn outcome(problem: Option<String>, took: Option<Duration>) -> AdminResponse {
+/// A service's host, or an address of its upstream.
+struct CheckedServer {
+    host: String,
+    port: u16,
+    /// The name for SNI.
+    name: String,
+}
+
+impl CheckedServer {
+    /// Why the node can't connect, if it can't.
+    async fn problem(&self, network: &Network, has_tls: bool) -> Option<String> {
+        let port = self.port;
+        let Ok(result) = timeout(TIMEOUT, self.connect(network, has_tls)).await else {
+            return Some(format!("no connection within {} s", TIMEOUT.as_secs()));
+        };
+        let error = result.err()?;
+        Some(if error.kind() == io::ErrorKind::ConnectionRefused {
+            format!("port {port} refuses connections")
+        } else if let Some(rustls::Error::InvalidMessage(_)) = cause(&error) {
+            format!("port {port} doesn't use TLS; try http://")
+        } else {
+            cause(&error).map_or_else(|| error.to_string(), DnsError::explanation)
+        })
+    }
+
+    /// Opens a connection, including any TLS handshake, and closes it again.
+    async fn connect(&self, network: &Network, has_tls: bool) -> io::Result<()> {
+        let tls = has_tls.then(|| TlsServer {
+            name: self.name.trim_matches(['[', ']']).to_owned(),
+            verify: false,
+        });
+        network
+            .connect(&self.host, self.port, tls.as_ref())
+            .await
+            .map(drop)
+    }
+}
+
+fn cause<E: Error + 'static>(error: &io::Error) -> Option<&E> {
+    error.get_ref()?.downcast_ref()
+}
+
+fn outcome(is_reachable: bool, problem: Option<String>, took: Option<Duration>) -> AdminResponse {
     let milliseconds = took.map_or(Value::Null, |took| (took.as_millis() as u64).into());
     AdminResponse::ok(&json!({
-        "reachable": problem.is_none(),
+        "reachable": is_reachable,
         "problem": problem,
         "milliseconds": milliseconds,
     }))
