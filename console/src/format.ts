@@ -138,22 +138,6 @@ export function capitalized(text: string): string {
 /** Certificates and credentials expire soon if fewer days than this are left. */
 export const SOON = 30;
 
-/** How long a certificate is valid. */
-export function expiry(certificate: Row): {
-  is: "bad" | "warn" | "ok" | "off";
-  label: string;
-  days: number;
-} {
-  const days = Math.floor((certificate.details?.not_after - Date.now() / 1000) / DAY);
-  if (Number.isNaN(days)) return { is: "off", label: "in a vault", days };
-  if (days < 0) return { is: "bad", label: "expired", days };
-  if (certificate.details.not_before > Date.now() / 1000)
-    return { is: "warn", label: "not valid yet", days };
-  return days < SOON
-    ? { is: "warn", label: "expires soon", days }
-    : { is: "ok", label: "valid", days };
-}
-
 /** The rows that have the most frequent value of a field. */
 export function mostFrequent(rows: Row[], field: string): Row[] {
   const groups = [...Map.groupBy(rows, (row) => row[field]).values()];

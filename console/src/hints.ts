@@ -28,6 +28,15 @@ export function probesHttp(active?: Row): boolean {
   return ["http", "https"].includes(active?.type);
 }
 
+/** Whether health checks mark a target unhealthy if it refuses connections. */
+export function findsDeadTargets(checks?: Row): boolean {
+  const { active, passive } = checks ?? {};
+  return !!(
+    passive?.unhealthy?.tcp_failures ||
+    (active?.healthy?.interval && active.unhealthy?.tcp_failures)
+  );
+}
+
 /**
  * Why health checks never mark a target unhealthy, or never healthy again. The rules are those of
  * `actors/health_checker.rs`. `recovery` is the node's `passive_recovery_interval`.
@@ -54,8 +63,9 @@ export function healthHints({ active, passive }: Row, recovery = 0): string[] {
   const hints = [];
   if (shouldMark && toMark.length) {
     hints.push(`Active checks never mark a target unhealthy. Set ${toMark.join(" and ")} above 0.`);
-  } else if (shouldMark && !unhealthy.tcp_failures && !passive?.unhealthy?.tcp_failures) {
-    hints.push("Failed connections don't count. Set active.unhealthy.tcp_failures above 0.");
+  } else if ((shouldMark || passiveMarks) && !findsDeadTargets({ active, passive })) {
+    const kind = shouldMark ? "active" : "passive";
+    hints.push(`Failed connections don't count. Set ${kind}.unhealthy.tcp_failures above 0.`);
   }
   if (toRecover.length && (passiveMarks ? !(recovery > 0) : shouldMark)) {
     hints.push(

@@ -458,3 +458,48 @@ test("a wildcard origin becomes a pattern that matches only its subdomains", asy
   }
   await close(page);
 });
+
+test("a typed URL keeps the path, and is only saved after its fields were shown", async () => {
+  await node.add("/services", { name: "typed", url: "http://a.test:81/v1" });
+  const page = await open(browser, node, "/services/typed/edit");
+  await page.locator("[id='entity.host']").fill("http://b.test");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("Not saved yet").waitFor();
+  await save(page);
+  const { host, port, path } = await node.get("/services/typed");
+  assert.deepEqual([host, port, path], ["b.test", 80, "/v1"]);
+  await close(page);
+});
+
+test("pasted lines aren't joined", async () => {
+  await node.add("/routes", { name: "lines", paths: ["/old"] });
+  const page = await open(browser, node, "/routes/lines/edit");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  async function pasteOver(id) {
+    await page.evaluate(() => navigator.clipboard.writeText("/a\n/b"));
+    await page.locator(`[id='${id}']`).selectText();
+    await page.keyboard.press("Control+v");
+  }
+  await pasteOver("entity.paths-0");
+  assert.deepEqual((await copiedForDeck(page)).routes[0].paths, ["/a", "/b"]);
+  const plugin = { name: "request-termination", config: { message: "old" } };
+  const { id } = await node.add("/routes/lines/plugins", plugin);
+  await page.goto(`${node.console}/plugins/${id}/edit`);
+  await pasteOver("config.message");
+  assert.equal((await copiedForDeck(page)).plugins[0].config.message, "/a\n/b");
+  await close(page);
+});
+
+test("copies for decK neither extend a key's life nor add a group", async () => {
+  await node.add("/consumers", { username: "temp" });
+  await node.add("/consumers/temp/acls", { group: "readers" });
+  const { id } = await node.add("/consumers/temp/key-auth", { ttl: 900 });
+  const page = await open(browser, node, `/edit/key-auth/${id}?consumers=temp`);
+  assert.ok((await copiedForDeck(page)).consumers[0].keyauth_credentials[0].ttl <= 900);
+  await page.goto(`${node.console}/new`);
+  await page.getByRole("textbox", { name: "group" }).fill("admins, readers");
+  await page.getByRole("textbox", { name: "First consumer" }).fill("temp");
+  await page.getByText("temp in admins").waitFor({ state: "hidden" });
+  assert.equal((await copiedForDeck(page)).consumers[0].acls, undefined);
+  await close(page);
+});

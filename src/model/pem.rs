@@ -165,6 +165,9 @@ pub struct CertificateSummary {
     /// Seconds since the Unix epoch.
     not_before: i64,
     pub not_after: i64,
+    /// Set for a leaf if a certificate of its chain expires earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chain_not_after: Option<i64>,
     /// Whether the issuer is the subject itself.
     self_signed: bool,
     /// Hexadecimal bytes, separated by colons.
@@ -215,7 +218,13 @@ fn summary(pem: &str) -> Option<CertificateSummary> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.iter().flat_map(|names| &names.value.general_names);
     let key = certificate.public_key();
+    let not_after = certificate.validity().not_after.timestamp();
+    let chain = list.iter().skip(1).filter_map(|der| parse(der).ok());
+    let chain_end = chain
+        .map(|issuer| issuer.validity().not_after.timestamp())
+        .min();
     Some(CertificateSummary {
+        chain_not_after: chain_end.filter(|end| *end < not_after),
         subject: common_name(certificate.subject()),
         issuer: common_name(certificate.issuer()),
         names: names
@@ -234,7 +243,7 @@ fn summary(pem: &str) -> Option<CertificateSummary> {
             _ => "other".to_owned(),
         },
         not_before: certificate.validity().not_before.timestamp(),
-        not_after: certificate.validity().not_after.timestamp(),
+        not_after,
         self_signed: certificate.subject().as_raw() == certificate.issuer().as_raw(),
         serial: certificate.raw_serial_as_string(),
         fingerprint: digest.collect(),

@@ -234,7 +234,7 @@
     return result;
   });
 
-  const canExport = $derived(found.length > 0 || !!next);
+  const canExport = $derived(!showsConflicts && (found.length > 0 || !!next));
   async function exportCsv() {
     const [, , has, own = ""] = view;
     const loaded = await all(matching + own).catch(sayError);

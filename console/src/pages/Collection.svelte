@@ -7,7 +7,6 @@
     date,
     DAY,
     elapsed,
-    expiry,
     hoursAgo,
     isBelowThreshold,
     nameOf,
@@ -18,6 +17,7 @@
     utc,
     utcHour,
   } from "../format";
+  import { findsDeadTargets } from "../hints";
   import { kinds, pageOf, type Kind } from "../kinds";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
@@ -40,6 +40,7 @@
   import { matcher, searchedTexts } from "../search";
   import { keepFresh, sayError } from "../state.svelte";
   import { average, isCutOff, loadOverview, type Series, type Traffic } from "../traffic";
+  import { validityOf } from "../validity";
 
   interface ExportedColumn extends Column {
     /** What the cell says, for CSV files. */
@@ -184,13 +185,14 @@
     return total && `${percent(total.rejected, total.requests)}%`;
   }
 
-  function healthOf({ details, health }: Row): string {
+  function healthOf({ details, health, healthchecks }: Row): string {
     const drained = health?.targets?.filter(({ weight }: Row) => !weight).length;
     const rest = drained ? `, ${drained} drained` : "";
     if (!details?.targets || !details.checks || isBelowThreshold(details)) {
       return targetHealth(details ?? {}) + rest;
     }
-    return `${details.available_targets} of ${details.targets} healthy${rest}`;
+    const state = findsDeadTargets(healthchecks) ? "healthy" : "in use";
+    return `${details.available_targets} of ${details.targets} ${state}${rest}`;
   }
 
   function nodesOf(row: Row): string {
@@ -199,7 +201,7 @@
   }
 
   function remainingOf(row: Row): string {
-    const { is, days } = expiry(row);
+    const { is, days } = validityOf(row);
     return is === "off" ? "" : is === "bad" ? "Expired" : days ? count(days, "day") : "< 1 day";
   }
 
@@ -425,7 +427,7 @@
 {/snippet}
 {#snippet nodes(row: Row)}<NodeHealth targets={row.health?.targets ?? []} />{/snippet}
 {#snippet certificate(row: Row)}
-  {const validity = $derived(expiry(row))}
+  {const validity = $derived(validityOf(row))}
   <span class="row">
     <Status is={validity.is} label={validity.label} />
     <a class="m cut" href={pageOf(kind.path, row)}>
@@ -433,12 +435,13 @@
       {#if withoutSni(row)}<span class="dim">({nameOf(row)})</span>{/if}
     </a>
     {#if row.snis?.length > 1}<span class="dim">and {row.snis.length - 1} more</span>{/if}
+    {#if validity.flaw}<span class="warn small cut wide">{validity.flaw}</span>{/if}
   </span>
 {/snippet}
 {#snippet issuer(row: Row)}<span class="dim">{row.details?.issuer ?? "–"}</span>{/snippet}
 {#snippet key(row: Row)}<span class="dim">{row.details?.key ?? "–"}</span>{/snippet}
 {#snippet remaining(row: Row)}
-  {const validity = $derived(expiry(row))}
+  {const validity = $derived(validityOf(row))}
   {#if validity.is === "off"}<span class="dim">–</span>
   {:else if validity.is === "bad"}<span class="bad m">{remainingOf(row)}</span>
   {:else}

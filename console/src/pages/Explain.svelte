@@ -2,10 +2,11 @@
   import { tick } from "svelte";
   import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
-  import { capitalized, count, date, duration, expiry, labelOf, nameOf } from "../format";
+  import { capitalized, count, date, duration, labelOf, nameOf } from "../format";
   import { pathHint } from "../hints";
   import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../credentials";
   import { pageOf } from "../kinds";
+  import { problemOf } from "../live.svelte";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -16,6 +17,7 @@
   import Unserved from "../parts/Unserved.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { messagesOf, METHODS } from "../schema";
+  import { validityOf } from "../validity";
 
   const isHandedOver = place.query.url === shareable(handedOver.request);
   const asked = isHandedOver ? handedOver.request : (place.query.url ?? "");
@@ -82,6 +84,10 @@
     [error, missed] = ["", null];
     if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
     const named = headers.filter((header) => header.name);
+    if (new Set(named.map(({ name }) => name)).size < named.length) {
+      [found, error] = [null, "To send a header more than once, paste a curl command"];
+      return;
+    }
     const body: Row = isCurl(url) ? { curl: url } : { url: url.trim(), method };
     if (named.length) body.headers = Object.fromEntries(named.map((h) => [h.name, h.value]));
     if (client) body.client_ip = client;
@@ -151,6 +157,16 @@
   const fails = $derived(
     !!found && (!!status || !!found.service?.problem || running.some((p) => p.problem)),
   );
+  const validity = $derived(
+    validityOf({ ...found?.tls?.certificate, snis: [found?.tls?.server_name ?? "*"] }),
+  );
+  /** Why a request may fail although the configuration lets it through. */
+  const doubt = $derived.by(() => {
+    if (validity.is === "bad" || validity.flaw)
+      return `Clients may reject the certificate: ${validity.label}`;
+    const problem = found?.route && problemOf(found.route.id);
+    return problem?.is === "bad" ? `Failing now: ${problem.message}` : "";
+  });
 </script>
 
 {#snippet step(at: number, title: string, more: string, isBad: boolean)}
@@ -226,18 +242,21 @@
   <div class="cols wide-left rule fill">
     <section class="region">
       <p class="lead" role="status">
-        {#if found.unchecked.length && !fails}<Status is="off" label="unknown" />
+        {#if doubt && !fails}<Status
+            is="warn"
+            label="may fail"
+          />{:else if found.unchecked.length && !fails}<Status is="off" label="unknown" />
         {:else}<Status is={fails ? "bad" : "ok"} label={fails ? "fails" : "works"} />{/if}<span>
           {found.summary}
         </span>
       </p>
+      {#if doubt}<p class="warn wrapped">{doubt}</p>{/if}
       <p class="mid wrapped">
         Request: <code>{found.request.method} {found.request.url}</code>
       </p>
-      <ol class="steps">
+      <ol class="steps spaced">
         {#if found.tls}
           {const { server_name: name, certificate, ...tls } = $derived(found.tls)}
-          {const validity = $derived(expiry(certificate ?? {}))}
           <li>
             {@render step(1, "TLS", "", validity.is === "bad")}
             <p class="mid">

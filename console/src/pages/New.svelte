@@ -84,7 +84,7 @@
   /** The route that gets the requests now; `isFree` if the gateway says that there is none. */
   let taken = $state.raw<Row | null>(null);
   let isFree = $state(false);
-  let shadowed = $state.raw<Row | null>(null);
+  let overlapping = $state.raw<Row | null>(null);
   /** The route that still gets them after the new one was created. */
   let rival = $state.raw<Row | null>(null);
   /** Why the gateway would respond to the test request itself; null if that isn't known. */
@@ -291,13 +291,18 @@
     return routes.find((route) => route.id !== own && isTwin(route)) ?? null;
   }
 
-  /** A route for all hosts with a longer path. It can lose requests, as a host counts for more. */
-  async function shadowedRoute(): Promise<Row | null> {
-    if (!hosts.length) return null;
+  /**
+   * A route that shares requests with the new one, other than the test request: one with the same
+   * path for some methods or headers, or one for all hosts, as a host counts for more than a path.
+   */
+  async function overlappingRoute(): Promise<Row | null> {
     const routes = await all(apiPath`/routes?q=${ownPath}`);
-    const isBelow = (each: string) =>
-      each !== ownPath && each.replace(/^~\^?/, "").startsWith(ownPath);
-    return routes.find((route) => !route.hosts?.length && route.paths?.some(isBelow)) ?? null;
+    const isWithin = (each: string) => each.replace(/^~\^?/, "").startsWith(ownPath);
+    const isShadowed = (route: Row) =>
+      hosts.length && !route.hosts?.length && route.paths?.some(isWithin);
+    const sharesPath = (route: Row) =>
+      isTwin(route) || (route.paths?.includes(ownPath) && route.hosts?.includes(hosts[0]));
+    return routes.find(isShadowed) ?? routes.find(sharesPath) ?? null;
   }
 
   function isTwin(route: Row): boolean {
@@ -306,18 +311,18 @@
 
   $effect(() => {
     void [ownPath, hosts];
-    [taken, shadowed, isFree] = [null, null, false];
+    [taken, overlapping, isFree] = [null, null, false];
     const isPlain = !isPattern && hosts.length < 2 && !hostProblem;
     if (!(hasUrl || path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
-      const found = await Promise.all([currentRoute(), shadowedRoute()]);
+      const found = await Promise.all([currentRoute(), overlappingRoute()]);
       if (!isCurrent()) return;
       // the gateway only explains the routes that are in effect
       const waiting = (pending.outcome.rows as Row[]).flatMap(({ entity, after }) =>
         entity === "routes" && after ? [after as Row] : [],
       );
-      [taken, shadowed] = [waiting.find(isTwin) ?? found[0], found[1]];
-      isFree = !taken && !shadowed && !waiting.length && connection.includesAllRows;
+      [taken, overlapping] = [waiting.find(isTwin) ?? found[0], found[1]];
+      isFree = !taken && !overlapping && !waiting.length && connection.includesAllRows;
     });
   });
 
@@ -453,11 +458,12 @@
     if (hasKey) {
       const list = plugin === "key-auth" ? "keyauth_credentials" : "basicauth_credentials";
       const credential = requests.find((each) => each.kind === "Credential")!.body;
+      const acls = requests.filter((each) => each.kind === "Group").map((each) => each.body);
       file.consumers = [
         {
           ...(existing?.entry ?? { username: client, ...ownFields() }),
           [list]: [credential],
-          ...(groups.length && { acls: [{ group: groups[0] }] }),
+          ...(acls.length && { acls }),
         },
       ];
     }
@@ -567,9 +573,13 @@
         {:else if isFree && !errors.host && !errors.path}
           <span class="ok"><Icon name="check" /> Available</span> ·
         {/if}
-        {#if shadowed}
+        {#if overlapping && overlapping.id !== taken?.id}
           <span class="warn">
-            <Status is="warn" label="Note" /> May take requests from {labelBy("routes", shadowed)}
+            <Status is="warn" label="Note" />
+            {hosts.length && !overlapping.hosts?.length
+              ? "May take requests from"
+              : "Shares its path with"}
+            {labelBy("routes", overlapping)}
           </span> ·
         {/if}
         {#if ownPath === "/"}Without a path, the route matches all paths

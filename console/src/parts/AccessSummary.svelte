@@ -1,8 +1,9 @@
 <script lang="ts">
   import { all, allowed, type Row } from "../api.svelte";
-  import { count, expiry, SOON } from "../format";
+  import { count, SOON } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import { validityOf } from "../validity";
   import Empty from "./Empty.svelte";
 
   /** What people look at to find out who can call the services, and for how long. */
@@ -24,7 +25,7 @@
 
 {#snippet validity(rows: Row[], path: string, noun: string)}
   {const expiring = $derived(
-    rows.filter((each) => ["bad", "warn"].includes(expiry(each).is)).length,
+    rows.filter((each) => ["bad", "warn"].includes(validityOf(each).is)).length,
   )}
   {#if rows.length}
     <li>

@@ -125,15 +125,26 @@
     else if (/, +\S/.test(text)) void split(at, text.split(/, +/));
   }
 
-  function splitPasted(event: ClipboardEvent, at: number) {
-    const lines =
-      event.clipboardData
-        ?.getData("text")
-        .trim()
-        .split(/\s*\n\s*/) ?? [];
-    if (lines.length < 2 || value[at] || !(event.target instanceof HTMLInputElement)) return;
+  /** Takes over a paste of several lines, which an input would join. Returns the new text. */
+  function pastedLines(event: ClipboardEvent): string | undefined {
+    const [input, text = ""] = [event.target, event.clipboardData?.getData("text")];
+    if (event.defaultPrevented || !text.trim().includes("\n")) return;
+    if (!(input instanceof HTMLInputElement) || input.readOnly) return;
     event.preventDefault();
-    void split(at, lines);
+    return (
+      input.value.slice(0, input.selectionStart!) + text + input.value.slice(input.selectionEnd!)
+    );
+  }
+
+  function splitPasted(event: ClipboardEvent, at: number) {
+    const text = !field.elements?.fields && pastedLines(event);
+    if (text) void split(at, text.trim().split(/\s*\n\s*/));
+  }
+
+  /** Turns the input into a text area. */
+  async function keepPastedLines(event: ClipboardEvent) {
+    const text = !isElement && pastedLines(event);
+    if (text) await edit(text);
   }
 
   /** Starts a reference with the first vault, and selects the part that is left to type. */
@@ -161,8 +172,8 @@
     typed = { text, json: JSON.stringify(value), error };
   }
 
-  async function replace() {
-    readText("");
+  async function edit(text: string) {
+    readText(text);
     await tick();
     document.getElementById(id)?.focus();
   }
@@ -265,7 +276,11 @@
           {#if field.comma_separated && typeof value[at] === "string" && SEPARATOR.test(value[at])}
             <p class="warn small">
               This is one value with a comma.
-              <button type="button" class="link" onclick={() => split(at, value[at].split(","))}>
+              <button
+                type="button"
+                class="link"
+                onclick={() => split(at, value[at].split(SEPARATOR))}
+              >
                 Split it
               </button>
             </p>
@@ -328,7 +343,7 @@
   {#if field.encrypted && value && !isReference && !draft}
     <span class="with-unit">
       {MASK}
-      <button type="button" class="link small" onclick={replace}>
+      <button type="button" class="link small" onclick={() => edit("")}>
         Replace<span class="hidden">: {label}</span>
       </button>
     </span>
@@ -354,6 +369,7 @@
       {id}
       aria-invalid={isWrong}
       aria-label={label}
+      onpaste={keepPastedLines}
       bind:value={() => value ?? "", readLine}
     />
     {#if field.referenceable && !value}

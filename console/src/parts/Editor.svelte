@@ -38,17 +38,8 @@
   import { repeatsPairs } from "../secrets";
   import type { Selected } from "../selection.svelte";
   import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
-  import {
-    adminUrl,
-    isDbless,
-    keepFresh,
-    keyBy,
-    node,
-    say,
-    sayError,
-    saySaved,
-  } from "../state.svelte";
-  import { deck, needsId, parse, PASSWORD, usableName, yaml, type Parent } from "../yaml";
+  import { adminUrl, isDbless, keepFresh, node, say, sayError, saySaved } from "../state.svelte";
+  import { deck, needsId, parse, PASSWORD, yaml, type Parent } from "../yaml";
   import { lostChain } from "./chain";
   import Clashes, { type Clash } from "./Clashes.svelte";
   import Copy from "./Copy.svelte";
@@ -60,6 +51,7 @@
   import LimitImpact from "./LimitImpact.svelte";
   import LocalLimit from "./LocalLimit.svelte";
   import Mistakes from "./Mistakes.svelte";
+  import { named } from "./named";
   import OtherScopes from "./OtherScopes.svelte";
   import RouteHints from "./RouteHints.svelte";
   import { SCOPE, unsupportedScope } from "./scopes";
@@ -335,7 +327,7 @@
 
   /** One side of the diff. */
   function compared(own: Row, other: Row): string {
-    return yaml(named(masked(fields, compact(fields, own, isNew ? own : other), before)));
+    return yaml(named(fields, masked(fields, compact(fields, own, isNew ? own : other), before)));
   }
 
   function link(): string {
@@ -346,9 +338,9 @@
 
   function show(next: typeof format) {
     [format, textError, unknownField] = [next, "", undefined];
-    text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(named(visible));
+    text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(named(fields, visible));
     for (const own of [before, visible]) {
-      for (const [field, name] of Object.entries(named(own))) {
+      for (const [field, name] of Object.entries(named(fields, own))) {
         if (own[field]?.id) shownIds.set(`${field} ${name}`, own[field].id);
       }
     }
@@ -366,7 +358,7 @@
   /** Spreads a URL that was meant for Host over its fields, and returns whether it is one. */
   function splitUrl(url: unknown): boolean {
     const parts = isService && !only && format === "form" && partsOfUrl(url);
-    if (parts) Object.assign(doc, parts);
+    if (parts) Object.assign(doc, parts, { path: parts.path ?? doc.path });
     return !!parts;
   }
 
@@ -457,7 +449,11 @@
     isSaving = true;
     [errors, problem, clashes, holder] = [{}, null, [], null];
     try {
-      splitUrl(doc.host);
+      if (splitUrl(doc.host)) {
+        return say({
+          text: "Not saved yet: the URL was split into its fields. Check them and save again.",
+        });
+      }
       await resolve();
       if (doc.hash_secret && !doc.client_secret) {
         const message = "Enter a secret: only its hash is stored, so a generated one would be lost";
@@ -561,24 +557,20 @@
     cancel();
   }
 
-  /** With the names of other entities instead of their IDs, if they have one. */
-  function named(own: Row, shown = (reference: Row): unknown => reference.name ?? reference.id) {
-    const entity = { ...own };
-    for (const field of fields) {
-      const { id, name: typed } = entity[field.name] ?? {};
-      if (field.type !== "foreign" || !(id || typed)) continue;
-      const target = kindOf(field.reference!);
-      const name = !id ? typed : target?.key && keyBy(target.path, id, target.key);
-      entity[field.name] = shown(!id || usableName({ name }) ? { name } : { id });
-    }
-    return entity;
-  }
-
   // loads the names before anything is copied
-  $effect(() => void named(snapshot));
+  $effect(() => void named(fields, snapshot));
 
   function forDeck(): string {
-    const entity = named({ ...(fixedName && { name: fixedName }), ...snapshot }, (same) => same);
+    // as on saving, the changes of others stay
+    const merged = isNew
+      ? snapshot
+      : compact(fields, patched(fields, complete(fields, loaded), body));
+    const entity = named(
+      fields,
+      { ...(fixedName && { name: fixedName }), ...merged },
+      (same) => same,
+    );
+    if (loaded.ttl) entity.ttl ??= loaded.ttl;
     if (needsId(kind.path, entity)) entity.id = id ?? newId();
     // the saved password is a hash, which would become the new password
     if (kind.path === "basic-auth" && !isNew && !body.password) {

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { tick } from "svelte";
   import type { Row } from "../api.svelte";
-  import { count, date, expiry } from "../format";
+  import { count, date } from "../format";
   import { NO_SERVICE } from "../hints";
   import { kindOf } from "../kinds";
   import { pending } from "../pending.svelte";
@@ -9,6 +9,7 @@
   import { to } from "../router.svelte";
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
   import { nameBy, saySaved } from "../state.svelte";
+  import { validityOf } from "../validity";
   import Editor from "./Editor.svelte";
   import Icon from "./Icon.svelte";
   import { chainOf } from "./chain";
@@ -106,11 +107,12 @@
 
 <dl class={["facts", { editable: isEditable }]}>
   {#if row.details?.not_after}
-    {const { is, label, days } = $derived(expiry(row))}
+    {const { is, label, days, flaw } = $derived(validityOf(row))}
     <dt>Expires</dt>
     <dd class={is}>
       <Status {is} {label} />
-      {date(row.details.not_after)}, {days < 0 ? "expired" : `in ${count(days, "day")}`}
+      {date(row.details.not_after)}, {days < 0 ? "expired" : `in ${count(days, "day")}`}{flaw &&
+        ` · ${flaw}`}
     </dd>
     <dt>Issuer</dt>
     <dd>{row.details.issuer}</dd>

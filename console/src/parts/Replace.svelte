@@ -2,6 +2,7 @@
   import { request, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { date } from "../format";
+  import { covers } from "../validity";
   import { needs } from "../roles";
   import { isVaultReference } from "../schema";
   import { saySaved } from "../state.svelte";
@@ -47,14 +48,6 @@
         ]
       : [],
   );
-
-  /** No certificate has a name such as `*` or `shop.*`, so these SNIs only need one that fits. */
-  function covers(names: string[], sni: string): boolean {
-    const wanted = [sni, sni.replace(/^[^.]+/, "*")].map((each) => each.toLowerCase());
-    const fits = (name: string) =>
-      wanted.includes(name) || wanted.includes(name.replace(/[^.]+$/, "*"));
-    return sni === "*" || names.some((name) => fits(name.toLowerCase()));
-  }
 
   function open() {
     [text, next, error] = ["", null, ""];

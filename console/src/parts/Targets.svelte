@@ -3,6 +3,7 @@
   import { confirmed, stillAccepted } from "../confirm.svelte";
   import { effectsOf } from "../effects";
   import { capitalized, duration, elapsed, isBelowThreshold, percent, rate } from "../format";
+  import { findsDeadTargets } from "../hints";
   import { keyOf } from "../kinds";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
@@ -59,16 +60,22 @@
   }, 5);
 
   /** The state on all nodes. If they disagree, it is a warning. */
-  function stateOf({ nodes, healthy_on: healthy }: Row): ["ok" | "warn" | "bad" | "off", string] {
+  function stateOf(target: Row): ["ok" | "warn" | "bad" | "off", string] {
+    const { nodes, healthy_on: healthy } = target;
     const states = new Set<string>(nodes.map((each: Row) => each.state));
     const [first = "HEALTHCHECKS_OFF"] = states;
-    if (states.size < 2) return STATES[first] ?? ["off", first];
-    return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
+    if (states.size > 1) return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
+    if (first !== "HEALTHY") return STATES[first] ?? ["off", first];
+    // targets stay healthy if the checks don't count their kind of failure
+    const { failed, requests } = loadOf(target, loads);
+    if (failed * 2 > requests) return ["warn", "In use, but most requests have failed"];
+    return findsDeadTargets(upstream.healthchecks) ? STATES.HEALTHY : ["off", "In use"];
   }
 
   /** What a target can be marked as. Both, if the nodes disagree. */
-  function marksOf(state: string): string[] {
-    return { ok: ["unhealthy"], warn: ["healthy", "unhealthy"] }[state] ?? ["healthy"];
+  function marksOf({ nodes, healthy_on: healthy }: Row): string[] {
+    if (!healthy) return ["healthy"];
+    return healthy < nodes.length ? ["healthy", "unhealthy"] : ["unhealthy"];
   }
 
   /** Unhealthy targets get no requests. */
@@ -265,7 +272,7 @@
                 </ul>
                 {#if hasChecks}
                   <div class="row">
-                    {#each marksOf(state) as action}
+                    {#each marksOf(target) as action}
                       <button
                         type="button"
                         class="btn"

@@ -57,7 +57,7 @@ pub struct CalloutRequestConfig {
     pub body: CalloutBodyConfig,
     pub error: CalloutErrorConfig,
     /// Lua code that runs before the request.
-    #[field(check("lua", check_lua), reaches_all_services)]
+    #[field(multiline, check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
 }
 
@@ -166,7 +166,7 @@ pub struct CalloutResponseConfig {
     pub headers: StoredHeadersConfig,
     pub body: StoredBodyConfig,
     /// Lua code that runs after a response was received, but not for cached responses.
-    #[field(check("lua", check_lua), reaches_all_services)]
+    #[field(multiline, check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
 }
 
@@ -219,7 +219,7 @@ struct CalloutMemoryConfig {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct UpstreamConfig {
     /// Lua code that runs after all callouts. It can respond instead of the upstream.
-    #[field(check("lua", check_lua), reaches_all_services)]
+    #[field(multiline, check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
     pub query: UpstreamFieldsConfig,
     #[field(check("headers", check_header_names))]

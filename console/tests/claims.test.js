@@ -1,0 +1,71 @@
+// The console only says "available", "healthy", "valid" or "works" if that is true.
+
+import assert from "node:assert/strict";
+import { after, before } from "node:test";
+import { certificate, close, launch, open, start, test } from "./support.js";
+
+let browser;
+let node;
+
+before(async () => ([browser, node] = [await launch(), await start()]));
+after(async () => {
+  await browser?.close();
+  node?.stop();
+});
+
+async function send(path, count) {
+  for (let sent = 0; sent < count; sent++) await (await fetch(node.proxy + path)).text();
+}
+
+test("a service that only returns 404 isn't healthy", async (t) => {
+  const empty = await start();
+  t.after(() => empty.stop());
+  await node.add("/services", { name: "lost", url: empty.proxy });
+  await node.add("/services/lost/routes", { paths: ["/lost"] });
+  await send("/lost", 5);
+  const page = await open(browser, node, "/");
+  await page.getByRole("heading", { name: "most requests get 4xx" }).waitFor();
+  await page.getByRole("img", { name: "most requests get 4xx" }).waitFor();
+  await close(page);
+});
+
+test("a path that only takes POST isn't available", async () => {
+  await node.add("/routes", { name: "hook", paths: ["/hook"], methods: ["POST"] });
+  const page = await open(browser, node, "/new");
+  await page.getByRole("textbox", { name: "Path" }).fill("/hook");
+  await page.getByText("Shares its path with hook").waitFor();
+  await page.getByRole("textbox", { name: "Host", exact: true }).fill("a.test");
+  await page.getByText("May take requests from hook").waitFor();
+  assert.equal(await page.getByText("Available").count(), 0);
+  await close(page);
+});
+
+test("a certificate isn't valid for another name, or longer than its chain", async () => {
+  await node.add("/certificates", { ...certificate(["a.test"], 90), snis: ["wrong.test"] });
+  const { cert, key } = certificate(["*.b.test"], 90);
+  const chain = cert + certificate(["issuer.test"], 3).cert;
+  await node.add("/certificates", { cert: chain, key, snis: ["www.b.test"] });
+  const page = await open(browser, node, "/certificates");
+  await page.getByText("not valid for wrong.test").waitFor();
+  await page.getByText("chain expires").waitFor();
+  await page.goto(`${node.console}/explain?url=https://wrong.test/`);
+  await page.getByText("Clients may reject the certificate").waitFor();
+  await close(page);
+});
+
+test("a dead target isn't healthy if checks ignore failed connections", async () => {
+  const healthchecks = { passive: { unhealthy: { http_failures: 3 } } };
+  await node.add("/upstreams", { name: "pool", healthchecks });
+  await node.add("/upstreams/pool/targets", { target: "127.0.0.1:1" });
+  await node.add("/services", { name: "dead", host: "pool" });
+  await node.add("/services/dead/routes", { paths: ["/dead"] });
+  await send("/dead", 40);
+  const page = await open(browser, node, "/upstreams");
+  await page.getByText("1 of 1 in use").waitFor();
+  await page.goto(`${node.console}/upstreams/pool`);
+  await page.getByRole("img", { name: "most requests have failed" }).waitFor();
+  await page.getByText("Set passive.unhealthy.tcp_failures above 0").waitFor();
+  await page.goto(`${node.console}/explain?url=http://a.test/dead`);
+  await page.getByRole("img", { name: "may fail" }).waitFor();
+  await close(page);
+});
