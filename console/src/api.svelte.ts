@@ -7,6 +7,7 @@ export const base = new URL(document.baseURI).pathname;
 
 const SESSION = "troop-session";
 const SESSION_ENDED = "This wasn't done, as you had to sign in first. Try again.";
+const PROXY_LIMIT = "A proxy rejected the request as too large (413). Raise its body size limit.";
 export const UNCONFIRMED = "The gateway didn't respond. Check whether your change was saved.";
 /** How long a request may take, in milliseconds. */
 const TIMEOUT = 30_000;
@@ -169,13 +170,16 @@ async function exchange(
   const sent = Date.now();
   try {
     response = await fetch(url, { signal: late.signal, redirect: "manual", ...options });
+    if (response.status === 413 && !isFromGateway(response))
+      throw new ApiError(413, { message: PROXY_LIMIT });
     // a redirect has status 0
     connection.isIntercepted = !isFromGateway(response) && response.status <= 403;
     if (!isFromGateway(response)) throw new Error();
     silence = 0;
     noteNode(response.headers.get("X-Troop-Console") ?? "1", sent);
     text = await response.text();
-  } catch {
+  } catch (error) {
+    if (error instanceof ApiError) throw error;
     connection.lostAt ||= Date.now();
     if (!late.signal.aborted) connection.closedFor = "";
     throw new ApiError(0, { message: "The gateway doesn't respond" });

@@ -1,5 +1,5 @@
-// Finds the owner of an API key. Keys are only sent in bodies, as addresses end up in logs and in the
-// browser's history.
+// Makes API keys, recognizes them in what people enter, and finds their owners. Keys are only sent in
+// bodies, as addresses end up in logs and in the browser's history.
 
 import { post, type ApiError, type Row } from "./api.svelte";
 import { mayFindKeys } from "./roles";
@@ -28,6 +28,11 @@ function labeledKey(text: string): string | undefined {
   return text.match(/\bbearer +([^\s"']+)/i)?.[1] ?? pair?.[2];
 }
 
+/** Whether a text is a URL, with or without a scheme. */
+export function isUrl(text: string): boolean {
+  return /^\s*(https?:\/|localhost|[\w.-]+(\.[a-z]{2,}|:\d+))\//.test(text);
+}
+
 /** Whether a text is a curl command, possibly after a prompt. */
 export function isCurl(text: string): boolean {
   return /^\s*(\$ +)?curl\s/.test(text);
@@ -39,7 +44,10 @@ export function isCurl(text: string): boolean {
  */
 export function shareable(request: string): string {
   if (/^[^/]*\s/.test(request)) return "";
-  return request.replace(/[?#][^]*/, "").replace(/^(\w+:\/\/)?[^/]*@/, "$1");
+  return request
+    .replace(/[?#][^]*/, "")
+    .replace(/^(\w+:\/\/)?[^/]*@/, "$1")
+    .replace(/[;\s][^]*/, "");
 }
 
 /** Addresses are stricter, and also leave out names such as `pincode` and `userpass`. */

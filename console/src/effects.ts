@@ -235,7 +235,7 @@ async function lockedOut(rows: Row[]): Promise<string> {
 
 /** Whether each of these targets has failed at least half of its latest requests. */
 async function areFailing(upstream: string, targets: Row[]): Promise<boolean> {
-  // the question is a help: without the numbers, the change must still be possible
+  // missing traffic data must not block the change
   const periods = await Promise.all(
     [CURRENT, RECENT].map((range) => loadTargets(upstream, range).catch(() => ({ data: [] }))),
   );

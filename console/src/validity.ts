@@ -35,7 +35,7 @@ function flawOf({ names, subject, not_before, chain_not_after }: Row, snis: stri
   return days < SOON ? `chain ${days < 0 ? "expired" : "expires"} ${date(chain_not_after)}` : "";
 }
 
-/** No certificate has a name such as `*` or `shop.*`, so these SNIs only need one that fits. */
+/** For an SNI such as `*` or `shop.*`, any name that it matches is enough. */
 export function covers(names: string[], sni: string): boolean {
   const wanted = [sni, sni.replace(/^[^.]+/, "*")].map((each) => each.toLowerCase());
   const fits = (name: string) =>

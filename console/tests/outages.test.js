@@ -126,3 +126,14 @@ test("a change that the node doesn't have is explained", async () => {
   await page.getByText("This node can't find this change.").waitFor();
   await close(page);
 });
+
+test("a proxy's size limit isn't an outage", async () => {
+  const page = await open(browser, node, "/services/pay/edit");
+  await page.locator("[id='entity.port']").fill("77");
+  await page.route("**/api/services/*", (route) =>
+    route.request().method() === "GET" ? route.continue() : route.fulfill({ status: 413 }),
+  );
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("A proxy rejected the request as too large").waitFor();
+  await close(page);
+});

@@ -95,6 +95,9 @@ pub type HistoryPosition = (u64, u64);
 pub const LATE: &str = "late";
 /// A field in the origin of changes that a node only knows from the history of another.
 pub const COPIED: &str = "copied";
+/// Maximum number of changes that [`ChangeHistory::find`] returns. Groups of this size can't be
+/// reverted.
+pub const MAX_FOUND: usize = 50_000;
 
 /// Stands for changes that no known tool has made.
 pub const NO_TOOL: &str = "none";

@@ -65,7 +65,7 @@ pub struct Route {
     /// Whether to send the client's Host header, instead of the service's host.
     #[field(default = false)]
     pub preserve_host: bool,
-    /// Whether to enable request body buffering or not. With HTTP 1.1.
+    /// Whether to enable request body buffering.
     #[field(default = true)]
     pub request_buffering: bool,
     /// Whether to enable response body buffering or not.

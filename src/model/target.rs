@@ -24,7 +24,7 @@ pub struct Target {
     /// The unique identifier or the name of the upstream for which to update the target.
     #[field(parent("upstreams"), cascade)]
     pub upstream: ForeignKey,
-    /// The target address (ip or hostname) and port.
+    /// An IP address or host name, and a port (8000 by default).
     #[field(check("target", check_target))]
     pub target: String,
     /// The weight this target gets within the upstream loadbalancer (0-65535).

@@ -128,6 +128,32 @@ fn write_conflicts(node: &Node, consumer: &str, custom_id: &str) -> (Value, Valu
 }
 
 #[test]
+fn identical_edits_need_no_decision() {
+    let mut cluster = Cluster::start(2);
+    let anna = cluster.nodes[0]
+        .admin
+        .add("/consumers", json!({"username": "anna"}));
+    cluster.meet();
+    let edit = |node: &Node| {
+        node.admin
+            .patch("/consumers/anna", json!({"custom_id": "7"}))
+            .expect(200);
+    };
+    separately(&mut cluster, edit, edit);
+    let history = format!("/cluster/history/consumers/{}", id(&anna));
+    wait_for("the lost version is resolved", || {
+        let mut nodes = cluster.nodes.iter();
+        nodes.any(|node| node.admin.get(&history).expect(200)["versions"][1]["resolved"] == true)
+    });
+    for node in &cluster.nodes {
+        let get = |path| node.admin.get(path).expect(200);
+        assert_eq!(get("/cluster/conflicts")["data"], json!([]));
+        assert!(get("/consumers/anna")["_conflict"].is_null());
+        assert!(!get("/alerts").to_string().contains("conflict"));
+    }
+}
+
+#[test]
 fn the_node_whose_edit_won_lists_and_resolves_the_conflict() {
     let mut cluster = Cluster::start(2);
     let admin = &cluster.nodes[0].admin;

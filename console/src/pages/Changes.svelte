@@ -144,8 +144,9 @@
       const found = await get(apiPath`/changes/${wanted}?size=100`);
       if (wanted === id) [shown, error] = [found, ""];
     } catch (failure) {
-      const { status, message } = failure as ApiError;
-      if (wanted === id) [shown, error] = [null, status === 404 ? UNKNOWN : message];
+      const { status, message, body } = failure as ApiError;
+      const text = [message, body.hint].filter(Boolean).map(capitalized).join(". ");
+      if (wanted === id) [shown, error] = [null, status === 404 ? UNKNOWN : text];
     }
   });
 

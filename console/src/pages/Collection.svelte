@@ -445,7 +445,7 @@
   {#if validity.is === "off"}<span class="dim">–</span>
   {:else if validity.is === "bad"}<span class="bad m">{remainingOf(row)}</span>
   {:else}
-    <span class={["row", { warn: validity.is === "warn" }]}>
+    <span class={["row", { warn: validity.days < SOON }]}>
       <span class="meter wide">
         <i style:width="{Math.min(100, (100 * validity.days) / YEAR)}%"></i>
       </span>

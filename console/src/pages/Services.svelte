@@ -3,6 +3,7 @@
   import { SvelteSet } from "svelte/reactivity";
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, connection, get, post, type Row } from "../api.svelte";
+  import { isUrl } from "../credentials";
   import { csv, download } from "../document";
   import {
     capitalized,
@@ -156,13 +157,12 @@
 
   const q = $derived((place.query.q ?? "").trim());
   const isLimited = $derived(!connection.includesAllRows);
-  const isUrl = $derived(/^(https?:\/|localhost|[\w.-]+(\.[a-z]{2,}|:\d+))\//.test(q));
   const isFlat = $derived(place.query.flat === "1");
 
   $effect(() => {
     const url = q;
     [matched, urlError] = [null, ""];
-    if (!isUrl) return;
+    if (!isUrl(q)) return;
     post("/explain", { url }).then(
       ({ route, other_routes: others }) => {
         const ofOtherMethods = others.filter(({ reason }: Row) => reason === "different method");
@@ -185,7 +185,7 @@
 
   const hasWords = $derived(matcher(q));
   function matches(route: Row): boolean {
-    if (isUrl) return !!matched?.includes(route.id);
+    if (isUrl(q)) return !!matched?.includes(route.id);
     return hasWords(searched.get(route.id) ?? textsOf(route));
   }
 
@@ -501,14 +501,14 @@
     <div class="void">
       <h2>
         {#if isUnknown(chosen[0])}This is unknown, as some requests are missing
-        {:else if !isUrl}No routes match {q ? `“${q}”` : "this view"}
+        {:else if !isUrl(q)}No routes match {q ? `“${q}”` : "this view"}
         {:else if isLimited}Your role can't search by URL
         {:else if !matched}{urlError || "Searching…"}
         {:else if found.length}No routes match this view
         {:else}No route gets this request{/if}
       </h2>
-      {#if isLimited && q && !isUrl}<p class="mid">Your role can't search by plugin.</p>{/if}
-      {#if !found.length && !isUrl}<Similar path="/routes" />
+      {#if isLimited && q && !isUrl(q)}<p class="mid">Your role can't search by plugin.</p>{/if}
+      {#if !found.length && !isUrl(q)}<Similar path="/routes" />
       {:else if found.length && !isUnknown(chosen[0])}
         <p class="mid">
           The view <b class="m">{chosen[1]}</b> hides {count(found.length, "route")}.

@@ -24,14 +24,13 @@
 </script>
 
 {#snippet validity(rows: Row[], path: string, noun: string)}
-  {const expiring = $derived(
-    rows.filter((each) => ["bad", "warn"].includes(validityOf(each).is)).length,
-  )}
+  {const due = $derived(rows.map(validityOf).filter(({ is }) => is === "bad" || is === "warn"))}
+  {const when = $derived(due.some(({ flaw }) => flaw) ? "" : ` within ${SOON} days`)}
   {#if rows.length}
     <li>
       <a class="link" href={to(path)}>
         {count(rows.length, noun)}
-      </a>{#if expiring}, <span class="warn">{expiring} to replace within {SOON} days</span>{/if}
+      </a>{#if due.length}, <span class="warn">{due.length} to replace{when}</span>{/if}
     </li>
   {/if}
 {/snippet}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { identify, mayContainKey, shareable } from "../credentials";
+  import { identify, isUrl, mayContainKey, shareable } from "../credentials";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import Icon from "./Icon.svelte";
 
@@ -15,8 +15,6 @@
   }
   let { label, expects, isFocused = false, submit }: Props = $props();
 
-  const URL_START = /^\s*https?:\/\//;
-
   let input: HTMLInputElement;
   /** A pasted text that may contain a key, but has no known owner. */
   let withheld = $state("");
@@ -24,7 +22,7 @@
 
   async function paste(event: ClipboardEvent) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
-    if (URL_START.test(text)) {
+    if (isUrl(text)) {
       event.preventDefault();
       return insert(shareable(text));
     }
@@ -48,7 +46,7 @@
   function search() {
     const text = input.value;
     withheld = "";
-    replace(withQuery({ q: URL_START.test(text) ? shareable(text.trim()) : text }));
+    replace(withQuery({ q: isUrl(text) ? shareable(text.trim()) : text }));
   }
 </script>
 

@@ -51,6 +51,8 @@
   let target: Pick<Props, "id" | "group" | "part"> = $state.raw({ id: "" });
   /** How many changes its group has. 0 until that is known. */
   let groupSize = $state(0);
+  /** How to undo its group, if that is too large to revert. */
+  let groupHint = $state("");
   let extent = $state<Extent>("change");
   /** Whether the change has more to restore than its `part`. */
   let offersPart = $state(false);
@@ -110,8 +112,11 @@
   /** Empty if there is no group, or it is too large to be reverted. */
   async function loadGroup(): Promise<{ changes: Row[]; rows: Row[] }> {
     const isPart = target.group && target.group !== target.id;
-    const unlessTooLarge = (failure: ApiError) =>
-      failure.status === 413 ? {} : Promise.reject(failure);
+    const unlessTooLarge = (failure: ApiError) => {
+      if (failure.status !== 413) throw failure;
+      groupHint = failure.body.hint;
+      return {};
+    };
     const found = isPart
       ? await get(`/changes/${target.group}?size=1000`).catch(unlessTooLarge)
       : {};
@@ -177,7 +182,7 @@
   });
 
   function open() {
-    [target, subject, groupSize] = [{ id, group, part }, about, 0];
+    [target, subject, groupSize, groupHint] = [{ id, group, part }, about, 0, ""];
     offersPart = startsWithPart;
     dialog.showModal();
     void show(startsWithPart ? "part" : "change").then(focus);
@@ -248,6 +253,9 @@
       </div>
     </div>
   {/if}
+  {#if groupHint}<p class="note warn">
+      This is part of a change that is too large to revert. {capitalized(groupHint)}
+    </p>{/if}
   {#if isEmpty}
     <p class="note" role="alert">Nothing is left to restore. This is already reverted.</p>
   {:else if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
-  import { handedOver, identify, isCurl, shareable } from "../credentials";
+  import { handedOver, identify, isCurl, isUrl, shareable } from "../credentials";
   import { formKinds, kindOf, kinds, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
@@ -72,7 +72,8 @@
   const places = $derived(
     PLACES.filter((place) => place.name.toLowerCase().includes(q.trim().toLowerCase())),
   );
-  const isRequest = $derived(/^(https?:\/\/|\/)/.test(q.trim()) || isCurl(q));
+  const describesRequest = (text: string) => text.startsWith("/") || isUrl(text) || isCurl(text);
+  const isRequest = $derived(describesRequest(q.trim()));
   /** A plain path may be that of a route. Other requests can contain secrets, so they aren't sent. */
   const isSearchable = $derived(isRequest ? /^\/[^\s?#]*$/.test(q.trim()) : !!q.trim());
   const hits: Hit[] = $derived([
@@ -218,7 +219,7 @@
   /** A pasted key opens its owner. It must not get into an address, as searches do. */
   async function paste(event: ClipboardEvent) {
     const text = event.clipboardData?.getData("text").trim() ?? "";
-    if (!text || /^https?:|^\//.test(text) || isCurl(text)) return;
+    if (!text || describesRequest(text)) return;
     event.preventDefault();
     isOutdated = true;
     const { owner, refusal } = await identify(text);

@@ -65,11 +65,14 @@
     const states = new Set<string>(nodes.map((each: Row) => each.state));
     const [first = "HEALTHCHECKS_OFF"] = states;
     if (states.size > 1) return ["warn", `Healthy on ${healthy} of ${nodes.length} nodes`];
-    if (first !== "HEALTHY") return STATES[first] ?? ["off", first];
-    // targets stay healthy if the checks don't count their kind of failure
+    const state = STATES[first] ?? ["off", first];
+    if (state[0] === "bad") return state;
+    // targets stay in use unless checks count their kind of failure
     const { failed, requests } = loadOf(target, loads);
-    if (failed * 2 > requests) return ["warn", "In use, but most requests have failed"];
-    return findsDeadTargets(upstream.healthchecks) ? STATES.HEALTHY : ["off", "In use"];
+    if (failed * 2 > requests) return ["warn", "Most requests have failed"];
+    return first === "HEALTHY" && !findsDeadTargets(upstream.healthchecks)
+      ? ["off", "In use"]
+      : state;
   }
 
   /** What a target can be marked as. Both, if the nodes disagree. */

@@ -114,8 +114,7 @@ impl Replication {
         Err(WriteError::too_large(format!(
             "too many entities in one change: {entities}, the maximum is {MAX_DRAFTS}; put the \
              whole configuration that you want in a file, and run `troop config sync --in-parts \
-             FILE`. If you are undoing a change, get that file from GET /config?at=TIME, with a \
-             time before the change. Syncing it also undoes all later changes"
+             FILE`"
         )))
     }
 

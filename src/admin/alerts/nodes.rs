@@ -20,7 +20,7 @@ use crate::actors::vaults::FailingSecret;
 use crate::admin::all_nodes::{self, NodeLabel};
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
-use crate::admin::node::cluster::history::field_name;
+use crate::admin::node::cluster::history::{field_name, lost_edits};
 use crate::catalog::{Catalog, Row, row};
 use crate::declarative::present::label;
 use crate::entities;
@@ -499,7 +499,9 @@ pub fn own_conflicts(context: &AdminContext) -> Vec<Alert> {
     let conflicts = conflicts.iter().filter(|status| {
         // tokens of deleted clients are cleaned up
         let is_issued = entities::entity(&status.key.kind).is_some_and(|kind| kind.issued);
-        !is_issued && !is_command(&status.key)
+        let has_lost =
+            !status.effective || !status.lost.is_empty() || lost_edits(status).next().is_some();
+        has_lost && !is_issued && !is_command(&status.key)
     });
     let catalog = context.catalog.load();
     let mut alerts = Vec::new();
@@ -521,11 +523,7 @@ pub fn own_conflicts(context: &AdminContext) -> Vec<Alert> {
                 address: None,
             },
         };
-        let lost = status
-            .lost_versions
-            .iter()
-            .filter(|(_, is_resolved)| !is_resolved);
-        let lost = lost.map(|(conflict, _)| conflict.record.version.stamp.millis());
+        let lost = lost_edits(status).map(|conflict| conflict.record.version.stamp.millis());
         let mut alert = Alert::new(AlertRule::Conflict, entity, known);
         let record = status.record.as_ref();
         let at = lost

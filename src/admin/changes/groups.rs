@@ -12,7 +12,7 @@ use uuid::{Uuid, Version};
 
 use crate::actors::authority::{ChangeOrigin, ChangeSource, ChangeTool};
 use crate::catalog::WriteError;
-use crate::catalog::history::{ChangeHistory, HistoryFilter, PastChange};
+use crate::catalog::history::{ChangeHistory, HistoryFilter, MAX_FOUND, PastChange};
 
 /// The header with the ID of the command that sends a request. Its changes are a group of their
 /// own.
@@ -21,8 +21,8 @@ pub const COMMAND_HEADER: &str = "x-troop-command";
 const MAX_PAUSE: u64 = 2_000;
 /// Maximum number of groups to which changes can be added.
 const MAX_GROUPS: usize = 64;
-/// Groups with this many changes are not read any further.
-pub const MAX_CHANGES: usize = 20_000;
+/// How many changes are read at once to find the parts of a group.
+const PAGE: usize = 20_000;
 /// The fields of an origin that all changes of a group have in common.
 const AUTHOR: [&str; 4] = ["user", "client", "source", "tool"];
 
@@ -110,7 +110,7 @@ impl JoinedGroup {
         let (mut unread, mut changes) = (vec![part], Vec::<PastChange>::new());
         // the first and last time that was searched for other parts
         let mut searched: Option<(u64, u64)> = None;
-        while changes.len() < MAX_CHANGES
+        while changes.len() < MAX_FOUND
             && let Some(part) = unread.pop()
         {
             let known = changes.len();
@@ -126,7 +126,7 @@ impl JoinedGroup {
             for (from, until) in [(from, start), (end, until)] {
                 if from < until {
                     let others = parts_between(history, &changes[0], from, until)?;
-                    unread.extend(others.into_iter().filter(|other| parts.insert(*other)));
+                    unread.extend(others.into_keys().filter(|other| parts.insert(*other)));
                 }
             }
         }
@@ -138,27 +138,42 @@ impl JoinedGroup {
     }
 }
 
-/// The parts to which the author of a change has added something between two times.
+/// When the group of this change began, even if it is too large to read.
+pub fn start_of(history: &dyn ChangeHistory, change: &PastChange) -> Result<u64, WriteError> {
+    let mut start = change.position.0;
+    if part_of(change).is_none() {
+        return Ok(start);
+    }
+    loop {
+        let parts = parts_between(history, change, start.saturating_sub(MAX_PAUSE), start)?;
+        match parts.into_values().min() {
+            Some(earlier) if earlier < start => start = earlier,
+            _ => return Ok(start),
+        }
+    }
+}
+
+/// The parts to which the author of a change has added something between two times, and when first.
 fn parts_between(
     history: &dyn ChangeHistory,
     change: &PastChange,
     from: u64,
     until: u64,
-) -> Result<HashSet<Uuid>, WriteError> {
+) -> Result<HashMap<Uuid, u64>, WriteError> {
     let filter = HistoryFilter {
         from,
         until,
         ..HistoryFilter::default()
     };
-    let (mut parts, mut before) = (HashSet::new(), None);
+    let (mut parts, mut before) = (HashMap::new(), None);
     loop {
-        let page = history.page(&filter, before, MAX_CHANGES)?;
+        let page = history.page(&filter, before, PAGE)?;
         let own = (page.changes.iter()).filter(|other| {
             AUTHOR
                 .iter()
                 .all(|field| other.text(field) == change.text(field))
         });
-        parts.extend(own.filter_map(part_of));
+        parts.extend(own.filter_map(|other| Some((part_of(other)?, other.position.0))));
         before = page.next;
         if before.is_none() {
             return Ok(parts);
@@ -202,6 +217,8 @@ impl GroupIds {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::{Edit, Row, StoredChange, row};
+    use crate::store::{Embedded, Store};
 
     fn change(groups: &ChangeGroups, client: u8, at: u64) -> Option<Uuid> {
         change_by(groups, None, client, at)
@@ -263,6 +280,26 @@ mod tests {
         };
         assert_eq!(part_of(&saved_at(10_001)), Some(group));
         assert_eq!(part_of(&saved_at(7_200_000)), None);
+    }
+
+    #[test]
+    fn a_group_begins_with_its_earliest_part() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = Embedded::open(directory.path()).expect("a new store");
+        let entity = crate::entities::entity("consumers").expect("an entity");
+        let now = row::now();
+        for age in [9_000, 4_000, 2_500, 1_000] {
+            let id = Uuid::new_v4();
+            let body = serde_json::json!({"id": id, "username": id});
+            let row = Row::new(entity, id, body.as_object().expect("an object"));
+            let origin = serde_json::json!({"id": id, "group": Uuid::new_v4(), "at": now - age});
+            let (origin, edits) = (origin.to_string().into(), vec![Edit::Put(row.into())]);
+            store
+                .commit(&[StoredChange { origin, edits }])
+                .expect("a commit");
+        }
+        let page = ChangeHistory::page(&store, &HistoryFilter::default(), None, 1).expect("a page");
+        assert_eq!(start_of(&store, &page.changes[0]).ok(), Some(now - 4_000));
     }
 
     #[test]

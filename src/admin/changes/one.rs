@@ -4,12 +4,14 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::deleted::DeletedNames;
-use super::groups::{JoinedGroup, MAX_CHANGES, part_of};
+use super::groups::{JoinedGroup, part_of, start_of};
 use super::places::Places;
-use super::{read, shown};
+use super::{read, shown, times};
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::catalog::history::{ChangeHistory, ChangedRow, PastChange, combined, equivalent};
+use crate::catalog::history::{
+    ChangeHistory, ChangedRow, MAX_FOUND, PastChange, combined, equivalent,
+};
 use crate::catalog::{Catalog, WriteError};
 
 /// Maximum size of a change or group, in bytes, as it is in memory as a whole.
@@ -112,9 +114,12 @@ fn load(
         }
     }
     let bytes: u64 = changes.iter().map(|change| change.bytes).sum();
-    if bytes > MAX_BYTES || changes.len() >= MAX_CHANGES {
-        let message = "the change is too large; GET /config?at=TIME has the earlier configuration";
-        return Ok(Some(Err(AdminResponse::message(413, message))));
+    if (bytes > MAX_BYTES || changes.len() >= MAX_FOUND)
+        && let Some(oldest) = changes.iter().min_by_key(|change| change.position)
+    {
+        let start = start_of(history, oldest)?;
+        let response = AdminResponse::message(413, "the change is too large to show or revert");
+        return Ok(Some(Err(response.hint(&restore_hint(start)))));
     }
     let mut steps = Vec::new();
     for change in &changes {
@@ -131,6 +136,15 @@ fn load(
         rows: combined(steps.concat()),
         steps,
     })))
+}
+
+/// How to undo a change that began at `start` and is too large to revert.
+pub fn restore_hint(start: u64) -> String {
+    format!(
+        "to undo it and all later changes, save GET /config?at={} as earlier.yml, and run: troop \
+         config sync --in-parts earlier.yml",
+        times::format(start.saturating_sub(1))
+    )
 }
 
 pub async fn get(call: AdminRequest) -> AdminResult {

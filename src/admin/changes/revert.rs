@@ -4,11 +4,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use cluster::engine::MAX_DRAFTS;
 use schema::{EntitySchema, EntityType, ValidationContext, validate};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::one::{FoundChange, PARTIAL};
+use super::one::{FoundChange, PARTIAL, restore_hint};
 use super::places::Places;
 use super::{only, read, times};
 use crate::actors::authority::ChangeGuard;
@@ -65,6 +66,16 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         // not those that are already as they were, such as after an earlier revert
         !equivalent(present.map(|row| &**row), row.after.as_deref())
     });
+    if call.context.cluster.is_some() && rows.len() > MAX_DRAFTS {
+        let start = found.changes.iter().map(|change| change.position.0).min();
+        let message = format!(
+            "too many entities for one revert in a cluster: {}, the maximum is {MAX_DRAFTS}",
+            rows.len()
+        );
+        return Err(
+            AdminResponse::message(413, message).hint(&restore_hint(start.unwrap_or_default()))
+        );
+    }
     if !force {
         let changed = deleted_again(&call, &found, &rows).await?;
         if !changed.is_empty() {

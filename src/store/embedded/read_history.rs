@@ -13,7 +13,8 @@ use super::history::{
 use super::records::CLUSTERED;
 use super::{DatabaseFailure, Embedded, METADATA, guarded};
 use crate::catalog::history::{
-    ChangeHistory, ChangedRow, FormerRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
+    ChangeHistory, ChangedRow, FormerRow, HistoryFilter, HistoryPage, HistoryPosition, MAX_FOUND,
+    PastChange,
 };
 use crate::catalog::{WriteError, row};
 use crate::entities;
@@ -160,7 +161,7 @@ impl ChangeHistory for Embedded {
                     let change = past_change((at.value(), number), header.value());
                     found.extend(change.map(|change| (Uuid::from_u128(id), change)));
                 }
-                if found.len() == MAX_READ {
+                if found.len() == MAX_FOUND {
                     break;
                 }
             }

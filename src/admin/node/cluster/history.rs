@@ -21,6 +21,7 @@ use crate::admin::changes::shown::hide_secrets;
 use crate::admin::context::AdminContext;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
+use crate::catalog::text::some_fields;
 use crate::catalog::{Change, RowKey, row};
 use crate::entities::{self, ENTITIES};
 use crate::services::secret_fields;
@@ -52,7 +53,7 @@ pub async fn of_record(call: AdminRequest) -> AdminResult {
         shown["current"] = false.into();
         shown["effective"] = false.into();
         shown["reasons"] = json!([reason(conflict)]);
-        shown["resolved"] = (*resolved).into();
+        shown["resolved"] = (*resolved || is_same_as_current(&status, conflict)).into();
         versions.push(shown);
     }
     if versions.is_empty() {
@@ -119,13 +120,32 @@ impl NodeQuery for LostVersionQuery {
     }
 }
 
-/// An entry for each version of a record that lost an unresolved conflict.
-fn lost_versions(context: &AdminContext, status: &RecordStatus) -> impl Iterator<Item = Value> {
+/// The lost versions of a record that somebody has to decide on.
+pub fn lost_edits(status: &RecordStatus) -> impl Iterator<Item = &Conflict> {
     let open = status
         .lost_versions
         .iter()
-        .filter(|(_, resolved)| !resolved);
-    open.map(move |(lost, _)| entry(context, &status.key, Some(&lost.record), reason(lost)))
+        .filter(|(lost, resolved)| !resolved && !is_same_as_current(status, lost));
+    open.map(|(lost, _)| lost)
+}
+
+/// Nothing is lost if two nodes have made the same edit.
+fn is_same_as_current(status: &RecordStatus, lost: &Conflict) -> bool {
+    let content = |record: &Record| {
+        let (body, end) = parts(record)?;
+        Some((
+            some_fields(body, |name| !matches!(name, "created_at" | "updated_at"))?,
+            end,
+        ))
+    };
+    let current = status.record.as_ref().and_then(content);
+    current.is_some() && current == content(&lost.record)
+}
+
+/// An entry for each version of a record that lost an unresolved conflict.
+fn lost_versions(context: &AdminContext, status: &RecordStatus) -> impl Iterator<Item = Value> {
+    lost_edits(status)
+        .map(move |lost| entry(context, &status.key, Some(&lost.record), reason(lost)))
 }
 
 /// The unresolved conflicts that this node has seen and the user may read.
@@ -191,11 +211,7 @@ pub async fn of_entity(cluster: &Replication, entity: &EntitySchema, id: Uuid) -
     let status = cluster
         .record_status(RecordKey::new(entity.name, id.to_string()))
         .await?;
-    let open = status
-        .lost_versions
-        .iter()
-        .filter(|(_, resolved)| !resolved)
-        .map(|(conflict, _)| reason(conflict).to_owned());
+    let open = lost_edits(&status).map(|conflict| reason(conflict).to_owned());
     let reasons: Vec<String> = lost_values(&status).into_iter().chain(open).collect();
     if reasons.is_empty() {
         return None;
