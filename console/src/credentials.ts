@@ -79,7 +79,7 @@ export function newId(): string {
   return newSecret().replace(/(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-4$3-8$4-");
 }
 
-const SEPARATORS = /[\s"':,;]+/;
+const SEPARATORS = /[\s"'`():,;]+/;
 
 /** Tells generated keys from names such as `PaymentServiceV2`, whose words are longer. */
 function looksRandom(text: string): boolean {

@@ -204,6 +204,19 @@ function unsupported(rows: Row[]): string {
   return protocols.length ? `Troop only speaks HTTP to services, not ${listed(protocols)}.` : "";
 }
 
+/** Names the expired certificates that a change installs, including those in chains. */
+function expiredCertificates(rows: Row[]): string {
+  const installed: Row[] = rows.flatMap(({ before, after }) =>
+    ["cert", "cert_alt"].flatMap(
+      (field) => (before?.[field] !== after?.[field] && after?.[`${field}_details`]) || [],
+    ),
+  );
+  const names = installed
+    .filter(({ not_after }) => not_after < Date.now() / 1000)
+    .map(({ subject }) => subject);
+  return names.length ? `This installs an expired certificate: ${listed(names)}` : "";
+}
+
 /** Says which server names lose their certificate. */
 function uncertified(rows: Row[]): string {
   const names = lostNames(rows, "snis", "name");
@@ -352,6 +365,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
     withoutTargets(rows),
     unsupported(rows),
     uncertified(rows),
+    expiredCertificates(rows),
   ]);
   const rest = rows.some(isStopped) ? unchecked(tried) : "";
   return [madePublic(tried), bypassed(tried), madeClosed(tried), ...texts.flat(), rest].filter(

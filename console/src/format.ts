@@ -135,7 +135,7 @@ export function capitalized(text: string): string {
   return text.replace(/^(?!\w+[-_.][\w.-]+[: ])./, (letter) => letter.toUpperCase());
 }
 
-/** Certificates and credentials expire soon if fewer days than this are left. */
+/** Certificates and credentials expire soon if fewer days than this are left, as in lint. */
 export const SOON = 30;
 
 /** The rows that have the most frequent value of a field. */

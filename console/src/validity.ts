@@ -27,16 +27,25 @@ function daysUntil(time: number): number {
   return Math.floor((time - Date.now() / 1000) / DAY);
 }
 
-function flawOf({ names, subject, not_before, chain_not_after }: Row, snis: string[]): string {
-  if (not_before > Date.now() / 1000) return "not valid yet";
-  const uncovered = snis.find((sni) => !covers(names.length ? names : [subject], sni));
-  if (uncovered) return `not valid for ${uncovered}`;
-  const days = daysUntil(chain_not_after ?? Infinity);
-  return days < SOON ? `chain ${days < 0 ? "expired" : "expires"} ${date(chain_not_after)}` : "";
+function flawOf(leaf: Row, snis: string[]): string {
+  if (leaf.not_before > Date.now() / 1000) return "not valid yet";
+  const [sni] = uncovered(leaf, snis);
+  return sni ? `not valid for ${sni}` : chainFlaw(leaf);
+}
+
+/** `chain expired 28 Dec`. Empty unless it expires soon, and before its leaf. */
+export function chainFlaw({ chain_not_after: end }: Row): string {
+  const days = daysUntil(end ?? Infinity);
+  return days < SOON ? `chain ${days < 0 ? "expired" : "expires"} ${date(end)}` : "";
+}
+
+/** The SNIs that a certificate isn't for. */
+export function uncovered({ names, subject }: Row, snis: string[]): string[] {
+  return snis.filter((sni) => !covers(names.length ? names : [subject], sni));
 }
 
 /** For an SNI such as `*` or `shop.*`, any name that it matches is enough. */
-export function covers(names: string[], sni: string): boolean {
+function covers(names: string[], sni: string): boolean {
   const wanted = [sni, sni.replace(/^[^.]+/, "*")].map((each) => each.toLowerCase());
   const fits = (name: string) =>
     wanted.includes(name) || wanted.includes(name.replace(/[^.]+$/, "*"));

@@ -44,12 +44,18 @@ test("a certificate isn't valid for another name, or longer than its chain", asy
   await node.add("/certificates", { ...certificate(["a.test"], 90), snis: ["wrong.test"] });
   const { cert, key } = certificate(["*.b.test"], 90);
   const chain = cert + certificate(["issuer.test"], 3).cert;
-  await node.add("/certificates", { cert: chain, key, snis: ["www.b.test"] });
+  const { id } = await node.add("/certificates", { cert: chain, key, snis: ["www.b.test"] });
   const page = await open(browser, node, "/certificates");
   await page.getByText("not valid for wrong.test").waitFor();
   await page.getByText("chain expires").waitFor();
   await page.goto(`${node.console}/explain?url=https://wrong.test/`);
   await page.getByText("Clients may reject the certificate").waitFor();
+  await page.goto(`${node.console}/certificates/${id}`);
+  await page.getByRole("button", { name: "Replace" }).click();
+  await page.getByLabel("Certificate and private key as text").fill(chain + key);
+  await page.getByText("Its chain expires").waitFor();
+  await page.goto(node.console);
+  await page.getByText("certificate chain of www.b.test expires").first().waitFor();
   await close(page);
 });
 

@@ -27,6 +27,18 @@ impl Linter<'_> {
                     ["is not valid yet", reason, fix],
                 );
             }
+            if pem::chain_end(&row.object(), str::to_owned)
+                .is_some_and(|end| end < now + SOON * DAY)
+            {
+                let problem = "has a chain that has expired or soon will";
+                let reason = "clients may reject expired chains";
+                let fix = "use the current chain of its issuer";
+                self.add(
+                    (FindingLevel::Warning, "expiring-certificate"),
+                    row,
+                    [problem, reason, fix],
+                );
+            }
             let days = (end - now).div_euclid(DAY);
             let (level, problem) = match days {
                 ..0 => (FindingLevel::Error, "has expired".to_owned()),

@@ -191,6 +191,13 @@ pub fn validity(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> O
     spans.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1)))
 }
 
+/// When the chain of `cert` or `cert_alt` expires, if it does so before its leaf.
+pub fn chain_end(entity: &schema::Object, value_of: impl Fn(&str) -> String) -> Option<i64> {
+    leaves(entity, value_of)
+        .filter_map(|leaf| leaf.chain_not_after)
+        .min()
+}
+
 /// Those of `cert` and `cert_alt` that can be read.
 pub fn leaves(
     entity: &schema::Object,

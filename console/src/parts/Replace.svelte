@@ -2,7 +2,7 @@
   import { request, type ApiError, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { date } from "../format";
-  import { covers } from "../validity";
+  import { chainFlaw, uncovered } from "../validity";
   import { needs } from "../roles";
   import { isVaultReference } from "../schema";
   import { saySaved } from "../state.svelte";
@@ -34,9 +34,7 @@
   const kept = $derived(isAlternative ? main : alternative);
   const replaced = $derived(isAlternative ? row.cert_alt : row.cert);
   /** Host names that clients use, but the new certificate isn't for. */
-  const missing: string[] = $derived(
-    next ? (row.snis ?? []).filter((sni: string) => !covers(next!.names, sni)) : [],
-  );
+  const missing: string[] = $derived(next ? uncovered(next, row.snis ?? []) : []);
   const facts = $derived(
     next
       ? [
@@ -199,6 +197,10 @@
           {lostChain(replaced, body.cert)}
         </p>
       {/if}
+      {#if chainFlaw(next)}<p class="note warn">
+          <Status is="warn" label="Warning" /> Its {chainFlaw(next)}. Use the issuer's current
+          chain.
+        </p>{/if}
       {#if missing.length}
         <p class="note warn">
           <Status is="warn" label="Warning" /> Not valid for {missing.join(", ")}, which clients

@@ -47,6 +47,8 @@ struct ExpiringRow {
     /// In milliseconds since the Unix epoch.
     expires: u64,
     starts: u64,
+    /// Whether this is about the chain of a certificate.
+    is_chain: bool,
 }
 
 impl ExpiringRow {
@@ -58,6 +60,7 @@ impl ExpiringRow {
             entity,
             expires,
             starts,
+            is_chain: false,
         }
     }
 
@@ -94,7 +97,10 @@ impl ExpiryCache {
         let certificates = certificates.map(|found| (AlertRule::Certificate, found));
         let credentials = self.credentials.iter();
         let all = certificates.chain(credentials.map(|found| (AlertRule::Credential, found)));
-        let soon = all.filter(|(_, found)| found.needs_attention(now));
+        // an entity has one alert, and a certificate comes before its chain
+        let mut seen = HashSet::new();
+        let soon =
+            all.filter(|(_, found)| found.needs_attention(now) && seen.insert(&found.entity.id));
         soon.map(|(rule, found)| alert(rule, found, now, known))
             .collect()
     }
@@ -132,6 +138,7 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
     let is_authority = found.entity.kind == CaCertificate::entity().path();
     let what = match is_authority {
         true => "CA certificate",
+        false if found.is_chain => "certificate chain",
         false => rule.as_str(),
     };
     let name = alert.entity.label();
@@ -144,7 +151,10 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
     alert.since = found.expires.saturating_sub(WARN_BEFORE);
     alert.message = match found.expires.checked_sub(now) {
         None => {
-            alert.severity = AlertSeverity::Failing;
+            // clients may know another chain
+            if !found.is_chain {
+                alert.severity = AlertSeverity::Failing;
+            }
             format!("the {what} of {name} has expired")
         }
         Some(left) if left < 2 * DAY => {
@@ -198,7 +208,12 @@ fn certificates(catalog: &Catalog) -> Vec<ExpiringRow> {
         };
         let mut entity = AlertEntity::of(row);
         entity.name = AlertEntity::of(first).name;
-        found.push(ExpiringRow::certificate(entity, start, end));
+        found.push(ExpiringRow::certificate(entity.clone(), start, end));
+        let chain_end = pem::chain_end(&row.object(), |text| vaults.value_of(text));
+        found.extend(chain_end.map(|end| ExpiringRow {
+            is_chain: true,
+            ..ExpiringRow::certificate(entity, start, end)
+        }));
     }
     found
 }
@@ -236,6 +251,7 @@ fn credentials(catalog: &Catalog, now: u64) -> Vec<ExpiringRow> {
             entity,
             expires,
             starts: 0,
+            is_chain: false,
         });
     }
     found
@@ -369,6 +385,7 @@ mod tests {
             },
             expires: number,
             starts: 0,
+            is_chain: false,
         });
         let usage = UsageLog::default();
         assert!(usage.report(id(last), hour(SystemTime::now())));
