@@ -19,13 +19,14 @@ function hasSecretWord(name: string): boolean {
   return [name, ...name.split(/[_-]|(?=[A-Z][a-z]|key$)/)].some(isSecretName);
 }
 
-/** The key in a text such as `apikey: KEY`, `?apikey=KEY` or `Bearer KEY`. Ports aren't keys. */
+/** The key in a text such as `apikey: KEY`, `Bearer KEY` or `-u anna:KEY`. Ports aren't keys. */
 function labeledKey(text: string): string | undefined {
   const pairs = /(?<![\w-]|tags?:)([\w-]+)["']? *[:=]\s*["']?(?=(?:basic +)?([^\s"'&;,]+))/gi;
   const pair = [...text.matchAll(pairs)].find(
     ([, name, value]) => hasSecretWord(name) && !/^\d{1,5}$/.test(value),
   );
-  return text.match(/\bbearer +([^\s"']+)/i)?.[1] ?? pair?.[2];
+  const password = text.match(/(?:(?:^|\s)(?:-u *|--user +)|:\/\/(?=[^\s/]*@))[^\s:]+:([^\s"'@]+)/);
+  return text.match(/\bbearer +([^\s"']+)/i)?.[1] ?? pair?.[2] ?? password?.[1];
 }
 
 /** Whether a text is a URL, with or without a scheme. */

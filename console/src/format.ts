@@ -40,7 +40,7 @@ export function targetHealth(details: Row): string {
   if (isBelowThreshold(details)) return `Down: only ${available} of ${targets} healthy`;
   if (!targets) return "No active targets";
   const all = count(targets, "target");
-  if (checks) return `${available} of ${all} healthy`;
+  if (checks) return `${available} of ${all} ${details.checks_connections ? "healthy" : "in use"}`;
   return available < targets ? `${available} of ${all} in use, not checked` : `${all}, not checked`;
 }
 

@@ -19,6 +19,8 @@ export function lacksTilde(path: string): boolean {
 
 /** Warns of a path that looks like a pattern, but isn't one. */
 export function pathHint(path: string): string {
+  const [, prefix] = path.match(/^(\/(?:[\w.-]+\/)*)\*+$/) ?? [];
+  if (prefix) return `This is one literal prefix; ${prefix} without * matches everything below it`;
   const isLiteral = lacksTilde(path) || (path.startsWith("/") && /[*{},]|\/:\w/.test(path));
   return isLiteral ? "This is one literal prefix; patterns start with ~" : "";
 }
@@ -26,15 +28,6 @@ export function pathHint(path: string): string {
 /** Whether active checks get an HTTP status. Other probes only connect. */
 export function probesHttp(active?: Row): boolean {
   return ["http", "https"].includes(active?.type);
-}
-
-/** Whether health checks mark a target unhealthy if it refuses connections. */
-export function findsDeadTargets(checks?: Row): boolean {
-  const { active, passive } = checks ?? {};
-  return !!(
-    passive?.unhealthy?.tcp_failures ||
-    (active?.healthy?.interval && active.unhealthy?.tcp_failures)
-  );
 }
 
 /**
@@ -47,6 +40,8 @@ export function healthHints({ active, passive }: Row, recovery = 0): string[] {
   const probed = probesHttp(active) ? counters : counters.slice(0, 2);
   const counts = probed.some((name) => unhealthy[name]);
   const passiveMarks = counters.some((name) => passive?.unhealthy?.[name]);
+  const checksConnections =
+    passive?.unhealthy?.tcp_failures || (healthy.interval && unhealthy.tcp_failures);
   const toMark = [
     !healthy.interval && "active.healthy.interval",
     !counts && "active.unhealthy.tcp_failures",
@@ -63,7 +58,7 @@ export function healthHints({ active, passive }: Row, recovery = 0): string[] {
   const hints = [];
   if (shouldMark && toMark.length) {
     hints.push(`Active checks never mark a target unhealthy. Set ${toMark.join(" and ")} above 0.`);
-  } else if ((shouldMark || passiveMarks) && !findsDeadTargets({ active, passive })) {
+  } else if ((shouldMark || passiveMarks) && !checksConnections) {
     const kind = shouldMark ? "active" : "passive";
     hints.push(`Failed connections don't count. Set ${kind}.unhealthy.tcp_failures above 0.`);
   }

@@ -115,8 +115,8 @@ export function average(traffic: Traffic, { total, points }: Series): number {
   return total.requests / Math.max(1, until - Math.max(from + first * step, recordedSince));
 }
 
-export function mostlyFails({ total }: Series): boolean {
-  return total.failed * 2 > total.requests;
+export function mostlyFails({ failed, requests }: Row): boolean {
+  return failed * 2 > requests;
 }
 
 /** The newest value that is known. */

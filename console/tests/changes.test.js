@@ -275,7 +275,7 @@ test("an alert reverts the whole sync, and warns if a part would open a route", 
   const page = await openWithAlert(node, "/", alert);
   await page.getByRole("button", { name: "Revert change" }).click();
   await page.getByRole("button", { name: "All of them", pressed: true }).waitFor();
-  await page.getByRole("button", { name: "Only this one" }).click();
+  await page.getByRole("button", { name: "Only this call" }).click();
   await page.getByText("This restores 1 route without authentication: pay").waitFor();
   await page.getByRole("button", { name: "All of them" }).click();
   await page.getByRole("button", { name: "Revert", exact: true }).click();

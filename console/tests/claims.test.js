@@ -68,6 +68,8 @@ test("a dead target isn't healthy if checks ignore failed connections", async ()
   await send("/dead", 40);
   const page = await open(browser, node, "/upstreams");
   await page.getByText("1 of 1 in use").waitFor();
+  await page.goto(`${node.console}/services`);
+  await page.getByText("1 of 1 target in use").waitFor();
   await page.goto(`${node.console}/upstreams/pool`);
   await page.getByRole("img", { name: "most requests have failed" }).waitFor();
   await page.getByText("Set passive.unhealthy.tcp_failures above 0").waitFor();

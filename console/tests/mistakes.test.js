@@ -193,6 +193,24 @@ test("a member is added to a group by its name", async () => {
   await close(page);
 });
 
+test("durations can have a unit, and a request can begin with its method", async () => {
+  await node.add("/services", { name: "timed", host: "timed.test", read_timeout: 5000 });
+  await node.add("/services/timed/routes", {
+    name: "put-only",
+    paths: ["/timed"],
+    methods: ["PUT"],
+  });
+  const page = await open(browser, node, "/services/timed/edit");
+  const timeout = page.getByRole("spinbutton", { name: "Read timeout" });
+  await timeout.fill("1.5 s");
+  await timeout.blur();
+  assert.equal(await timeout.inputValue(), "1500");
+  await timeout.fill("5s");
+  await page.goto(`${node.console}/explain?url=PUT /timed HTTP/1.1`);
+  await page.getByRole("link", { name: "put-only" }).first().waitFor();
+  await close(page);
+});
+
 test("what can't be read is an error at its field", async () => {
   const limit = { name: "rate-limiting", config: { minute: 600, hour: 900_000 } };
   const { id } = await node.add("/routes/checkout/plugins", limit);

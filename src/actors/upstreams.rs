@@ -463,6 +463,10 @@ impl HealthSource for Upstreams {
 }
 
 impl TargetState {
+    pub fn is_available(self) -> bool {
+        matches!(self, Self::Healthy | Self::ChecksOff)
+    }
+
     /// The name in metrics.
     fn name(self) -> &'static str {
         match self {

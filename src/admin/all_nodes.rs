@@ -18,6 +18,7 @@ use crate::admin::alerts::AlertQuery;
 use crate::admin::alerts::callers::CallerQuery;
 use crate::admin::alerts::onset::OnsetQuery;
 use crate::admin::alerts::pause::PauseQuery;
+use crate::admin::alerts::remote::EditQuery;
 use crate::admin::alerts::report::ReportQuery;
 use crate::admin::alerts::strays::StrayQuery;
 use crate::admin::changes::copy::{HistoryPageQuery, HistoryStartQuery};
@@ -49,6 +50,7 @@ const QUERIES: &[QueryEntry] = &[
     QueryEntry::of::<OnsetQuery>(),
     QueryEntry::of::<PauseQuery>(),
     QueryEntry::of::<CallerQuery>(),
+    QueryEntry::of::<EditQuery>(),
     QueryEntry::of::<StrayQuery>(),
     QueryEntry::of::<TrafficQuery>(),
     QueryEntry::of::<LimitQuery>(),

@@ -337,6 +337,10 @@ pub fn access_effects(
         return Object::new();
     }
     let mut lifted = lifted_restrictions(rows);
+    let may_read_bans = user.is_none_or(|user| user.may_read("plugins"));
+    if may_read_bans && unbanned::leaves_denied_group(before, after, rows) {
+        lifted.insert("acl");
+    }
     let name = |route: &Arc<Row>, catalog: &Catalog| {
         let may_read = user.is_none_or(|user| user.may_read_row(route, catalog));
         may_read.then(|| route.display_name().unwrap_or_else(|| route.id.to_string()))

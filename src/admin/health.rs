@@ -38,10 +38,6 @@ pub struct AddressHealth {
 }
 
 impl AddressHealth {
-    pub fn is_available(&self) -> bool {
-        matches!(self.state, TargetState::Healthy | TargetState::ChecksOff)
-    }
-
     /// When it last became healthy or unhealthy, in milliseconds since the Unix epoch.
     pub fn since(&self) -> Option<u64> {
         self.transitions.last().map(|transition| transition.at)
@@ -68,6 +64,8 @@ pub struct BalancerHealth {
     pub healthy: bool,
     /// Whether the upstream has health checks.
     pub checks: bool,
+    /// Whether they notice a target that refuses connections.
+    pub checks_connections: bool,
     pub hosts: Vec<TargetHealth>,
 }
 
@@ -99,7 +97,7 @@ pub fn weights<'a>(addresses: impl Iterator<Item = &'a AddressHealth>) -> Value 
     let (mut total, mut available) = (0, 0);
     for address in addresses {
         total += address.weight;
-        if address.is_available() {
+        if address.state.is_available() {
             available += address.weight;
         }
     }
@@ -156,6 +154,7 @@ impl UpstreamHealth for Upstreams {
         Some(BalancerHealth {
             healthy: balancer.healthy(),
             checks: balancer.policy.checks.enabled,
+            checks_connections: balancer.policy.checks.counts_tcp_failures,
             hosts,
         })
     }

@@ -234,6 +234,8 @@ pub struct HealthChecks {
     pub enabled: bool,
     /// Whether traffic is evaluated, for a quick check by requests.
     pub passive_enabled: bool,
+    /// Whether an address that refuses connections becomes unhealthy.
+    pub counts_tcp_failures: bool,
     /// Percentage of the weight that must be available.
     pub threshold: f64,
 }
@@ -272,6 +274,8 @@ impl From<&Healthchecks> for HealthChecks {
         let on = probes || !passive.idle();
         let listens = on && (!passive.idle() || passive.successes > 0);
         Self {
+            counts_tcp_failures: passive.tcp_failures > 0
+                || checks.active.healthy.interval > 0.0 && active.tcp_failures > 0,
             active,
             passive,
             enabled: on,

@@ -181,3 +181,20 @@ fn a_trigger_lifts_a_block() {
         json!(["request-termination"])
     );
 }
+
+#[test]
+fn leaving_a_denied_group_lifts_a_ban() {
+    let node = Node::start(&[]);
+    let acl = json!({"name": "acl", "config": {"deny": ["banned"]}});
+    node.admin.add("/plugins", acl);
+    node.admin.add("/consumers", json!({"username": "eve"}));
+    let [banned, staff] =
+        ["banned", "staff"].map(|group| add(&node, "/consumers/eve/acls", json!({"group": group})));
+    let lifted = |path: &str| {
+        let tried = node.admin.delete(&format!("{path}?dry_run=1"));
+        tried.expect(200)["lifted_restrictions"].clone()
+    };
+    assert_eq!(lifted(&banned), json!(["acl"]));
+    assert_eq!(lifted(&staff), json!(null));
+    assert_eq!(lifted("/consumers/eve"), json!(null));
+}

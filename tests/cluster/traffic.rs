@@ -1,10 +1,12 @@
 //! Traffic and alerts of all nodes together.
 
 use std::collections::HashSet;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::Cluster;
+use super::link::LinkedCluster;
 use crate::support::{Node, free_ports, wait_for};
 
 fn alerts(node: &Node) -> Value {
@@ -91,4 +93,56 @@ fn an_alert_keeps_its_cause_through_a_rolling_restart() {
         assert_eq!(after["change"]["summary"], "s port 80 → 1", "{after}");
         assert_eq!(after["since"], before["since"], "{after}");
     }
+}
+
+/// The change in the alert after a partition, in which one node's edit has broken a route and then
+/// lost to `winning`. The winner is the coordinator, whose history doesn't have the first edit.
+fn cause_after_conflict(winning: Value) -> (LinkedCluster, Value) {
+    let linked = LinkedCluster::start(2);
+    let mut nodes = [&linked.cluster.nodes[0], &linked.cluster.nodes[1]];
+    nodes.sort_by_key(|node| {
+        let own = super::nodes(node).into_iter().find(|n| n["self"] == true);
+        own.expect("the node itself")["id"].to_string()
+    });
+    let [winner, loser] = nodes;
+    let service = json!({"name": "s", "host": "127.0.0.1", "retries": 0});
+    winner.admin.add("/services", service);
+    let route = json!({"name": "r", "paths": ["/"]});
+    winner.admin.add("/services/s/routes", route);
+    linked.cluster.meet();
+    linked.isolate(0);
+    let edit = |node: &Node, fields| node.admin.patch("/services/s", fields).expect(200);
+    edit(loser, json!({"port": 1}));
+    let (start, mut failed) = (Instant::now(), 0);
+    wait_for("the route has failed for a while", || {
+        failed += usize::from(loser.proxy.get("/").status == 502);
+        failed > 20 && start.elapsed() > Duration::from_secs(1)
+    });
+    edit(winner, winning);
+    linked.mend();
+    wait_for("the alert", || alerts(winner)[0]["rule"] == "failures");
+    let change = alerts(winner)[0]["change"].clone();
+    (linked, change)
+}
+
+#[test]
+fn of_two_bad_edits_in_a_partition_the_one_in_effect_is_the_cause() {
+    for port in [1, 2] {
+        let (linked, change) = cause_after_conflict(json!({"port": port}));
+        assert_eq!(change["summary"], format!("s port 80 → {port}"));
+        let id = change["id"].as_str().expect("an ID");
+        let path = format!("/changes/{id}/revert?dry_run=1");
+        for node in &linked.cluster.nodes {
+            wait_for("it can be reverted", || {
+                node.admin.json("POST", &path, Value::Null).status == 200
+            });
+        }
+    }
+}
+
+#[test]
+fn a_bad_edit_that_has_lost_to_a_harmless_one_is_the_cause() {
+    let (_linked, change) = cause_after_conflict(json!({"tags": ["a"]}));
+    assert_eq!(change["summary"], "s port 80 → 1");
+    assert_eq!(change["in_effect"], false);
 }

@@ -300,6 +300,7 @@ impl UpstreamHealth for FakeBalancers {
 
     fn balancer(&self, _: Uuid) -> Option<BalancerHealth> {
         Some(BalancerHealth {
+            checks_connections: false,
             healthy: true,
             checks: true,
             hosts: vec![target_health()],

@@ -60,6 +60,7 @@
     /** The address of all changes by the same user or from the same source. */
     same: string;
     size: number;
+    isRevert: boolean;
     isReverted: boolean;
     isPartlyReverted: boolean;
   }
@@ -226,6 +227,7 @@
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
         size: sizeOf(own),
+        isRevert: !!change.reverts,
         isReverted:
           reverted.has(group) || own.filter(({ id }) => reverted.has(id)).length === sizeOf(own),
         isPartlyReverted:
@@ -333,6 +335,7 @@
                 {#if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>
                 {:else if entry.isPartlyReverted}
                   <span class="chip" style:flex="none">Partly reverted</span>
+                {:else if entry.isRevert}<span class="chip" style:flex="none">A revert</span>
                 {/if}
                 {#if entry.size > 1}
                   <span class="dim">
@@ -366,7 +369,7 @@
     <p class="bar dim small">
       {#if next}<button type="button" class="btn" onclick={more}>Earlier changes</button>
         {#if isPartial}Searched the latest {count(sizeOf(changes), "change")}{/if}
-      {:else if since && !health.cutOffFrom}This node knows all changes since {utc(since)}{/if}
+      {:else if since && !health.cutOffFrom}This node's history begins at {utc(since)}{/if}
     </p>
   </div>
   <div class="detail">

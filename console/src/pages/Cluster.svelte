@@ -274,7 +274,9 @@
           </td>
           <td class="flex above-900" title={each.last_error}>
             <span class="dim">{each.address ?? ""}</span>
-            {#if each.last_error}<span class="bad">{each.last_error}</span>{/if}
+            {#if each.last_error}<p class="bad small" style:white-space="normal">
+                {each.last_error}
+              </p>{/if}
           </td>
           <td class="above-1320">{each.version ?? "–"}</td>
           <td class="above-1320"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>

@@ -17,7 +17,6 @@
     utc,
     utcHour,
   } from "../format";
-  import { findsDeadTargets } from "../hints";
   import { kinds, pageOf, type Kind } from "../kinds";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
@@ -185,13 +184,13 @@
     return total && `${percent(total.rejected, total.requests)}%`;
   }
 
-  function healthOf({ details, health, healthchecks }: Row): string {
+  function healthOf({ details, health }: Row): string {
     const drained = health?.targets?.filter(({ weight }: Row) => !weight).length;
     const rest = drained ? `, ${drained} drained` : "";
     if (!details?.targets || !details.checks || isBelowThreshold(details)) {
       return targetHealth(details ?? {}) + rest;
     }
-    const state = findsDeadTargets(healthchecks) ? "healthy" : "in use";
+    const state = details.checks_connections ? "healthy" : "in use";
     return `${details.available_targets} of ${details.targets} ${state}${rest}`;
   }
 

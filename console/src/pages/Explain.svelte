@@ -83,6 +83,9 @@
     event?.preventDefault();
     [error, missed] = ["", null];
     if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
+    // as in an access log
+    const [, verb, target] = url.match(/^\s*"?([A-Z]+) +(\S+?)( +HTTP\/[\d.]+)?"?\s*$/) ?? [];
+    if (METHODS.includes(verb)) [method, url] = [verb, target];
     const named = headers.filter((header) => header.name);
     if (new Set(named.map(({ name }) => name)).size < named.length) {
       [found, error] = [null, "To send a header more than once, paste a curl command"];

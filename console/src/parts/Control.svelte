@@ -230,6 +230,7 @@
       class="input short"
       {id}
       {isWrong}
+      unit={field.unit}
       aria-label={label}
       placeholder={placeholder || "–"}
       bind:value

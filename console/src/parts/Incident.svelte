@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, ofAllRows, type Row } from "../api.svelte";
+  import { allowed, get, ofAllRows, type ApiError, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, mostFrequent, seconds, timeOfDay, utc } from "../format";
   import { clock, gatewayTime, health, type Problem } from "../live.svelte";
@@ -92,6 +92,10 @@
     };
   }, 5);
 
+  /** The ID of a change that only other nodes have, as after a lost conflict. */
+  let unknown = $state("");
+  const isElsewhere = $derived(change?.id === unknown && change?.in_effect === false);
+
   let asked = "";
   $effect(() => {
     const id: string = change?.id ?? "";
@@ -100,13 +104,16 @@
     if (!id) return;
     void ofAllRows(() => get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
       async ({ rows: [row], total }: Row) => {
+        unknown = "";
         if (total !== 1 || !row.before || !row.after) return;
         // the summary of a plugin also says where it is
         if (row.entity === "plugins") return;
         const fields = await schemaOf(row.entity).catch(() => []);
         if (id === asked) edited = { row, fields };
       },
-      () => id === asked && (asked = ""),
+      ({ status }: ApiError) => {
+        if (id === asked) [asked, unknown] = ["", status === 404 ? id : ""];
+      },
     );
   });
 
@@ -119,8 +126,11 @@
   <p><Sentence {problem} /></p>
   <span class="since">
     {#if problem.since}
-      <time title={utc(problem.since)}>Since {timeOfDay(problem.since)}</time>
-      · {elapsed(clock.now - problem.since)}
+      <time title={utc(problem.since)}>
+        {problem.hasEnded ? "Began at" : "Since"}
+        {timeOfDay(problem.since)}
+      </time>
+      {#if !problem.hasEnded}· {elapsed(clock.now - problem.since)}{/if}
     {/if}
   </span>
   <span class="row acts">
@@ -129,7 +139,7 @@
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
-    {#if change && (!reverted || reverted.revertsOnly)}
+    {#if change && !isElsewhere && (!reverted || reverted.revertsOnly)}
       <Revert id={change.id} group={change.group} part={change.entity} about={problem} />
     {/if}
   </span>
@@ -145,12 +155,14 @@
             </span>
           {:else if isBack}
             <span class="chip edge {problem.is}">Back in effect after a revert</span>
+          {:else if isElsewhere}
+            <span class="chip">Made on another node, not in effect here</span>
           {:else}
             <span class="chip edge {problem.is}">
               Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
             </span>
           {/if}
-          <a class="dim" href={to("changes", change.id)}>
+          <a class="dim" href={isElsewhere ? to("cluster") : to("changes", change.id)}>
             {#if reverted}The change:{/if}
             {author(change)} · <time title={utc(change.at)}>{timeOfDay(change.at)}</time>
           </a>

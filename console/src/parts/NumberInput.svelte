@@ -22,16 +22,25 @@
   let {
     value = $bindable(),
     isWrong,
+    unit = "",
     ...rest
-  }: HTMLInputAttributes & { value: number | string | null; isWrong: boolean } = $props();
+  }: HTMLInputAttributes & {
+    value: number | string | null;
+    isWrong: boolean;
+    unit?: string;
+  } = $props();
 
   const STEPS: Record<string, number> = { ArrowUp: 1, ArrowDown: -1 };
+  const MILLISECONDS: Record<string, number> = { ms: 1, s: 1000, min: 60_000, h: 3_600_000 };
   /** `1.` and `1.50` must stay as they are typed. */
   let typed = $state("");
   const problem = $derived(numberProblem(value));
 
   function read(text: string): number | string | null {
     if (AMBIGUOUS.test(text)) return text.trim();
+    const [, amount, own] = text.match(/^\s*(\d+(?:\.\d\d?)?) *(ms|s|min|h)\s*$/) ?? [];
+    if (own && MILLISECONDS[unit])
+      return Math.round(+amount * MILLISECONDS[own]) / MILLISECONDS[unit];
     const isNumber = /^\s*-?(\d+\.?\d*|\.\d+)\s*$/.test(text) && Number.isFinite(Number(text));
     return isNumber ? Number(text) : text.trim() || null;
   }
@@ -55,4 +64,5 @@
     (text) => ([typed, value] = [String(text), read(String(text))])
   }
   onkeydown={step}
+  onblur={() => (typed = "")}
 />

@@ -174,7 +174,7 @@
       groupSize > 1
         ? [
             ["group", "All of them"],
-            ["change", "Only this one"],
+            ["change", "Only this call"],
           ]
         : [["change", "All entities"]];
     if (target.part && offersPart) all.push(["part", `Only ${target.part.name ?? "this entity"}`]);

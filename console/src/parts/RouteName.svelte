@@ -24,7 +24,7 @@
   {#if isDisabled}<Status is="off" label="disabled" />
   {:else if isStream(route)}<Status is="off" label="protocol not supported" />
   {:else if problem}<Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
-  {:else if load && mostlyFails(load)}
+  {:else if load && mostlyFails(load.total)}
     <Status is="warn" label="most requests have failed" />
   {:else}<Status is="ok" label="enabled" />{/if}
   <a class="m cut" href={pageOf("routes", route)}>{labelOf(route)}</a>

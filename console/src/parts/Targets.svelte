@@ -3,14 +3,13 @@
   import { confirmed, stillAccepted } from "../confirm.svelte";
   import { effectsOf } from "../effects";
   import { capitalized, duration, elapsed, isBelowThreshold, percent, rate } from "../format";
-  import { findsDeadTargets } from "../hints";
   import { keyOf } from "../kinds";
   import { clock } from "../live.svelte";
   import { rangeName } from "../range";
   import { needs } from "../roles";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
-  import { addressesOf, CURRENT, loadOf, loadTargets, type Series } from "../traffic";
+  import { addressesOf, CURRENT, loadOf, loadTargets, mostlyFails, type Series } from "../traffic";
   import Delete from "./Delete.svelte";
   import Empty from "./Empty.svelte";
   import HealthEvents from "./HealthEvents.svelte";
@@ -68,11 +67,8 @@
     const state = STATES[first] ?? ["off", first];
     if (state[0] === "bad") return state;
     // targets stay in use unless checks count their kind of failure
-    const { failed, requests } = loadOf(target, loads);
-    if (failed * 2 > requests) return ["warn", "Most requests have failed"];
-    return first === "HEALTHY" && !findsDeadTargets(upstream.healthchecks)
-      ? ["off", "In use"]
-      : state;
+    if (mostlyFails(loadOf(target, loads))) return ["warn", "Most requests have failed"];
+    return first === "HEALTHY" && !upstream.details?.checks_connections ? ["off", "In use"] : state;
   }
 
   /** What a target can be marked as. Both, if the nodes disagree. */

@@ -35,7 +35,7 @@
     if (isUncertain(route)) return ["off", "too few requests to tell"];
     const { client_errors, requests } = route.total;
     if (client_errors * 2 > requests) return ["off", "most requests get 4xx"];
-    return mostlyFails(route) ? ["warn", "most requests have failed"] : ["ok", "healthy"];
+    return mostlyFails(route.total) ? ["warn", "most requests have failed"] : ["ok", "healthy"];
   }
 
   const loading = keepFresh(async () => {

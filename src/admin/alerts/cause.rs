@@ -11,11 +11,12 @@ use uuid::Uuid;
 use super::callers::ProblemCallers;
 use super::dependents::DependentPlugins;
 use super::imprint::{self, Imprint};
-use super::{reasons, scan};
+use super::scan::{self, ChangeWithRows};
+use super::{reasons, remote};
 use crate::admin::changes::deleted::DeletedNames;
 use crate::admin::changes::{shown, summary};
 use crate::admin::context::AdminContext;
-use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
+use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange, equivalent};
 use crate::catalog::{Catalog, Row, Schemas, WriteError, row};
 use crate::model::{PluginRow, Route, Service, Target, Upstream};
 
@@ -133,12 +134,20 @@ impl RowEffect {
 /// The changes that affect any of these scopes, newest first. `from` is in milliseconds since the
 /// Unix epoch.
 pub async fn changes(
-    context: &AdminContext,
+    context: &Arc<AdminContext>,
     from: u64,
     scopes: Vec<RouteScope>,
 ) -> Vec<EarlierChange> {
-    scan::with_history(context, move |history, catalog| {
+    let in_scope = Vec::from_iter(scopes.iter().flat_map(|scope| &scope.ids).copied());
+    let own = scan::with_history(context, move |history, catalog| {
         read(history, catalog, from, &scopes)
+    });
+    let mut found = own.await;
+    let changed = found.iter().flat_map(|(_, rows)| rows).map(|row| row.id);
+    let others = remote::edits(context, from, changed.chain(in_scope)).await;
+    scan::with_history(context, move |history, catalog| {
+        remote::merge(&mut found, others);
+        Ok(with_effects(history, catalog, found))
     })
     .await
 }
@@ -180,11 +189,19 @@ fn read(
     catalog: &Arc<Catalog>,
     from: u64,
     scopes: &[RouteScope],
-) -> Result<Vec<EarlierChange>, WriteError> {
+) -> Result<Vec<ChangeWithRows>, WriteError> {
     let dependents = DependentPlugins::new(catalog);
     let is_in_scope = |effect: &RowEffect| scopes.iter().any(|scope| scope.is_affected_by(effect));
     let is_relevant = |row: &ChangedRow| RowEffect::all(row, &dependents).iter().any(is_in_scope);
-    let found = scan::relevant_changes(history, from, |_| true, is_relevant)?;
+    scan::relevant_changes(history, from, |_| true, is_relevant)
+}
+
+fn with_effects(
+    history: &dyn ChangeHistory,
+    catalog: &Arc<Catalog>,
+    found: Vec<ChangeWithRows>,
+) -> Vec<EarlierChange> {
+    let dependents = DependentPlugins::new(catalog);
     let mut deleted = DeletedNames::unrestricted(Arc::clone(catalog));
     // one by one, as each row is described without the others
     for row in found.iter().flat_map(|(_, rows)| rows) {
@@ -194,7 +211,7 @@ fn read(
     let changes = found
         .into_iter()
         .map(|(change, rows)| EarlierChange::new(change, rows, &dependents, Arc::clone(&deleted)));
-    Ok(changes.collect())
+    changes.collect()
 }
 
 impl EarlierChange {
@@ -244,9 +261,7 @@ impl EarlierChange {
             let is_shared = effect.is_global || effect.caller.is_some();
             (is_shared, !scope.ids.contains(&effect.id))
         })?;
-        let row = summary::main_row(&self.rows[*at], |_, id| {
-            self.rows.iter().find(|row| row.id == id).cloned()
-        });
+        let row = summary::main_row(&self.rows[*at], |_, id| self.row(id).cloned());
         let mut shown = described(&self.change, &row, catalog, &self.deleted, schemas);
         if self.is_creation(scope) {
             shown["is_creation"] = true.into();
@@ -299,8 +314,29 @@ impl EarlierChange {
             }
             (before, after)
         };
-        let first = earlier.rows.iter().find(|row| row.id == id).map(edit);
+        let first = earlier.row(id).map(edit);
         first.is_some_and(|first| self.rows.iter().any(|row| edit(row) == first))
+    }
+
+    /// The index of a similar edit that has won a conflict with this one: both were made to the
+    /// same version of a row. The newest of the `later` changes comes first.
+    pub fn replaced_by(&self, later: &[&Self], id: Uuid) -> Option<usize> {
+        let own = self.row(id)?;
+        let base = own.before.as_deref();
+        let edits = later.iter().enumerate().rev();
+        let (index, winner) = edits
+            .filter_map(|(index, change)| Some((index, change.row(id)?)))
+            // after a revert, that version is current again
+            .take_while(|(_, row)| !equivalent(row.after.as_deref(), base))
+            .filter(|(_, row)| equivalent(row.before.as_deref(), base))
+            .last()?;
+        let [base, own, winner] = [base?, own.after.as_deref()?, winner.after.as_deref()?]
+            .map(|row| without_labels(row).into());
+        are_similar(&base, &own, &winner).then_some(index)
+    }
+
+    fn row(&self, id: Uuid) -> Option<&ChangedRow> {
+        self.rows.iter().find(|row| row.id == id)
     }
 
     /// Whether it created the route or its service, so that a revert can't repair the route. If it
@@ -340,6 +376,11 @@ pub fn described(
     change
 }
 
+/// The ID of the row that a change is [`described`] by.
+pub fn described_row(shown: &Value) -> Option<Uuid> {
+    shown["entity"]["id"].as_str()?.parse().ok()
+}
+
 /// Whether a change can affect requests. Labels such as tags can't, nor can disabled plugins.
 fn affects_requests(changed: &ChangedRow) -> bool {
     let is_plugin = changed.entity.name == PluginRow::entity().name;
@@ -351,6 +392,17 @@ fn affects_requests(changed: &ChangedRow) -> bool {
         return true;
     };
     without_labels(before) != without_labels(after)
+}
+
+/// Whether two edits of `base` change a common field, and in the same direction if it is a number.
+fn are_similar(base: &Value, one: &Value, other: &Value) -> bool {
+    let direction = |new: &Value| new.as_f64()?.partial_cmp(&base.as_f64()?);
+    match base.as_object().filter(|fields| !fields.is_empty()) {
+        Some(fields) => fields
+            .iter()
+            .any(|(name, old)| are_similar(old, &one[name], &other[name])),
+        None => one != base && other != base && direction(one) == direction(other),
+    }
 }
 
 /// The fields that can affect requests.
@@ -447,274 +499,4 @@ impl RouteScope {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-    use crate::catalog::Edit;
-
-    fn row(entity: &'static EntitySchema, body: Value) -> Arc<Row> {
-        let id = body["id"].as_str().and_then(|id| id.parse().ok());
-        let body = body.as_object().expect("an object");
-        Arc::new(Row::new(entity, id.expect("an ID"), body))
-    }
-
-    fn id(number: u128) -> Uuid {
-        Uuid::from_u128(number)
-    }
-
-    fn change(row: Arc<Row>, before: Option<Arc<Row>>, catalog: &Catalog) -> EarlierChange {
-        let change = PastChange {
-            position: (1, 1),
-            origin: serde_json::Map::new(),
-            rows: BTreeMap::new(),
-            bytes: 0,
-        };
-        let row = ChangedRow {
-            entity: row.schema,
-            id: row.id,
-            before,
-            after: Some(row),
-            missed: false,
-        };
-        EarlierChange::new(
-            change,
-            vec![row],
-            &DependentPlugins::new(catalog),
-            Arc::default(),
-        )
-    }
-
-    fn vault(number: u128, prefix: &str) -> Arc<Row> {
-        let entity = crate::entities::entity("vaults").expect("an entity");
-        row(
-            entity,
-            json!({"id": id(number), "name": "env", "prefix": prefix}),
-        )
-    }
-
-    #[test]
-    fn changes_of_everything_behind_a_route_are_found() {
-        let route = row(
-            Route::entity(),
-            json!({"id": id(1), "paths": ["/"], "service": {"id": id(2)}}),
-        );
-        let service = json!({"id": id(2), "name": "payments", "host": "up", "read_timeout": 60});
-        let service = row(Service::entity(), service);
-        let upstream = row(Upstream::entity(), json!({"id": id(3), "name": "up"}));
-        let plugin = json!({"id": id(8), "name": "session", "route": {"id": id(1)},
-            "config": {"secret": "{vault://used/secret}"}});
-        let plugin = row(PluginRow::entity(), plugin);
-        let rows = [&route, &service, &upstream, &plugin].map(Arc::clone);
-        let catalog = Catalog::of(rows);
-        let scope = RouteScope::of(&route, &catalog);
-        let schemas = Schemas::bare();
-        let target = json!({"id": id(4), "target": "a:1", "upstream": {"id": id(3)}});
-        for related in [
-            Arc::clone(&route),
-            Arc::clone(&upstream),
-            row(Target::entity(), target),
-            vault(10, "used"),
-            row(PluginRow::entity(), json!({"id": id(5), "name": "cors"})),
-        ] {
-            let (name, change) = (related.schema.name, change(related, None, &catalog));
-            let found = change.affecting(&scope, &catalog, &schemas);
-            assert!(found.is_some(), "{name}");
-            let own = RouteScope::of(&route, &catalog).without_upstream(&catalog);
-            let can_reject = change.affecting(&own, &catalog, &schemas).is_some();
-            assert_eq!(
-                can_reject,
-                matches!(name, "routes" | "plugins" | "vaults"),
-                "{name}"
-            );
-        }
-        let consumers = json!({"id": id(6), "name": "cors", "consumer": {"id": id(9)}});
-        for other in [
-            row(Route::entity(), json!({"id": id(7), "paths": ["/"]})),
-            row(PluginRow::entity(), consumers),
-            vault(11, "use"),
-        ] {
-            assert_eq!(
-                change(other, None, &catalog).affecting(&scope, &catalog, &schemas),
-                None
-            );
-        }
-        let mut faster = service.object();
-        faster.insert("read_timeout".to_owned(), 3.into());
-        let faster = row(Service::entity(), faster.into());
-        let faster = change(faster, Some(service), &catalog);
-        let own = RouteScope::of(&route, &catalog).without_upstream(&catalog);
-        assert_eq!(faster.affecting(&own, &catalog, &schemas), None);
-        let found = faster.affecting(&scope, &catalog, &schemas);
-        let found = found.expect("the service is behind the route");
-        assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
-        assert_eq!(found["entity"]["kind"], "services");
-    }
-
-    #[test]
-    fn a_sync_is_described_by_what_is_closest_to_the_route() {
-        let route = row(Route::entity(), json!({"id": id(1), "name": "pay"}));
-        let global = row(PluginRow::entity(), json!({"id": id(2), "name": "cors"}));
-        let catalog = Catalog::of([Arc::clone(&route)]);
-        let scope = RouteScope::of(&route, &catalog);
-        let [mut sync, own] = [global, route].map(|row| change(row, None, &catalog));
-        sync.rows.extend(own.rows);
-        let counts = ["plugins", "routes"].map(|entity| (entity.to_owned(), [1, 0, 0]));
-        sync.change.rows = counts.into();
-        let sync = EarlierChange::new(
-            sync.change,
-            sync.rows,
-            &DependentPlugins::new(&catalog),
-            Arc::default(),
-        );
-        let found = sync.affecting(&scope, &catalog, &Schemas::bare());
-        let expected = "Route pay created; other entities changed too";
-        assert_eq!(found.expect("a change")["summary"], expected);
-    }
-
-    #[test]
-    fn changes_of_what_the_plugins_of_a_route_name_are_found() {
-        let route = row(Route::entity(), json!({"id": id(1), "paths": ["/"]}));
-        let plugins = [
-            (2, 1, "key-auth", json!({"anonymous": "guest"})),
-            (3, 1, "jwt", json!({"anonymous": id(20)})),
-            (4, 1, "canary", json!({"upstream_host": "Next"})),
-            (5, 9, "key-auth", json!({"anonymous": "stranger"})),
-        ];
-        let plugins = plugins.map(|(number, route, name, config)| {
-            let body = json!({"id": id(number), "route": {"id": id(route)}, "name": name,
-                "config": config});
-            row(PluginRow::entity(), body)
-        });
-        let upstream = row(Upstream::entity(), json!({"id": id(6), "name": "next"}));
-        let catalog = Catalog::of(plugins.into_iter().chain([Arc::clone(&route), upstream]));
-        let is_found = |row: Arc<Row>, before: Option<Arc<Row>>| {
-            let (scope, schemas) = (RouteScope::of(&route, &catalog), Schemas::bare());
-            let change = change(row, before, &catalog);
-            change.affecting(&scope, &catalog, &schemas).is_some()
-        };
-        for (number, name, expected) in [
-            (10, "guest", true),
-            (20, "anna", true),
-            (30, "stranger", false),
-        ] {
-            let [before, after] = [name, "renamed"].map(|name| {
-                let entity = crate::entities::entity("consumers").expect("an entity");
-                row(entity, json!({"id": id(number), "username": name}))
-            });
-            assert_eq!(is_found(after, Some(before)), expected, "{name}");
-        }
-        let target = json!({"id": id(7), "target": "a:1", "upstream": {"id": id(6)}});
-        assert!(is_found(row(Target::entity(), target), None));
-    }
-
-    #[test]
-    fn only_changes_of_the_callers_of_a_problem_are_found() {
-        let route = row(Route::entity(), json!({"id": id(1), "paths": ["/"]}));
-        let catalog = Catalog::of([Arc::clone(&route)]);
-        let mut scope = RouteScope::of(&route, &catalog);
-        scope.callers.affected.extend([id(2), id(3)]);
-        scope.callers.unidentified.insert(id(4));
-        let [anna, gold, former, other] = [2, 3, 4, 5].map(|number| json!({"id": id(number)}));
-        // the entity, its parents, whether it is new, and whether it can be the cause
-        let cases = json!([
-            ["plugins", {"consumer": anna}, true, true],
-            ["plugins", {"consumer_group": gold}, true, true],
-            ["plugins", {"consumer": other}, true, false],
-            ["plugins", {"consumer": anna, "service": other}, true, false],
-            ["plugins", {"consumer": anna, "route": {"id": id(1)}}, true, true],
-            ["plugins", {"consumer": other, "route": {"id": id(1)}}, true, false],
-            ["acls", {"consumer": anna}, false, true],
-            ["consumer_group_consumers", {"consumer": anna, "consumer_group": other}, true, true],
-            ["consumer_group_consumers", {"consumer": other, "consumer_group": gold}, true, false],
-            ["keyauth_credentials", {"consumer": former}, false, true],
-            ["keyauth_credentials", {"consumer": former}, true, false],
-            ["keyauth_credentials", {"consumer": other}, false, false],
-        ]);
-        for case in cases.as_array().expect("a list") {
-            let entity = case[0].as_str().and_then(crate::entities::entity);
-            let mut body = case[1].clone();
-            body["id"] = json!(id(9));
-            let row = row(entity.expect("an entity"), body);
-            let is_new = case[2] == true;
-            let changed = ChangedRow {
-                entity: row.schema,
-                id: row.id,
-                before: (!is_new).then(|| Arc::clone(&row)),
-                after: is_new.then(|| Arc::clone(&row)),
-                missed: false,
-            };
-            let is_found = scope.is_affected_by(&RowEffect::of(&row, &changed));
-            assert_eq!(case[3], is_found, "{case}");
-        }
-    }
-
-    #[test]
-    fn plugins_that_stay_disabled_have_no_effect() {
-        for (was_on, is_on) in [(false, false), (true, false), (false, true)] {
-            let [before, after] = [(was_on, 1), (is_on, 2)].map(|(enabled, age)| {
-                let body = json!({"id": id(1), "enabled": enabled, "config": {"max_age": age}});
-                row(PluginRow::entity(), body)
-            });
-            let change = change(after, Some(before), &Catalog::default());
-            assert_eq!(affects_requests(&change.rows[0]), was_on || is_on);
-        }
-    }
-
-    #[test]
-    fn a_new_service_is_a_creation_unless_the_route_was_moved_to_it() {
-        let [before, route] = [2, 3].map(|service| {
-            let body = json!({"id": id(1), "service": {"id": id(service)}});
-            row(Route::entity(), body)
-        });
-        let service = row(Service::entity(), json!({"id": id(3), "host": "up"}));
-        let catalog = Catalog::of([&route, &service].map(Arc::clone));
-        let scope = RouteScope::of(&route, &catalog);
-        assert!(change(Arc::clone(&route), None, &catalog).is_creation(&scope));
-        let mut sync = change(service, None, &catalog);
-        assert!(sync.is_creation(&scope));
-        sync.rows.extend(change(route, Some(before), &catalog).rows);
-        assert!(!sync.is_creation(&scope));
-    }
-
-    /// The summaries of the changes that affect a scope, with one change for each edit.
-    fn summaries(rows: &[Arc<Row>], edits: Vec<Edit>, scope: &RouteScope) -> Vec<Value> {
-        let changes = edits.into_iter().map(|edit| vec![edit]).collect();
-        let (_directory, store) = scan::testing::history(rows, changes);
-        let (catalog, schemas) = (Arc::new(Catalog::default()), Schemas::bare());
-        let found = read(&store, &catalog, 0, std::slice::from_ref(scope)).expect("a history");
-        let shown = found
-            .iter()
-            .map(|change| change.affecting(scope, &catalog, &schemas));
-        shown
-            .map(|shown| shown.expect("a relevant change")["summary"].clone())
-            .collect()
-    }
-
-    #[test]
-    fn thousands_of_later_changes_do_not_hide_the_cause() {
-        let [before, after] = [60, 3].map(|timeout| {
-            let body = json!({"id": id(2), "name": "pay", "read_timeout": timeout});
-            row(Service::entity(), body)
-        });
-        let route = json!({"id": id(1), "service": {"id": id(2)}});
-        let scope = RouteScope::of(&row(Route::entity(), route), &Catalog::default());
-        let edits = [after].into_iter().chain(scan::testing::consumers());
-        let found = summaries(&[before], edits.map(Edit::Put).collect(), &scope);
-        assert_eq!(found, ["pay read_timeout 60 → 3 ms", "Service pay created"]);
-    }
-
-    #[test]
-    fn deleted_owners_keep_their_names() {
-        let entity = crate::entities::entity("consumers").expect("an entity");
-        let anna = row(entity, json!({"id": id(2), "username": "anna"}));
-        let plugin = json!({"id": id(3), "name": "cors", "consumer": {"id": id(2)}});
-        let rows = [row(PluginRow::entity(), plugin), anna];
-        let route = row(Route::entity(), json!({"id": id(1)}));
-        let mut scope = RouteScope::of(&route, &Catalog::default());
-        scope.callers.affected.insert(id(2));
-        let edits = rows.iter().map(|row| Edit::Remove(row.schema, row.id));
-        let found = summaries(&rows, edits.collect(), &scope);
-        assert_eq!(found[0], "Plugin cors on consumer anna deleted");
-    }
-}
+mod tests;

@@ -95,14 +95,21 @@ pub async fn alerts(
             causes.sort_by_cached_key(|change| !change.fits_reasons(&scope));
             let mut causes = causes.into_iter().filter_map(|change| {
                 let shown = change.affecting(&scope, catalog, &context.schemas)?;
-                Some((change.at(), shown))
+                let later = Vec::from_iter(changes.iter().take_while(|c| c.at() > change.at()));
+                match change.replaced_by(&later, cause::described_row(&shown)?) {
+                    Some(at) => Some((
+                        change.at(),
+                        later[at].affecting(&scope, catalog, &context.schemas)?,
+                    )),
+                    None => Some((change.at(), shown)),
+                }
             });
             let (at, change) = causes.next()?;
             alert.since = at;
-            alert.change = Some(change);
-            let others = causes.filter(|(other, _)| *other <= at);
+            let others = causes.filter(|(other, shown)| *other <= at && *shown != change);
             let others = others.map(|(_, shown)| shown);
             alert.other_changes = others.take(MAX_OTHER_CHANGES).collect();
+            alert.change = Some(change);
             ResponseCounts::of(steps(series, window_before(at))).share()
         };
         let first = first_step(alert.since, WINDOW, now);

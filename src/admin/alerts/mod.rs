@@ -21,6 +21,7 @@
 //! | [`cause`] | the change before a problem |
 //! | [`imprint`] | whether that change is still in effect |
 //! | [`scan`] | reads the relevant rows of recent changes |
+//! | [`remote`] | the edits that only other nodes know of |
 //! | [`reasons`] | the fields that the reason of a failure points to |
 //! | [`dependents`] | the plugins that need an entity or a Redis server |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
@@ -40,6 +41,7 @@ pub mod onset;
 pub mod pause;
 mod quarantine;
 mod reasons;
+pub mod remote;
 pub mod report;
 mod requests;
 mod routing;

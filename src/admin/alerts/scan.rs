@@ -19,7 +19,10 @@ const MAX_READ: usize = 50_000;
 /// Maximum number of relevant rows.
 const MAX_KEPT: usize = 20_000;
 /// How far a change can be dated after the current time, in milliseconds.
-const MAX_AHEAD: u64 = 60_000;
+pub const MAX_AHEAD: u64 = 60_000;
+
+/// A change and its relevant rows.
+pub type ChangeWithRows = (PastChange, Vec<ChangedRow>);
 
 /// Runs `work` on a blocking thread. Returns the default if it fails.
 pub async fn with_history<T: Default + Send + 'static>(
@@ -49,7 +52,7 @@ pub fn relevant_changes(
     from: u64,
     is_wanted: impl Fn(&str) -> bool,
     is_relevant: impl Fn(&ChangedRow) -> bool,
-) -> Result<Vec<(PastChange, Vec<ChangedRow>)>, WriteError> {
+) -> Result<Vec<ChangeWithRows>, WriteError> {
     let filter = HistoryFilter {
         from,
         ..HistoryFilter::default()
@@ -92,7 +95,7 @@ pub fn relevant_changes(
 }
 
 /// At most `max` rows of a change.
-fn relevant_rows(
+pub fn relevant_rows(
     history: &dyn ChangeHistory,
     change: &PastChange,
     max: usize,

@@ -64,8 +64,9 @@ struct SentChange {
     rows: Vec<SentRow>,
 }
 
+/// A changed row in a message between nodes.
 #[derive(Serialize, Deserialize)]
-struct SentRow {
+pub struct SentRow {
     entity: String,
     id: Uuid,
     /// Before and after: the text, and when the row expires.
@@ -74,7 +75,7 @@ struct SentRow {
 }
 
 impl SentRow {
-    fn of(row: &ChangedRow) -> Self {
+    pub fn of(row: &ChangedRow) -> Self {
         let sent = |row: &Row| (row.text().to_owned(), row.expires());
         Self {
             entity: row.entity.name.to_owned(),
@@ -88,7 +89,7 @@ impl SentRow {
     }
 
     /// `None` if this version doesn't know the entity.
-    fn into_row(self) -> Option<ChangedRow> {
+    pub fn into_row(self) -> Option<ChangedRow> {
         let (entity, id) = (entities::entity(&self.entity)?, self.id);
         let [before, after] = self.versions.map(|version| {
             let (text, end) = version?;

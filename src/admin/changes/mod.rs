@@ -22,7 +22,7 @@
 //! | [`shown`] | changes and their rows as JSON |
 //! | [`summary`] | changes in a few words |
 //! | [`times`] | points in time, as clients write them |
-//! | [`unbanned`] | the consumers whose access a revert restores without their bans |
+//! | [`unbanned`] | the consumers that lose a ban, or that a revert restores without one |
 //! | [`unrestricted`] | the routes that a revert restores without their restrictions |
 
 pub mod copy;

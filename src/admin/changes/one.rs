@@ -141,8 +141,8 @@ fn load(
 /// How to undo a change that began at `start` and is too large to revert.
 pub fn restore_hint(start: u64) -> String {
     format!(
-        "to undo it and all later changes, save GET /config?at={} as earlier.yml, and run: troop \
-         config sync --in-parts earlier.yml",
+        "to undo it and all later changes, save GET /config?at={} as earlier.yml, and run this, \
+         first with --dry-run: troop config sync --in-parts earlier.yml",
         times::format(start.saturating_sub(1))
     )
 }

@@ -1,6 +1,7 @@
-//! Finds the consumers whose access a revert restores without a ban that they had: a restricting
-//! plugin of their own, or a group that is denied or has such a plugin.
+//! Finds the consumers that lose a ban, or that a revert restores without one. A ban is a
+//! restricting plugin of their own, or a group that is denied or has such a plugin.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use crate::snapshot::access_change::may_admit_more;
 
 /// The entities that the labels reveal.
 pub const REVEALED: &[&str] = &["consumers", "plugins", "acls", "consumer_groups"];
+const MEMBERSHIPS: [&str; 2] = ["acls", "consumer_group_consumers"];
 
 /// Labels such as `consumer eve without group banned`. `draft` has the configuration with the
 /// reverted `rows`.
@@ -38,7 +40,7 @@ pub async fn consumers(
         let consumers: HashSet<Uuid> = admitted.into_iter().map(|(_, consumer)| consumer).collect();
         let admitted_owner = |row: &Row| consumer_of(row).filter(|id| consumers.contains(id));
         let mut former = Vec::new();
-        for entity in ["plugins", "acls", "consumer_group_consumers"] {
+        for entity in ["plugins"].into_iter().chain(MEMBERSHIPS) {
             changed_since(history, entity, stop, |_, row| {
                 former.extend(
                     row.before
@@ -53,6 +55,18 @@ pub async fn consumers(
         Ok(labels.collect())
     });
     labels.await
+}
+
+/// Whether a consumer that stays leaves a group that `acl` denies.
+pub fn leaves_denied_group(before: &Catalog, after: &Catalog, rows: &[ChangedRow]) -> bool {
+    let former = rows.iter().filter_map(|row| row.before.as_ref());
+    let mut memberships = former.filter(|row| MEMBERSHIPS.contains(&row.schema.name));
+    let rules = LazyCell::new(|| BanRules {
+        catalog: after,
+        restricted: HashSet::new(),
+        ..BanRules::of(before, &[])
+    });
+    memberships.any(|row| consumer_of(row).is_some_and(|id| rules.label_if_lost(id, row).is_some()))
 }
 
 /// The IDs of the restored consumers and credentials, each with that of its consumer.

@@ -128,7 +128,7 @@ fn targets(context: &AdminContext, upstream: &Upstream) -> Vec<CheckedServer> {
         let used = target
             .addresses
             .iter()
-            .filter(|address| address.is_available() && address.weight > 0);
+            .filter(|address| address.state.is_available() && address.weight > 0);
         servers.extend(used.map(|address| CheckedServer {
             host: address.ip.clone(),
             port: address.port,

@@ -13,7 +13,6 @@ use uuid::Uuid;
 
 use crate::admin::context::AdminContext;
 use crate::admin::draft::body_of;
-use crate::admin::health::TargetState;
 use crate::admin::node::explain;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -182,17 +181,10 @@ fn add_health(context: &AdminContext, body: &mut Value) {
         upstream["details"] = health
             .map(|health| {
                 let targets = health.hosts.iter().filter(|target| target.node_weight > 0);
-                let (mut total, mut available) = (0, 0);
-                for target in targets {
-                    total += 1;
-                    let state = target.state;
-                    available += usize::from(matches!(
-                        state,
-                        TargetState::Healthy | TargetState::ChecksOff
-                    ));
-                }
-                json!({"healthy": health.healthy, "checks": health.checks, "targets": total,
-                    "available_targets": available})
+                let available = targets.clone().filter(|target| target.state.is_available());
+                json!({"healthy": health.healthy, "checks": health.checks,
+                    "checks_connections": health.checks_connections, "targets": targets.count(),
+                    "available_targets": available.count()})
             })
             .unwrap_or_default();
     }

@@ -197,18 +197,22 @@ impl Evidence<'_> {
         alert.displaced.clear();
     }
 
-    /// Names the change that has brought back an undone cause. A reconciler can do that before a
-    /// single request succeeds.
+    /// Names the change that has brought back an undone cause, which a reconciler can do before a
+    /// single request succeeds, or that has won a conflict with the cause and is a similar edit.
     fn follow_repeats(&self, alert: &mut Alert) {
         let found = alert.change.as_ref().and_then(|named| {
-            let row = named["entity"]["id"].as_str()?.parse().ok()?;
+            let row = cause::described_row(named)?;
             let is_named = |suspect: &SuspectChange| suspect.shown["id"] == named["id"];
             let index = self.suspects.iter().position(is_named)?;
-            let (mut later, cause) = (self.changes[..index].iter(), self.changes[index]);
-            Some(&self.suspects[later.position(|change| change.repeats(cause, row))?])
+            let (later, cause) = (&self.changes[..index], self.changes[index]);
+            let repeat = later.iter().position(|change| change.repeats(cause, row));
+            Some(&self.suspects[repeat.or_else(|| cause.replaced_by(later, row))?])
         });
         let Some(repeat) = found else { return };
         alert.change = Some(repeat.shown.clone());
+        alert
+            .other_changes
+            .retain(|other| other["id"] != repeat.shown["id"]);
         alert.since = alert.since.max(repeat.at);
         if let Some(earlier) = alert.displaced.last_mut() {
             earlier.displaced_at = repeat.at;
