@@ -349,6 +349,6 @@ export function followEvents(): () => void {
 /** The problem that began just after a change, if it has one of these IDs. */
 export function causedBy(ids: string[]): Problem | undefined {
   return health.problems.find(
-    ({ change }) => change && (ids.includes(change.id) || ids.includes(change.group)),
+    ({ change }) => change && [change.id, change.group].some((id) => id && ids.includes(id)),
   );
 }

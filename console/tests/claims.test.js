@@ -77,3 +77,12 @@ test("a dead target isn't healthy if checks ignore failed connections", async ()
   await page.getByRole("img", { name: "may fail" }).waitFor();
   await close(page);
 });
+
+test("a certificate that expires soon doesn't hide a chain that expires earlier", async () => {
+  const { cert, key } = certificate(["soon.test"], 6);
+  const chain = cert + certificate(["issuer.test"], 1).cert;
+  await node.add("/certificates", { cert: chain, key, snis: ["soon.test"] });
+  const page = await open(browser, node, "/");
+  await page.getByText("certificate chain of soon.test expires").first().waitFor();
+  await close(page);
+});

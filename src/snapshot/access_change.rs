@@ -146,9 +146,10 @@ fn affected_clients(old: &AccessPlugins<'_>, new: &AccessPlugins<'_>) -> BTreeSe
         .catalog
         .same_rows(new.catalog, "consumer_group_consumers");
     let mut compared = BTreeSet::new();
-    for (row, _) in new
-        .rows
-        .values()
+    // including the old ones, as members stay when their group is deleted
+    let plugins = old.rows.values().chain(new.rows.values());
+    for (row, _) in plugins
+        .clone()
         .filter(|(_, plugin)| plugin.restricts_access())
     {
         let former = old.rows.get(&row.id);
@@ -175,7 +176,6 @@ fn affected_clients(old: &AccessPlugins<'_>, new: &AccessPlugins<'_>) -> BTreeSe
         consumers.extend(were.symmetric_difference(&are).copied().filter(stays));
     }
     // members of the same groups are alike, unless they have plugins of their own
-    let plugins = old.rows.values().chain(new.rows.values());
     let with_plugins = BTreeSet::from_iter(plugins.filter_map(|(row, _)| scope_of(row)[2]));
     for consumer in consumers {
         let groups = catalogs.map(|catalog| {

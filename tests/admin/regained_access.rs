@@ -198,3 +198,27 @@ fn leaving_a_denied_group_lifts_a_ban() {
     assert_eq!(lifted(&staff), json!(null));
     assert_eq!(lifted("/consumers/eve"), json!(null));
 }
+
+#[test]
+fn deleting_a_blocked_group_lifts_the_block_of_its_members() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add("/routes", json!({"paths": ["/"]}));
+    admin.add("/plugins", json!({"name": "key-auth"}));
+    // without `include_consumer_groups`, this doesn't ban the group
+    admin.add(
+        "/plugins",
+        json!({"name": "acl", "config": {"deny": ["g"]}}),
+    );
+    admin.add("/consumers", json!({"username": "eve"}));
+    admin.add("/consumer_groups", json!({"name": "g"}));
+    admin.add("/consumer_groups/g/consumers", json!({"consumer": "eve"}));
+    admin.add(
+        "/consumer_groups/g/plugins",
+        json!({"name": "request-termination"}),
+    );
+    for path in ["/consumer_groups/g", "/consumer_groups/g/consumers/eve"] {
+        let tried = admin.delete(&format!("{path}?dry_run=1")).expect(200);
+        assert_eq!(tried["lifted_restrictions"], json!(["request-termination"]));
+    }
+}

@@ -67,6 +67,12 @@ impl ExpiringRow {
     fn needs_attention(&self, now: u64) -> bool {
         self.starts > now || self.expires < now + WARN_BEFORE
     }
+
+    /// Sorts what is invalid first, then what expires next. Clients may know another chain.
+    fn urgency(&self, now: u64) -> (bool, u64) {
+        let may_work = self.is_chain || (self.starts..=self.expires).contains(&now);
+        (may_work, self.expires)
+    }
 }
 
 impl ExpiryCache {
@@ -97,11 +103,13 @@ impl ExpiryCache {
         let certificates = certificates.map(|found| (AlertRule::Certificate, found));
         let credentials = self.credentials.iter();
         let all = certificates.chain(credentials.map(|found| (AlertRule::Credential, found)));
-        // an entity has one alert, and a certificate comes before its chain
+        let mut soon = Vec::from_iter(all.filter(|(_, found)| found.needs_attention(now)));
+        // an entity has one alert
+        soon.sort_by_key(|(_, found)| found.urgency(now));
         let mut seen = HashSet::new();
-        let soon =
-            all.filter(|(_, found)| found.needs_attention(now) && seen.insert(&found.entity.id));
-        soon.map(|(rule, found)| alert(rule, found, now, known))
+        soon.retain(|(_, found)| seen.insert(&found.entity.id));
+        soon.into_iter()
+            .map(|(rule, found)| alert(rule, found, now, known))
             .collect()
     }
 }
@@ -119,7 +127,7 @@ pub fn of_settings(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Ve
         });
         let (setting, found) = all
             .filter(|(_, found)| found.needs_attention(now))
-            .min_by_key(|(_, found)| (found.starts <= now, found.expires))?;
+            .min_by_key(|(_, found)| found.urgency(now))?;
         let mut alert = alert(AlertRule::Certificate, &found, now, known);
         let action = match setting.as_str() {
             "client_ssl_cert" => "restart",

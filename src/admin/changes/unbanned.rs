@@ -61,6 +61,7 @@ pub async fn consumers(
 pub fn leaves_denied_group(before: &Catalog, after: &Catalog, rows: &[ChangedRow]) -> bool {
     let former = rows.iter().filter_map(|row| row.before.as_ref());
     let mut memberships = former.filter(|row| MEMBERSHIPS.contains(&row.schema.name));
+    // the old deny lists with the new memberships; `AccessChange` covers the plugins of groups
     let rules = LazyCell::new(|| BanRules {
         catalog: after,
         restricted: HashSet::new(),
@@ -96,6 +97,8 @@ struct BanRules<'a> {
     catalog: &'a Catalog,
     /// The groups in the `deny` lists of `acl`.
     denied: HashSet<String>,
+    /// The same for the instances with `include_consumer_groups`.
+    denied_consumer_groups: HashSet<String>,
     /// The consumer groups with a restricting plugin.
     restricted: HashSet<Uuid>,
 }
@@ -103,34 +106,44 @@ struct BanRules<'a> {
 impl<'a> BanRules<'a> {
     fn of(catalog: &'a Catalog, former: &[Arc<Row>]) -> Self {
         let (mut denied, mut restricted) = (HashSet::new(), HashSet::new());
+        let mut denied_consumer_groups = HashSet::new();
         let rows = catalog.rows("plugins").chain(former);
         for row in rows.filter_map(|row| restriction(row)) {
             restricted.extend(row.consumer_group.map(|group| group.id));
             if row.name == "acl"
                 && let Some(groups) = row.config["deny"].as_array()
             {
-                denied.extend(groups.iter().filter_map(Value::as_str).map(str::to_owned));
+                let groups = groups.iter().filter_map(Value::as_str).map(str::to_owned);
+                if row.config["include_consumer_groups"] == true {
+                    denied_consumer_groups.extend(groups.clone());
+                }
+                denied.extend(groups);
             }
         }
         Self {
             catalog,
             denied,
+            denied_consumer_groups,
             restricted,
         }
     }
 
     /// `group banned` or `ip-restriction`. `None` if the row isn't a ban.
     fn ban(&self, row: &Row) -> Option<String> {
-        let (group, is_restricted) = match row.schema.name {
+        let (is_ban, group) = match row.schema.name {
             "plugins" => return Some(restriction(row)?.name.to_string()),
-            "acls" => (row.typed::<AclGroup>()?.group.clone(), false),
+            "acls" => {
+                let name = row.typed::<AclGroup>()?.group.clone();
+                (self.denied.contains(&name), name)
+            }
             _ => {
                 let id = row.typed::<ConsumerGroupConsumer>()?.consumer_group.id;
                 let name = self.catalog.get("consumer_groups", &id)?.name()?;
-                (name, self.restricted.contains(&id))
+                let is_denied = self.denied_consumer_groups.contains(&name);
+                (is_denied || self.restricted.contains(&id), name)
             }
         };
-        (is_restricted || self.denied.contains(&group)).then(|| format!("group {group}"))
+        is_ban.then(|| format!("group {group}"))
     }
 
     fn label_if_lost(&self, consumer: Uuid, former: &Row) -> Option<String> {
