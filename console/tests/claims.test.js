@@ -86,3 +86,19 @@ test("a certificate that expires soon doesn't hide a chain that expires earlier"
   await page.getByText("certificate chain of soon.test expires").first().waitFor();
   await close(page);
 });
+
+test("a change that only another node has can't be reverted", async () => {
+  const page = await open(browser, node, "/services");
+  await page.route("**/api/events", (route) => route.abort());
+  await page.route("**/api/alerts*", async (route) => {
+    const json = await node.get("/alerts");
+    const lost = { id: "00000000-0000-4000-8000-000000000000", in_effect: false };
+    json.data = json.data.filter(({ change }) => change);
+    for (const { change } of json.data) Object.assign(change, lost);
+    await route.fulfill({ json });
+  });
+  await page.goto(node.console);
+  await page.getByText("Made on another node, not in effect here").waitFor();
+  assert.equal(await page.locator(".acts").getByRole("button", { name: "Revert" }).count(), 0);
+  await close(page);
+});

@@ -146,3 +146,9 @@ fn a_bad_edit_that_has_lost_to_a_harmless_one_is_the_cause() {
     assert_eq!(change["summary"], "s port 80 → 1");
     assert_eq!(change["in_effect"], false);
 }
+
+#[test]
+fn a_winning_edit_of_another_field_is_the_cause_if_it_fits_the_reason() {
+    let (_linked, change) = cause_after_conflict(json!({"host": "127.0.0.9"}));
+    assert_eq!(change["summary"], "s host 127.0.0.1 → 127.0.0.9");
+}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { allowed, get, ofAllRows, type ApiError, type Row } from "../api.svelte";
+  import { allowed, connection, get, type ApiError, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, mostFrequent, seconds, timeOfDay, utc } from "../format";
   import { clock, gatewayTime, health, type Problem } from "../live.svelte";
@@ -101,8 +101,8 @@
     const id: string = change?.id ?? "";
     if (id === asked) return;
     [asked, edited] = [id, null];
-    if (!id) return;
-    void ofAllRows(() => get(`/changes/${id}?size=1`), { rows: [], total: 0 }).then(
+    if (!id || !connection.includesAllRows) return;
+    void get(`/changes/${id}?size=1`).then(
       async ({ rows: [row], total }: Row) => {
         unknown = "";
         if (total !== 1 || !row.before || !row.after) return;
@@ -112,7 +112,7 @@
         if (id === asked) edited = { row, fields };
       },
       ({ status }: ApiError) => {
-        if (id === asked) [asked, unknown] = ["", status === 404 ? id : ""];
+        if (id === asked && status !== 403) [asked, unknown] = ["", status === 404 ? id : ""];
       },
     );
   });

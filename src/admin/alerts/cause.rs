@@ -318,18 +318,25 @@ impl EarlierChange {
         first.is_some_and(|first| self.rows.iter().any(|row| edit(row) == first))
     }
 
-    /// The index of a similar edit that has won a conflict with this one: both were made to the
-    /// same version of a row. The newest of the `later` changes comes first.
-    pub fn replaced_by(&self, later: &[&Self], id: Uuid) -> Option<usize> {
-        let own = self.row(id)?;
-        let base = own.before.as_deref();
+    /// The index of the edit that has won a conflict with this one: both were made to the same
+    /// version of a row. The newest of the `later` changes comes first.
+    pub fn overwritten_by(&self, later: &[&Self], id: Uuid) -> Option<usize> {
+        let base = self.row(id)?.before.as_deref();
         let edits = later.iter().enumerate().rev();
-        let (index, winner) = edits
+        let (index, _) = edits
             .filter_map(|(index, change)| Some((index, change.row(id)?)))
             // after a revert, that version is current again
             .take_while(|(_, row)| !equivalent(row.after.as_deref(), base))
             .filter(|(_, row)| equivalent(row.before.as_deref(), base))
             .last()?;
+        Some(index)
+    }
+
+    /// Like [`Self::overwritten_by`], but only if both edits are similar.
+    pub fn replaced_by(&self, later: &[&Self], id: Uuid) -> Option<usize> {
+        let index = self.overwritten_by(later, id)?;
+        let (own, winner) = (self.row(id)?, later[index].row(id)?);
+        let base = own.before.as_deref();
         let [base, own, winner] = [base?, own.after.as_deref()?, winner.after.as_deref()?]
             .map(|row| without_labels(row).into());
         are_similar(&base, &own, &winner).then_some(index)

@@ -198,7 +198,7 @@ impl Evidence<'_> {
     }
 
     /// Names the change that has brought back an undone cause, which a reconciler can do before a
-    /// single request succeeds, or that has won a conflict with the cause and is a similar edit.
+    /// single request succeeds, or that has won a conflict with the cause and is suspect too.
     fn follow_repeats(&self, alert: &mut Alert) {
         let found = alert.change.as_ref().and_then(|named| {
             let row = cause::described_row(named)?;
@@ -206,13 +206,23 @@ impl Evidence<'_> {
             let index = self.suspects.iter().position(is_named)?;
             let (later, cause) = (&self.changes[..index], self.changes[index]);
             let repeat = later.iter().position(|change| change.repeats(cause, row));
-            Some(&self.suspects[repeat.or_else(|| cause.replaced_by(later, row))?])
+            if let Some(same) = repeat.or_else(|| cause.replaced_by(later, row)) {
+                return Some((&self.suspects[same], true));
+            }
+            let winner = &self.suspects[cause.overwritten_by(later, row)?];
+            Some((winner, winner.fits_reasons))
         });
-        let Some(repeat) = found else { return };
+        let Some((repeat, is_cause)) = found else {
+            return;
+        };
+        let others = &mut alert.other_changes;
+        others.retain(|other| other["id"] != repeat.shown["id"]);
+        if !is_cause {
+            others.insert(0, repeat.shown.clone());
+            others.truncate(MAX_OTHER_CHANGES);
+            return;
+        }
         alert.change = Some(repeat.shown.clone());
-        alert
-            .other_changes
-            .retain(|other| other["id"] != repeat.shown["id"]);
         alert.since = alert.since.max(repeat.at);
         if let Some(earlier) = alert.displaced.last_mut() {
             earlier.displaced_at = repeat.at;
