@@ -337,8 +337,8 @@
   <nav class="dock" aria-label="Sections">
     {#each sections.filter(([path]) => DOCK.includes(path)) as [path, name, icon]}
       <a href={path ? to(path) : to()} aria-current={current === path ? "page" : undefined}>
-        {const { is, size, failing } = $derived(problemsIn(path))}
-        {#if failing && isCurrent()}<Status {is} label="{size} failing" />{/if}
+        {const { is, failing } = $derived(problemsIn(path))}
+        {#if failing && isCurrent()}<Status {is} label="{failing} failing" />{/if}
         <Icon name={icon} />{name.split(" ")[0]}
       </a>
     {/each}

@@ -3,7 +3,7 @@
 import { all, allowed, apiPath, connection, get, type Row } from "./api.svelte";
 import { count, labelOf, nameOf, rate } from "./format";
 import { noun } from "./kinds";
-import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT } from "./traffic";
+import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT, recordedTime } from "./traffic";
 
 /** The response to `?dry_run=1`. See "Try changes" in docs/admin-api.md. */
 interface DryRun {
@@ -95,7 +95,7 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
     const busy = traffic.data.filter(({ total }) => total.requests);
     if (!busy.length) return "";
     const requests = busy.reduce((sum, { total }) => sum + total.requests, 0);
-    const load = rate(requests / (traffic.until - traffic.from));
+    const load = rate(requests / recordedTime(traffic));
     const whose = named(own.filter((row) => busy.some(({ id }) => id === row.id)));
     const unless = one === "consumer" ? "" : ", unless another route matches them";
     return `This stops the requests ${whose} (${load}${RATE})${unless}.`;

@@ -105,6 +105,11 @@ export function currentRate(traffic: Traffic, points: Points = []): number {
   return latest(rates(traffic, points)) || (points.at(-1) ?? 0) / Math.max(1, begun);
 }
 
+/** For how many seconds of the range requests were counted. */
+export function recordedTime({ from, until, recordedSince }: Traffic): number {
+  return Math.max(1, until - Math.max(from, recordedSince));
+}
+
 /** Requests per second, since the first of them. */
 export function average(traffic: Traffic, { total, points }: Series): number {
   const { from, until, step, recordedSince } = traffic;

@@ -94,11 +94,14 @@ test("a change that only another node has can't be reverted", async () => {
     const json = await node.get("/alerts");
     const lost = { id: "00000000-0000-4000-8000-000000000000", in_effect: false };
     json.data = json.data.filter(({ change }) => change);
-    for (const { change } of json.data) Object.assign(change, lost);
+    for (const alert of json.data) {
+      Object.assign(alert.change, lost);
+      alert.other_changes = [{ ...alert.change, is_creation: false }];
+    }
     await route.fulfill({ json });
   });
   await page.goto(node.console);
   await page.getByText("Made on another node, not in effect here").waitFor();
-  assert.equal(await page.locator(".acts").getByRole("button", { name: "Revert" }).count(), 0);
+  assert.equal(await page.locator(".first").getByRole("button", { name: "Revert" }).count(), 0);
   await close(page);
 });

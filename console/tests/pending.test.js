@@ -257,6 +257,24 @@ test("a change can't be reverted, and the button says why", async (t) => {
   await close(page);
 });
 
+test("only the change before a problem is blamed for it", async (t) => {
+  const [node, page] = await begin(t, "/");
+  const load = (tag) =>
+    node.add("/config", {
+      _format_version: "3.0",
+      services: [{ name: "s", url: "http://127.0.0.1:1", tags: [tag], routes: [{ paths: ["/"] }] }],
+    });
+  await load("cause");
+  await load("harmless");
+  for (let sent = 0; sent < 20; sent++) await (await fetch(node.proxy)).text();
+  await page.getByText("502").first().waitFor();
+  await page.goto(`${node.console}/changes/${(await node.get("/changes")).data[0].id}`);
+  await page.getByRole("img", { name: "followed by a problem" }).waitFor();
+  await page.getByRole("heading", { name: "Impact" }).waitFor({ timeout: 60_000 });
+  assert.equal(await page.getByRole("img", { name: "problem", exact: true }).count(), 0);
+  await close(page);
+});
+
 test("only a dry run assumes changes, and says if it can't", async (t) => {
   const [node, page] = await begin(t, "/");
   const batch = { assume: [{ method: "PATCH", path: "/services/gone", body: {} }], requests: [] };

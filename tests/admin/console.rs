@@ -644,3 +644,16 @@ fn only_signed_in_callers_learn_which_node_has_responded() {
     let marker = root.header("x-troop-console").expect("a marker");
     assert_eq!(root.expect(200)["node_id"], marker);
 }
+
+#[test]
+fn unknown_filters_are_rejected() {
+    let node = Node::start(&[]);
+    for path in [
+        "/requests?rout=a",
+        "/changes?rout=a",
+        "/series?of=all&rout=a",
+    ] {
+        let error = node.admin.get(path).expect(400).to_string();
+        assert!(error.contains("rout: unknown parameter"), "{error}");
+    }
+}

@@ -222,3 +222,24 @@ fn deleting_a_blocked_group_lifts_the_block_of_its_members() {
         assert_eq!(tried["lifted_restrictions"], json!(["request-termination"]));
     }
 }
+
+#[test]
+fn acl_admits_more_depending_on_whether_consumer_groups_count() {
+    let node = Node::start(&[]);
+    for (list, included, expected) in [
+        ("deny", false, json!(["acl"])),
+        ("deny", true, json!(null)),
+        ("allow", true, json!(["acl"])),
+        ("allow", false, json!(null)),
+    ] {
+        let path = "/plugins/00000000-0000-4000-8000-000000000001";
+        let acl = |included: bool| {
+            let config = json!({list: ["g"], "include_consumer_groups": included});
+            json!({"name": "acl", "config": config})
+        };
+        node.admin.put(path, acl(!included)).expect(200);
+        let tried = node.admin.put(&format!("{path}?dry_run=1"), acl(included));
+        let lifted = &tried.expect(200)["lifted_restrictions"];
+        assert_eq!(*lifted, expected, "{list} {included}");
+    }
+}

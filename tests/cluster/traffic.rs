@@ -89,6 +89,13 @@ fn an_alert_keeps_its_cause_through_a_rolling_restart() {
         let restarted = cluster.nodes.remove(0).restart();
         cluster.nodes.push(restarted);
         cluster.meet();
+        // the counts are gone, and a load balancer needs time to send requests again
+        let mut rounds = HashSet::new();
+        wait_for("a round without counts", || {
+            let list = cluster.nodes[1].admin.get("/alerts").expect(200);
+            rounds.insert(list["at"].to_string());
+            rounds.len() == 2
+        });
         let after = next_alert(&cluster.nodes[1]);
         assert_eq!(after["change"]["summary"], "s port 80 → 1", "{after}");
         assert_eq!(after["since"], before["since"], "{after}");

@@ -369,7 +369,7 @@
     <p class="bar dim small">
       {#if next}<button type="button" class="btn" onclick={more}>Earlier changes</button>
         {#if isPartial}Searched the latest {count(sizeOf(changes), "change")}{/if}
-      {:else if since && !health.cutOffFrom}This node's history begins at {utc(since)}{/if}
+      {:else if since && !health.cutOffFrom}This node's history is complete since {utc(since)}{/if}
     </p>
   </div>
   <div class="detail">

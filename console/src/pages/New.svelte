@@ -171,7 +171,7 @@
         path: `${service}/plugins`,
         body,
         kind: "Plugin",
-        text: `Allows the ACL group ${group}`,
+        text: `Allows the ACL group${groups.length > 1 ? "s" : ""} ${groups.join(", ")}`,
       });
     }
     if (limit) {

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { allowed, get, request, type Row } from "../api.svelte";
   import { accepted, confirmed } from "../confirm.svelte";
-  import { capitalized, labelOf, utc } from "../format";
+  import { capitalized, labelOf, timeOfDay, utc } from "../format";
   import { kindOf, noun } from "../kinds";
   import { gatewayTime, health } from "../live.svelte";
   import { needs } from "../roles";
@@ -137,7 +137,11 @@
     <VersionDiff before={current && withExpiry(current)} after={withExpiry(conflict)} />
     <p class="dim small">To resolve this, set the {one} again with the Admin API.</p>
   {:else if current && isReplaced}
-    <p class="dim small">How the version of {nodeOf(conflict)} differs from the active one:</p>
+    <p class="dim small">
+      The version of {nodeOf(current)} ({timeOfDay(current.at / 1000)}) is active. How that of {nodeOf(
+        conflict,
+      )} ({timeOfDay(conflict.at / 1000)}) differs:
+    </p>
     <VersionDiff before={withExpiry(current)} after={withExpiry(conflict)} />
     {#if hasSecrets}
       <p class="note warn">

@@ -92,9 +92,20 @@
     };
   }, 5);
 
-  /** The ID of a change that only other nodes have, as after a lost conflict. */
-  let unknown = $state("");
-  const isElsewhere = $derived(change?.id === unknown && change?.in_effect === false);
+  /** The IDs of changes that only other nodes have, as after a lost conflict. */
+  let elsewhere: string[] = $state.raw([]);
+  const isElsewhere = $derived(elsewhere.includes(change?.id));
+  const linkTo = ({ id }: Row) => (elsewhere.includes(id) ? to("cluster") : to("changes", id));
+  keepFresh(async () => {
+    const missing: string[] = [];
+    for (const each of [change, ...(problem.otherChanges ?? [])]) {
+      if (each?.in_effect !== false) continue;
+      await get(`/changes/${each.id}?size=1`).catch(({ status }: ApiError) => {
+        if (status === 404) missing.push(each.id);
+      });
+    }
+    elsewhere = missing;
+  }, 5);
 
   let asked = "";
   $effect(() => {
@@ -104,7 +115,6 @@
     if (!id || !connection.includesAllRows) return;
     void get(`/changes/${id}?size=1`).then(
       async ({ rows: [row], total }: Row) => {
-        unknown = "";
         if (total !== 1 || !row.before || !row.after) return;
         // the summary of a plugin also says where it is
         if (row.entity === "plugins") return;
@@ -112,7 +122,7 @@
         if (id === asked) edited = { row, fields };
       },
       ({ status }: ApiError) => {
-        if (id === asked && status !== 403) [asked, unknown] = ["", status === 404 ? id : ""];
+        if (id === asked && status !== 403) asked = "";
       },
     );
   });
@@ -162,7 +172,7 @@
               Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
             </span>
           {/if}
-          <a class="dim" href={isElsewhere ? to("cluster") : to("changes", change.id)}>
+          <a class="dim" href={linkTo(change)}>
             {#if reverted}The change:{/if}
             {author(change)} · <time title={utc(change.at)}>{timeOfDay(change.at)}</time>
           </a>
@@ -215,8 +225,9 @@
               other.at,
             )}:
           </span>
-          <a href={to("changes", other.id)}>{summary(other)}</a>
+          <a href={linkTo(other)}>{summary(other)}</a>
           {#if revert}<span class="chip ok">{revertLabel(!!revert.revertsOnly)}</span>
+          {:else if elsewhere.includes(other.id)}<span class="chip">Not in effect here</span>
           {:else if !other.is_creation}
             <Revert
               id={other.id}

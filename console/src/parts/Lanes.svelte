@@ -3,7 +3,7 @@
   import { number, percent, rate } from "../format";
   import { health } from "../live.svelte";
   import { RANGES, timeRange } from "../range";
-  import { currentRate, ends, latest, rates, split, withCause } from "../traffic";
+  import { currentRate, recordedTime, ends, latest, rates, split, withCause } from "../traffic";
   import type { Mark, Points, Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
@@ -67,10 +67,9 @@
     const failing = health.problems.filter((problem) => problem.rule === "failures");
     const since = Math.min(...failing.map((problem) => problem.since));
     const [usual, unusual] = split(times, failed, since);
-    const passed = traffic.until - traffic.from;
     const perSecond = range.isLive
       ? currentRate(traffic, all.points.requests)
-      : all.total.requests / passed;
+      : all.total.requests / recordedTime(traffic);
     return [
       {
         value: rate(perSecond || 0),

@@ -9,7 +9,15 @@
   import { needs } from "../roles";
   import { go, to } from "../router.svelte";
   import { keepFresh, sayError, saySaved } from "../state.svelte";
-  import { addressesOf, CURRENT, loadOf, loadTargets, mostlyFails, type Series } from "../traffic";
+  import {
+    addressesOf,
+    CURRENT,
+    loadOf,
+    loadTargets,
+    mostlyFails,
+    type Series,
+    recordedTime,
+  } from "../traffic";
   import Delete from "./Delete.svelte";
   import Empty from "./Empty.svelte";
   import HealthEvents from "./HealthEvents.svelte";
@@ -55,7 +63,7 @@
   keepFresh(async () => {
     const traffic = await loadTargets(upstream.id, CURRENT);
     loads = traffic.data;
-    passed = Math.max(1, traffic.until - Math.max(traffic.from, traffic.recordedSince));
+    passed = recordedTime(traffic);
   }, 5);
 
   /** The state on all nodes. If they disagree, it is a warning. */

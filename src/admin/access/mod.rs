@@ -221,8 +221,7 @@ impl AccessControl {
         counters: &Counters,
     ) -> Result<Arc<AdminUser>, AdminResponse> {
         let Some(token) = token.filter(|token| !token.is_empty()) else {
-            let hint = format!("send your token in the header {}", self.options.header);
-            return Err(AdminResponse::message(401, "Invalid RBAC credentials").hint(&hint));
+            return Err(missing_token(&self.options.header));
         };
         let (sender, now) = (origin.sender(), Moment::from(SystemTime::now()));
         // even if the token is correct now, so that clients can't continue guessing
@@ -327,6 +326,12 @@ impl AccessControl {
         self.known.lock().put(hash, known);
         user
     }
+}
+
+/// The response to a request without a token in this header.
+pub fn missing_token(header: &str) -> AdminResponse {
+    let hint = format!("send your token in the header {header}");
+    AdminResponse::message(401, "Invalid RBAC credentials").hint(&hint)
 }
 
 impl AdminUser {

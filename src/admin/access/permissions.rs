@@ -448,9 +448,13 @@ fn fixed(path: &str) -> Vec<NamedSegment> {
     segments.map(|segment| vec![segment.to_owned()]).collect()
 }
 
-/// The path of all rows of an entity. Targets only exist below their upstream.
+/// The path of all rows of an entity. `None` if they only exist below their parent.
 fn own_collection(entity: &EntitySchema) -> Option<Vec<NamedSegment>> {
-    (entity.name != "targets").then(|| fixed(entity.path()))
+    let is_nested = matches!(
+        entity.name,
+        "targets" | "rbac_user_roles" | "rbac_role_endpoints" | "rbac_role_entities"
+    );
+    (!is_nested).then(|| fixed(entity.path()))
 }
 
 /// What paths can call a row.

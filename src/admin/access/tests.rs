@@ -111,6 +111,18 @@ fn only_those_who_may_replace_everything_can_store_hashes() {
 }
 
 #[test]
+fn admins_do_not_see_who_has_which_permissions() {
+    for entity in [
+        "rbac_user_roles",
+        "rbac_role_endpoints",
+        "rbac_role_entities",
+    ] {
+        assert!(built_in("admin").hidden().contains(entity), "{entity}");
+        assert!(!built_in("super-admin").hidden().contains(entity));
+    }
+}
+
+#[test]
 fn operators_do_not_see_secrets() {
     let hidden = built_in("operator").hidden();
     for entity in entities::ENTITIES.iter() {

@@ -55,6 +55,14 @@ pub struct SuspectChange {
     pub is_creation: bool,
 }
 
+/// The edit that is in effect instead of one that has caused a problem.
+pub struct ConflictWinner {
+    /// Among the later changes.
+    pub index: usize,
+    /// Whether it explains the problem too: it is similar, or fits the reasons of the failures.
+    pub is_cause: bool,
+}
+
 /// What a version of a row applies to.
 struct RowEffect {
     id: Uuid,
@@ -318,28 +326,25 @@ impl EarlierChange {
         first.is_some_and(|first| self.rows.iter().any(|row| edit(row) == first))
     }
 
-    /// The index of the edit that has won a conflict with this one: both were made to the same
-    /// version of a row. The newest of the `later` changes comes first.
-    pub fn overwritten_by(&self, later: &[&Self], id: Uuid) -> Option<usize> {
-        let base = self.row(id)?.before.as_deref();
+    /// The edit that has won a conflict with this one: both were made to the same version of a row.
+    /// The newest of the `later` changes comes first.
+    pub fn lost_to(&self, later: &[&Self], id: Uuid, scope: &RouteScope) -> Option<ConflictWinner> {
+        let own = self.row(id)?;
+        let base = own.before.as_deref();
         let edits = later.iter().enumerate().rev();
-        let (index, _) = edits
+        let (index, winner) = edits
             .filter_map(|(index, change)| Some((index, change.row(id)?)))
             // after a revert, that version is current again
             .take_while(|(_, row)| !equivalent(row.after.as_deref(), base))
             .filter(|(_, row)| equivalent(row.before.as_deref(), base))
             .last()?;
-        Some(index)
-    }
-
-    /// Like [`Self::overwritten_by`], but only if both edits are similar.
-    pub fn replaced_by(&self, later: &[&Self], id: Uuid) -> Option<usize> {
-        let index = self.overwritten_by(later, id)?;
-        let (own, winner) = (self.row(id)?, later[index].row(id)?);
-        let base = own.before.as_deref();
-        let [base, own, winner] = [base?, own.after.as_deref()?, winner.after.as_deref()?]
-            .map(|row| without_labels(row).into());
-        are_similar(&base, &own, &winner).then_some(index)
+        let versions = [base, own.after.as_deref(), winner.after.as_deref()];
+        let is_similar = match versions.map(|row| Some(without_labels(row?).into())) {
+            [Some(base), Some(own), Some(winner)] => are_similar(&base, &own, &winner),
+            _ => false,
+        };
+        let is_cause = is_similar || later[index].fits_reasons(scope);
+        Some(ConflictWinner { index, is_cause })
     }
 
     fn row(&self, id: Uuid) -> Option<&ChangedRow> {

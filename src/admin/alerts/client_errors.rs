@@ -96,13 +96,13 @@ pub async fn alerts(
             let mut causes = causes.into_iter().filter_map(|change| {
                 let shown = change.affecting(&scope, catalog, &context.schemas)?;
                 let later = Vec::from_iter(changes.iter().take_while(|c| c.at() > change.at()));
-                match change.replaced_by(&later, cause::described_row(&shown)?) {
-                    Some(at) => Some((
-                        change.at(),
-                        later[at].affecting(&scope, catalog, &context.schemas)?,
-                    )),
-                    None => Some((change.at(), shown)),
-                }
+                let shown = match change.lost_to(&later, cause::described_row(&shown)?, &scope) {
+                    Some(winner) if winner.is_cause => {
+                        later[winner.index].affecting(&scope, catalog, &context.schemas)?
+                    }
+                    _ => shown,
+                };
+                Some((change.at(), shown))
             });
             let (at, change) = causes.next()?;
             alert.since = at;

@@ -477,9 +477,10 @@ async fn evaluate(
     let (lost, probed) = lost::alerts(context, &catalog, &all.responses, known).await;
     alerts.extend(lost);
     // a node can stall between the two queries
-    let senders = all.responses.iter().map(|(node, _)| node);
-    let senders = senders.filter(|node| probed.as_ref().is_none_or(|all| all.contains(node)));
-    let (senders, now) = (senders.map(|node| node.id.as_str()), row::now());
+    let senders = (all.responses.iter())
+        .filter(|(node, _)| probed.as_ref().is_none_or(|all| all.contains(node)))
+        .map(|(node, report)| (node.id.as_str(), report.uptime));
+    let now = row::now();
     let report_times = known.report_times.after(senders, now);
     report_times.keep_open(&mut alerts, known, now);
     saved::keep_open(&mut alerts, known, &all.responses, now);

@@ -65,17 +65,12 @@ impl EditQuery {
         }
         Ok(found.into_values().collect())
     }
-}
 
-impl NodeQuery for EditQuery {
-    const NAME: &'static str = "edits";
-    type Response = Option<Vec<RemoteChange>>;
-
-    fn respond(self, context: &AdminContext) -> Option<Vec<RemoteChange>> {
-        let (history, mut found, mut bytes) = (&*context.history, Vec::new(), 0);
-        for (change, ids) in self.unknown(history).ok()? {
+    fn read(&self, history: &dyn ChangeHistory) -> Result<Vec<RemoteChange>, WriteError> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (change, ids) in self.unknown(history)? {
             let is_wanted = |row: &ChangedRow| ids.contains(&row.id);
-            let rows = scan::relevant_rows(history, &change, ids.len(), is_wanted).ok()?;
+            let rows = scan::relevant_rows(history, &change, ids.len(), is_wanted)?;
             bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
             if bytes > MAX_BYTES {
                 break;
@@ -87,7 +82,18 @@ impl NodeQuery for EditQuery {
                 rows: rows.iter().map(SentRow::of).collect(),
             });
         }
-        Some(found)
+        Ok(found)
+    }
+}
+
+impl NodeQuery for EditQuery {
+    const NAME: &'static str = "edits";
+    type Response = Option<Vec<RemoteChange>>;
+
+    fn respond(self, context: &AdminContext) -> Option<Vec<RemoteChange>> {
+        self.read(&*context.history)
+            .inspect_err(scan::log_failure)
+            .ok()
     }
 }
 

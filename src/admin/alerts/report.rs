@@ -47,6 +47,9 @@ pub struct NodeReport {
     pub is_draining: bool,
     #[serde(default)]
     pub last_reload_failed: bool,
+    /// For how many seconds the node has been counting requests.
+    #[serde(default)]
+    pub uptime: u64,
     /// All routes with recent requests.
     pub routes: Vec<(Uuid, RouteTraffic)>,
     /// Upstreams with unhealthy targets.
@@ -130,6 +133,7 @@ impl NodeQuery for ReportQuery {
             is_outdated: is_outdated(context),
             is_draining: context.running.readiness() == Readiness::Draining,
             last_reload_failed: context.node.last_reload_failed.load(Ordering::Relaxed),
+            uptime: context.services.traffic.uptime(),
             routes: routes(context),
             upstreams: upstreams(context),
             lost_log_records: lost_log_records(context),

@@ -32,13 +32,13 @@ pub async fn with_history<T: Default + Send + 'static>(
     let history = Arc::clone(&context.history);
     let catalog = context.catalog.load_full();
     match spawn_blocking(move || work(&*history, &catalog)).await {
-        Ok(Ok(found)) => found,
-        Ok(Err(error)) => {
-            tracing::warn!(%error, "cannot read the history to find the cause of an alert");
-            T::default()
-        }
+        Ok(result) => result.inspect_err(log_failure).unwrap_or_default(),
         Err(_) => T::default(),
     }
+}
+
+pub fn log_failure(error: &WriteError) {
+    tracing::warn!(%error, "cannot read the history to find the cause of an alert");
 }
 
 /// The changes that have relevant rows, with these rows, newest first. `from` is in milliseconds

@@ -1,4 +1,5 @@
-//! Keeps alerts about requests open while a node that may have these requests doesn't report.
+//! Keeps alerts about requests open while a node that may have these requests doesn't report, or
+//! has just lost its counts in a restart.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +19,24 @@ pub struct ReportTimes(BTreeMap<String, NodeTimes>);
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct NodeTimes {
     reported: u64,
+    /// When its counts were last missing.
     missed: Option<u64>,
+    /// In seconds, from its last report.
+    #[serde(default)]
+    uptime: u64,
 }
 
 impl ReportTimes {
-    /// The times after a round in which these nodes have reported.
-    pub fn after<'a>(&self, senders: impl Iterator<Item = &'a str>, now: u64) -> Self {
+    /// The times after a round in which these nodes have reported, each with its uptime.
+    pub fn after<'a>(&self, senders: impl Iterator<Item = (&'a str, u64)>, now: u64) -> Self {
         let mut nodes = self.0.clone();
-        for id in senders {
-            nodes.entry(id.to_owned()).or_default().reported = now;
+        for (id, uptime) in senders {
+            let node = nodes.entry(id.to_owned()).or_default();
+            // a restart can fit between two rounds
+            if uptime < node.uptime {
+                node.missed = Some(now);
+            }
+            (node.reported, node.uptime) = (now, uptime);
         }
         nodes.retain(|_, node| now.abs_diff(node.reported) < MAX_SILENCE);
         for node in nodes.values_mut().filter(|node| node.reported != now) {
@@ -56,6 +66,7 @@ mod tests {
     use crate::admin::alerts::{AlertEntity, AlertRule};
 
     /// Whether an alert is kept after these rounds: their times in seconds, and who has reported.
+    /// A `+` marks a node that has restarted.
     fn is_kept(rule: AlertRule, rounds: &[(u64, &str)]) -> bool {
         let entity = AlertEntity {
             kind: "routes".to_owned(),
@@ -70,7 +81,11 @@ mod tests {
         let (mut times, mut now, mut found) = (ReportTimes::default(), 0, Vec::new());
         for (seconds, senders) in rounds {
             now = seconds * 1000;
-            times = times.after(senders.split(' '), now);
+            let senders = senders.split(' ').map(|id| match id.strip_suffix('+') {
+                Some(id) => (id, 1),
+                None => (id, *seconds),
+            });
+            times = times.after(senders, now);
         }
         times.keep_open(&mut found, &known, now);
         !found.is_empty()
@@ -94,5 +109,12 @@ mod tests {
         }
         let gone_before = [(5, "a b"), (25, "a")];
         assert!(!is_kept(AlertRule::LostRequests, &gone_before));
+    }
+
+    #[test]
+    fn a_restart_between_two_rounds_does_not_end_them_either() {
+        let rounds = [(20, "a b"), (25, "a b+"), (40, "a b+")];
+        let kept = [1, 2, 3].map(|end| is_kept(AlertRule::Failures, &rounds[..end]));
+        assert_eq!(kept, [false, true, false]);
     }
 }

@@ -12,6 +12,7 @@ use super::places::Places;
 use super::search::ChangeSearch;
 use super::{fold, groups, read, shown, summary, times};
 use crate::actors::authority::{ChangeSource, ChangeTool};
+use crate::admin::openapi::parameters_of;
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::history::{ChangedRow, HistoryFilter, HistoryPosition, NO_TOOL, PastChange};
@@ -26,6 +27,7 @@ const MAX_BYTES: usize = 16 << 20;
 const MAX_SKEW: u64 = 10_000;
 
 pub async fn list(call: AdminRequest) -> AdminResult {
+    call.query.allow_only(&parameters_of("/changes"))?;
     let filter = filter(&call)?;
     let before = call.query.get("offset").map(position).transpose()?;
     let size = call.query.size()?;

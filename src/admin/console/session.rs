@@ -24,7 +24,7 @@ use uuid::Uuid;
 use super::{check_caller, restrictions};
 use crate::actors::authority::{ChangeOrigin, ChangeSource, WriteConcern};
 use crate::admin::access::admission::require_current_users;
-use crate::admin::access::{AdminUser, TokenOrigin, roles};
+use crate::admin::access::{AdminUser, TokenOrigin, missing_token, roles};
 use crate::admin::request_log::RequestLog;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::transport::{AdminService, header_text};
@@ -98,7 +98,7 @@ async fn sign_in(
     require_current_users(request, &service.context).await?;
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
-        .unwrap_or_default();
+        .ok_or_else(|| missing_token("Authorization: Bearer <token>"))?;
     let client = TokenOrigin::Client(request.peer_addr().map(|client| client.ip()));
     let user = authenticate(service, token, client).await?;
     *sender = Some(Arc::clone(&user));

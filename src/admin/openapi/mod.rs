@@ -29,6 +29,12 @@ const DIFFERENT: &[&str] = &[
     "/consumers/{consumers}/consumer_groups/{consumer_groups}",
 ];
 
+/// The names of an endpoint's query parameters.
+pub fn parameters_of(path: &str) -> Vec<&'static str> {
+    let own = PARAMETERS.iter().filter(|(of, ..)| *of == path);
+    own.map(|(_, name, ..)| *name).collect()
+}
+
 /// Adds the endpoint. The table must be complete, except for `/endpoints`.
 pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     table.set(

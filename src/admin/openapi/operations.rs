@@ -145,6 +145,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "all, node, service, route, target or consumer",
     ),
     ("/series", "id", "string", "ID or name. Can be repeated."),
+    (
+        "/series",
+        "upstream",
+        "string",
+        "With of=target: the name or ID of their upstream",
+    ),
     ("/series", "from", "string", "Time, or 2h for two hours ago"),
     ("/series", "until", "string", "Time, or 1h for an hour ago"),
     (
@@ -288,6 +294,39 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "with_shared",
         "string",
         "1 to include the parent, its upstream and global plugins",
+    ),
+    (
+        "/changes",
+        "entity",
+        "string",
+        "A collection, such as routes",
+    ),
+    ("/changes", "id", "string", "The ID of a changed entity"),
+    ("/changes", "user", "string", "The author's name"),
+    (
+        "/changes",
+        "source",
+        "string",
+        "Sources such as admin_api, separated by commas",
+    ),
+    (
+        "/changes",
+        "after",
+        "string",
+        "Time, or 2h for two hours ago",
+    ),
+    (
+        "/changes",
+        "before",
+        "string",
+        "Time, or 1h for an hour ago",
+    ),
+    ("/changes", "size", "integer", "Number of changes on a page"),
+    (
+        "/changes",
+        "offset",
+        "string",
+        "Where the page begins, from the page before",
     ),
     ("/changes", "tool", "string", "deck, troop or none"),
     (

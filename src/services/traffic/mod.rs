@@ -123,8 +123,12 @@ impl TrafficHistory {
 
     /// When counting began, in seconds since the Unix epoch. Follows a clock that is set back.
     pub fn since(&self) -> u64 {
-        let age = self.started.elapsed().as_secs();
-        self.since.min(now().saturating_sub(age))
+        self.since.min(now().saturating_sub(self.uptime()))
+    }
+
+    /// For how many seconds requests have been counted.
+    pub fn uptime(&self) -> u64 {
+        self.started.elapsed().as_secs()
     }
 
     pub fn is_enabled(&self) -> bool {

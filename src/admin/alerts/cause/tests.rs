@@ -278,14 +278,16 @@ fn only_a_similar_edit_of_the_same_version_replaces_a_cause() {
             timeouts.map(|ms| row(Service::entity(), json!({"id": id(1), "read_timeout": ms})));
         change(after, Some(before), &Catalog::default())
     };
+    let route = row(Route::entity(), json!({"id": id(2)}));
+    let scope = RouteScope::of(&route, &Catalog::default());
     for (later, expected) in [
-        (vec![[60, 5]], Some(0)),
-        (vec![[60, 90]], None),
+        (vec![[60, 5]], Some(true)),
+        (vec![[60, 90]], Some(false)),
         (vec![[3, 5]], None),
         (vec![[60, 5], [3, 60]], None),
     ] {
         let changes = Vec::from_iter(later.iter().copied().map(edit));
-        let found = edit([60, 3]).replaced_by(&Vec::from_iter(&changes), id(1));
-        assert_eq!(found, expected, "{later:?}");
+        let winner = edit([60, 3]).lost_to(&Vec::from_iter(&changes), id(1), &scope);
+        assert_eq!(winner.map(|winner| winner.is_cause), expected, "{later:?}");
     }
 }

@@ -9,7 +9,7 @@ use super::{
     CLOCK_TOLERANCE, MAX_OTHER_CHANGES, MIN_REQUESTS, UnusualRoute, limit, relevant, share,
 };
 use crate::admin::alerts::cause::{self, EarlierChange, MAX_DISTANCE, RouteScope, SuspectChange};
-use crate::admin::alerts::escalation::{self, DELAY, Escalation, STEP};
+use crate::admin::alerts::escalation::{self, DELAY, STEP};
 use crate::admin::alerts::onset::{self, Onset};
 use crate::admin::alerts::pause::{self, Pause};
 use crate::admin::alerts::{Alert, AlertRule, callers};
@@ -32,7 +32,7 @@ struct Evidence<'a> {
     changes: Vec<&'a EarlierChange>,
     /// The same changes, as an alert would name them.
     suspects: Vec<SuspectChange>,
-    new_reasons: Vec<Escalation>,
+    scope: RouteScope,
     onset: Onset,
     /// False if the problem may only seem to begin at `onset`, because earlier counts are missing.
     is_onset_certain: bool,
@@ -119,7 +119,7 @@ pub async fn find(
             series: series_of(route),
             changes,
             suspects,
-            new_reasons: scope.callers.new_reasons,
+            scope,
             is_onset_certain: coverage.is_complete_since(route.alert.since)
                 && onset.period.start > u64::from(first + 1) * STEP,
             onset,
@@ -206,11 +206,11 @@ impl Evidence<'_> {
             let index = self.suspects.iter().position(is_named)?;
             let (later, cause) = (&self.changes[..index], self.changes[index]);
             let repeat = later.iter().position(|change| change.repeats(cause, row));
-            if let Some(same) = repeat.or_else(|| cause.replaced_by(later, row)) {
+            if let Some(same) = repeat {
                 return Some((&self.suspects[same], true));
             }
-            let winner = &self.suspects[cause.overwritten_by(later, row)?];
-            Some((winner, winner.fits_reasons))
+            let winner = cause.lost_to(later, row, &self.scope)?;
+            Some((&self.suspects[winner.index], winner.is_cause))
         });
         let Some((repeat, is_cause)) = found else {
             return;
@@ -237,7 +237,7 @@ impl Evidence<'_> {
         escalation::update_cause(
             alert,
             self.series,
-            &self.new_reasons,
+            &self.scope.callers.new_reasons,
             &self.suspects,
             &undone,
         );
