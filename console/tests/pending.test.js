@@ -262,7 +262,14 @@ test("only the change before a problem is blamed for it", async (t) => {
   const load = (tag) =>
     node.add("/config", {
       _format_version: "3.0",
-      services: [{ name: "s", url: "http://127.0.0.1:1", tags: [tag], routes: [{ paths: ["/"] }] }],
+      services: [
+        {
+          name: "s",
+          url: "http://127.0.0.1:1",
+          tags: [tag],
+          routes: [{ name: "r", paths: ["/"] }],
+        },
+      ],
     });
   await load("cause");
   await load("harmless");
