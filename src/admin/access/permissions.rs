@@ -9,8 +9,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use actix_web::http::Method;
-use schema::EntitySchema;
 use schema::rules::normalized_id;
+use schema::{EntitySchema, Object};
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -118,8 +118,16 @@ enum EntityRuleTarget {
     Id(String),
 }
 
+/// How specific an [`EntityRuleTarget`] is. The least specific one first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum EntityRank {
+    All,
+    Tag,
+    Id,
+}
+
 impl EntityRule {
-    fn precedence(&self, action: AdminAction, id: &str, tags: &[&str]) -> Option<usize> {
+    fn precedence(&self, action: AdminAction, id: &str, tags: &[&str]) -> Option<EntityRank> {
         let applies = match &self.rows {
             EntityRuleTarget::All => true,
             EntityRuleTarget::Tag(tag) => tags.contains(&tag.as_str()),
@@ -127,9 +135,9 @@ impl EntityRule {
         };
         let is_about = self.actions.iter().any(|known| known == action.as_str());
         (applies && is_about).then_some(match self.rows {
-            EntityRuleTarget::All => 0,
-            EntityRuleTarget::Tag(_) => 1,
-            EntityRuleTarget::Id(_) => 2,
+            EntityRuleTarget::All => EntityRank::All,
+            EntityRuleTarget::Tag(_) => EntityRank::Tag,
+            EntityRuleTarget::Id(_) => EntityRank::Id,
         })
     }
 }
@@ -344,7 +352,10 @@ impl AdminPermissions {
                     let mut parents = former.parents().into_iter();
                     let is_dependent = parents.any(|parent| removed.contains(&parent));
                     let action = AdminAction::Delete;
-                    let permitted = is_dependent || self.may_change(action, former, None, before);
+                    let permitted = match is_dependent {
+                        true => self.exclusion(action, former, before).is_none(),
+                        false => self.may_change(action, former, None, before),
+                    };
                     (action, permitted)
                 }
                 (Edit::Remove(..), None) => (AdminAction::Delete, true),
@@ -405,21 +416,14 @@ impl AdminPermissions {
     /// Whether entity permissions include a row: by themselves, or because they include all of its
     /// parents.
     pub(super) fn covers(&self, action: AdminAction, row: &Row, catalog: &Catalog) -> bool {
-        let (id, fields) = (row.id.to_string(), row.indexed());
-        let tags = fields.get("tags").and_then(Value::as_array);
-        let tags = tags.into_iter().flatten().filter_map(Value::as_str);
-        let tags: Vec<&str> = tags.collect();
-        let rules = self.entities.iter();
-        let applying = rules.filter_map(|rule| {
-            let rank = rule.precedence(action, &id, &tags)?;
-            Some((rank, rule.negative))
-        });
+        let fields = row.indexed();
         let parents = parents(row.schema, &fields);
         let affects_all = action != AdminAction::Read && is_for_all_services(row, &parents);
-        match applying.max() {
+        match self.entity_rule(action, row, &fields, catalog) {
             Some((_, true)) => false,
             // neither a tag nor a consumer makes it harmless
-            Some((1, false)) | None if affects_all => false,
+            Some((EntityRank::Tag, false)) | None if affects_all => false,
+            Some((EntityRank::All, false)) if affects_all && self.excludes_rows() => false,
             Some((_, false)) => true,
             None => {
                 !parents.is_empty()
@@ -429,6 +433,50 @@ impl AdminPermissions {
                     })
             }
         }
+    }
+
+    /// The rank of the most specific rule for a row, and whether it is negative. Exclusions of its
+    /// owners count as its own.
+    fn entity_rule(
+        &self,
+        action: AdminAction,
+        row: &Row,
+        fields: &Object,
+        catalog: &Catalog,
+    ) -> Option<(EntityRank, bool)> {
+        let tags = fields.get("tags").and_then(Value::as_array);
+        let tags = tags.into_iter().flatten().filter_map(Value::as_str);
+        let (id, tags) = (row.id.to_string(), Vec::from_iter(tags));
+        let own = (self.entities.iter())
+            .filter_map(|rule| Some((rule.precedence(action, &id, &tags)?, rule.negative)));
+        if !self.excludes_rows() {
+            return own.max();
+        }
+        let mut owners = parents(row.schema, fields);
+        // others only use their certificates
+        if row.schema.name != "snis" {
+            owners.retain(|(entity, _)| !matches!(*entity, "certificates" | "ca_certificates"));
+        }
+        let inherited = owners.iter().filter_map(|(entity, id)| {
+            let owner = catalog.get_including_expired(entity, id)?;
+            Some((self.exclusion(action, owner, catalog)?, true))
+        });
+        own.chain(inherited).max()
+    }
+
+    /// The rank of the negative rule for a tag or ID that decides about a row.
+    fn exclusion(&self, action: AdminAction, row: &Row, catalog: &Catalog) -> Option<EntityRank> {
+        if !self.excludes_rows() {
+            return None;
+        }
+        let (rank, negative) = self.entity_rule(action, row, &row.indexed(), catalog)?;
+        (negative && rank != EntityRank::All).then_some(rank)
+    }
+
+    /// Whether there is a negative rule for a tag or ID.
+    fn excludes_rows(&self) -> bool {
+        let mut rules = self.entities.iter();
+        rules.any(|rule| rule.negative && !matches!(rule.rows, EntityRuleTarget::All))
     }
 }
 

@@ -29,9 +29,18 @@ fn custom(endpoints: &[(&str, &[&str], bool)]) -> AdminPermissions {
     permissions
 }
 
-fn with_entity(mut permissions: AdminPermissions, kind: &str, id: &str) -> AdminPermissions {
+fn with_entity(permissions: AdminPermissions, kind: &str, id: &str) -> AdminPermissions {
+    with_entity_rule(permissions, kind, id, false)
+}
+
+fn with_entity_rule(
+    mut permissions: AdminPermissions,
+    kind: &str,
+    id: &str,
+    negative: bool,
+) -> AdminPermissions {
     let row = json!({"id": Uuid::nil(), "role": {"id": Uuid::nil()}, "entity_id": id,
-        "entity_type": kind, "actions": ["read", "create", "update", "delete"], "negative": false,
+        "entity_type": kind, "actions": ALL, "negative": negative,
         "comment": null, "created_at": 0});
     let row: RbacRoleEntity = serde_json::from_value(row).expect("a permission");
     permissions.add_entity(&row);
@@ -338,6 +347,50 @@ fn entity_permissions_hide_other_rows() {
     let one = with_entity(custom(&[("*", ALL, false)]), "services", &id(3).to_string());
     let seen = one.covered(&catalog(), &HashSet::new());
     assert_eq!(seen.iter().map(|row| row.id).collect::<Vec<_>>(), [id(3)]);
+}
+
+#[test]
+fn an_exclusion_covers_what_belongs_to_the_entity() {
+    let all = with_entity(built_in("admin"), "wildcard", "*");
+    let seen = |role: &AdminPermissions| {
+        let rows = role.covered(&catalog(), &HashSet::new());
+        [1, 2, 3].map(|number| rows.iter().any(|row| row.id == id(number)))
+    };
+    for (kind, excluded) in [("tags", "a".to_owned()), ("services", id(1).to_string())] {
+        let role = with_entity_rule(all.clone(), kind, &excluded, true);
+        assert_eq!(seen(&role), [false, false, true], "{kind}");
+        assert!(!may(&role, delete("routes", 2)));
+        for (plugin, allowed) in [
+            (json!({"route": {"id": id(2)}}), false),
+            (json!({"service": {"id": id(3)}}), true),
+            (json!({}), false),
+        ] {
+            let schema = entities::entity("plugins").expect("an entity");
+            let row = crate::catalog::Row::new(schema, id(9), plugin.as_object().expect("fields"));
+            let is_covered = role.covers(AdminAction::Delete, &row, &catalog());
+            assert_eq!(is_covered, allowed, "{plugin}");
+        }
+        let role = with_entity(role, "routes", &id(2).to_string());
+        assert_eq!(seen(&role), [false, kind == "tags", true], "{kind}");
+    }
+}
+
+#[test]
+fn an_excluded_entity_is_not_deleted_with_its_parent() {
+    let planned = |catalog: &Catalog, change| {
+        let plan = catalog.plan(change, &Schemas::bare().context());
+        plan.expect("a valid change")
+    };
+    let consumer = json!({"id": id(8), "username": "eve"});
+    let before = planned(&catalog(), create("consumers", consumer)).next;
+    let ban = json!({"consumer": {"id": id(8)}, "group": "banned", "tags": ["prod"]});
+    let before = planned(&before, create("acls", ban)).next;
+    let plan = planned(&before, delete("consumers", 8));
+    for (excluded, allowed) in [("prod", false), ("other", true)] {
+        let all = with_entity(built_in("admin"), "wildcard", "*");
+        let role = with_entity_rule(all, "tags", excluded, true);
+        assert_eq!(role.violation(&before, &plan).is_none(), allowed);
+    }
 }
 
 #[test]
