@@ -4,6 +4,7 @@
   import { accepted } from "./confirm.svelte";
   import { capitalized, count, elapsed, number, timeOfDay } from "./format";
   import { formAt, kindOf, kinds } from "./kinds";
+  import { startClock } from "./clock.svelte";
   import {
     followEvents,
     health,
@@ -13,7 +14,6 @@
     outage,
     ownName,
     pageAge,
-    startClock,
   } from "./live.svelte";
   import Overview from "./pages/Overview.svelte";
   import SignIn from "./pages/SignIn.svelte";

@@ -1,11 +1,12 @@
 // Texts for people: numbers with units, times, names.
 
 import type { Row } from "./api.svelte";
+import { clock } from "./clock.svelte";
 
 export const DAY = 86_400;
 const dates = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 const years = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", year: "numeric" });
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const times = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const minutes = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const weekdays = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric" });
 const days = new Intl.DateTimeFormat("en-GB", { weekday: "long", day: "numeric", month: "long" });
@@ -56,7 +57,7 @@ export function seconds(time: number | string): number {
 /** Relative for a day, then a date. */
 export function ago(time: number | string): string {
   const at = seconds(time);
-  const passed = Date.now() / 1000 - at;
+  const passed = clock.coarse - at;
   if (passed < 60) return "Just now";
   if (passed < 3600) return `${Math.floor(passed / 60)} min ago`;
   if (passed < DAY) return `${Math.floor(passed / 3600)} h ago`;
@@ -66,7 +67,7 @@ export function ago(time: number | string): string {
 /** For times that are only known to the hour. */
 export function hoursAgo(time: number | null): string {
   if (!time) return "Not seen";
-  return Date.now() / 1000 - time < 3600 ? "This hour" : ago(time);
+  return clock.coarse - time < 3600 ? "This hour" : ago(time);
 }
 
 export function date(time: number): string {
@@ -84,7 +85,7 @@ export function utcHour(time?: number | null): string {
 }
 
 export function timeOfDay(time: number | string): string {
-  return clock.format(new Date(seconds(time) * 1000));
+  return times.format(new Date(seconds(time) * 1000));
 }
 
 /** `02:58` */

@@ -2,6 +2,7 @@
 
 import { allowed, base, connection, ofAllRows, poll, sessionHeader } from "./api.svelte";
 import { isFromGateway, type Row } from "./api.svelte";
+import { clock, gatewayTime, secondsSince, setClock } from "./clock.svelte";
 import { seconds } from "./format";
 import { kindOf, pageOf } from "./kinds";
 import { to, withQuery } from "./router.svelte";
@@ -57,22 +58,9 @@ export const health = new Health();
 /** Older problems, in seconds, aren't shown as current. */
 const MAX_AGE = 20;
 
-/** The time of the gateway, in seconds since the Unix epoch. */
-export const clock = $state({ now: Date.now() / 1000 });
-/** How far the browser's clock is behind, in seconds. */
-let offset = 0;
-
-/** Like `clock.now`, but doesn't make its caller run again every second. */
-export const gatewayTime = () => Date.now() / 1000 + offset;
-
-export function startClock(): () => void {
-  const timer = setInterval(() => (clock.now = gatewayTime()), 1_000);
-  return () => clearInterval(timer);
-}
-
 /** Seconds since the gateway last responded. Measured with the browser's clock. */
 export function pageAge(): number {
-  return clock.now - offset - connection.respondedAt / 1000;
+  return secondsSince(connection.respondedAt);
 }
 
 /** Whether it is known what is wrong now. */
@@ -87,7 +75,7 @@ export async function loadHealth(): Promise<void> {
     allowed(poll("/status"), {}),
     isClustered ? ofAllRows(() => poll("/cluster/status"), {}) : ({} as Row),
   ]);
-  if (alerts.at) offset = seconds(alerts.at) - Date.now() / 1000;
+  if (alerts.at) setClock(seconds(alerts.at));
   health.differsFromFile = !!status.differs_from_file;
   health.isLocal = !isClustered && mayHavePeers();
   const nodes: Row[] = cluster.nodes ?? [];
@@ -223,6 +211,17 @@ export function isFailing({ rule, is }: Problem): boolean {
 /** The worst problem of an entity that hasn't ended. */
 export function problemOf(id: string): Problem | undefined {
   return health.problems.find((problem) => problem.entity === id && !problem.hasEnded);
+}
+
+/** The status of a cluster's node, which agrees with its alerts. */
+export function statusOfNode({ id, alive, ready }: Row) {
+  const own = health.problems.filter(({ entity }) => entity === id);
+  const warning = (label: string) => ({ is: "warn", label }) as const;
+  if (!alive || own.some(({ is }) => is === "bad"))
+    return { is: "bad", label: "unhealthy" } as const;
+  if (own.some(({ rule }) => rule === "draining")) return warning("draining");
+  if (ready === false) return warning("not ready");
+  return own.length ? warning("to check") : ({ is: "ok", label: "healthy" } as const);
 }
 
 /** How long to wait before the events are followed again, in milliseconds: after the connection was

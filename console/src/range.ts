@@ -1,6 +1,6 @@
 // The time range of charts and figures. It is in the address and stays the same on all pages.
 
-import { gatewayTime } from "./live.svelte";
+import { gatewayTime } from "./clock.svelte";
 import { DEFAULT_RANGE, go, place, withQuery } from "./router.svelte";
 
 const WEEK = 604_800;

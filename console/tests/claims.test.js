@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before } from "node:test";
-import { certificate, close, launch, open, start, test } from "./support.js";
+import { certificate, close, launch, open, start, test, withAlerts } from "./support.js";
 
 let browser;
 let node;
@@ -88,20 +88,28 @@ test("a certificate that expires soon doesn't hide a chain that expires earlier"
 });
 
 test("a change that only another node has can't be reverted", async () => {
-  const page = await open(browser, node, "/services");
-  await page.route("**/api/events", (route) => route.abort());
-  await page.route("**/api/alerts*", async (route) => {
-    const json = await node.get("/alerts");
+  const page = await withAlerts(browser, node, "/", (json) => {
     const lost = { id: "00000000-0000-4000-8000-000000000000", in_effect: false };
     json.data = json.data.filter(({ change }) => change);
     for (const alert of json.data) {
       Object.assign(alert.change, lost);
       alert.other_changes = [{ ...alert.change, is_creation: false }];
     }
-    await route.fulfill({ json });
   });
-  await page.goto(node.console);
   await page.getByText("Made on another node, not in effect here").waitFor();
   assert.equal(await page.locator(".first").getByRole("button", { name: "Revert" }).count(), 0);
+  await close(page);
+});
+
+test("times follow the gateway's clock while a page is open", async () => {
+  await node.add("/upstreams", { name: "fresh" });
+  let ahead = 0;
+  const page = await withAlerts(browser, node, "/upstreams/fresh", (json) => {
+    json.at = new Date(Date.now() + ahead).toISOString();
+  });
+  await page.getByText("Just now").first().waitFor();
+  ahead = 2.5 * 3_600_000;
+  await page.getByText("2 h ago").first().waitFor();
+  assert.equal(await page.getByText("Just now").count(), 0);
   await close(page);
 });

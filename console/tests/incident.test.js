@@ -5,7 +5,7 @@ import { randomUUID } from "node:crypto";
 import { createServer } from "node:http";
 import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { close, freePort, launch, open, problems, start, test } from "./support.js";
+import { close, freePort, launch, open, problems, start, test, withAlerts } from "./support.js";
 
 /** How long the service takes, in milliseconds, and a timeout that is too short for it. */
 const [LATENCY, TIMEOUT] = [400, 100];
@@ -191,6 +191,20 @@ function shareConsolePort(page, other) {
     await route.fulfill({ json });
   });
 }
+
+test("a node that can't store changes isn't called healthy", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all(nodes.map((node) => ready(node)));
+  const entity = { kind: "nodes", id: (await nodes[1].get("/")).node_id, name: "gw-2" };
+  const alert = { id: "store", rule: "store", severity: "failing", entity, extent: {} };
+  const page = await withAlerts(browser, nodes[0], "/", (json) => {
+    json.data = [{ ...alert, since: json.at, message: "gw-2 can't store changes" }];
+  });
+  await page.locator(".nodes").getByText("1 of 2 nodes unhealthy").waitFor();
+  await page.getByRole("link", { name: "Nodes", exact: true }).click();
+  await page.getByRole("table").getByRole("img", { name: "unhealthy" }).waitFor();
+  await close(page);
+});
 
 test("a killed node is named within 5 seconds, and nothing old is shown as current", async (t) => {
   const nodes = await Promise.all((await cluster(t, 3)).map((begin) => begin()));

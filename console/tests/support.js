@@ -226,3 +226,16 @@ export async function stopwatch(page) {
   const begin = await worked();
   return async () => (await worked()) - begin;
 }
+
+/** Opens a page that gets edited alerts. */
+export async function withAlerts(browser, node, path, edit) {
+  const page = await open(browser, node, "/services");
+  await page.route("**/api/events", (route) => route.abort());
+  await page.route("**/api/alerts", async (route) => {
+    const json = await node.get("/alerts");
+    edit(json);
+    await route.fulfill({ json });
+  });
+  await page.goto(node.console + path);
+  return page;
+}

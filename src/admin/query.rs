@@ -95,7 +95,10 @@ impl QueryParams {
         let Some(name) = names.find(|name| !name.is_empty() && !known.contains(name)) else {
             return Ok(());
         };
-        let text = format!("unknown parameter; expected one of {}", known.join(", "));
+        let text = match known {
+            [] => "unknown parameter; expected none".to_owned(),
+            _ => format!("unknown parameter; expected one of {}", known.join(", ")),
+        };
         Err(WriteError::invalid_option(name, &text))
     }
 

@@ -119,7 +119,8 @@ pub fn lost_restrictions<'a>(
 }
 
 /// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
-/// stopped all requests gets a `trigger`. In `acl`, it also matters which groups count.
+/// stopped all requests gets a `trigger`. Also if `allow` begins to apply to consumer
+/// groups, or `deny` stops.
 pub fn may_admit_more(old: &Value, new: &Value) -> bool {
     let lists = |field: &str| {
         [old, new].map(|config| {
@@ -130,10 +131,10 @@ pub fn may_admit_more(old: &Value, new: &Value) -> bool {
     let mut allowed = ["allow", "allow_patterns"].into_iter().map(lists);
     let mut denied = ["deny", "deny_patterns"].into_iter().map(lists);
     let [had_groups, has_groups] = [old, new].map(|acl| acl["include_consumer_groups"] == true);
-    let [_, loosened] = lists(if has_groups { "allow" } else { "deny" });
+    let [_, group_names] = lists(if has_groups { "allow" } else { "deny" });
     allowed.any(|[was, is]| !was.is_empty() && (is.is_empty() || !is.is_subset(&was)))
         || denied.any(|[was, is]| !was.is_subset(&is))
-        || had_groups != has_groups && !loosened.is_empty()
+        || had_groups != has_groups && !group_names.is_empty()
         || old["trigger"].is_null() && new["trigger"].is_string()
 }
 

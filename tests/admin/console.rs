@@ -649,11 +649,28 @@ fn only_signed_in_callers_learn_which_node_has_responded() {
 fn unknown_filters_are_rejected() {
     let node = Node::start(&[]);
     for path in [
+        "/alerts?rout=a",
         "/requests?rout=a",
         "/changes?rout=a",
         "/series?of=all&rout=a",
     ] {
         let error = node.admin.get(path).expect(400).to_string();
         assert!(error.contains("rout: unknown parameter"), "{error}");
+    }
+}
+
+#[test]
+fn all_entities_of_a_large_change_are_searched() {
+    let node = Node::start(&[]);
+    let route = node.admin.add("/routes", json!({"paths": ["/"]}));
+    let id = route["id"].as_str().expect("an ID");
+    let post = |path: &str, body| json!({"method": "POST", "path": path, "body": body});
+    let consumers = (0..1_100).map(|n| post("/consumers", json!({"username": format!("c{n}")})));
+    let plugin = post(&format!("/routes/{id}/plugins"), json!({"name": "cors"}));
+    let batch = json!({"requests": Vec::from_iter(consumers.chain([plugin]))});
+    node.admin.post("/batch", batch).expect(200);
+    for filter in ["q=cors", "q=c0+cors", &format!("parent={id}")] {
+        let found = node.admin.get(&format!("/changes?{filter}")).expect(200);
+        assert_eq!(found["data"].as_array().map(Vec::len), Some(1), "{filter}");
     }
 }

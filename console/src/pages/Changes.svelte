@@ -431,7 +431,12 @@
           />
         </section>
       {/each}
-      {#key shown.id}<Impact change={first} rows={shown.rows} total={shown.total} />{/key}
+      {#key shown.id}<Impact
+          id={shown.id}
+          change={first}
+          rows={shown.rows}
+          total={shown.total}
+        />{/key}
       {#if shown.total > shown.rows.length}
         <p class="bar dim small">The first {shown.rows.length} of {number(shown.total)}</p>
       {/if}

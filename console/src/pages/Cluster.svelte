@@ -2,7 +2,7 @@
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
   import { capitalized, count, duration, number } from "../format";
-  import { health, outage, ownMember, ownName } from "../live.svelte";
+  import { health, outage, ownMember, ownName, statusOfNode } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
   import NodeProblems from "../parts/NodeProblems.svelte";
@@ -263,10 +263,7 @@
         <tr>
           <td class="name">
             <span class="row">
-              <Status
-                is={!each.alive ? "bad" : isUsed ? "ok" : "warn"}
-                label={!each.alive ? "unhealthy" : isUsed ? "healthy" : "not ready"}
-              />
+              <Status {...statusOfNode({ ...each, ready: isUsed })} />
               <b class="m cut">{each.name ?? each.id}</b>
               {#if each.id === ownId}<span class="chip wide">Connected</span>{/if}
               {#if report?.draining}<span class="chip warn wide">Draining</span>{/if}

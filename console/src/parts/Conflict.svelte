@@ -3,7 +3,8 @@
   import { accepted, confirmed } from "../confirm.svelte";
   import { capitalized, labelOf, timeOfDay, utc } from "../format";
   import { kindOf, noun } from "../kinds";
-  import { gatewayTime, health } from "../live.svelte";
+  import { gatewayTime } from "../clock.svelte";
+  import { health } from "../live.svelte";
   import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { nameBy, say, sayError, saySaved } from "../state.svelte";

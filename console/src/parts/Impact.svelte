@@ -2,15 +2,17 @@
   import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { DAY, elapsed, number, rate, seconds } from "../format";
-  import { causedBy, gatewayTime, health, isFailing, ownName } from "../live.svelte";
+  import { gatewayTime } from "../clock.svelte";
+  import { causedBy, health, isFailing, ownName } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
   import { ends, labelOf, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
   import Status from "./Status.svelte";
 
-  /** What happened to requests after a change. `rows` are the first of `total`. */
-  let { change, rows, total }: { change: Row; rows: Row[]; total: number } = $props();
+  /** What happened to requests after a change or group. `rows` are the first of `total`. */
+  let { id, change, rows, total }: { id: string; change: Row; rows: Row[]; total: number } =
+    $props();
 
   const [HOUR, WEEK] = [3_600, 7 * DAY];
   const SCOPES: Record<string, string> = {
@@ -50,7 +52,7 @@
   let missing: string[] = $state.raw([]);
 
   const at = $derived(seconds(change.at));
-  const problem = $derived(causedBy([change.id, change.group]));
+  const problem = $derived(causedBy([id]));
 
   /** Whether requests may now get a 401 or 404, which isn't counted for the entity. */
   function losesRequests({ entity, before, after }: Row): boolean {

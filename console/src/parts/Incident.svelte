@@ -2,7 +2,8 @@
   import { allowed, connection, get, type ApiError, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { capitalized, elapsed, mostFrequent, seconds, timeOfDay, utc } from "../format";
-  import { clock, gatewayTime, health, type Problem } from "../live.svelte";
+  import { clock, gatewayTime } from "../clock.svelte";
+  import { health, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { elapsed, utc } from "../format";
-  import { clock, health, isFailing, type Problem } from "../live.svelte";
+  import { clock } from "../clock.svelte";
+  import { health, isFailing, type Problem } from "../live.svelte";
   import { place } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { revertLabel, revertOf, loadMarks, type Mark } from "../traffic";

@@ -1,7 +1,8 @@
 <script lang="ts">
   import { connection } from "../api.svelte";
   import { DAY, elapsed, minuteOf, timeOfDay, weekday } from "../format";
-  import { clock, pageAge } from "../live.svelte";
+  import { clock } from "../clock.svelte";
+  import { pageAge } from "../live.svelte";
   import { RANGES, showRange, timeRange } from "../range";
   import { DEFAULT_RANGE, go, withQuery } from "../router.svelte";
   import Icon from "./Icon.svelte";

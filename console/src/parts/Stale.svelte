@@ -1,6 +1,6 @@
 <script lang="ts">
   import { DAY, dayOf, elapsed, minuteOf } from "../format";
-  import { clock } from "../live.svelte";
+  import { clock } from "../clock.svelte";
   import { timeRange } from "../range";
   import type { Traffic } from "../traffic";
 

@@ -4,7 +4,7 @@
   import { effectsOf } from "../effects";
   import { capitalized, duration, elapsed, isBelowThreshold, percent, rate } from "../format";
   import { keyOf } from "../kinds";
-  import { clock } from "../live.svelte";
+  import { clock } from "../clock.svelte";
   import { rangeName } from "../range";
   import { needs } from "../roles";
   import { go, to } from "../router.svelte";

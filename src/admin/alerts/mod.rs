@@ -520,6 +520,7 @@ async fn evaluate(
 }
 
 async fn list(call: AdminRequest) -> AdminResult {
+    call.query.allow_only(&[])?;
     let context = &call.context;
     let last = context.alerts.last();
     let list = match all_nodes::coordinator(context) {

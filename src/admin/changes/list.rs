@@ -70,7 +70,8 @@ pub async fn list(call: AdminRequest) -> AdminResult {
                     Some(row) => Some(row.clone()),
                     None => history.row(&change, id)?,
                 },
-                (None, Some(search)) => search.child(history, &filter, &change, &mut bytes)?,
+                // the search has counted these bytes already
+                (None, Some(search)) => search.child(history, &filter, &change, &mut 0)?,
                 (None, None) => None,
             };
             // otherwise their parent, which a deletion lists last

@@ -18,14 +18,15 @@ use crate::catalog::history::{
     ChangeHistory, ChangedRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
 };
 use crate::catalog::{Catalog, Row, Schemas, WriteError};
+use crate::entities::ENTITIES;
 use crate::model::{Route, Service};
 
 const MAX_WORDS: usize = 16;
 /// How many changes a request searches, and how many bytes of their rows. `next` continues there.
 const MAX_CHANGES: usize = 5_000;
-const MAX_BYTES: usize = 8 << 20;
-/// How many rows of each change are searched.
-const MAX_ROWS: usize = 1_000;
+const MAX_BYTES: usize = 32 << 20;
+/// How many rows are read at a time.
+const BATCH: usize = 1_000;
 
 /// What a client is looking for.
 pub struct ChangeSearch {
@@ -33,6 +34,8 @@ pub struct ChangeSearch {
     words: Vec<String>,
     /// The parent, with its routes and its upstream if the request asks for them.
     parents: HashSet<Uuid>,
+    /// The kinds of entities that can be found by `parents`.
+    child_kinds: HashSet<&'static str>,
     /// Whether global plugins and the parents themselves are found too.
     with_shared: bool,
     user: Option<Arc<AdminUser>>,
@@ -62,6 +65,7 @@ impl ChangeSearch {
         }
         Ok((!words.is_empty() || parent.is_some()).then(|| Self {
             words,
+            child_kinds: child_kinds(&call.catalog, &parents),
             parents,
             with_shared,
             user: call.user.clone(),
@@ -109,16 +113,19 @@ impl ChangeSearch {
         change: &PastChange,
         bytes: &mut usize,
     ) -> Result<Option<ChangedRow>, WriteError> {
-        if self.parents.is_empty() {
+        let is_wanted = |kind: &str| {
+            self.child_kinds.contains(kind) && filter.entity.is_none_or(|entity| entity == kind)
+        };
+        if !change.rows.keys().any(|kind| is_wanted(kind)) {
             return Ok(None);
         }
-        let rows = history.rows(change, MAX_ROWS)?;
-        *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
-        Ok(rows.into_iter().find(|row| {
-            filter.entity.is_none_or(|entity| entity == row.entity.name)
-                && self.may_read(row)
-                && row.versions().any(|version| self.includes(version))
-        }))
+        find_in_batches(history, change, bytes, |rows| {
+            rows.into_iter().find(|row| {
+                is_wanted(row.entity.name)
+                    && self.may_read(row)
+                    && row.versions().any(|version| self.includes(version))
+            })
+        })
     }
 
     fn includes(&self, row: &Row) -> bool {
@@ -148,21 +155,62 @@ impl ChangeSearch {
         if missing.is_empty() {
             return Ok(true);
         }
-        let mut rows = history.rows(change, MAX_ROWS)?;
-        *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
-        rows.retain(|row| self.may_read(row));
         let mut deleted = self.deleted.borrow_mut();
-        deleted.load(history, &rows);
-        let places = Places::new(&rows, &self.catalog).with_deleted(&deleted);
-        for row in &rows {
-            let text = summary::searched(row, &places, &self.schemas);
-            remove_found(&mut missing, &text);
-            if missing.is_empty() {
-                break;
-            }
-        }
+        find_in_batches(history, change, bytes, |mut rows| {
+            rows.retain(|row| self.may_read(row));
+            deleted.load(history, &rows);
+            let places = Places::new(&rows, &self.catalog).with_deleted(&deleted);
+            rows.iter().position(|row| {
+                remove_found(
+                    &mut missing,
+                    &summary::searched(row, &places, &self.schemas),
+                );
+                missing.is_empty()
+            })
+        })?;
         Ok(missing.is_empty())
     }
+}
+
+/// Reads the rows of a change until `find` has a result. Adds their size to `bytes`.
+fn find_in_batches<T>(
+    history: &dyn ChangeHistory,
+    change: &PastChange,
+    bytes: &mut usize,
+    mut find: impl FnMut(Vec<ChangedRow>) -> Option<T>,
+) -> Result<Option<T>, WriteError> {
+    let mut first = 0;
+    loop {
+        let rows = history.rows_from(change, first, BATCH)?;
+        *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
+        let is_last = rows.len() < BATCH;
+        let found = find(rows);
+        if found.is_some() || is_last {
+            return Ok(found);
+        }
+        first += BATCH as u32;
+    }
+}
+
+/// The kinds of these rows and of what can belong to them. A deleted row can have been of any kind.
+fn child_kinds(catalog: &Catalog, parents: &HashSet<Uuid>) -> HashSet<&'static str> {
+    let all = || ENTITIES.iter().map(|entity| entity.name);
+    let mut kinds = HashSet::new();
+    for id in parents {
+        let mut own = all()
+            .filter(|kind| catalog.get(kind, id).is_some())
+            .peekable();
+        if own.peek().is_none() {
+            return all().collect();
+        }
+        // global plugins are shared by all
+        kinds.extend(own.chain(["plugins"]));
+    }
+    let found = ENTITIES.iter().filter(|entity| {
+        let mut owners = entity.record.foreign_keys();
+        kinds.contains(entity.name) || owners.any(|(_, owner)| kinds.contains(owner))
+    });
+    found.map(|entity| entity.name).collect()
 }
 
 /// The upstream of the route or service with this ID.

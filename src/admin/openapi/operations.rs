@@ -129,7 +129,8 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
     ("GET", "/tags/{tags}", "Entities with this tag"),
 ];
 
-/// Query parameters: path, name, type, and what they are for.
+/// Query parameters: path, name, type, and what they are for. Endpoints that use
+/// [`super::parameters_of`] reject all others.
 pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
     (
         "/batch",
