@@ -344,7 +344,8 @@ impl AdminPermissions {
                 (Edit::Put(row), Some(former)) => {
                     let action = AdminAction::Update;
                     let permitted = self.may_change(action, former, None, before)
-                        && self.may_change(action, row, Some(former), &plan.next);
+                        && self.may_change(action, row, Some(former), &plan.next)
+                        && !self.evades_exclusion((former, before), (row, &plan.next));
                     (action, permitted)
                 }
                 (Edit::Remove(..), Some(former)) => {
@@ -362,6 +363,14 @@ impl AdminPermissions {
             };
             (!permitted).then_some((action, edit))
         })
+    }
+
+    /// Whether an update would show an excluded row in its response, or lift an exclusion.
+    fn evades_exclusion(&self, before: (&Row, &Catalog), after: (&Row, &Catalog)) -> bool {
+        let is_excluded = |action, (row, catalog)| self.exclusion(action, row, catalog).is_some();
+        let mut others = [AdminAction::Create, AdminAction::Delete].into_iter();
+        is_excluded(AdminAction::Read, before)
+            || others.any(|action| is_excluded(action, before) && !is_excluded(action, after))
     }
 
     /// `former` is the row's previous version.

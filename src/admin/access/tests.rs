@@ -30,17 +30,18 @@ fn custom(endpoints: &[(&str, &[&str], bool)]) -> AdminPermissions {
 }
 
 fn with_entity(permissions: AdminPermissions, kind: &str, id: &str) -> AdminPermissions {
-    with_entity_rule(permissions, kind, id, false)
+    with_entity_rule(permissions, kind, id, ALL, false)
 }
 
 fn with_entity_rule(
     mut permissions: AdminPermissions,
     kind: &str,
     id: &str,
+    actions: &[&str],
     negative: bool,
 ) -> AdminPermissions {
     let row = json!({"id": Uuid::nil(), "role": {"id": Uuid::nil()}, "entity_id": id,
-        "entity_type": kind, "actions": ALL, "negative": negative,
+        "entity_type": kind, "actions": actions, "negative": negative,
         "comment": null, "created_at": 0});
     let row: RbacRoleEntity = serde_json::from_value(row).expect("a permission");
     permissions.add_entity(&row);
@@ -357,7 +358,7 @@ fn an_exclusion_covers_what_belongs_to_the_entity() {
         [1, 2, 3].map(|number| rows.iter().any(|row| row.id == id(number)))
     };
     for (kind, excluded) in [("tags", "a".to_owned()), ("services", id(1).to_string())] {
-        let role = with_entity_rule(all.clone(), kind, &excluded, true);
+        let role = with_entity_rule(all.clone(), kind, &excluded, ALL, true);
         assert_eq!(seen(&role), [false, false, true], "{kind}");
         assert!(!may(&role, delete("routes", 2)));
         for (plugin, allowed) in [
@@ -376,6 +377,17 @@ fn an_exclusion_covers_what_belongs_to_the_entity() {
 }
 
 #[test]
+fn an_update_does_not_get_around_an_exclusion() {
+    for (action, may_edit) in [("read", false), ("create", true), ("delete", true)] {
+        let all = with_entity(built_in("admin"), "wildcard", "*");
+        let role = with_entity_rule(all, "tags", "a", &[action], true);
+        let edit = update("routes", 2, json!({"paths": ["/x"]}));
+        assert_eq!(may(&role, edit), may_edit, "{action}");
+        assert!(!may(&role, update("services", 1, json!({"tags": null}))));
+    }
+}
+
+#[test]
 fn an_excluded_entity_is_not_deleted_with_its_parent() {
     let planned = |catalog: &Catalog, change| {
         let plan = catalog.plan(change, &Schemas::bare().context());
@@ -388,7 +400,7 @@ fn an_excluded_entity_is_not_deleted_with_its_parent() {
     let plan = planned(&before, delete("consumers", 8));
     for (excluded, allowed) in [("prod", false), ("other", true)] {
         let all = with_entity(built_in("admin"), "wildcard", "*");
-        let role = with_entity_rule(all, "tags", excluded, true);
+        let role = with_entity_rule(all, "tags", excluded, ALL, true);
         assert_eq!(role.violation(&before, &plan).is_none(), allowed);
     }
 }
