@@ -18,6 +18,7 @@
     targetHealth,
     utc,
     utcHour,
+    minuteOf,
   } from "../format";
   import { pageOf } from "../kinds";
   import { health, problemOf } from "../live.svelte";
@@ -178,8 +179,8 @@
   const searched = $derived(new Map(routes.map((route) => [route.id, textsOf(route)])));
 
   function textsOf(route: Row) {
-    const { id, name, host, port, tags } = byId.get(route.service?.id) ?? {};
-    const address = host && `${host}:${port}`;
+    const { id, name, host, port, path, tags } = byId.get(route.service?.id) ?? {};
+    const address = host && `${host}:${port}${path ?? ""}`;
     return searchedTexts(route, { id, name, host, address, tags, plugin: route.details?.plugins });
   }
 
@@ -521,7 +522,9 @@
     {#if isLoaded}
       {count(shownServices.length, "service")}, {count(shownRoutes.length, "route")}
     {/if}
-    {#if showsUse && usage.last.size}· Uses are recorded since {date(usage.since)}{/if}
+    {#if showsUse && usage.last.size}· Uses are recorded since {date(usage.since)}, {minuteOf(
+        usage.since,
+      )}{/if}
     <span class="grow"></span>
     <span class="wide">
       <kbd>J</kbd> <kbd>K</kbd> Navigate &nbsp; <kbd>X</kbd> Select &nbsp; <kbd>↵</kbd> Open

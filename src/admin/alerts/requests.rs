@@ -380,6 +380,14 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     };
     let usual = self::percent(usual);
     let name = alert.entity.label();
+    // elsewhere, percentages are of all requests
+    let (base, left_out) = match totals.requests - requests {
+        0 => ("requests", String::new()),
+        rejected => (
+            "accepted requests",
+            format!("; Troop rejected {} more", grouped(rejected)),
+        ),
+    };
     let (message, done) = match rule {
         AlertRule::Rejections => {
             let message = format!("{name} {tense} rejecting {percent}% of requests");
@@ -390,7 +398,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
             (message, "rejected")
         }
         AlertRule::Unanswered => {
-            let message = format!("{name} {negated} responding to {percent}% of requests");
+            let message = format!("{name} {negated} responding to {percent}% of {base}");
             alert.severity = AlertSeverity::Failing;
             alert.extent = json!({"unanswered": count});
             (message, "canceled after waiting for the upstream")
@@ -405,7 +413,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
                 [first, second] => format!("returning {first} or {second}"),
                 _ => "failing".to_owned(),
             };
-            let message = format!("{name} {tense} {problem} for {percent}% of requests");
+            let message = format!("{name} {tense} {problem} for {percent}% of {base}");
             (message, "failed")
         }
     };
@@ -424,7 +432,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
         false => String::new(),
         true => format!(" ({percent}%, usually {usual}%)"),
     };
-    alert.detail = Some(format!("{count} of {all} requests {done}{usually}{quiet}"));
+    alert.detail = Some(format!(
+        "{count} of {all} requests {done}{usually}{quiet}{left_out}"
+    ));
     alert.extent["ongoing"] = (state != ProblemState::Ended).into();
     alert.extent["idle"] = (state == ProblemState::Idle).into();
     alert.extent["requests"] = requests.into();

@@ -235,6 +235,32 @@ fn rejecting_nearly_all_requests_since_a_change_is_failing() {
 }
 
 #[test]
+fn an_alert_says_that_it_leaves_out_rejected_requests() {
+    let (rule, id) = (AlertRule::Failures, uuid::Uuid::from_u128(1));
+    let row = Arc::new(Row::new(Route::entity(), id, &schema::Object::new()));
+    let route = UnusualRoute {
+        is_unconfirmed: false,
+        row: &row,
+        rule,
+        usual: 0.0,
+        traffic: RouteTraffic::default(),
+        alert: Alert::new(rule, AlertEntity::of(&row), &AlertList::default()),
+        is_new: true,
+        had_ended: false,
+    };
+    let counts = TrafficCounts {
+        requests: 72,
+        rejected: 55,
+        failed: 17,
+        ..TrafficCounts::default()
+    };
+    let alert = describe(route, &counts);
+    assert!(alert.message.ends_with("100% of accepted requests"));
+    let detail = alert.detail.expect("a detail");
+    assert!(detail.starts_with("17 of 17") && detail.ends_with("Troop rejected 55 more"));
+}
+
+#[test]
 fn numbers_are_readable() {
     assert_eq!(
         [7, 999, 72_190, 1_000_000].map(grouped),
