@@ -180,8 +180,9 @@
 
   function textsOf(route: Row) {
     const { id, name, host, port, path, tags } = byId.get(route.service?.id) ?? {};
-    const address = host && `${host}:${port}${path ?? ""}`;
-    return searchedTexts(route, { id, name, host, address, tags, plugin: route.details?.plugins });
+    const address = host && `${host}:${port}`;
+    const plugin = route.details?.plugins;
+    return searchedTexts(route, { id, name, host, address, path, tags, plugin });
   }
 
   const hasWords = $derived(matcher(q));
