@@ -119,8 +119,8 @@ pub fn lost_restrictions<'a>(
 }
 
 /// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
-/// stopped all requests gets a `trigger`. Also if `allow` begins to apply to consumer
-/// groups, or `deny` stops.
+/// stopped all requests gets a `trigger`. Also true if `include_consumer_groups` is turned on for
+/// an allow list, or off for a deny list.
 pub fn may_admit_more(old: &Value, new: &Value) -> bool {
     let lists = |field: &str| {
         [old, new].map(|config| {

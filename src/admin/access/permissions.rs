@@ -462,7 +462,7 @@ impl AdminPermissions {
             return own.max();
         }
         let mut owners = parents(row.schema, fields);
-        // others only use their certificates
+        // a certificate owns its SNIs, but not the entities that use it
         if row.schema.name != "snis" {
             owners.retain(|(entity, _)| !matches!(*entity, "certificates" | "ca_certificates"));
         }

@@ -205,6 +205,19 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
     }
 }
 
+fn new_problem(row: &Arc<Row>, rule: AlertRule) -> UnusualRoute<'_> {
+    UnusualRoute {
+        is_unconfirmed: false,
+        row,
+        rule,
+        usual: 0.0,
+        traffic: RouteTraffic::default(),
+        alert: Alert::new(rule, AlertEntity::of(row), &AlertList::default()),
+        is_new: true,
+        had_ended: false,
+    }
+}
+
 #[test]
 fn rejecting_nearly_all_requests_since_a_change_is_failing() {
     let (rule, id) = (AlertRule::Rejections, uuid::Uuid::from_u128(1));
@@ -214,17 +227,8 @@ fn rejecting_nearly_all_requests_since_a_change_is_failing() {
         (60, Some(json!({})), AlertSeverity::Warning),
         (100, None, AlertSeverity::Warning),
     ] {
-        let alert = Alert::new(rule, AlertEntity::of(&row), &AlertList::default());
-        let route = UnusualRoute {
-            is_unconfirmed: false,
-            row: &row,
-            rule,
-            usual: 0.0,
-            traffic: RouteTraffic::default(),
-            alert: Alert { change, ..alert },
-            is_new: true,
-            had_ended: false,
-        };
+        let mut route = new_problem(&row, rule);
+        route.alert.change = change;
         let counts = TrafficCounts {
             requests: 100,
             rejected,
@@ -238,16 +242,7 @@ fn rejecting_nearly_all_requests_since_a_change_is_failing() {
 fn an_alert_says_that_it_leaves_out_rejected_requests() {
     let (rule, id) = (AlertRule::Failures, uuid::Uuid::from_u128(1));
     let row = Arc::new(Row::new(Route::entity(), id, &schema::Object::new()));
-    let route = UnusualRoute {
-        is_unconfirmed: false,
-        row: &row,
-        rule,
-        usual: 0.0,
-        traffic: RouteTraffic::default(),
-        alert: Alert::new(rule, AlertEntity::of(&row), &AlertList::default()),
-        is_new: true,
-        had_ended: false,
-    };
+    let route = new_problem(&row, rule);
     let counts = TrafficCounts {
         requests: 72,
         rejected: 55,
