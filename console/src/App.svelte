@@ -246,15 +246,16 @@
           <a href={path ? to(path) : to()} aria-current={current === path ? "page" : undefined}>
             <Icon name={icon} /><span>{name}</span>
             {const { is, size, failing } = $derived(problemsIn(path))}
-            <span class="n">
-              {#if size && isCurrent()}
-                <Status {is} label={failing ? `${failing} failing` : `${size} to check`} />
-              {/if}
-              {#if counted && node.counts[counted]}{number(node.counts[counted])}
-              {:else if path === "changes"}{node.changesToday}
-              {:else if path === "cluster" && health.nodes.length}{health.nodes.length}
-              {:else if !path && size}{failing || size}{/if}
-            </span>
+            {#if size && isCurrent()}
+              {const label = $derived(failing ? `${failing} failing` : `${size} to check`)}
+              <span class="n" title={label}><Status {is} {label} /> {failing || size}</span>
+            {:else}
+              <span class="n">
+                {#if counted && node.counts[counted]}{number(node.counts[counted])}
+                {:else if path === "changes"}{node.changesToday}
+                {:else if path === "cluster" && health.nodes.length}{health.nodes.length}{/if}
+              </span>
+            {/if}
           </a>
         {/each}
       </nav>

@@ -2,11 +2,13 @@
 
 /** How often `clock.coarse` changes, in seconds. */
 const COARSE_STEP = 10;
+/** Smaller differences, in seconds, can be due to latency. */
+const TOLERANCE = 2;
 
 /** In seconds since the Unix epoch. `coarse` is for texts that only show minutes. */
 export const clock = $state({ now: Date.now() / 1000, coarse: Date.now() / 1000 });
 /** How far the browser's clock is behind, in seconds. */
-let offset = 0;
+let offset = $state(0);
 
 /** Like `clock.now`, but doesn't make its caller run again every second. */
 export const gatewayTime = () => Date.now() / 1000 + offset;
@@ -22,7 +24,7 @@ export function startClock(): () => void {
 }
 
 export function setClock(time: number) {
-  offset = time - Date.now() / 1000;
+  if (Math.abs(time - gatewayTime()) > TOLERANCE) offset = time - Date.now() / 1000;
   tick();
 }
 

@@ -1,6 +1,7 @@
 // Turns a dry run into warnings about what the change means for requests.
 
 import { all, allowed, apiPath, connection, get, type Row } from "./api.svelte";
+import { gatewayTime } from "./clock.svelte";
 import { count, labelOf, nameOf, rate } from "./format";
 import { noun } from "./kinds";
 import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT, recordedTime } from "./traffic";
@@ -212,7 +213,7 @@ function expiredCertificates(rows: Row[]): string {
     ),
   );
   const names = installed
-    .filter(({ not_after }) => not_after < Date.now() / 1000)
+    .filter(({ not_after }) => not_after < gatewayTime())
     .map(({ subject }) => subject);
   return names.length ? `This installs an expired certificate: ${listed(names)}` : "";
 }

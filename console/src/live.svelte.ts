@@ -68,14 +68,19 @@ export function isCurrent(): boolean {
   return !connection.lostAt && clock.now - health.at < MAX_AGE;
 }
 
+async function loadAlerts(): Promise<Row> {
+  const alerts = await allowed(poll("/alerts"), {});
+  if (alerts.now) setClock(seconds(alerts.now));
+  return alerts;
+}
+
 export async function loadHealth(): Promise<void> {
   const isClustered = node.info?.configuration.cluster === true;
   const [alerts, status, cluster] = await Promise.all([
-    allowed(poll("/alerts"), {}),
+    loadAlerts(),
     allowed(poll("/status"), {}),
     isClustered ? ofAllRows(() => poll("/cluster/status"), {}) : ({} as Row),
   ]);
-  if (alerts.at) setClock(seconds(alerts.at));
   health.differsFromFile = !!status.differs_from_file;
   health.isLocal = !isClustered && mayHavePeers();
   const nodes: Row[] = cluster.nodes ?? [];

@@ -5,7 +5,7 @@ import { allowed, apiPath, connection, get, ofAllRows, post, sentAt, writes } fr
 import type { ApiError, Row } from "./api.svelte";
 import { stillAccepted } from "./confirm.svelte";
 import { effectsOfRevert } from "./effects";
-import { labelOf, nameOf } from "./format";
+import { count, labelOf, nameOf } from "./format";
 import { summary } from "./parts/changes";
 
 export const node = $state({
@@ -85,7 +85,7 @@ export async function saySaved(
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const missing = nodes ? +nodes[1] - +nodes[0] : 0;
   // a frozen or slow node isn't known to be lost
-  const others = missing === node.lost.length ? node.lost.join(", ") : "the rest";
+  const others = missing === node.lost.length ? node.lost.join(", ") : count(missing, "node");
   const late = missing ? `. Not confirmed by ${others}.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };

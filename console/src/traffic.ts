@@ -87,22 +87,26 @@ export function ends(
   return Array.from({ length }, (_, at) => Math.min(from + (at + 1) * step, until));
 }
 
-/** Counts per second. Unknown before Troop started, and for an interval that has only begun. */
-export function rates({ from, until, step, recordedSince }: Traffic, points: Points = []): Points {
-  return points.map((count, at) => {
-    const start = from + at * step;
-    const end = Math.min(start + step, until);
-    const length = end - Math.max(start, recordedSince);
-    return count === null || length <= 0 || end - start < Math.min(step / 2, 30)
-      ? null
-      : count / Math.max(1, length);
-  });
+/** Whether the last interval is still too short to stand alone. */
+export function hasJustBegun({ from, until, step }: Traffic, points: Points): boolean {
+  return until - from - (points.length - 1) * step < shortestInterval(step);
 }
 
-/** Requests per second now. The interval that has only begun counts if the previous one had none. */
-export function currentRate(traffic: Traffic, points: Points = []): number {
-  const begun = traffic.until - traffic.from - (points.length - 1) * traffic.step;
-  return latest(rates(traffic, points)) || (points.at(-1) ?? 0) / Math.max(1, begun);
+const shortestInterval = (step: number) => Math.min(step / 2, 30);
+
+/**
+ * Counts per second, unknown before Troop started. An interval that has just begun is filled up
+ * with the previous rate, so that a single request isn't a peak.
+ */
+export function rates({ from, until, step, recordedSince }: Traffic, points: Points = []): Points {
+  let previous: number | null = null;
+  return points.map((count, at) => {
+    const start = from + at * step;
+    const length = Math.min(start + step, until) - Math.max(start, recordedSince);
+    if (count === null || length <= 0) return null;
+    const filled = previous === null ? 0 : Math.max(0, shortestInterval(step) - length);
+    return (previous = (count + (previous ?? 0) * filled) / Math.max(1, length + filled));
+  });
 }
 
 /** For how many seconds of the range requests were counted. */
@@ -271,6 +275,6 @@ export function split(times: number[], values: Points, since: number): [Points, 
 }
 
 /** What the requests of a measure are called in a chart. */
-export function labelOf(measure: string): string {
+export function measureName(measure: string): string {
   return measure === "client_errors" ? "4xx" : capitalized(measure);
 }

@@ -1,6 +1,7 @@
 // Whether clients accept a certificate, and for how long.
 
 import type { Row } from "./api.svelte";
+import { gatewayTime } from "./clock.svelte";
 import { date, DAY, SOON } from "./format";
 
 interface Validity {
@@ -24,11 +25,11 @@ export function validityOf({ details, snis }: Row): Validity {
 }
 
 function daysUntil(time: number): number {
-  return Math.floor((time - Date.now() / 1000) / DAY);
+  return Math.floor((time - gatewayTime()) / DAY);
 }
 
 function flawOf(leaf: Row, snis: string[]): string {
-  if (leaf.not_before > Date.now() / 1000) return "not valid yet";
+  if (leaf.not_before > gatewayTime()) return "not valid yet";
   const [sni] = uncovered(leaf, snis);
   return sni ? `not valid for ${sni}` : chainFlaw(leaf);
 }

@@ -105,11 +105,45 @@ test("times follow the gateway's clock while a page is open", async () => {
   await node.add("/upstreams", { name: "fresh" });
   let ahead = 0;
   const page = await withAlerts(browser, node, "/upstreams/fresh", (json) => {
-    json.at = new Date(Date.now() + ahead).toISOString();
+    json.now = new Date(Date.now() + ahead).toISOString();
   });
   await page.getByText("Just now").first().waitFor();
   ahead = 2.5 * 3_600_000;
   await page.getByText("2 h ago").first().waitFor();
   assert.equal(await page.getByText("Just now").count(), 0);
+  await close(page);
+});
+
+test("certificates are judged by the gateway's clock", async () => {
+  await node.add("/certificates", { ...certificate(["clock.test"], 90), snis: ["clock.test"] });
+  const page = await withAlerts(browser, node, "/certificates", (json) => {
+    json.now = new Date(Date.now() + 100 * 86_400_000).toISOString();
+  });
+  await page
+    .getByRole("row", { name: /clock.test/ })
+    .getByRole("img", { name: "expired" })
+    .waitFor();
+  await close(page);
+});
+
+test("a chart has the failures of an interval that has just begun", async () => {
+  const { id } = await node.add("/routes", { name: "sudden", paths: ["/sudden"] });
+  await node.add("/routes", { paths: ["/calm"] });
+  const page = await withAlerts(browser, node, "/services", (json) => {
+    const entity = { kind: "routes", id, name: "sudden" };
+    json.data = [
+      { id, rule: "failures", severity: "failing", entity, message: "", since: json.at },
+    ];
+  });
+  await page.route(`**/api/series?*id=${id}*`, (route) => {
+    const [from, until] = [20_000, -2_000].map((ago) => new Date(Date.now() - ago).toISOString());
+    const data = [{ id, total: {}, points: { failed: [0, 0, 50] } }];
+    const times = { from, until, recorded_since: from, complete_since: from };
+    return route.fulfill({ json: { ...times, step: 10, data } });
+  });
+  // the number next to the mark is that of the problems, not of all routes
+  await page.getByRole("link", { name: /routes 1 failing 1$/ }).waitFor();
+  await page.getByRole("link", { name: "Overview" }).click();
+  await page.getByLabel("Failed requests of sudden: 10.0/s now").waitFor();
   await close(page);
 });

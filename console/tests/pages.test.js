@@ -314,7 +314,8 @@ test("routes without traffic for 30 days are listed", async () => {
   await page.getByRole("link", { name: /No traffic for 30 days\s0/ }).waitFor();
   await fetch(`${node.proxy}/used`);
   while (!(await node.get("/routes/used?usage=1")).last_used) await page.waitForTimeout(100);
-  await page.clock.setFixedTime(Date.now() + 31 * 86_400_000);
+  const json = { data: [], now: new Date(Date.now() + 31 * 86_400_000) };
+  await page.route("**/api/alerts", (route) => route.fulfill({ json }));
   await page.reload();
   await page.getByRole("row", { name: /unused .* Not seen/ }).waitFor();
   await page.getByRole("link", { name: /No traffic for 30 days\s1/ }).waitFor();

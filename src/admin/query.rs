@@ -89,15 +89,23 @@ impl QueryParams {
         Ok(())
     }
 
-    /// Rejects all other parameters, where an ignored filter would mislead.
-    pub fn allow_only(&self, known: &[&str]) -> Result<(), WriteError> {
+    /// Rejects all other parameters, and several values of one that isn't `repeatable`.
+    pub fn allow_only(&self, known: &[&str], repeatable: &[&str]) -> Result<(), WriteError> {
+        for name in known.iter().filter(|name| !repeatable.contains(name)) {
+            if self.all(name).count() > 1 {
+                return Err(WriteError::invalid_option(name, "expected one value"));
+            }
+        }
         let mut names = self.0.iter().map(|(name, _)| name.as_str());
         let Some(name) = names.find(|name| !name.is_empty() && !known.contains(name)) else {
             return Ok(());
         };
         let text = match known {
             [] => "unknown parameter; expected none".to_owned(),
-            _ => format!("unknown parameter; expected one of {}", known.join(", ")),
+            _ => format!(
+                "unknown parameter; expected one of '{}'",
+                known.join("', '")
+            ),
         };
         Err(WriteError::invalid_option(name, &text))
     }

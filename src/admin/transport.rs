@@ -31,6 +31,7 @@ use crate::admin::draft;
 use crate::admin::events::EventSubscription;
 use crate::admin::node::workspaces;
 use crate::admin::not_found;
+use crate::admin::openapi::check_query;
 use crate::admin::query::QueryParams;
 use crate::admin::request::{AdminRequest, WriteOptions};
 use crate::admin::request_log::RequestLog;
@@ -223,6 +224,7 @@ async fn api_response(
     }
     let query = QueryParams::parse(request.query_string())
         .map_err(|e| AdminResponse::message(400, e.to_string()))?;
+    check_query(&endpoint.pattern, &query)?;
     let bytes = read(request, payload, &service.context.options).await?;
     let _busy = connection(request).map(AdminConnection::busy);
     let has_body = match *request.method() {

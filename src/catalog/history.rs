@@ -204,6 +204,23 @@ pub trait ChangeHistory: Send + Sync {
         size: usize,
     ) -> Result<Vec<ChangedRow>, WriteError>;
 
+    /// Passes the rows of a change to `visit` in batches, until it returns true.
+    fn read_until(
+        &self,
+        change: &PastChange,
+        visit: &mut dyn FnMut(Vec<ChangedRow>) -> bool,
+    ) -> Result<(), WriteError> {
+        const BATCH: usize = 1_000;
+        for first in (0..).step_by(BATCH) {
+            let rows = self.rows_from(change, first, BATCH)?;
+            let is_last = rows.len() < BATCH;
+            if visit(rows) || is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// The row of a change that has this ID.
     fn row(&self, change: &PastChange, id: Uuid) -> Result<Option<ChangedRow>, WriteError>;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use regex::Regex;
-use schema::{EntitySchema, Object, Value};
+use schema::{EntitySchema, FieldKind, Object, Value};
 use uuid::Uuid;
 
 use super::text::some_fields;
@@ -336,6 +336,20 @@ fn check_field(
     }
 }
 
+/// Rejects a value that a top-level field can never have.
+fn check_value(entity: &EntitySchema, path: &str, value: &str) -> Result<(), WriteError> {
+    let expected = match entity.record.get(path).map(|field| &field.kind) {
+        _ if value == "null" => return Ok(()),
+        Some(FieldKind::Boolean) if value.parse::<bool>().is_err() => "true or false",
+        Some(FieldKind::Integer | FieldKind::Number) if value.parse::<f64>().is_err() => "a number",
+        _ => return Ok(()),
+    };
+    Err(WriteError::invalid_option(
+        "where",
+        &format!("'{path}' is {expected}"),
+    ))
+}
+
 fn is_secret(path: &str) -> bool {
     let name = path.rsplit('.').next().unwrap_or_default();
     ["key", "password", "secret", "token"]
@@ -356,6 +370,7 @@ fn condition(entity: &EntitySchema, text: &str) -> Result<RowCondition, WriteErr
     let value = text[at + sign.len()..].trim();
     let only_booleans = is_secret(path) && matches!(value, "true" | "false");
     check_field(entity, path, "where", only_booleans)?;
+    check_value(entity, path, value)?;
     Ok(RowCondition {
         path: path.to_owned(),
         operator,

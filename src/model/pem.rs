@@ -176,6 +176,19 @@ pub struct CertificateSummary {
     fingerprint: String,
 }
 
+impl CertificateSummary {
+    /// Whether it is for this host name.
+    pub fn covers(&self, host: &str) -> bool {
+        let domain = host.split_once('.').map_or("", |(_, domain)| domain);
+        let subject = self.names.is_empty().then_some(&self.subject);
+        let mut names = self.names.iter().chain(subject);
+        names.any(|name| match name.strip_prefix("*.") {
+            Some(rest) => rest.eq_ignore_ascii_case(domain),
+            None => name.eq_ignore_ascii_case(host),
+        })
+    }
+}
+
 /// Describes the one of an entity's certificates (`cert` and `cert_alt`) that expires first.
 /// `value_of` resolves references to vaults.
 pub fn first_to_expire(

@@ -660,6 +660,23 @@ fn unknown_filters_are_rejected() {
 }
 
 #[test]
+fn filters_that_cannot_work_are_rejected() {
+    let node = Node::start(&[]);
+    for (path, expected) in [
+        (
+            "/requests?status=500&status=502",
+            "status: expected one value",
+        ),
+        ("/changes?source=dek", "source: expected one of `admin_api`"),
+        ("/services?where=enabled=ture", "'enabled' is true or false"),
+        ("/services?where=retries=many", "'retries' is a number"),
+    ] {
+        let error = node.admin.get(path).expect(400).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn all_entities_of_a_large_change_are_searched() {
     let node = Node::start(&[]);
     let route = node.admin.add("/routes", json!({"paths": ["/"]}));

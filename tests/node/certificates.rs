@@ -366,6 +366,21 @@ fn unusable_certificates_are_rejected_by_the_admin_api() {
 }
 
 #[test]
+fn a_certificate_for_another_name_is_an_alert() {
+    let made = rcgen::generate_simple_self_signed(["*.shop.test".to_owned()]).expect("valid");
+    let node = Node::start(&[]);
+    let body = json!({"cert": made.cert.pem(), "key": made.signing_key.serialize_pem(),
+        "snis": ["*", "www.shop.test", "shop.test"]});
+    node.admin.add("/certificates", body);
+    let alerts = || node.admin.get("/alerts").expect(200)["data"].clone();
+    wait_for("the alert", || {
+        alerts()[0]["message"] == "the certificate of shop.test is not valid for that name"
+    });
+    node.admin.delete("/snis/shop.test").expect(204);
+    wait_for("its end", || alerts() == json!([]));
+}
+
+#[test]
 fn an_invalid_certificate_in_the_settings_is_an_alert() {
     let folder = Folder::create();
     let valid_between = |from, until| {

@@ -107,6 +107,24 @@ fn an_alert_blames_the_change_that_fits_the_reason() {
 }
 
 #[test]
+fn a_new_rate_limit_is_not_blamed_for_refused_connections() {
+    let node = Node::start(&[]);
+    let service = json!({"name": "pay", "url": "http://127.0.0.1:1", "retries": 0});
+    node.admin.add("/services", service);
+    node.admin
+        .add("/services/pay/routes", json!({"paths": ["/"]}));
+    let limit = json!({"name": "rate-limiting", "config": {"minute": 100_000}});
+    node.admin.add("/services/pay/plugins", limit);
+    let mut alert = Value::Null;
+    wait_for("the route is an alert", || {
+        assert_eq!(node.proxy.get("/").status, 502);
+        alert = node.admin.get("/alerts").expect(200)["data"][0].clone();
+        !alert.is_null()
+    });
+    assert_eq!(alert["change"]["is_creation"], true, "{alert}");
+}
+
+#[test]
 fn an_alert_blames_neither_later_changes_nor_other_routes() {
     let upstream = slow_upstream();
     let node = Node::start(&[]);

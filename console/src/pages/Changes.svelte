@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { all, allowed, apiPath, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
+  import { gatewayTime } from "../clock.svelte";
   import { csv, download } from "../document";
   import { capitalized, count, dayOf, labelOf, number, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
@@ -60,6 +61,7 @@
     /** The address of all changes by the same user or from the same source. */
     same: string;
     size: number;
+    hasLost: boolean;
     isRevert: boolean;
     isReverted: boolean;
     isPartlyReverted: boolean;
@@ -84,7 +86,11 @@
   );
   /** The address of the first changes in all views. */
   const whole = $derived(`${matching}&fold=1&size=${isPartial ? SEARCHED : SIZE}`);
-  const address = $derived(whole + (view[3] ?? ""));
+  /** A chosen source takes the place of the view's. */
+  const viewFilter = $derived(
+    (place.query.source ? view[3]?.replace(/&source=.*/, "") : view[3]) ?? "",
+  );
+  const address = $derived(whole + viewFilter);
   /** The changes in all views, if there are few enough to count them. */
   let counted: Row[] | null = $state.raw(null);
   /** The address that the changes are from. */
@@ -203,11 +209,14 @@
     unfiltered = hidesReverts ? (await get(`/changes?fold=1&size=${SEARCHED}`)).data : [];
   });
 
-  /** What has been reverted, unless the revert has been reverted too. */
+  /** The changes that have lost an unresolved conflict. */
+  const lost = $derived(new Set(conflicts?.map(({ change }) => change)));
+
+  /** What has been reverted, unless the revert has lost or been reverted too. */
   const { reverted, partly } = $derived.by(() => {
     const [ids, partly] = [new Set<string>(), new Set<string>()];
     for (const { id, group, reverts, reverts_only } of [...unfiltered, ...(counted ?? changes)]) {
-      if (!reverts || ids.has(id) || ids.has(group)) continue;
+      if (!reverts || lost.has(id) || ids.has(id) || ids.has(group)) continue;
       (reverts_only || partly.has(id) ? partly : ids).add(reverts);
     }
     return { reverted: ids, partly };
@@ -227,6 +236,7 @@
         by: author(change),
         same: withQuery({ user: change.user ?? "", source: change.user ? "" : change.source }),
         size: sizeOf(own),
+        hasLost: own.some(({ id }) => lost.has(id)),
         isRevert: !!change.reverts,
         isReverted:
           reverted.has(group) || own.filter(({ id }) => reverted.has(id)).length === sizeOf(own),
@@ -239,8 +249,8 @@
 
   const canExport = $derived(!showsConflicts && (found.length > 0 || !!next));
   async function exportCsv() {
-    const [, , has, own = ""] = view;
-    const loaded = await all(matching + own).catch(sayError);
+    const [, , has] = view;
+    const loaded = await all(matching + viewFilter).catch(sayError);
     if (!loaded) return;
     const rows = loaded
       .filter(has)
@@ -256,7 +266,7 @@
   <button
     type="button"
     class="btn"
-    onclick={() => past.open(Math.max(Date.now() - 3_600_000, Date.parse(since) || 0))}
+    onclick={() => past.open(Math.max((gatewayTime() - 3_600) * 1000, Date.parse(since) || 0))}
   >
     <Icon name="changes" />View past config
   </button>
@@ -332,7 +342,8 @@
                 >
                   {entry.text}
                 </a>
-                {#if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>
+                {#if entry.hasLost}<span class="chip warn" style:flex="none">Lost a conflict</span>
+                {:else if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>
                 {:else if entry.isPartlyReverted}
                   <span class="chip" style:flex="none">Partly reverted</span>
                 {:else if entry.isRevert}<span class="chip" style:flex="none">A revert</span>

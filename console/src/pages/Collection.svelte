@@ -1,6 +1,7 @@
 <script lang="ts">
   import { MediaQuery } from "svelte/reactivity";
   import { all, allowed, get, type Row } from "../api.svelte";
+  import { gatewayTime } from "../clock.svelte";
   import { csv, download } from "../document";
   import {
     count,
@@ -65,15 +66,12 @@
   /** The entries of `/near-limit`, by consumer. */
   let near: Map<string, Row> = $state.raw(new Map());
   /** Views of consumers: their name, and the filter with which the gateway finds them. */
-  const VIEWS: Record<string, [name: string, filter?: string]> = {
+  const VIEWS: Record<string, [name: string, filter?: string]> = $derived({
     near: ["Near limit"],
     inactive: ["Inactive for 90 days", "&inactive_since=90d"],
-    expiring: [
-      "Expiring credentials",
-      `&expires_before=${Math.floor(Date.now() / 1000) + SOON * DAY}`,
-    ],
+    expiring: ["Expiring credentials", `&expires_before=${Math.floor(gatewayTime()) + SOON * DAY}`],
     locked: ["No credentials", "&without_credentials=1"],
-  };
+  });
   /** Whether the user may read what a view is about. */
   function isKnown(key: string): boolean {
     return key === "near" ? !seesPart() : key === "inactive" || !hides("credentials");

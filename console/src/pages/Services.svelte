@@ -3,6 +3,7 @@
   import { SvelteSet } from "svelte/reactivity";
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, connection, get, post, type Row } from "../api.svelte";
+  import { gatewayTime } from "../clock.svelte";
   import { isUrl } from "../credentials";
   import { csv, download } from "../document";
   import {
@@ -64,7 +65,7 @@
       (route) => route.details && isIdle(route),
     ],
     ["unused", `No traffic for ${UNUSED_DAYS} days`, isUnused],
-    ["changed", "Changed this week", (route) => route.updated_at > Date.now() / 1000 - WEEK],
+    ["changed", "Changed this week", (route) => route.updated_at > gatewayTime() - WEEK],
     ["disabled", "Disabled", isDisabled],
   ]);
   /** These need details, which roles that only include some entities don't get. */
@@ -143,7 +144,7 @@
     if (!usage.last.has(route.id) || loads.has(route.id)) return false;
     // the end of the hour
     const last = (usage.last.get(route.id) ?? Math.max(route.created_at, usage.since)) + 3_600;
-    return last < Date.now() / 1000 - UNUSED_DAYS * 86_400;
+    return last < gatewayTime() - UNUSED_DAYS * 86_400;
   }
 
   const byId = $derived(new Map(services.map((service) => [service.id, service])));
@@ -522,6 +523,9 @@
   <p class="bar dim small" role="status">
     {#if isLoaded}
       {count(shownServices.length, "service")}, {count(shownRoutes.length, "route")}
+    {/if}
+    {#if place.query.view === "idle" && traffic && traffic.completeSince > traffic.from}
+      · Requests before the start at {minuteOf(traffic.completeSince)} may be missing
     {/if}
     {#if showsUse && usage.last.size}· Uses are recorded since {date(usage.since)}, {minuteOf(
         usage.since,

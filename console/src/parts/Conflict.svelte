@@ -139,9 +139,8 @@
     <p class="dim small">To resolve this, set the {one} again with the Admin API.</p>
   {:else if current && isReplaced}
     <p class="dim small">
-      The version of {nodeOf(current)} ({timeOfDay(current.at / 1000)}) is active. How that of {nodeOf(
-        conflict,
-      )} ({timeOfDay(conflict.at / 1000)}) differs:
+      The version from {nodeOf(current)} ({timeOfDay(current.at / 1000)}) is active. The one from
+      {nodeOf(conflict)} ({timeOfDay(conflict.at / 1000)}) would change this:
     </p>
     <VersionDiff before={withExpiry(current)} after={withExpiry(conflict)} />
     {#if hasSecrets}

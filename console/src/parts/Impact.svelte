@@ -5,7 +5,16 @@
   import { gatewayTime } from "../clock.svelte";
   import { causedBy, health, isFailing, ownName } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
-  import { ends, labelOf, loadSeries, markOf, rates, type Points, type Traffic } from "../traffic";
+  import {
+    ends,
+    hasJustBegun,
+    measureName,
+    loadSeries,
+    markOf,
+    rates,
+    type Points,
+    type Traffic,
+  } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
   import Status from "./Status.svelte";
@@ -96,7 +105,8 @@
     const own = times.findIndex((end) => end > time);
     const known = mean(points.slice(0, own).slice(-EARLIER));
     const before = known ?? 0;
-    const after = own < 0 ? null : mean(points.slice(own + 1, own + 1 + LATER));
+    const settled = hasJustBegun(traffic, points) ? points.slice(0, -1) : points;
+    const after = own < 0 ? null : mean(settled.slice(own + 1, own + 1 + LATER));
     const isMore = (one: number, other: number) => one > 2 * other + NOISE;
     let trend: Effect["trend"] = isMore(points[own] ?? 0, before) ? "peak" : "same";
     if (known === null) trend = "unknown";
@@ -104,7 +114,7 @@
     else if (isMore(after, before)) trend = "rose";
     else if (isMore(before, after)) trend = "fell";
     const color = trend === "rose" ? "--c-5xx" : "--c-2xx-line";
-    const lines = [{ label: labelOf(measure), values: points, color }];
+    const lines = [{ label: measureName(measure), values: points, color }];
     const drawing: Drawing = { times, lines, unit: "/s", height: 110, parts: 1, hasTimes: true };
     return { measure, trend, before, after: after ?? 0, drawing, isOverall };
   }
@@ -167,7 +177,7 @@
       {/if}
     </p>
     <div class="marked">
-      <Chart label="{labelOf(measure)} requests before and after the change" {drawing} />
+      <Chart label="{measureName(measure)} requests before and after the change" {drawing} />
       <Marks
         marks={[{ ...markOf(change), text: "Changed" }]}
         from={drawing.times[0]}

@@ -19,7 +19,7 @@
     split,
     withCause,
     type Mark,
-    labelOf,
+    measureName,
   } from "../traffic";
   import { author, edits, summary } from "./changes";
   import Chart from "./Chart.svelte";
@@ -79,7 +79,7 @@
     const points = rates(traffic, traffic.data[0]?.points[wanted]);
     const times = ends(traffic, points.length);
     const [before, after] = split(times, points, since);
-    const label = labelOf(wanted);
+    const label = measureName(wanted);
     drawing = {
       times,
       lines: [

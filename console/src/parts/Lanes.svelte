@@ -3,7 +3,7 @@
   import { number, percent, rate } from "../format";
   import { health } from "../live.svelte";
   import { RANGES, timeRange } from "../range";
-  import { currentRate, recordedTime, ends, latest, rates, split, withCause } from "../traffic";
+  import { hasJustBegun, recordedTime, ends, latest, rates, split, withCause } from "../traffic";
   import type { Mark, Points, Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
   import Marks from "./Marks.svelte";
@@ -37,12 +37,9 @@
     health.problems.length ? withCause(marks, health.problems[0].change) : { marks },
   );
 
-  /** The share of the requests: of a past time, or since the newest interval with a rate. */
+  /** The share of the requests: of a past time, or of the last intervals. */
   function share(measure: string): string {
-    const first = Math.max(
-      0,
-      requests.findLastIndex((value) => value !== null),
-    );
+    const first = hasJustBegun(traffic, requests) ? -2 : -1;
     const count = (name: string): number =>
       range.isLive
         ? (all.points[name] ?? []).slice(first).reduce((sum: number, each) => sum + (each ?? 0), 0)
@@ -67,9 +64,7 @@
     const failing = health.problems.filter((problem) => problem.rule === "failures");
     const since = Math.min(...failing.map((problem) => problem.since));
     const [usual, unusual] = split(times, failed, since);
-    const perSecond = range.isLive
-      ? currentRate(traffic, all.points.requests)
-      : all.total.requests / recordedTime(traffic);
+    const perSecond = range.isLive ? latest(requests) : all.total.requests / recordedTime(traffic);
     return [
       {
         value: rate(perSecond || 0),

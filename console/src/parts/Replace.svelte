@@ -1,5 +1,6 @@
 <script lang="ts">
   import { request, type ApiError, type Row } from "../api.svelte";
+  import { gatewayTime } from "../clock.svelte";
   import { rejection } from "../bulk";
   import { date } from "../format";
   import { chainFlaw, uncovered } from "../validity";
@@ -207,7 +208,7 @@
           use.
         </p>
       {/if}
-      {#if next.not_before > Date.now() / 1000}
+      {#if next.not_before > gatewayTime()}
         <p class="note warn">
           <Status is="warn" label="Warning" /> Clients will reject it until {date(next.not_before)}.
         </p>

@@ -68,7 +68,11 @@ impl NodeQuery for CallerQuery {
         for (route, outcome) in self.0 {
             let found = context.services.recent_requests.of_route(route, outcome);
             let recent = found.iter().filter(|request| request.at >= from);
-            let reasons = recent.clone().filter_map(|request| request.reason.clone());
+            let reasons = recent.clone().filter_map(|request| match request.plugin {
+                // its reason can be about another server than the upstream
+                Some(plugin) => Some(plugin.to_owned()),
+                None => request.reason.clone(),
+            });
             let kinds = recent.clone().map(|request| {
                 let kind = request.reason.as_deref().and_then(reasons::kind);
                 let time = request.at..request.at + request.latency.total;

@@ -19,6 +19,8 @@ use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange, equivalent};
 use crate::catalog::{Catalog, Row, Schemas, WriteError, row};
 use crate::model::{PluginRow, Route, Service, Target, Upstream};
+use crate::plugin::Purpose;
+use crate::plugins::plugin;
 
 /// How long before a problem a change can be, in milliseconds.
 pub const MAX_DISTANCE: u64 = 120_000;
@@ -74,6 +76,8 @@ struct RowEffect {
     caller: Option<CallerEffect>,
     /// Whether the change only affects how a service or plugin contacts its upstream.
     is_about_connections: bool,
+    /// Whether it is a new plugin that only keeps requests from the upstream.
+    only_rejects: bool,
 }
 
 /// What a row means for a consumer or group on all routes.
@@ -135,6 +139,7 @@ impl RowEffect {
             owners,
             caller: CallerEffect::of(row, changed),
             is_about_connections: is_balancer || is(Service::entity()) && !can_reject(changed),
+            only_rejects: only_rejects(changed),
         }
     }
 }
@@ -436,6 +441,14 @@ fn can_reject(changed: &ChangedRow) -> bool {
     fields.any(|field| before.get(field) != after.get(field))
 }
 
+/// Whether a change adds authentication, a restriction or a rate limit.
+fn only_rejects(changed: &ChangedRow) -> bool {
+    let is_new_plugin = changed.entity.name == PluginRow::entity().name && changed.before.is_none();
+    let added = changed.after.as_ref().filter(|_| is_new_plugin);
+    let added = added.and_then(|row| plugin(&row.typed::<PluginRow>()?.name));
+    added.is_some_and(|plugin| plugin.purpose != Purpose::Other && !plugin.may_reroute)
+}
+
 /// What can affect the requests to a route: itself, its service, upstream and targets, plugins with
 /// their vaults and the entities that they name, and what belongs to its callers.
 #[derive(Clone)]
@@ -490,6 +503,9 @@ impl RouteScope {
 
     fn is_affected_by(&self, row: &RowEffect) -> bool {
         if row.is_about_connections && !self.is_proxied {
+            return false;
+        }
+        if row.only_rejects && reasons::is_connection_error(self.callers.suspect_fields) {
             return false;
         }
         let is_caller = row.caller.is_some_and(|caller| match caller {

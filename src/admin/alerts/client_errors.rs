@@ -10,7 +10,7 @@ use schema::EntityType;
 use serde_json::json;
 
 use super::cause::{self, RouteScope};
-use super::lost::{MAX_ROUTES, MIN_REQUESTS, MIN_SECONDS, STEP, first_step, seconds, step};
+use super::lost::{MAX_ROUTES, MIN_REQUESTS, MIN_SECONDS, STEP_SECONDS, first_step, seconds, step};
 use super::report::WINDOW;
 use super::requests::{MAX_OTHER_CHANGES, USUAL_PERCENT, percent};
 use super::{Alert, AlertEntity, AlertList, AlertRule, AlertSeverity, reasons};
@@ -175,7 +175,7 @@ fn began_at(series: &FoundSeries, at: u64, now: u64) -> bool {
     let earlier = || steps(series, window_before(at));
     let later = || steps(series, changed + 1..);
     let (before, after) = (ResponseCounts::of(earlier()), ResponseCounts::of(later()));
-    let served_rate = before.served / seconds(*first, u64::from(changed) * STEP);
+    let served_rate = before.served / seconds(*first, u64::from(changed) * STEP_SECONDS);
     let seconds_after = seconds(changed + 1, now);
     let had_worked = before.served >= MIN_REQUESTS
         && before.share() <= MAX_SHARE_BEFORE

@@ -15,7 +15,7 @@ use crate::services::traffic;
 use crate::services::traffic::series::{RESOLUTIONS, RequestTotals};
 
 /// The length of a step, and how late requests can be counted, in milliseconds.
-pub const STEP: u64 = RESOLUTIONS[0].step * 1000;
+pub const STEP_MILLIS: u64 = RESOLUTIONS[0].step * 1000;
 pub const DELAY: u64 = traffic::MAX_DELAY.as_millis() as u64;
 /// How many earlier steps a step is compared with.
 const STEPS_BEFORE: usize = 6;
@@ -81,7 +81,7 @@ pub fn restore_cause(alert: &mut Alert, series: &FoundSeries, undone: &[Range<u6
 fn steps_with_requests(rule: AlertRule, series: &FoundSeries) -> Vec<(u64, RequestTotals)> {
     let steps = series.steps.iter();
     steps
-        .map(|(step, all)| (u64::from(*step) * STEP, RequestTotals::from(all)))
+        .map(|(step, all)| (u64::from(*step) * STEP_MILLIS, RequestTotals::from(all)))
         .filter(|(_, all)| relevant(rule, all.requests, all.rejected) > 0)
         .collect()
 }
@@ -206,8 +206,8 @@ fn rise(rule: AlertRule, steps: &[(u64, RequestTotals)], index: usize) -> Option
     let parts = [share(rule, previous), during].map(|part| (part - before) / (after - before));
     let length: f64 = parts.iter().map(|part| part.clamp(0.0, 1.0)).sum();
     Some(Escalation {
-        at: (start + STEP).saturating_sub((length * STEP as f64) as u64),
-        causes: previous_start.saturating_sub(DELAY)..start + STEP,
+        at: (start + STEP_MILLIS).saturating_sub((length * STEP_MILLIS as f64) as u64),
+        causes: previous_start.saturating_sub(DELAY)..start + STEP_MILLIS,
     })
 }
 

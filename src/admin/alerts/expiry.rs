@@ -1,4 +1,4 @@
-//! Certificates and credentials that expire soon, or aren't valid yet.
+//! Certificates and credentials that expire soon, aren't valid yet, or are for another name.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ pub struct ExpiryCache {
     /// All certificates in use, and when they expire.
     certificates: Vec<ExpiringRow>,
     credentials: Vec<ExpiringRow>,
+    /// Certificates, each named after an SNI that it isn't for.
+    mismatched: Vec<AlertEntity>,
 }
 
 #[derive(Clone)]
@@ -87,8 +89,8 @@ impl ExpiryCache {
         });
         if !is_same {
             let source = Arc::clone(&catalog);
-            let found = spawn_blocking(move || certificates(&source)).await;
-            self.certificates = found.unwrap_or_default();
+            let found = spawn_blocking(move || (certificates(&source), mismatched(&source))).await;
+            (self.certificates, self.mismatched) = found.unwrap_or_default();
             self.catalog = Some(Arc::clone(&catalog));
         }
         if u128::from(now.abs_diff(self.at)) >= INTERVAL.as_millis() {
@@ -108,8 +110,13 @@ impl ExpiryCache {
         soon.sort_by_key(|(_, found)| found.urgency(now));
         let mut seen = HashSet::new();
         soon.retain(|(_, found)| seen.insert(&found.entity.id));
+        let others = self
+            .mismatched
+            .iter()
+            .filter(|each| !seen.contains(&each.id));
         soon.into_iter()
             .map(|(rule, found)| alert(rule, found, now, known))
+            .chain(others.map(|entity| mismatch_alert(entity, known)))
             .collect()
     }
 }
@@ -172,6 +179,37 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
     };
     alert.extent = json!({"expires": times::format(found.expires)});
     alert
+}
+
+fn mismatch_alert(entity: &AlertEntity, known: &AlertList) -> Alert {
+    let mut alert = Alert::new(AlertRule::Certificate, entity.clone(), known);
+    let sni = entity.label();
+    alert.message = format!("the certificate of {sni} is not valid for that name");
+    // a wrong renewal doesn't continue the alert about the expiry
+    if known
+        .find(&alert.id)
+        .is_some_and(|old| old.message != alert.message)
+    {
+        alert.since = row::now();
+    }
+    alert
+}
+
+/// The certificates that aren't for one of their SNIs. Ignores SNIs with a wildcard.
+fn mismatched(catalog: &Catalog) -> Vec<AlertEntity> {
+    let vaults = Vaults::of(catalog, &process_variable);
+    let found = catalog.rows(Certificate::entity().name).filter_map(|row| {
+        let leaves = Vec::from_iter(pem::leaves(&row.object(), |text| vaults.value_of(text)));
+        let snis = catalog.children("snis", "certificate", row.id);
+        let sni = snis
+            .filter_map(|sni| sni.name())
+            .find(|sni| !sni.contains('*') && leaves.iter().any(|leaf| !leaf.covers(sni)))?;
+        Some(AlertEntity {
+            name: Some(sni),
+            ..AlertEntity::of(row)
+        })
+    });
+    found.collect()
 }
 
 /// The first SNI, service, upstream or plugin that uses a certificate.

@@ -24,7 +24,7 @@ use crate::services::traffic;
 use crate::services::traffic::series::RESOLUTIONS;
 
 /// Length of a step, in seconds.
-pub const STEP: u64 = RESOLUTIONS[0].step;
+pub const STEP_SECONDS: u64 = RESOLUTIONS[0].step;
 /// Minimum number of requests needed to judge, both before and after a change.
 pub const MIN_REQUESTS: f64 = 10.0;
 /// Minimum number of steps before a change in which the route served requests.
@@ -199,11 +199,11 @@ impl RouteLoss {
         let busy: Vec<u32> = busy.map(|(step, _)| *step).collect();
         let (first, last) = (*busy.first()?, *busy.last()?);
         let (before, after) = (first..changed, changed + 1..u32::MAX);
-        let seconds_before = seconds(first, u64::from(changed) * STEP);
+        let seconds_before = seconds(first, u64::from(changed) * STEP_SECONDS);
         let seconds_after = seconds(after.start, now);
         let served = found.served.sum(before.clone());
         let served_rate = served / seconds_before;
-        let silence = f64::from(changed - last - 1) * STEP as f64;
+        let silence = f64::from(changed - last - 1) * STEP_SECONDS as f64;
         let was_steady = busy.len() >= MIN_STEPS
             && served >= MIN_REQUESTS
             && served_rate * silence < MIN_REQUESTS / 2.0;
@@ -260,12 +260,12 @@ impl RouteLoss {
 }
 
 pub fn step(seconds: u64) -> u32 {
-    (seconds / STEP) as u32
+    (seconds / STEP_SECONDS) as u32
 }
 
 /// The seconds from the start of a step until a time.
 pub fn seconds(step: u32, until: u64) -> f64 {
-    until.saturating_sub(u64::from(step) * STEP) as f64
+    until.saturating_sub(u64::from(step) * STEP_SECONDS) as f64
 }
 
 /// The first step of the last `length` seconds that is after a change.

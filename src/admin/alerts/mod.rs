@@ -12,7 +12,7 @@
 //! | [`client_errors`] | routes whose upstream has returned 4xx since a change |
 //! | [`routing`] | the changes that affect which requests a route matches |
 //! | [`strays`] | where the requests of a route get errors now |
-//! | [`silence`] | keeps alerts open while a node doesn't report |
+//! | [`report_gaps`] | keeps alerts open while a node doesn't report |
 //! | [`saved`] | keeps alerts open across a restart |
 //! | [`onset`] | the moment in which a problem began |
 //! | [`pause`] | whether a problem had ended between two changes |
@@ -26,7 +26,7 @@
 //! | [`dependents`] | the plugins that need an entity or a Redis server |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`quarantine`] | nodes with quarantined entities |
-//! | [`expiry`] | certificates and credentials that expire |
+//! | [`expiry`] | certificates and credentials that expire or are invalid |
 
 pub mod callers;
 mod cause;
@@ -43,11 +43,11 @@ mod quarantine;
 mod reasons;
 pub mod remote;
 pub mod report;
+mod report_gaps;
 mod requests;
 mod routing;
 pub mod saved;
 mod scan;
-mod silence;
 pub mod strays;
 
 use std::collections::HashSet;
@@ -315,7 +315,7 @@ pub struct AlertList {
     pub missing_nodes: Vec<String>,
     /// Only for the next coordinator, not for clients.
     #[serde(default)]
-    report_times: silence::ReportTimes,
+    report_times: report_gaps::ReportTimes,
     /// When alerts were restored from disk, or 0. There are no counts from before.
     #[serde(default)]
     restored_at: u64,
@@ -520,7 +520,6 @@ async fn evaluate(
 }
 
 async fn list(call: AdminRequest) -> AdminResult {
-    call.query.allow_only(&[])?;
     let context = &call.context;
     let last = context.alerts.last();
     let list = match all_nodes::coordinator(context) {
@@ -534,6 +533,7 @@ async fn list(call: AdminRequest) -> AdminResult {
     let alerts = alerts.map(|alert| shown(&call, alert));
     Ok(AdminResponse::ok(&json!({
         "at": times::format(list.at),
+        "now": times::format(row::now()),
         "data": alerts.collect::<Vec<_>>(),
         "missing_nodes": list.missing_nodes,
     })))

@@ -55,6 +55,11 @@ pub fn fields(reasons: &[String]) -> &'static [&'static str] {
     found.map(|(_, fields)| fields).unwrap_or_default()
 }
 
+/// Whether these are the [`fields`] of a connection error.
+pub fn is_connection_error(fields: &[&str]) -> bool {
+    !fields.is_empty() && fields.iter().all(|field| CONNECTION.contains(field))
+}
+
 /// Whether one of these fields of a service or route has changed. A timeout only counts if it was
 /// lowered.
 pub fn is_changed(fields: &[&str], row: &ChangedRow) -> bool {

@@ -14,8 +14,8 @@ use crate::services::disk_cache::DiskCache;
 const KEY: &str = "alerts";
 /// An older copy is ignored. In milliseconds.
 const MAX_AGE: u64 = 24 * 3_600_000;
-/// A copy with alerts is rewritten after this many milliseconds, so that it doesn't expire.
-const REWRITE_AFTER: u64 = 3_600_000;
+/// A copy with alerts is rewritten after this many milliseconds, as their numbers change.
+const REWRITE_AFTER: u64 = 30_000;
 /// For how many milliseconds requests are counted before a restored alert can end.
 const WARM_UP: u64 = 20_000;
 /// What can follow the route's name in a message, and its past tense.
@@ -88,7 +88,7 @@ impl SavedAlerts {
         sender
     }
 
-    /// Replaces the copy if alerts have begun or ended, and hourly while any is open.
+    /// Replaces the copy if alerts have begun or ended, and regularly while any is open.
     async fn save(&mut self, list: &AlertList) -> std::io::Result<()> {
         let open = || list.alerts.iter().filter(|alert| is_saved(alert));
         let mut ids = Vec::from_iter(open().map(|alert| (alert.id.clone(), alert.since)));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn an_open_failure_is_saved_every_hour() {
+    async fn an_open_failure_is_saved_regularly() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut saved = saved_in(folder.path());
         let mut list = list_with(AlertRule::Failures);

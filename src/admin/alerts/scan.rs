@@ -12,7 +12,7 @@ use crate::admin::context::AdminContext;
 use crate::catalog::history::{ChangeHistory, ChangedRow, HistoryFilter, PastChange};
 use crate::catalog::{Catalog, WriteError, row};
 
-/// How many changes, or rows of a change, are read at a time.
+/// How many changes are read at a time.
 const PAGE: usize = 1_000;
 /// After this many rows of an entity, older changes are only read if they also have other entities.
 const MAX_READ: usize = 50_000;
@@ -101,12 +101,12 @@ pub fn relevant_rows(
     max: usize,
     is_relevant: impl Fn(&ChangedRow) -> bool,
 ) -> Result<Vec<ChangedRow>, WriteError> {
-    let (mut found, mut first, mut has_more) = (Vec::new(), 0, true);
-    while has_more && found.len() < max {
-        let rows = history.rows_from(change, first, PAGE)?;
-        has_more = rows.len() == PAGE;
-        first += PAGE as u32;
-        found.extend(rows.into_iter().filter(&is_relevant));
+    let mut found = Vec::new();
+    if max > 0 {
+        history.read_until(change, &mut |rows| {
+            found.extend(rows.into_iter().filter(&is_relevant));
+            found.len() >= max
+        })?;
     }
     found.truncate(max);
     Ok(found)

@@ -12,7 +12,6 @@ use super::places::Places;
 use super::search::ChangeSearch;
 use super::{fold, groups, read, shown, summary, times};
 use crate::actors::authority::{ChangeSource, ChangeTool};
-use crate::admin::openapi::parameters_of;
 use crate::admin::request::{AdminRequest, uuid};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::catalog::history::{ChangedRow, HistoryFilter, HistoryPosition, NO_TOOL, PastChange};
@@ -27,7 +26,6 @@ const MAX_BYTES: usize = 16 << 20;
 const MAX_SKEW: u64 = 10_000;
 
 pub async fn list(call: AdminRequest) -> AdminResult {
-    call.query.allow_only(&parameters_of("/changes"))?;
     let filter = filter(&call)?;
     let before = call.query.get("offset").map(position).transpose()?;
     let size = call.query.size()?;
@@ -183,8 +181,10 @@ fn filter(call: &AdminRequest) -> Result<HistoryFilter, AdminResponse> {
     }
     let source = call.query.get("source");
     for name in source.into_iter().flat_map(|names| names.split(',')) {
-        serde_json::from_value::<ChangeSource>(name.into())
-            .map_err(|error| AdminResponse::message(400, format!("source: {error}")))?;
+        serde_json::from_value::<ChangeSource>(name.into()).map_err(|error| {
+            let unknown = format!("unknown variant `{name}`, ");
+            AdminResponse::message(400, format!("source: {error}").replace(&unknown, ""))
+        })?;
     }
     Ok(HistoryFilter {
         tool: tool.map(str::to_owned),

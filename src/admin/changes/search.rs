@@ -25,8 +25,6 @@ const MAX_WORDS: usize = 16;
 /// How many changes a request searches, and how many bytes of their rows. `next` continues there.
 const MAX_CHANGES: usize = 5_000;
 const MAX_BYTES: usize = 32 << 20;
-/// How many rows are read at a time.
-const BATCH: usize = 1_000;
 
 /// What a client is looking for.
 pub struct ChangeSearch {
@@ -119,13 +117,17 @@ impl ChangeSearch {
         if !change.rows.keys().any(|kind| is_wanted(kind)) {
             return Ok(None);
         }
-        find_in_batches(history, change, bytes, |rows| {
-            rows.into_iter().find(|row| {
+        let mut found = None;
+        history.read_until(change, &mut |rows| {
+            *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
+            found = rows.into_iter().find(|row| {
                 is_wanted(row.entity.name)
                     && self.may_read(row)
                     && row.versions().any(|version| self.includes(version))
-            })
-        })
+            });
+            found.is_some()
+        })?;
+        Ok(found)
     }
 
     fn includes(&self, row: &Row) -> bool {
@@ -156,11 +158,12 @@ impl ChangeSearch {
             return Ok(true);
         }
         let mut deleted = self.deleted.borrow_mut();
-        find_in_batches(history, change, bytes, |mut rows| {
+        history.read_until(change, &mut |mut rows| {
+            *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
             rows.retain(|row| self.may_read(row));
             deleted.load(history, &rows);
             let places = Places::new(&rows, &self.catalog).with_deleted(&deleted);
-            rows.iter().position(|row| {
+            rows.iter().any(|row| {
                 remove_found(
                     &mut missing,
                     &summary::searched(row, &places, &self.schemas),
@@ -169,26 +172,6 @@ impl ChangeSearch {
             })
         })?;
         Ok(missing.is_empty())
-    }
-}
-
-/// Reads the rows of a change until `find` has a result. Adds their size to `bytes`.
-fn find_in_batches<T>(
-    history: &dyn ChangeHistory,
-    change: &PastChange,
-    bytes: &mut usize,
-    mut find: impl FnMut(Vec<ChangedRow>) -> Option<T>,
-) -> Result<Option<T>, WriteError> {
-    let mut first = 0;
-    loop {
-        let rows = history.rows_from(change, first, BATCH)?;
-        *bytes += rows.iter().map(ChangedRow::bytes).sum::<usize>();
-        let is_last = rows.len() < BATCH;
-        let found = find(rows);
-        if found.is_some() || is_last {
-            return Ok(found);
-        }
-        first += BATCH as u32;
     }
 }
 

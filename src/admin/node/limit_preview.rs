@@ -209,7 +209,15 @@ async fn planned(call: &mut AdminRequest) -> Result<PluginRow, AdminResponse> {
     let written = call
         .context
         .validate(move |catalog, context| Ok(catalog.plan(change, context)?.written()));
-    let row = written.await?.shown.unwrap_or_default();
+    let written = written.await.map_err(|mut error| {
+        // the usual hint would change the plugin
+        if error.is_unique_violation() {
+            let hint = "to try a change of the existing plugin, add its id to the body";
+            error.hints = vec![("name".to_owned(), hint.to_owned())];
+        }
+        error
+    });
+    let row = written?.shown.unwrap_or_default();
     serde_json::from_value(row.into()).map_err(|_| AdminResponse::unexpected())
 }
 

@@ -11,7 +11,6 @@ use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
 use crate::admin::entities::page;
-use crate::admin::openapi::parameters_of;
 use crate::admin::request::{self, AdminRequest};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -35,7 +34,6 @@ impl NodeQuery for RequestFilter {
 }
 
 async fn list(call: AdminRequest) -> AdminResult {
-    call.query.allow_only(&parameters_of("/requests"))?;
     let filter = RequestFilter {
         id: None,
         route: entity(&call, "route", Route::entity())?,

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::admin::entities::search::with_catalog;
 use crate::admin::minute_limit::MinuteLimit;
-use crate::admin::openapi::parameters_of;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -34,7 +33,6 @@ pub fn endpoints(table: &mut EndpointTable) {
 }
 
 async fn search(call: AdminRequest) -> AdminResult {
-    call.query.allow_only(&parameters_of("/search"))?;
     let q = call.query.get("q").unwrap_or_default().trim().to_owned();
     if q.is_empty() {
         return Err(AdminResponse::message(400, "q: expected one or more words"));

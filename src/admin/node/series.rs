@@ -14,7 +14,6 @@ use crate::admin::access::permissions::AdminAction;
 use crate::admin::all_nodes::{self, NodeQuery};
 use crate::admin::changes::times;
 use crate::admin::context::AdminContext;
-use crate::admin::openapi::parameters_of;
 use crate::admin::request::{self, AdminRequest};
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -297,7 +296,6 @@ pub fn require_counts(call: &AdminRequest) -> Result<(), AdminResponse> {
 }
 
 async fn series(call: AdminRequest) -> AdminResult {
-    call.query.allow_only(&parameters_of("/series"))?;
     require_counts(&call)?;
     let subject = call.query.get("of").unwrap_or_default();
     let Ok(of) = serde_json::from_value::<TrafficSubject>(subject.into()) else {

@@ -13,12 +13,14 @@ use serde_json::{Value, json};
 
 use crate::admin::context::{AdminContext, TROOP_VERSION};
 use crate::admin::node::explain::ExplainedRequest;
+use crate::admin::query::QueryParams;
 use crate::admin::response::AdminResponse;
 use crate::admin::table::{EndpointTable, handler};
+use crate::catalog::WriteError;
 use crate::entities::{self, ENTITIES};
 use crate::plugin::Descriptor;
 use fields::MessageKind;
-use operations::{LIST_PARAMETERS, PARAMETERS, SUMMARIES};
+use operations::{LIST_PARAMETERS, PARAMETERS, STRICT, SUMMARIES};
 
 /// Endpoints of entities whose responses have another form than the generated ones.
 const DIFFERENT: &[&str] = &[
@@ -29,10 +31,13 @@ const DIFFERENT: &[&str] = &[
     "/consumers/{consumers}/consumer_groups/{consumer_groups}",
 ];
 
-/// The names of an endpoint's query parameters.
-pub fn parameters_of(path: &str) -> Vec<&'static str> {
+/// Rejects undocumented and repeated parameters where an ignored filter would mislead.
+pub fn check_query(path: &str, query: &QueryParams) -> Result<(), WriteError> {
+    let Some((_, repeatable)) = STRICT.iter().find(|(strict, _)| *strict == path) else {
+        return Ok(());
+    };
     let own = PARAMETERS.iter().filter(|(of, ..)| *of == path);
-    own.map(|(_, name, ..)| *name).collect()
+    query.allow_only(&Vec::from_iter(own.map(|(_, name, ..)| *name)), repeatable)
 }
 
 /// Adds the endpoint. The table must be complete, except for `/endpoints`.

@@ -129,8 +129,16 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
     ("GET", "/tags/{tags}", "Entities with this tag"),
 ];
 
-/// Query parameters: path, name, type, and what they are for. Endpoints that use
-/// [`super::parameters_of`] reject all others.
+/// The paths that only accept their [`PARAMETERS`], each with those that can be repeated.
+pub const STRICT: &[(&str, &[&str])] = &[
+    ("/alerts", &[]),
+    ("/changes", &[]),
+    ("/requests", &[]),
+    ("/search", &[]),
+    ("/series", &["id"]),
+];
+
+/// Query parameters: path, name, type, and what they are for.
 pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
     (
         "/batch",

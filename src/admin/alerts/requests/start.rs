@@ -9,7 +9,7 @@ use super::{
     CLOCK_TOLERANCE, MAX_OTHER_CHANGES, MIN_REQUESTS, UnusualRoute, limit, relevant, share,
 };
 use crate::admin::alerts::cause::{self, EarlierChange, MAX_DISTANCE, RouteScope, SuspectChange};
-use crate::admin::alerts::escalation::{self, DELAY, STEP};
+use crate::admin::alerts::escalation::{self, DELAY, STEP_MILLIS};
 use crate::admin::alerts::onset::{self, Onset};
 use crate::admin::alerts::pause::{self, Pause};
 use crate::admin::alerts::{Alert, AlertRule, callers};
@@ -121,7 +121,7 @@ pub async fn find(
             suspects,
             scope,
             is_onset_certain: coverage.is_complete_since(route.alert.since)
-                && onset.period.start > u64::from(first + 1) * STEP,
+                && onset.period.start > u64::from(first + 1) * STEP_MILLIS,
             onset,
             paused_until: None,
         });
@@ -159,7 +159,7 @@ impl Evidence<'_> {
         // without its first request, the problem can have begun anywhere in the step
         let Range { start, end } = match first_request {
             Some(time) => time..time.saturating_add(CLOCK_TOLERANCE),
-            None => onset.end - STEP..onset.end,
+            None => onset.end - STEP_MILLIS..onset.end,
         };
         let mut suspects = Vec::from_iter(&self.suspects);
         suspects.retain(|suspect| (start.saturating_sub(MAX_DISTANCE)..end).contains(&suspect.at));
@@ -247,8 +247,8 @@ impl Evidence<'_> {
     fn last_worked(&self, start: u64) -> u64 {
         let steps = self.series.steps.iter();
         let accepting = steps.filter(|(_, counts)| counts.requests > counts.rejected);
-        let times = accepting.map(|(step, _)| u64::from(*step) * STEP);
-        let earlier = times.filter(|time| time + STEP <= start);
+        let times = accepting.map(|(step, _)| u64::from(*step) * STEP_MILLIS);
+        let earlier = times.filter(|time| time + STEP_MILLIS <= start);
         earlier.chain(self.paused_until).max().unwrap_or(0)
     }
 
@@ -272,7 +272,7 @@ fn outcome(rule: AlertRule) -> RequestOutcome {
 
 /// Whether enough requests were counted without the problem just before `time`, in milliseconds.
 fn worked_before(series: &FoundSeries, rule: AlertRule, usual: f64, time: u64) -> bool {
-    let end = time.div_ceil(STEP) as u32;
+    let end = time.div_ceil(STEP_MILLIS) as u32;
     let steps = series.steps.range(..end).rev();
     let steps = steps.map(|(_, counts)| RequestTotals::from(counts));
     let good = steps.take_while(|step| share(rule, step) <= limit(rule, usual));
@@ -297,13 +297,13 @@ fn possible_pauses(route: &UnusualRoute<'_>, onset: &Onset, changed: &[u64]) -> 
 
 /// Where to look for the first requests of a problem that began in this step.
 fn onset_of(route: &UnusualRoute<'_>, step: u32, series: &FoundSeries) -> Onset {
-    let start = u64::from(step) * STEP;
+    let start = u64::from(step) * STEP_MILLIS;
     let counts = series.steps.get(&step);
     let requests = counts.map_or(0, |all| relevant(route.rule, all.requests, all.rejected));
     Onset {
         route: route.row.id,
         outcome: outcome(route.rule),
-        period: start.saturating_sub(DELAY)..start + STEP,
+        period: start.saturating_sub(DELAY)..start + STEP_MILLIS,
         // twice the average, as their number varies
         usual: (2.0 * route.usual * requests as f64).ceil() as usize,
     }
@@ -323,7 +323,7 @@ fn first_step(series: &FoundSeries, rule: AlertRule, usual: f64, changed: &[u64]
             (start, better) = (Some(*step), 0);
         } else if let Some(bad) = start {
             better += 1;
-            let [from, until] = [*step, bad + 1].map(|at| u64::from(at) * STEP);
+            let [from, until] = [*step, bad + 1].map(|at| u64::from(at) * STEP_MILLIS);
             if better == 2 || changed.iter().any(|at| (from..until).contains(at)) {
                 break;
             }
@@ -348,7 +348,7 @@ mod tests {
             };
             series.steps.insert(step, counts);
         }
-        let during = |step: u64| step * STEP + 1;
+        let during = |step: u64| step * STEP_MILLIS + 1;
         for (changed, expected) in [(during(4), 4), (during(5), 6), (during(7), 4)] {
             let found = first_step(&series, AlertRule::Failures, 0.0, &[changed]);
             assert_eq!(found, Some(expected));
@@ -369,7 +369,7 @@ mod tests {
                 let counts = series.steps.entry(step).or_default();
                 (counts.requests, counts.failed) = (requests, failed);
             }
-            let onset = 7 * STEP;
+            let onset = 7 * STEP_MILLIS;
             let found = worked_before(&series, AlertRule::Failures, 0.0, onset);
             assert_eq!(found, expected, "{before:?}");
         }
@@ -384,7 +384,7 @@ mod tests {
             let counts = series.steps.entry(step).or_default();
             (counts.requests, counts.failed, counts.rejected) = (100, failed, rejected);
         }
-        let changed = [5 * STEP, 3 * STEP, 2 * STEP];
+        let changed = [5 * STEP_MILLIS, 3 * STEP_MILLIS, 2 * STEP_MILLIS];
         assert_eq!(
             first_step(&series, AlertRule::Failures, 0.0, &changed),
             Some(2)

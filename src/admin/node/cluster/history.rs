@@ -334,7 +334,7 @@ fn version(call: &AdminRequest, key: &RecordKey, record: &Record) -> Value {
         "at": stamp.millis(),
         "stamp": stamp.to_string(),
         "node": stamp.node.to_string(),
-        "origin": record.origin().and_then(|origin| serde_json::from_str::<Value>(origin).ok()),
+        "origin": origin(record),
         "life": record.version.life,
         "alive": record.is_alive(),
         "ends_at": end(record),
@@ -352,7 +352,12 @@ fn entry(context: &AdminContext, key: &RecordKey, record: Option<&Record>, reaso
         "at": stamp.map(|stamp| stamp.millis()),
         "stamp": stamp.map(|stamp| stamp.to_string()),
         "node": stamp.map(|stamp| stamp.node.to_string()),
+        "change": record.and_then(origin).and_then(|origin| origin.get("id").cloned()),
         "ends_at": record.and_then(end),
         "body": record.and_then(|record| body(context, key, record)),
     })
+}
+
+fn origin(record: &Record) -> Option<Value> {
+    serde_json::from_str(record.origin()?).ok()
 }
