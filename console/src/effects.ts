@@ -5,6 +5,7 @@ import { gatewayTime } from "./clock.svelte";
 import { count, labelOf, nameOf, rate } from "./format";
 import { noun } from "./kinds";
 import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT, recordedTime } from "./traffic";
+import { uncovered } from "./validity";
 
 /** The response to `?dry_run=1`. See "Try changes" in docs/admin-api.md. */
 interface DryRun {
@@ -218,6 +219,18 @@ function expiredCertificates(rows: Row[]): string {
   return names.length ? `This installs an expired certificate: ${listed(names)}` : "";
 }
 
+/** Names the server names that a replaced certificate is no longer for. */
+async function mismatchedCertificates(rows: Row[]): Promise<string> {
+  const removed = lostNames(rows, "snis", "name");
+  const found = rows.map(async ({ entity, id, before, after }) => {
+    const leaf = after?.cert_details?.[0];
+    if (entity !== "certificates" || !leaf || !before || before.cert === after.cert) return [];
+    return uncovered(leaf, (await allowed(get(`/certificates/${id}`), {})).snis ?? []);
+  });
+  const names = (await Promise.all(found)).flat().filter((name) => !removed.includes(name));
+  return names.length ? `This installs a certificate that isn't valid for ${listed(names)}.` : "";
+}
+
 /** Says which server names lose their certificate. */
 function uncertified(rows: Row[]): string {
   const names = lostNames(rows, "snis", "name");
@@ -367,6 +380,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
     unsupported(rows),
     uncertified(rows),
     expiredCertificates(rows),
+    mismatchedCertificates(rows),
   ]);
   const rest = rows.some(isStopped) ? unchecked(tried) : "";
   return [madePublic(tried), bypassed(tried), madeClosed(tried), ...texts.flat(), rest].filter(

@@ -137,7 +137,7 @@ export function capitalized(text: string): string {
 }
 
 /** Certificates and credentials expire soon if fewer days than this are left, as in lint. */
-export const SOON = 30;
+export const EXPIRY_WARNING_DAYS = 30;
 
 /** The rows that have the most frequent value of a field. */
 export function mostFrequent(rows: Row[], field: string): Row[] {

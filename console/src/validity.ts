@@ -2,7 +2,7 @@
 
 import type { Row } from "./api.svelte";
 import { gatewayTime } from "./clock.svelte";
-import { date, DAY, SOON } from "./format";
+import { date, DAY, EXPIRY_WARNING_DAYS } from "./format";
 
 interface Validity {
   is: "bad" | "warn" | "ok" | "off";
@@ -19,7 +19,7 @@ export function validityOf({ details, snis }: Row): Validity {
   const leaves: Row[] = details.pair ?? [details];
   const flaw = leaves.map((leaf) => flawOf(leaf, snis ?? [])).find(Boolean);
   if (flaw) return { is: "warn", label: flaw, days, flaw };
-  return days < SOON
+  return days < EXPIRY_WARNING_DAYS
     ? { is: "warn", label: "expires soon", days }
     : { is: "ok", label: "valid", days };
 }
@@ -37,7 +37,7 @@ function flawOf(leaf: Row, snis: string[]): string {
 /** `chain expired 28 Dec`. Empty unless it expires soon, and before its leaf. */
 export function chainFlaw({ chain_not_after: end }: Row): string {
   const days = daysUntil(end ?? Infinity);
-  return days < SOON ? `chain ${days < 0 ? "expired" : "expires"} ${date(end)}` : "";
+  return days < EXPIRY_WARNING_DAYS ? `chain ${days < 0 ? "expired" : "expires"} ${date(end)}` : "";
 }
 
 /** The SNIs that a certificate isn't for. */

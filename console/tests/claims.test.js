@@ -147,3 +147,25 @@ test("a chart has the failures of an interval that has just begun", async () => 
   await page.getByLabel("Failed requests of sudden: 10.0/s now").waitFor();
   await close(page);
 });
+
+test("an ACL names the groups that have no consumer", async () => {
+  await node.add("/consumers", { username: "boss" });
+  await node.add("/consumers/boss/acls", { group: "admin" });
+  const config = { allow: ["admin", "admn"] };
+  const { id } = await node.add("/plugins", { name: "acl", enabled: false, config });
+  const page = await open(browser, node, `/plugins/${id}/edit`);
+  await page.getByText("No consumer is in admn yet.").waitFor();
+  await close(page);
+});
+
+test("editing a certificate asks if the new one is for another name", async () => {
+  const snis = ["right.test"];
+  const { id } = await node.add("/certificates", { ...certificate(snis, 90), snis });
+  const page = await open(browser, node, `/certificates/${id}/edit`);
+  await page.getByRole("button", { name: "JSON" }).click();
+  const text = JSON.stringify({ ...certificate(["wrong.test"], 90), snis });
+  await page.getByRole("textbox", { name: "The certificate as JSON" }).fill(text);
+  await page.keyboard.press("Control+Enter");
+  await page.getByRole("dialog").getByText("isn't valid for right.test").waitFor();
+  await close(page);
+});

@@ -322,7 +322,8 @@ fn check_field(
             let text = format!("'{path}' is secret");
             Err(WriteError::invalid_option(option, &text))
         }
-        Some(_) => Ok(()),
+        Some(field) => check_nested(&field.kind, path, first.len())
+            .map_err(|text| WriteError::invalid_option(option, &text)),
         None => {
             let text = match schema::closest(first, names.clone()) {
                 Some(meant) => format!("unknown field '{first}'; did you mean '{meant}'?"),
@@ -336,12 +337,32 @@ fn check_field(
     }
 }
 
+/// Checks the rest of a path whose first `length` bytes name a field of this kind.
+fn check_nested(kind: &FieldKind, path: &str, length: usize) -> Result<(), String> {
+    let (known, rest) = path.split_at(length);
+    let Some(name) = rest.split('.').nth(1) else {
+        return Ok(());
+    };
+    let unknown = || format!("'{known}' has no field '{name}'");
+    match kind {
+        FieldKind::Any | FieldKind::Map { .. } | FieldKind::Subschema => Ok(()),
+        FieldKind::Foreign { .. } if rest == ".id" => Ok(()),
+        FieldKind::Foreign { .. } => Err(format!("{}; use {known}.id", unknown())),
+        FieldKind::Record(record) => {
+            let field = record.get(name).ok_or_else(unknown)?;
+            check_nested(&field.kind, path, length + 1 + name.len())
+        }
+        _ => Err(unknown()),
+    }
+}
+
 /// Rejects a value that a top-level field can never have.
 fn check_value(entity: &EntitySchema, path: &str, value: &str) -> Result<(), WriteError> {
     let expected = match entity.record.get(path).map(|field| &field.kind) {
         _ if value == "null" => return Ok(()),
         Some(FieldKind::Boolean) if value.parse::<bool>().is_err() => "true or false",
         Some(FieldKind::Integer | FieldKind::Number) if value.parse::<f64>().is_err() => "a number",
+        Some(FieldKind::Foreign { .. }) if value.parse::<Uuid>().is_err() => "an ID",
         _ => return Ok(()),
     };
     Err(WriteError::invalid_option(
@@ -370,7 +391,9 @@ fn condition(entity: &EntitySchema, text: &str) -> Result<RowCondition, WriteErr
     let value = text[at + sign.len()..].trim();
     let only_booleans = is_secret(path) && matches!(value, "true" | "false");
     check_field(entity, path, "where", only_booleans)?;
-    check_value(entity, path, value)?;
+    if operator != ConditionOperator::Contains {
+        check_value(entity, path.trim_end_matches(".id"), value)?;
+    }
     Ok(RowCondition {
         path: path.to_owned(),
         operator,

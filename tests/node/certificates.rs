@@ -367,9 +367,12 @@ fn unusable_certificates_are_rejected_by_the_admin_api() {
 
 #[test]
 fn a_certificate_for_another_name_is_an_alert() {
-    let made = rcgen::generate_simple_self_signed(["*.shop.test".to_owned()]).expect("valid");
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut fields = rcgen::CertificateParams::new(["*.shop.test".to_owned()]).expect("a name");
+    fields.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(3);
+    let certificate = fields.self_signed(&key).expect("a certificate");
     let node = Node::start(&[]);
-    let body = json!({"cert": made.cert.pem(), "key": made.signing_key.serialize_pem(),
+    let body = json!({"cert": certificate.pem(), "key": key.serialize_pem(),
         "snis": ["*", "www.shop.test", "shop.test"]});
     node.admin.add("/certificates", body);
     let alerts = || node.admin.get("/alerts").expect(200)["data"].clone();
@@ -377,7 +380,9 @@ fn a_certificate_for_another_name_is_an_alert() {
         alerts()[0]["message"] == "the certificate of shop.test is not valid for that name"
     });
     node.admin.delete("/snis/shop.test").expect(204);
-    wait_for("its end", || alerts() == json!([]));
+    wait_for("the less urgent alert", || {
+        alerts().to_string().contains("expires in 2 days")
+    });
 }
 
 #[test]

@@ -1,19 +1,17 @@
 <script lang="ts">
   import { MediaQuery } from "svelte/reactivity";
   import { all, allowed, get, type Row } from "../api.svelte";
-  import { gatewayTime } from "../clock.svelte";
   import { csv, download } from "../document";
   import {
     count,
     date,
-    DAY,
     elapsed,
     hoursAgo,
     isBelowThreshold,
     nameOf,
     percent,
     rate,
-    SOON,
+    EXPIRY_WARNING_DAYS,
     targetHealth,
     utc,
     utcHour,
@@ -66,12 +64,12 @@
   /** The entries of `/near-limit`, by consumer. */
   let near: Map<string, Row> = $state.raw(new Map());
   /** Views of consumers: their name, and the filter with which the gateway finds them. */
-  const VIEWS: Record<string, [name: string, filter?: string]> = $derived({
+  const VIEWS: Record<string, [name: string, filter?: string]> = {
     near: ["Near limit"],
     inactive: ["Inactive for 90 days", "&inactive_since=90d"],
-    expiring: ["Expiring credentials", `&expires_before=${Math.floor(gatewayTime()) + SOON * DAY}`],
+    expiring: ["Expiring credentials", `&expires_before=${EXPIRY_WARNING_DAYS}d`],
     locked: ["No credentials", "&without_credentials=1"],
-  });
+  };
   /** Whether the user may read what a view is about. */
   function isKnown(key: string): boolean {
     return key === "near" ? !seesPart() : key === "inactive" || !hides("credentials");
@@ -442,7 +440,7 @@
   {#if validity.is === "off"}<span class="dim">–</span>
   {:else if validity.is === "bad"}<span class="bad m">{remainingOf(row)}</span>
   {:else}
-    <span class={["row", { warn: validity.days < SOON }]}>
+    <span class={["row", { warn: validity.days < EXPIRY_WARNING_DAYS }]}>
       <span class="meter wide">
         <i style:width="{Math.min(100, (100 * validity.days) / YEAR)}%"></i>
       </span>

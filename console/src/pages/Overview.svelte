@@ -24,7 +24,10 @@
   let isCounted = $state(true);
   let marks: Mark[] = $state.raw([]);
 
+  const problemCount = $derived(health.problems.length);
   const loading = keepFresh(async () => {
+    // the figures must not be older than a new alert
+    void problemCount;
     const measure = "requests,failed,rejected,client_errors,p95,gateway_p95";
     traffic = await ofAllRows(() => loadTraffic("all", { measure }), null);
     isCounted = traffic !== null;

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, allowed, type Row } from "../api.svelte";
-  import { count, SOON } from "../format";
+  import { count, EXPIRY_WARNING_DAYS } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { validityOf } from "../validity";
@@ -25,7 +25,7 @@
 
 {#snippet validity(rows: Row[], path: string, noun: string)}
   {const due = $derived(rows.map(validityOf).filter(({ is }) => is === "bad" || is === "warn"))}
-  {const when = $derived(due.some(({ flaw }) => flaw) ? "" : ` within ${SOON} days`)}
+  {const when = $derived(due.some(({ flaw }) => flaw) ? "" : ` within ${EXPIRY_WARNING_DAYS} days`)}
   {#if rows.length}
     <li>
       <a class="link" href={to(path)}>

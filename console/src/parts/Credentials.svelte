@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
-  import { abridged, DAY, elapsed, hoursAgo, SOON } from "../format";
+  import { abridged, DAY, elapsed, hoursAgo, EXPIRY_WARNING_DAYS } from "../format";
   import { keyOf, pageOf } from "../kinds";
   import { blocked, needs, restriction, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
@@ -136,7 +136,12 @@
             <td>{kind} <Waiting id={row.id} /></td>
             <td class="flex"><code>{label}</code></td>
             <td class="above-900 dim">{hoursAgo(row.last_used)}</td>
-            <td class={["above-900", { dim: !row.ttl, warn: row.ttl && row.ttl < SOON * DAY }]}>
+            <td
+              class={[
+                "above-900",
+                { dim: !row.ttl, warn: row.ttl && row.ttl < EXPIRY_WARNING_DAYS * DAY },
+              ]}
+            >
               {row.ttl ? `in ${elapsed(row.ttl)}` : "Never"}
             </td>
             {#if !isNarrow}

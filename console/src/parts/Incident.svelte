@@ -196,7 +196,7 @@
             {#if measure?.done && quiet >= QUIET}
               No request has {measure.done} for
               {elapsed(quiet)}. This goes away if it stays that way.
-            {:else}This stays here until requests no longer fail.{/if}
+            {:else}This goes away once requests have succeeded for a while.{/if}
           </p>
         {/if}
       {:else if problem.isChangeHidden}

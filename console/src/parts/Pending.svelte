@@ -49,17 +49,21 @@
     else if (!(await pending.save())) await review("Nothing was downloaded.");
   }
 
-  async function review(refusal = "") {
+  async function check(refusal = "") {
     warning = (await pending.review()) ? `${refusal} ${OVERLAP}` : refusal;
     // nothing can be read, or applied, while a change doesn't fit
     effects = pending.misfit ? [] : await effectsOf(pending.outcome);
+  }
+
+  async function review(refusal = "") {
+    await check(refusal);
     isReviewed = true;
     dialog.showModal();
   }
 
   async function drop() {
     await pending.dropMisfit();
-    if (pending.size) await review();
+    if (pending.size) await check();
     else dialog.close();
   }
 

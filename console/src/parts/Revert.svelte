@@ -154,7 +154,7 @@
       if (own !== turn) return false;
       explain(failure);
       // the obstacle may be another entity
-      offersPart ||= [400, 403, 409].includes((failure as ApiError).status);
+      offersPart ||= [400, 403, 409, 413].includes((failure as ApiError).status);
       return false;
     }
   }

@@ -32,7 +32,7 @@ pub struct RouteCallers {
     affected: Vec<Option<Uuid>>,
     /// The consumers with requests that weren't rejected.
     accepted: Vec<Uuid>,
-    /// Why the last requests of the problem have failed.
+    /// Why the last requests of the problem have failed. Empty for those that a plugin has ended.
     #[serde(default)]
     reasons: Vec<String>,
     #[serde(default)]
@@ -68,10 +68,11 @@ impl NodeQuery for CallerQuery {
         for (route, outcome) in self.0 {
             let found = context.services.recent_requests.of_route(route, outcome);
             let recent = found.iter().filter(|request| request.at >= from);
-            let reasons = recent.clone().filter_map(|request| match request.plugin {
-                // its reason can be about another server than the upstream
-                Some(plugin) => Some(plugin.to_owned()),
-                None => request.reason.clone(),
+            // a plugin's reason can be about another server than the upstream
+            let last = recent.clone().take(MAX_REASONS);
+            let reasons = last.map(|request| match request.plugin {
+                None => request.reason.clone().unwrap_or_default(),
+                Some(_) => String::new(),
             });
             let kinds = recent.clone().map(|request| {
                 let kind = request.reason.as_deref().and_then(reasons::kind);
@@ -81,7 +82,7 @@ impl NodeQuery for CallerQuery {
             let mut callers = RouteCallers {
                 affected: recent.map(|request| request.consumer).collect(),
                 accepted: Vec::new(),
-                reasons: reasons.take(MAX_REASONS).collect(),
+                reasons: reasons.collect(),
                 new_reasons: Vec::from_iter(escalation::new_reason(kinds.collect())),
             };
             if is_rejection(outcome) {

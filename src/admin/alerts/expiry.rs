@@ -106,18 +106,20 @@ impl ExpiryCache {
         let credentials = self.credentials.iter();
         let all = certificates.chain(credentials.map(|found| (AlertRule::Credential, found)));
         let mut soon = Vec::from_iter(all.filter(|(_, found)| found.needs_attention(now)));
-        // an entity has one alert
         soon.sort_by_key(|(_, found)| found.urgency(now));
-        let mut seen = HashSet::new();
-        soon.retain(|(_, found)| seen.insert(&found.entity.id));
-        let others = self
+        let mismatched = self
             .mismatched
             .iter()
-            .filter(|each| !seen.contains(&each.id));
-        soon.into_iter()
-            .map(|(rule, found)| alert(rule, found, now, known))
-            .chain(others.map(|entity| mismatch_alert(entity, known)))
-            .collect()
+            .map(|each| mismatch_alert(each, known));
+        let expiring = soon
+            .into_iter()
+            .map(|(rule, found)| alert(rule, found, now, known));
+        let mut alerts = Vec::from_iter(mismatched.chain(expiring));
+        // an entity has one alert: a wrong name comes after a failure, but before other warnings
+        alerts.sort_by_key(|alert| alert.severity);
+        let mut seen = HashSet::new();
+        alerts.retain(|alert| seen.insert(alert.id.clone()));
+        alerts
     }
 }
 

@@ -55,7 +55,7 @@ pub fn fields(reasons: &[String]) -> &'static [&'static str] {
     found.map(|(_, fields)| fields).unwrap_or_default()
 }
 
-/// Whether these are the [`fields`] of a connection error.
+/// Whether these are the [`fields`] of a connection error other than a timeout.
 pub fn is_connection_error(fields: &[&str]) -> bool {
     !fields.is_empty() && fields.iter().all(|field| CONNECTION.contains(field))
 }

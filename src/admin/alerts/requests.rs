@@ -132,7 +132,13 @@ pub fn without_outages(mut steps: Vec<RequestTotals>) -> RequestTotals {
             let order =
                 |a: &RequestTotals, b: &RequestTotals| share(rule, a).total_cmp(&share(rule, b));
             steps.select_nth_unstable_by(quartile, order);
-            let limit = relative_limit(rule, share(rule, &steps[quartile])).min(OUTAGE_SHARE);
+            // one short outage can be in both of two steps
+            let max = if steps.len() > 2 {
+                OUTAGE_SHARE
+            } else {
+                MAX_FAILED_SHARE
+            };
+            let limit = relative_limit(rule, share(rule, &steps[quartile])).min(max);
             steps.retain(|step| !is_enough(step) || share(rule, step) <= limit);
         }
     }

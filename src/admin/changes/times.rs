@@ -17,14 +17,21 @@ pub fn parameter(call: &AdminRequest, name: &str) -> Result<Option<u64>, AdminRe
     };
     match parse(text, row::now()) {
         Some(millis) => Ok(Some(millis)),
-        None => Err(AdminResponse::message(
-            400,
-            format!(
-                "{name}: expected a time such as 2026-12-24T18:00:00Z, Unix seconds, or 2h for two \
-                 hours ago"
-            ),
-        )),
+        None => Err(invalid(name, "ago")),
     }
+}
+
+/// Like [`parameter`], but `2h` is two hours from now.
+pub fn future_parameter(call: &AdminRequest, name: &str) -> Result<Option<u64>, AdminResponse> {
+    match call.query.get(name).and_then(duration) {
+        Some(millis) => Ok(Some(row::now().saturating_add(millis))),
+        None => parameter(call, name).map_err(|_| invalid(name, "from now")),
+    }
+}
+
+fn invalid(name: &str, direction: &str) -> AdminResponse {
+    let expected = "a time such as 2026-12-24T18:00:00Z, Unix seconds, or 2h for two hours";
+    AdminResponse::message(400, format!("{name}: expected {expected} {direction}"))
 }
 
 fn parse(text: &str, now: u64) -> Option<u64> {
@@ -38,6 +45,11 @@ fn parse(text: &str, now: u64) -> Option<u64> {
             .contains(&seconds)
             .then_some((seconds * 1000.0) as u64);
     }
+    Some(now.saturating_sub(duration(&text)?))
+}
+
+/// `2h` in milliseconds.
+fn duration(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let factor = match unit {
         "s" => 1_000,
@@ -46,8 +58,7 @@ fn parse(text: &str, now: u64) -> Option<u64> {
         "d" => 86_400_000,
         _ => return None,
     };
-    let ago = number.parse::<u64>().ok()?.checked_mul(factor)?;
-    Some(now.saturating_sub(ago))
+    number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 /// A time in milliseconds since the Unix epoch, in RFC 3339.

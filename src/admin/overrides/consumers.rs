@@ -82,7 +82,7 @@ async fn by_credentials(
     call: &AdminRequest,
     existed_at: Option<u64>,
 ) -> Result<HashSet<Uuid>, AdminResponse> {
-    let expires_before = times::parameter(call, "expires_before")?;
+    let expires_before = times::future_parameter(call, "expires_before")?;
     let without = call.query.is_on("without_credentials");
     let kinds: Vec<&str> = usage::credentials().map(|kind| kind.name).collect();
     // hidden credentials would look like missing ones

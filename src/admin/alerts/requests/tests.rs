@@ -285,3 +285,13 @@ fn a_quiet_route_can_be_locked_out_unless_rejections_are_usual() {
         assert_eq!(may_be_locked_out(&traffic), expected, "{usual:?}");
     }
 }
+
+#[test]
+fn an_outage_in_the_only_earlier_step_is_not_usual() {
+    let step = RequestTotals {
+        requests: 300,
+        failed: 100,
+        ..RequestTotals::default()
+    };
+    assert_eq!(without_outages(vec![step]).failed, 0);
+}
