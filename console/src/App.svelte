@@ -297,6 +297,8 @@
       {:else if health.cutOffFrom}
         <p class="note warn lost">
           This node can't reach {health.cutOffFrom}. Changes made there may be missing here.
+          {#if node.lost.length}A node that is only cut off keeps serving requests, without changes
+            made here.{/if}
         </p>
       {:else if connection.mixedUntil > connection.respondedAt}
         <p class="note warn lost">

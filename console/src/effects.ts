@@ -206,14 +206,18 @@ function unsupported(rows: Row[]): string {
   return protocols.length ? `Troop only speaks HTTP to services, not ${listed(protocols)}.` : "";
 }
 
+/** The certificates that a changed entity gets, each followed by its chain. */
+function newChains({ before, after }: Row): Row[][] {
+  return ["cert", "cert_alt"]
+    .filter((field) => before?.[field] !== after?.[field])
+    .map((field) => after?.[`${field}_details`] ?? []);
+}
+
 /** Names the expired certificates that a change installs, including those in chains. */
 function expiredCertificates(rows: Row[]): string {
-  const installed: Row[] = rows.flatMap(({ before, after }) =>
-    ["cert", "cert_alt"].flatMap(
-      (field) => (before?.[field] !== after?.[field] && after?.[`${field}_details`]) || [],
-    ),
-  );
-  const names = installed
+  const names = rows
+    .flatMap(newChains)
+    .flat()
     .filter(({ not_after }) => not_after < gatewayTime())
     .map(({ subject }) => subject);
   return names.length ? `This installs an expired certificate: ${listed(names)}` : "";
@@ -222,10 +226,11 @@ function expiredCertificates(rows: Row[]): string {
 /** Names the server names that a replaced certificate is no longer for. */
 async function mismatchedCertificates(rows: Row[]): Promise<string> {
   const removed = lostNames(rows, "snis", "name");
-  const found = rows.map(async ({ entity, id, before, after }) => {
-    const leaf = after?.cert_details?.[0];
-    if (entity !== "certificates" || !leaf || !before || before.cert === after.cert) return [];
-    return uncovered(leaf, (await allowed(get(`/certificates/${id}`), {})).snis ?? []);
+  const found = rows.map(async (row) => {
+    const leaves = newChains(row).flatMap((chain) => chain.slice(0, 1));
+    if (row.entity !== "certificates" || !row.before || !leaves.length) return [];
+    const { snis = [] } = await allowed(get(`/certificates/${row.id}`), {});
+    return [...new Set(leaves.flatMap((leaf) => uncovered(leaf, snis)))];
   });
   const names = (await Promise.all(found)).flat().filter((name) => !removed.includes(name));
   return names.length ? `This installs a certificate that isn't valid for ${listed(names)}.` : "";

@@ -52,6 +52,8 @@ class Health {
   cutOffFrom = $state("");
   /** When this was so, in seconds since the Unix epoch. */
   at = $state(0);
+  /** Figures next to the alerts load again when this changes, so that they agree. */
+  problemCount = $derived(this.problems.length);
 }
 export const health = new Health();
 
@@ -116,6 +118,7 @@ function ofAlert(alert: Row): Problem {
   const page = isOfCluster ? undefined : kindOf(kind);
   const clusterSection = alert.rule === "certificate" ? "certificates" : "cluster";
   const section = isOfCluster ? clusterSection : (page?.section ?? "consumers");
+  const isUnconfirmed = alert.extent?.ongoing === false && node.lost.length > 0;
   const isDeleted = !!alert.extent?.deleted;
   // a credential has the name of its consumer
   const filter = alert.rule === "credential" && name ? `?q=${encodeURIComponent(name)}` : "";
@@ -132,7 +135,7 @@ function ofAlert(alert: Row): Problem {
     hasEnded: alert.extent?.ongoing === false,
     isIdle: !!alert.extent?.idle,
     section,
-    message: alert.message,
+    message: alert.message + (isUnconfirmed ? ", and may still be on unreachable nodes" : ""),
     detail: alert.detail ?? "",
     // what expires says when, which is what matters
     since: alert.extent?.expires ? 0 : seconds(alert.since),

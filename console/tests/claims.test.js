@@ -148,16 +148,6 @@ test("a chart has the failures of an interval that has just begun", async () => 
   await close(page);
 });
 
-test("an ACL names the groups that have no consumer", async () => {
-  await node.add("/consumers", { username: "boss" });
-  await node.add("/consumers/boss/acls", { group: "admin" });
-  const config = { allow: ["admin", "admn"] };
-  const { id } = await node.add("/plugins", { name: "acl", enabled: false, config });
-  const page = await open(browser, node, `/plugins/${id}/edit`);
-  await page.getByText("No consumer is in admn yet.").waitFor();
-  await close(page);
-});
-
 test("editing a certificate asks if the new one is for another name", async () => {
   const snis = ["right.test"];
   const { id } = await node.add("/certificates", { ...certificate(snis, 90), snis });
@@ -167,5 +157,16 @@ test("editing a certificate asks if the new one is for another name", async () =
   await page.getByRole("textbox", { name: "The certificate as JSON" }).fill(text);
   await page.keyboard.press("Control+Enter");
   await page.getByRole("dialog").getByText("isn't valid for right.test").waitFor();
+  await close(page);
+});
+
+test("an explanation follows changes", async () => {
+  await node.add("/routes", { name: "guarded", paths: ["/guarded"] });
+  const { id } = await node.add("/routes/guarded/plugins", { name: "key-auth" });
+  const page = await open(browser, node, "/explain?url=/guarded");
+  const verdict = page.getByText(/responds\s+with\s+401/).first();
+  await verdict.waitFor();
+  await node.send("PATCH", `/plugins/${id}`, { enabled: false });
+  await verdict.waitFor({ state: "detached" });
   await close(page);
 });

@@ -293,6 +293,13 @@ test("nodes with the same name are told apart, and each has its address", async 
     await page.getByText("is missing here: requests").waitFor();
     await page.getByText(`This node can't reach ${other}.`).waitFor();
   }
+  const entity = { kind: "routes", id: crypto.randomUUID(), name: "cart" };
+  const alert = { id: "a", rule: "failures", severity: "failing", entity, since: new Date() };
+  const data = [{ ...alert, message: "cart was failing", extent: { ongoing: false } }];
+  await page.route("**/api/alerts", (route) => route.fulfill({ json: { data } }));
+  await page.goto(nodes[0].console);
+  await page.getByRole("heading", { name: "1 problem ended on the reachable nodes" }).waitFor();
+  await page.getByText("may still be on unreachable nodes").waitFor();
   await close(page);
 });
 

@@ -151,8 +151,9 @@ impl RowSearch {
         let Some((path, is_reversed)) = &self.sort else {
             return found.collect();
         };
-        let mut keyed: Vec<(Value, &Arc<Row>)> =
-            found.map(|row| (value_at(row, path), row)).collect();
+        let mut keyed: Vec<(Value, &Arc<Row>)> = found
+            .map(|row| (compared_value(catalog, row, path), row))
+            .collect();
         // rows without a value are always last
         keyed.sort_by(|(a, _), (b, _)| match (a.is_null(), b.is_null()) {
             (false, false) if *is_reversed => compare(b, a),
@@ -169,7 +170,10 @@ impl RowSearch {
             .all(|name| has_plugin(catalog, row, name));
         has_plugins
             && self.tags.as_ref().is_none_or(|tags| tags.admits(row))
-            && self.conditions.iter().all(|condition| condition.holds(row))
+            && self
+                .conditions
+                .iter()
+                .all(|condition| condition.holds(catalog, row))
             && (self.words.is_empty() && self.field_words.is_empty()
                 || self.contains_words(catalog, row))
     }
@@ -300,6 +304,19 @@ fn has_plugin(catalog: &Catalog, row: &Row, name: &str) -> bool {
         .any(|plugin| value_at(plugin, "name") == name)
 }
 
+/// The value that filters and sorting use. An empty list is null.
+fn compared_value(catalog: &Catalog, row: &Row, path: &str) -> Value {
+    let value = match (row.schema.name, path) {
+        // they are rows of their own
+        ("certificates", "snis") => catalog.shown(row).remove(path).unwrap_or_default(),
+        _ => value_at(row, path),
+    };
+    match value {
+        Value::Array(list) if list.is_empty() => Value::Null,
+        value => value,
+    }
+}
+
 /// The value at a dotted path; null if there is none.
 fn value_at(row: &Row, path: &str) -> Value {
     let first = path.split('.').next().unwrap_or_default();
@@ -308,13 +325,13 @@ fn value_at(row: &Row, path: &str) -> Value {
 }
 
 /// Rejects unknown fields, and secrets: what a client filters by is in logs. Booleans
-/// aren't secret, whatever their name is.
-fn check_field(
-    entity: &EntitySchema,
+/// aren't secret, whatever their name is. Returns the field's kind.
+fn check_field<'a>(
+    entity: &'a EntitySchema,
     path: &str,
     option: &str,
     only_booleans: bool,
-) -> Result<(), WriteError> {
+) -> Result<&'a FieldKind, WriteError> {
     let first = path.split('.').next().unwrap_or_default();
     let names = entity.record.fields.iter().map(|field| field.name);
     match entity.record.get(first) {
@@ -338,15 +355,19 @@ fn check_field(
 }
 
 /// Checks the rest of a path whose first `length` bytes name a field of this kind.
-fn check_nested(kind: &FieldKind, path: &str, length: usize) -> Result<(), String> {
+fn check_nested<'a>(
+    kind: &'a FieldKind,
+    path: &str,
+    length: usize,
+) -> Result<&'a FieldKind, String> {
     let (known, rest) = path.split_at(length);
     let Some(name) = rest.split('.').nth(1) else {
-        return Ok(());
+        return Ok(kind);
     };
     let unknown = || format!("'{known}' has no field '{name}'");
     match kind {
-        FieldKind::Any | FieldKind::Map { .. } | FieldKind::Subschema => Ok(()),
-        FieldKind::Foreign { .. } if rest == ".id" => Ok(()),
+        FieldKind::Any | FieldKind::Map { .. } | FieldKind::Subschema => Ok(kind),
+        FieldKind::Foreign { .. } if rest == ".id" => Ok(kind),
         FieldKind::Foreign { .. } => Err(format!("{}; use {known}.id", unknown())),
         FieldKind::Record(record) => {
             let field = record.get(name).ok_or_else(unknown)?;
@@ -356,14 +377,17 @@ fn check_nested(kind: &FieldKind, path: &str, length: usize) -> Result<(), Strin
     }
 }
 
-/// Rejects a value that a top-level field can never have.
-fn check_value(entity: &EntitySchema, path: &str, value: &str) -> Result<(), WriteError> {
-    let expected = match entity.record.get(path).map(|field| &field.kind) {
-        _ if value == "null" => return Ok(()),
-        Some(FieldKind::Boolean) if value.parse::<bool>().is_err() => "true or false",
-        Some(FieldKind::Integer | FieldKind::Number) if value.parse::<f64>().is_err() => "a number",
-        Some(FieldKind::Foreign { .. }) if value.parse::<Uuid>().is_err() => "an ID",
-        _ => return Ok(()),
+/// A value as rows have it. Rejects one that the field can never have.
+fn checked_value(kind: &FieldKind, path: &str, value: &str) -> Result<String, WriteError> {
+    let expected = match kind {
+        _ if value == "null" => return Ok(value.to_owned()),
+        FieldKind::Boolean if value.parse::<bool>().is_err() => "true or false",
+        FieldKind::Integer | FieldKind::Number if value.parse::<f64>().is_err() => "a number",
+        FieldKind::Foreign { .. } => match value.parse::<Uuid>() {
+            Ok(id) => return Ok(id.to_string()),
+            Err(_) => "an ID",
+        },
+        _ => return Ok(value.to_owned()),
     };
     Err(WriteError::invalid_option(
         "where",
@@ -390,21 +414,22 @@ fn condition(entity: &EntitySchema, text: &str) -> Result<RowCondition, WriteErr
     let path = text[..at].trim();
     let value = text[at + sign.len()..].trim();
     let only_booleans = is_secret(path) && matches!(value, "true" | "false");
-    check_field(entity, path, "where", only_booleans)?;
-    if operator != ConditionOperator::Contains {
-        check_value(entity, path.trim_end_matches(".id"), value)?;
-    }
+    let kind = check_field(entity, path, "where", only_booleans)?;
+    let value = match operator {
+        ConditionOperator::Contains => value.to_owned(),
+        _ => checked_value(kind, path, value)?,
+    };
     Ok(RowCondition {
         path: path.to_owned(),
         operator,
-        value: value.to_owned(),
+        value,
         only_booleans,
     })
 }
 
 impl RowCondition {
-    fn holds(&self, row: &Row) -> bool {
-        let value = value_at(row, &self.path);
+    fn holds(&self, catalog: &Catalog, row: &Row) -> bool {
+        let value = compared_value(catalog, row, &self.path);
         if self.only_booleans && !value.is_boolean() {
             return false;
         }
@@ -577,7 +602,8 @@ mod tests {
             ("config.token>false", Some(false)),
             ("config.token=x", None),
         ] {
-            let holds = condition(entity, filter).map(|found| found.holds(&row));
+            let holds =
+                condition(entity, filter).map(|found| found.holds(&Catalog::default(), &row));
             assert_eq!(holds.ok(), expected, "{filter}");
         }
     }

@@ -5,7 +5,7 @@ use crate::model::pem;
 
 const DAY: i64 = 86_400;
 /// Days before the end from which certificates are reported.
-const SOON: i64 = 30;
+const EXPIRY_WARNING_DAYS: i64 = 30;
 
 impl Linter<'_> {
     pub(super) fn expiring_certificates(&mut self, now: i64) {
@@ -28,7 +28,7 @@ impl Linter<'_> {
                 );
             }
             if pem::chain_end(&row.object(), str::to_owned)
-                .is_some_and(|end| end < now + SOON * DAY)
+                .is_some_and(|end| end < now + EXPIRY_WARNING_DAYS * DAY)
             {
                 let problem = "has a chain that has expired or soon will";
                 let reason = "clients may reject expired chains";
@@ -46,7 +46,9 @@ impl Linter<'_> {
                     FindingLevel::Warning,
                     format!("expires in {} hours", (end - now) / 3600),
                 ),
-                2..SOON => (FindingLevel::Warning, format!("expires in {days} days")),
+                2..EXPIRY_WARNING_DAYS => {
+                    (FindingLevel::Warning, format!("expires in {days} days"))
+                }
                 _ => continue,
             };
             self.add(

@@ -670,6 +670,7 @@ fn filters_that_cannot_work_are_rejected() {
         ("/changes?source=dek", "source: expected one of `admin_api`"),
         ("/services?where=enabled=ture", "'enabled' is true or false"),
         ("/services?where=retries=many", "'retries' is a number"),
+        ("/upstreams?where=healthchecks.threshold=a", "is a number"),
         ("/routes?where=service.name!=pay", "use service.id"),
         ("/routes?where=service!=pay", "'service' is an ID"),
         ("/upstreams?sort=healthchecks.activ", "has no field 'activ'"),

@@ -366,6 +366,23 @@ fn unusable_certificates_are_rejected_by_the_admin_api() {
 }
 
 #[test]
+fn certificates_are_filtered_by_their_snis() {
+    let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("valid");
+    let node = Node::start(&[]);
+    let [used, unused] = [json!(["a.test"]), json!([])].map(|snis| {
+        let key = made.signing_key.serialize_pem();
+        node.admin.add(
+            "/certificates",
+            json!({"cert": made.cert.pem(), "key": key, "snis": snis}),
+        )
+    });
+    for (filter, expected) in [("=a.test", &used), ("!=null", &used), ("=null", &unused)] {
+        let found = node.admin.get(&format!("/certificates?where=snis{filter}"));
+        assert_eq!(found.expect(200)["data"], json!([expected]), "{filter}");
+    }
+}
+
+#[test]
 fn a_certificate_for_another_name_is_an_alert() {
     let key = rcgen::KeyPair::generate().expect("a key");
     let mut fields = rcgen::CertificateParams::new(["*.shop.test".to_owned()]).expect("a name");
@@ -373,7 +390,7 @@ fn a_certificate_for_another_name_is_an_alert() {
     let certificate = fields.self_signed(&key).expect("a certificate");
     let node = Node::start(&[]);
     let body = json!({"cert": certificate.pem(), "key": key.serialize_pem(),
-        "snis": ["*", "www.shop.test", "shop.test"]});
+        "snis": ["*", "*.shop.test", "www.shop.test", "shop.test"]});
     node.admin.add("/certificates", body);
     let alerts = || node.admin.get("/alerts").expect(200)["data"].clone();
     wait_for("the alert", || {
@@ -382,6 +399,12 @@ fn a_certificate_for_another_name_is_an_alert() {
     node.admin.delete("/snis/shop.test").expect(204);
     wait_for("the less urgent alert", || {
         alerts().to_string().contains("expires in 2 days")
+    });
+    let id = &node.admin.get("/snis/www.shop.test").expect(200)["certificate"];
+    node.admin
+        .add("/snis", json!({"name": "*.other.test", "certificate": id}));
+    wait_for("the wildcard's alert", || {
+        alerts().to_string().contains("*.other.test is not valid")
     });
 }
 

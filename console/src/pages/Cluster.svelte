@@ -103,7 +103,9 @@
     !isClustered
       ? `${ownName()}${!readiness ? "" : isReady ? " is ready" : " isn't ready"}`
       : !cluster
-        ? "Cluster"
+        ? error
+          ? "Cluster"
+          : "Asking the nodes…"
         : connection.lostAt
           ? `${ownName()} ${outage()}`
           : lost

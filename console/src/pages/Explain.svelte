@@ -1,6 +1,6 @@
 <script lang="ts">
-  import { tick } from "svelte";
-  import { apiPath, get, post, type ApiError, type Row } from "../api.svelte";
+  import { tick, untrack } from "svelte";
+  import { connection, apiPath, get, post, type ApiError, type Row } from "../api.svelte";
   import { diff, type DiffLine } from "../document";
   import { capitalized, count, date, duration, labelOf, nameOf } from "../format";
   import { pathHint } from "../hints";
@@ -16,6 +16,7 @@
   import Top from "../parts/Top.svelte";
   import Unserved from "../parts/Unserved.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
+  import { keepFresh } from "../state.svelte";
   import { messagesOf, METHODS } from "../schema";
   import { validityOf } from "../validity";
 
@@ -82,7 +83,8 @@
   async function explain(event?: Event) {
     event?.preventDefault();
     [error, missed] = ["", null];
-    if (/^[\da-f]{32}$/i.test(url.trim())) return go(to("requests", url.trim()));
+    const [, requestId] = url.trim().match(/^(?:X-Kong-Request-Id: *)?([\da-f]{32})$/i) ?? [];
+    if (requestId) return go(to("requests", requestId));
     // as in an access log
     const [, verb, target] = url.match(/^\s*"?([A-Z]+) +(\S+?)( +HTTP\/[\d.]+)?"?\s*$/) ?? [];
     if (METHODS.includes(verb)) [method, url] = [verb, target];
@@ -105,6 +107,15 @@
         route: "",
       }),
     );
+    await ask(body);
+  }
+
+  /** The request that is shown. It is explained again after each change. */
+  let lastBody: Row;
+  keepFresh(async () => untrack(() => found && !connection.lostAt && ask(lastBody)));
+
+  async function ask(body: Row) {
+    lastBody = body;
     const own = ++turn;
     try {
       const explained = await post("/explain", body);

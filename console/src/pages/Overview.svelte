@@ -24,10 +24,8 @@
   let isCounted = $state(true);
   let marks: Mark[] = $state.raw([]);
 
-  const problemCount = $derived(health.problems.length);
   const loading = keepFresh(async () => {
-    // the figures must not be older than a new alert
-    void problemCount;
+    void health.problemCount;
     const measure = "requests,failed,rejected,client_errors,p95,gateway_p95";
     traffic = await ofAllRows(() => loadTraffic("all", { measure }), null);
     isCounted = traffic !== null;
@@ -58,7 +56,8 @@
     );
     if (warnings) parts.push(count(warnings, "warning"));
     const ended = health.problems.length - open.length;
-    if (ended) parts.push(`${count(ended, "problem")} ended`);
+    const where = node.lost.length ? " on the reachable nodes" : "";
+    if (ended) parts.push(`${count(ended, "problem")} ended${where}`);
     if (parts.length) return parts.join(", ");
     if (exceeds("rejected", 0.5)) return "No alerts, but most requests are rejected";
     if (exceeds("client_errors", 0.5)) return "No alerts, but most requests get 4xx";

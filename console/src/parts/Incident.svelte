@@ -7,7 +7,7 @@
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
-  import { keepFresh } from "../state.svelte";
+  import { keepFresh, node } from "../state.svelte";
   import {
     ends,
     lastRevertOf,
@@ -158,6 +158,13 @@
     <div class="stack">
       {#if reason}<p class="m">{capitalized(reason)}</p>{/if}
       {#if problem.detail}<p class="mid">{problem.detail}</p>{/if}
+      {#if node.lost.length && (problem.hasEnded || reverted)}
+        <p class="note warn">
+          This may go on at {node.lost.join(", ")}, which can't be reached{reverted
+            ? " and may not have the revert"
+            : ""}.
+        </p>
+      {/if}
       {#if change}
         <p>
           {#if reverted}

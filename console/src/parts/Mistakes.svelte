@@ -1,9 +1,9 @@
 <script lang="ts">
-  import { all, apiPath, connection, get, type Row } from "../api.svelte";
+  import { all, apiPath, get, type Row } from "../api.svelte";
   import { listed } from "../effects";
   import { labelOf } from "../format";
   import type { Selected } from "../selection.svelte";
-  import { items, lacksOptions, mistakesOf } from "./mistakes";
+  import { lacksOptions, mistakesOf } from "./mistakes";
 
   /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
   interface Props {
@@ -40,17 +40,7 @@
     return `cors only gets preflight requests that match a route. Add OPTIONS to ${names}.`;
   }
 
-  async function emptyGroups({ allow, deny, include_consumer_groups }: Row): Promise<string> {
-    if (include_consumer_groups || !connection.includesAllRows) return "";
-    const empty: string[] = [];
-    for (const group of [...items(allow), ...items(deny)].map(String)) {
-      if (!(await get(apiPath`/acls?size=1&where=group=${group}`)).total) empty.push(group);
-    }
-    return empty.length ? `No consumer is in ${listed(empty)} yet.` : "";
-  }
-
-  async function conflict(): Promise<string> {
-    if (plugin === "acl") return emptyGroups(row.config);
+  async function corsWarning(): Promise<string> {
     if (isCors) {
       const names = listed((await routes()).filter(lacksOptions).map(labelOf));
       return names && addOptions(`the methods of ${names}`);
@@ -64,6 +54,6 @@
   <p class="note warn" role="status">{text}</p>
 {/each}
 <!-- the role may not include the other entities -->
-{#await conflict().catch(() => "") then text}
+{#await corsWarning().catch(() => "") then text}
   {#if text}<p class="note warn wrapped" role="status">{text}</p>{/if}
 {/await}

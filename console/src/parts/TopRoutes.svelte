@@ -2,7 +2,7 @@
   import { get, type Row } from "../api.svelte";
   import { labelOf, number, percent, rate } from "../format";
   import { pageOf } from "../kinds";
-  import { problemOf } from "../live.svelte";
+  import { problemOf, health } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { average, loadTraffic, mostlyFails, rates, type Series, type Traffic } from "../traffic";
@@ -39,6 +39,7 @@
   }
 
   const loading = keepFresh(async () => {
+    void health.problemCount;
     const options = { measure: "requests,failed", sort: "-failed", size: CANDIDATES };
     const found = await loadTraffic("route", options);
     const order = (a: Series, b: Series) =>

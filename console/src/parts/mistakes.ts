@@ -4,7 +4,7 @@ import type { Row } from "../api.svelte";
 import { node } from "../state.svelte";
 
 /** YAML can have anything in place of a list. */
-export function items(list: unknown): unknown[] {
+function items(list: unknown): unknown[] {
   return Array.isArray(list) ? list.filter(Boolean) : [];
 }
 

@@ -174,6 +174,7 @@ fn alert(rule: AlertRule, found: &ExpiringRow, now: u64, known: &AlertList) -> A
             }
             format!("the {what} of {name} has expired")
         }
+        Some(..7_200_000) => format!("the {what} of {name} expires within 2 hours"),
         Some(left) if left < 2 * DAY => {
             format!("the {what} of {name} expires in {} hours", left / 3_600_000)
         }
@@ -190,14 +191,14 @@ fn mismatch_alert(entity: &AlertEntity, known: &AlertList) -> Alert {
     // a wrong renewal doesn't continue the alert about the expiry
     if known
         .find(&alert.id)
-        .is_some_and(|old| old.message != alert.message)
+        .is_some_and(|old| old.extent.get("expires").is_some())
     {
         alert.since = row::now();
     }
     alert
 }
 
-/// The certificates that aren't for one of their SNIs. Ignores SNIs with a wildcard.
+/// The certificates that aren't for one of their SNIs. Ignores SNIs such as `shop.*`.
 fn mismatched(catalog: &Catalog) -> Vec<AlertEntity> {
     let vaults = Vaults::of(catalog, &process_variable);
     let found = catalog.rows(Certificate::entity().name).filter_map(|row| {
@@ -205,7 +206,7 @@ fn mismatched(catalog: &Catalog) -> Vec<AlertEntity> {
         let snis = catalog.children("snis", "certificate", row.id);
         let sni = snis
             .filter_map(|sni| sni.name())
-            .find(|sni| !sni.contains('*') && leaves.iter().any(|leaf| !leaf.covers(sni)))?;
+            .find(|sni| !sni.ends_with('*') && leaves.iter().any(|leaf| !leaf.covers(sni)))?;
         Some(AlertEntity {
             name: Some(sni),
             ..AlertEntity::of(row)

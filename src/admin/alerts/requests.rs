@@ -132,7 +132,7 @@ pub fn without_outages(mut steps: Vec<RequestTotals>) -> RequestTotals {
             let order =
                 |a: &RequestTotals, b: &RequestTotals| share(rule, a).total_cmp(&share(rule, b));
             steps.select_nth_unstable_by(quartile, order);
-            // one short outage can be in both of two steps
+            // with so few steps, there may be no good one to compare with
             let max = if steps.len() > 2 {
                 OUTAGE_SHARE
             } else {
@@ -255,6 +255,9 @@ pub async fn alerts(
     start::find(context, catalog, &mut unusual).await;
     unusual.retain(|route| !route.is_unconfirmed);
     let totals = totals(context, &unusual).await;
+    let uptime = reports.iter().map(|(_, report)| report.uptime).min();
+    // `since` may only be accurate to a step
+    let counted_since = traffic::now().saturating_sub(uptime.unwrap_or(0) + RESOLUTIONS[0].step);
     let described = unusual.into_iter().map(|route| {
         let since = totals.get(&route.alert.id).copied();
         let counts = since.unwrap_or_else(|| TrafficCounts {
@@ -264,7 +267,13 @@ pub async fn alerts(
             unanswered: route.traffic.window.unanswered,
             ..TrafficCounts::default()
         });
-        describe(route, &counts)
+        let mut alert = describe(route, &counts);
+        if let Some(detail) = &mut alert.detail
+            && alert.since / 1000 < counted_since
+        {
+            detail.push_str("; a node has started since, so earlier requests may be missing");
+        }
+        alert
     });
     described.collect()
 }
