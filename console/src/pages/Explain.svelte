@@ -32,6 +32,8 @@
   let error = $state("");
 
   let turn = 0;
+  /** The request that is shown. It is explained again after each change. */
+  let lastBody: Row;
   /** The route that an example was made for, if it doesn't get it. */
   let missed = $state.raw<Row | null>(null);
 
@@ -110,8 +112,6 @@
     await ask(body);
   }
 
-  /** The request that is shown. It is explained again after each change. */
-  let lastBody: Row;
   keepFresh(async () => untrack(() => found && !connection.lostAt && ask(lastBody)));
 
   async function ask(body: Row) {
