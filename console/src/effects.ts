@@ -213,14 +213,14 @@ function newChains({ before, after }: Row): Row[][] {
     .map((field) => after?.[`${field}_details`] ?? []);
 }
 
-/** Names the expired certificates that a change installs, including those in chains. */
-function expiredCertificates(rows: Row[]): string {
+/** Names the new certificates that have expired or are not valid yet, also in chains. */
+function invalidCertificates(rows: Row[]): string {
   const names = rows
     .flatMap(newChains)
     .flat()
-    .filter(({ not_after }) => not_after < gatewayTime())
+    .filter(({ not_before, not_after }) => not_after < gatewayTime() || not_before > gatewayTime())
     .map(({ subject }) => subject);
-  return names.length ? `This installs an expired certificate: ${listed(names)}` : "";
+  return names.length ? `This installs a certificate that isn't valid now: ${listed(names)}` : "";
 }
 
 /** Names the server names that a replaced certificate is no longer for. */
@@ -384,7 +384,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
     withoutTargets(rows),
     unsupported(rows),
     uncertified(rows),
-    expiredCertificates(rows),
+    invalidCertificates(rows),
     mismatchedCertificates(rows),
   ]);
   const rest = rows.some(isStopped) ? unchecked(tried) : "";

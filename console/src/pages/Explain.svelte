@@ -244,7 +244,7 @@
   </div>
   {#if error}<p class="err" role="alert">{error}</p>{/if}
 </form>
-{#if missed}
+{#if missed && found?.route?.id !== missed.id}
   <Unserved route={missed}>
     <p class="note warn gap-x">
       This example doesn't reach the route {labelOf(missed)}. Change it to a request that your

@@ -213,7 +213,11 @@
           <Status is="warn" label="Warning" /> Clients will reject it until {date(next.not_before)}.
         </p>
       {/if}
-      {#if next.not_after <= (before.not_after ?? 0)}
+      {#if next.not_after < gatewayTime()}
+        <p class="note bad">
+          <Status is="bad" label="Error" /> It has expired. Clients will reject it.
+        </p>
+      {:else if next.not_after <= (before.not_after ?? 0)}
         <p class="note warn">
           <Status is="warn" label="Warning" /> Doesn't expire later than the current one.
         </p>

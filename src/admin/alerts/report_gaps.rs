@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::saved::unconfirmed;
 use super::{Alert, AlertList};
 
 /// After this many milliseconds without a report, a node is considered gone.
@@ -54,7 +55,7 @@ impl ReportTimes {
                     && node.missed.is_some_and(|at| now.abs_diff(at) < RECOVERY)
             });
             if is_about_requests && is_incomplete && found.iter().all(|new| new.id != alert.id) {
-                found.push(alert.clone());
+                found.push(unconfirmed(alert, "when a node stopped reporting"));
             }
         }
     }
@@ -88,6 +89,7 @@ mod tests {
             times = times.after(senders, now);
         }
         times.keep_open(&mut found, &known, now);
+        assert!(found.iter().all(|alert| alert.extent["idle"] == true));
         !found.is_empty()
     }
 

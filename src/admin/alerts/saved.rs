@@ -134,24 +134,29 @@ pub fn keep_open(
         let has_counts = age >= WARM_UP
             && traffic.is_some_and(|traffic| traffic.window.requests as f64 >= MIN_REQUESTS);
         if is_restored && !has_counts && found.iter().all(|new| new.id != alert.id) {
-            // nothing has confirmed it since the restart
-            let mut alert = alert.clone();
-            alert.extent["idle"] = true.into();
-            // its counts are from when it was saved
-            alert.detail = None;
-            alert.message = in_past_tense(&alert).unwrap_or(alert.message);
-            found.push(alert);
+            found.push(unconfirmed(alert, "before the restart"));
         }
     }
 }
 
-/// The message of a restored alert. `None` if it is in the past tense already.
-fn in_past_tense(alert: &Alert) -> Option<String> {
+/// An alert that no current counts confirm. `when` says when it was true.
+pub fn unconfirmed(alert: &Alert, when: &str) -> Alert {
+    let mut alert = alert.clone();
+    if !alert.has_ended() {
+        alert.extent["idle"] = true.into();
+        alert.detail = None;
+        alert.message = in_past_tense(&alert, when).unwrap_or(alert.message);
+    }
+    alert
+}
+
+/// `None` if the message is in the past tense already.
+fn in_past_tense(alert: &Alert, when: &str) -> Option<String> {
     let name = alert.entity.label();
     let text = alert.message.strip_prefix(name)?;
     PAST_TENSE.into_iter().find_map(|(present, past)| {
         let rest = text.strip_prefix(present)?;
-        Some(format!("{name}{past}{rest} before the restart"))
+        Some(format!("{name}{past}{rest} {when}"))
     })
 }
 
