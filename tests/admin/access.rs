@@ -10,14 +10,14 @@ use troop::settings::value::RbacEnforcement;
 use crate::support::{Client, InMemoryNode, JSON, Response};
 
 /// Sends requests with a token.
-struct User<'a> {
+pub struct User<'a> {
     client: &'a Client,
     token: String,
 }
 
 impl User<'_> {
     #[track_caller]
-    fn send(&self, method: &str, path: &str, body: Value) -> Response {
+    pub fn send(&self, method: &str, path: &str, body: Value) -> Response {
         let headers = [JSON[0], ("Kong-Admin-Token", &self.token)];
         let body = if body.is_null() {
             String::new()
@@ -34,7 +34,12 @@ impl User<'_> {
 }
 
 /// Creates a user with these roles. The first one must be a super-admin.
-fn add_user<'a>(node: &'a InMemoryNode, by: Option<&User>, name: &str, roles: &str) -> User<'a> {
+pub fn add_user<'a>(
+    node: &'a InMemoryNode,
+    by: Option<&User>,
+    name: &str,
+    roles: &str,
+) -> User<'a> {
     let body = json!({"name": name, "roles": roles});
     let created = match by {
         None => node.admin.post("/rbac/users", body),
