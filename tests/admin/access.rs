@@ -775,27 +775,3 @@ fn built_in_roles_are_paginated_like_others() {
         assert_eq!(Value::from(roles), all, "size {size}");
     }
 }
-
-#[test]
-fn ids_in_upper_case_are_the_same_ids() {
-    const ID: &str = "FF5A4B97-CB6B-4D34-8291-A73AF928955E";
-    let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
-    let add = |path: &str, body| root.send("POST", path, body).expect(201);
-    let service = add("/services", json!({"id": ID, "name": "pay", "host": "a"}));
-    assert_eq!(service["id"], ID.to_lowercase());
-    let route = add("/routes", json!({"service": {"id": ID}, "paths": ["/"]}));
-    assert_eq!(route["service"]["id"], service["id"]);
-    let endpoint = json!({"endpoint": format!("/services/{ID}")});
-    let entity = json!({"entity_id": ID, "entity_type": "services"});
-    for (kind, mut rule) in [("endpoints", endpoint), ("entities", entity)] {
-        add("/rbac/roles", json!({"name": kind}));
-        let all = json!({"entity_id": "*", "entity_type": "wildcard", "actions": "*"});
-        add(&format!("/rbac/roles/{kind}/entities"), all);
-        (rule["actions"], rule["negative"]) = ("update".into(), true.into());
-        add(&format!("/rbac/roles/{kind}/{kind}"), rule);
-        let user = add_user(&node, Some(&root), kind, &format!("admin,{kind}"));
-        let changed = user.send("PATCH", "/services/pay", json!({"host": "b"}));
-        assert_eq!(changed.status, 403, "{kind}");
-    }
-}

@@ -695,29 +695,3 @@ fn all_entities_of_a_large_change_are_searched() {
         assert_eq!(found["data"].as_array().map(Vec::len), Some(1), "{filter}");
     }
 }
-
-#[test]
-fn errors_do_not_quote_hidden_entities() {
-    let node = crate::support::InMemoryNode::start();
-    let root = super::access::add_user(&node, None, "root", "super-admin");
-    let add = |path: &str, body| root.send("POST", path, body).expect(201);
-    let config = json!({"allow": ["staff"]});
-    add(
-        "/plugins",
-        json!({"name": "acl", "instance_name": "hidden", "config": config}),
-    );
-    let own = add("/services", json!({"host": "a"}));
-    add("/rbac/roles", json!({"name": "team"}));
-    let rule = json!({"entity_id": own["id"], "entity_type": "services", "actions": "*"});
-    add("/rbac/roles/team/entities", rule);
-    let user = super::access::add_user(&node, Some(&root), "ann", "admin,team");
-    let response = user.send(
-        "PATCH",
-        "/plugins/hidden",
-        json!({"name": "ip-restriction"}),
-    );
-    assert_eq!(
-        response.expect(403)["message"],
-        "your role doesn't include this entity"
-    );
-}

@@ -16,6 +16,7 @@ mod dbless;
 mod deck;
 mod deleted_names;
 mod elements;
+mod entity_permissions;
 mod events;
 mod explain;
 mod forms;
