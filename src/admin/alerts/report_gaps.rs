@@ -64,19 +64,14 @@ impl ReportTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::alerts::{AlertEntity, AlertRule};
+    use crate::admin::alerts::AlertRule;
+    use crate::admin::alerts::tests::route_alert;
 
     /// Whether an alert is kept after these rounds: their times in seconds, and who has reported.
     /// A `+` marks a node that has restarted.
     fn is_kept(rule: AlertRule, rounds: &[(u64, &str)]) -> bool {
-        let entity = AlertEntity {
-            kind: "routes".to_owned(),
-            id: "7".to_owned(),
-            name: None,
-            address: None,
-        };
         let mut known = AlertList::default();
-        let mut alert = Alert::new(rule, entity, &known);
+        let mut alert = route_alert(rule);
         alert.since = 10_000;
         known.alerts.push(alert);
         let (mut times, mut now, mut found) = (ReportTimes::default(), 0, Vec::new());

@@ -163,18 +163,13 @@ fn in_past_tense(alert: &Alert, when: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::alerts::{AlertEntity, AlertRule};
+    use crate::admin::alerts::AlertRule;
+    use crate::admin::alerts::tests::route_alert;
     use crate::store::Encryption;
 
     fn list_with(rule: AlertRule) -> AlertList {
-        let entity = AlertEntity {
-            kind: "routes".to_owned(),
-            id: "7".to_owned(),
-            name: None,
-            address: None,
-        };
         let mut list = AlertList::default();
-        list.alerts = vec![Alert::new(rule, entity, &list)];
+        list.alerts.push(route_alert(rule));
         list.alerts[0].since = list.at;
         list
     }
