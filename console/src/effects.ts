@@ -223,17 +223,31 @@ function invalidCertificates(rows: Row[]): string {
   return names.length ? `This installs a certificate that isn't valid now: ${listed(names)}` : "";
 }
 
-/** Names the server names that a replaced certificate is no longer for. */
+/** Names the server names that get a certificate which isn't for them. */
 async function mismatchedCertificates(rows: Row[]): Promise<string> {
-  const removed = lostNames(rows, "snis", "name");
-  const found = rows.map(async (row) => {
-    const leaves = newChains(row).flatMap((chain) => chain.slice(0, 1));
-    if (row.entity !== "certificates" || !row.before || !leaves.length) return [];
-    const { snis = [] } = await allowed(get(`/certificates/${row.id}`), {});
-    return [...new Set(leaves.flatMap((leaf) => uncovered(leaf, snis)))];
+  const isMoved = ({ before, after }: Row) =>
+    before?.name !== after.name || before.certificate.id !== after.certificate.id;
+  const added = rows.filter((row) => row.entity === "snis" && row.after && isMoved(row));
+  const snisOf = Map.groupBy(added, ({ after }) => after.certificate.id);
+  const changed = rows.filter(({ entity }) => entity === "certificates");
+  const removed = rows.filter((row) => row.entity === "snis" && (!row.after || isMoved(row)));
+  const found = [...new Set([...changed.map(({ id }) => id), ...snisOf.keys()])].map(async (id) => {
+    const row = changed.find((each) => each.id === id);
+    const fresh = row ? newChains(row).flatMap((chain) => chain.slice(0, 1)) : [];
+    if (!fresh.length && !snisOf.has(id)) return [];
+    const isStored = !row || row.before;
+    const stored = isStored ? await allowed(get(`/certificates/${id}?details=1`), {}) : {};
+    const names = (snisOf.get(id) ?? []).map(({ after }) => after.name);
+    if (fresh.length) {
+      const stays = (name: string) => !removed.some(({ before }) => before?.name === name);
+      names.push(...(stored.snis ?? []).filter(stays));
+    }
+    const leaves: Row[] = fresh.length ? fresh : (stored.details?.pair ?? [stored.details]);
+    // a certificate in a vault has no details
+    return leaves.flatMap((leaf) => (leaf?.names ? uncovered(leaf, names) : []));
   });
-  const names = (await Promise.all(found)).flat().filter((name) => !removed.includes(name));
-  return names.length ? `This installs a certificate that isn't valid for ${listed(names)}.` : "";
+  const names = listed((await Promise.all(found)).flat());
+  return names && `The certificate isn't valid for ${names}, so clients may reject it.`;
 }
 
 /** Says which server names lose their certificate. */

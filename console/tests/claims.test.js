@@ -160,6 +160,31 @@ test("editing a certificate asks if the new one is for another name", async () =
   await close(page);
 });
 
+test("adding an SNI asks if its certificate is for another name", async () => {
+  const { id } = await node.add("/certificates", certificate(["*.shop.test"], 90));
+  const page = await open(browser, node, `/certificates/${id}/edit`);
+  await page.getByRole("button", { name: "JSON" }).click();
+  const text = page.getByRole("textbox", { name: /as JSON/ });
+  const stored = JSON.parse(await text.inputValue());
+  await text.fill(JSON.stringify({ ...stored, snis: ["bank.test"] }));
+  await page.keyboard.press("Control+Enter");
+  await page.getByRole("dialog").getByText("isn't valid for bank.test").waitFor();
+  await page.getByRole("dialog").getByRole("button", { name: "Cancel" }).click();
+  await text.fill(JSON.stringify({ ...stored, snis: ["www.shop.test"] }));
+  await page.keyboard.press("Control+Enter");
+  await page.getByRole("button", { name: "Undo" }).waitFor();
+  await close(page);
+});
+
+test("a timeout that looks like seconds gets a warning", async () => {
+  await node.add("/services", { name: "hasty", host: "a.test" });
+  const page = await open(browser, node, "/services/hasty");
+  await page.getByRole("button", { name: /^Edit Read timeout/ }).click();
+  await page.getByRole("spinbutton").fill("30");
+  await page.getByText("read_timeout is 30 milliseconds. For seconds, use 30000.").waitFor();
+  await close(page);
+});
+
 test("an explanation follows changes", async () => {
   await node.add("/routes", { name: "guarded", paths: ["/guarded"] });
   const { id } = await node.add("/routes/guarded/plugins", { name: "key-auth" });

@@ -105,7 +105,9 @@ impl AdminRequest {
     ) -> Result<Written, WriteError> {
         let options = &self.write_options;
         self.context.groups.join(&mut origin, options.command);
-        let is_hidden = self.is_about_hidden_row(&change);
+        let (user, catalog) = (self.user.as_ref(), &self.context.catalog);
+        let is_hidden =
+            user.is_some_and(|user| user.addresses_hidden_row(&change, &catalog.load()));
         let change = if self.precondition.is_empty() {
             change
         } else {
@@ -113,12 +115,9 @@ impl AdminRequest {
         };
         let (authority, id) = (&self.context.authority, origin.id);
         let decided = authority.decide(change, origin, options.concern);
-        let (written, receipt) = decided.await.map_err(|error| match error.status() {
-            // these errors can quote stored values
-            400 | 409 | 412 if is_hidden => {
-                WriteError::forbidden("your role doesn't include this entity")
-            }
-            _ => error,
+        let (written, receipt) = decided.await.map_err(|error| match user {
+            Some(user) => user.redact(error, is_hidden, &catalog.load()),
+            None => error,
         })?;
         if let Some(request) = &self.audit_id {
             (self.context.audit).add_change(id, request, self.user.as_deref());
@@ -127,28 +126,6 @@ impl AdminRequest {
             self.set_receipt(receipt);
         }
         Ok(written)
-    }
-
-    /// Whether a change addresses an existing row that entity permissions hide from the user.
-    fn is_about_hidden_row(&self, change: &Change) -> bool {
-        let Some(user) = self.user.as_ref().filter(|user| !user.includes_all_rows()) else {
-            return false;
-        };
-        match change {
-            Change::Upsert {
-                entity, key, scope, ..
-            }
-            | Change::Update {
-                entity, key, scope, ..
-            }
-            | Change::Delete { entity, key, scope } => {
-                let catalog = self.context.catalog.load();
-                let row = catalog.select(entity.name, key, *scope);
-                row.is_some_and(|row| !user.may_read_row(row, &catalog))
-            }
-            Change::All(all) => all.iter().any(|each| self.is_about_hidden_row(each)),
-            _ => false,
-        }
     }
 
     /// The name of the user who has sent the request. Without users, the client's address.

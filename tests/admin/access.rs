@@ -34,20 +34,15 @@ impl User<'_> {
 }
 
 /// Creates a user with these roles. The first one must be a super-admin.
-pub fn add_user<'a>(
-    node: &'a InMemoryNode,
-    by: Option<&User>,
-    name: &str,
-    roles: &str,
-) -> User<'a> {
+pub fn add_user<'a>(client: &'a Client, by: Option<&User>, name: &str, roles: &str) -> User<'a> {
     let body = json!({"name": name, "roles": roles});
     let created = match by {
-        None => node.admin.post("/rbac/users", body),
+        None => client.post("/rbac/users", body),
         Some(user) => user.send("POST", "/rbac/users", body),
     };
     let token = created.expect(201)["user_token"].clone();
     User {
-        client: &node.admin,
+        client,
         token: token.as_str().expect("a token").to_owned(),
     }
 }
@@ -62,10 +57,10 @@ fn endpoints(user: &User) -> Vec<String> {
 #[test]
 fn every_endpoint_needs_a_token_and_a_permission() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     let role = json!({"name": "nothing"});
     root.send("POST", "/rbac/roles", role).expect(201);
-    let nobody = add_user(&node, Some(&root), "nobody", "nothing");
+    let nobody = add_user(&node.admin, Some(&root), "nobody", "nothing");
     let unsupported = Regex::new("/filter-chains|^/routes/none/filters/|^/clustering/");
     let unsupported = unsupported.expect("a regex");
     let variable = Regex::new(r"\{\w+\}").expect("a regex");
@@ -148,14 +143,14 @@ fn permissions_are_checked_when_the_body_has_arrived() {
     for method in ["GET", "POST"] {
         let node = InMemoryNode::start();
         let mut root = None;
-        let close = || root = Some(add_user(&node, None, "root", "super-admin"));
+        let close = || root = Some(add_user(&node.admin, None, "root", "super-admin"));
         assert_eq!(held_back(&node, method, "none", close), 401, "{method}");
         let root = root.expect("a user");
         for (path, body, status) in [
             ("/rbac/users/ben", Value::Null, 401),
             ("/rbac/users/ben/roles", json!({"roles": "admin"}), 403),
         ] {
-            let ben = add_user(&node, Some(&root), "ben", "admin");
+            let ben = add_user(&node.admin, Some(&root), "ben", "admin");
             let revoke = || assert_eq!(root.send("DELETE", path, body).status, 204);
             assert_eq!(held_back(&node, method, &ben.token, revoke), status);
         }
@@ -171,7 +166,7 @@ const WITHHELD_FROM_OPERATORS: &str = "acls acme audit basic-auths ca_certificat
 #[test]
 fn each_path_is_granted_to_operators_or_withheld() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     let granted = BuiltInRole::find("operator").expect("a role").endpoints;
     for pattern in endpoints(&root) {
         let top = pattern.split('/').nth(1);
@@ -188,8 +183,8 @@ fn each_path_is_granted_to_operators_or_withheld() {
 #[test]
 fn tokens_are_shown_once_and_can_be_replaced() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
-    let old = add_user(&node, Some(&root), "ops", "operator");
+    let root = add_user(&node.admin, None, "root", "super-admin");
+    let old = add_user(&node.admin, Some(&root), "ops", "operator");
     old.get("/services").expect(200);
     for path in ["/rbac/users", "/rbac/users/ops", "/rbac/users/ops/roles"] {
         let text = root.get(path).text();
@@ -218,7 +213,7 @@ fn tokens_are_shown_once_and_can_be_replaced() {
 #[test]
 fn clients_can_not_guess_tokens() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     for guess in 0..20 {
         let headers = [("Kong-Admin-Token", &*format!("guess-{guess}"))];
         assert_eq!(node.admin.send("GET", "/", &headers, "").status, 401);
@@ -236,8 +231,8 @@ fn operators_can_not_give_themselves_rights() {
     node.admin.add("/consumers", consumer);
     let key = json!({"key": "the-key"});
     node.admin.add("/consumers/anna/key-auth", key);
-    let root = add_user(&node, None, "root", "super-admin");
-    let ops = add_user(&node, Some(&root), "ops", "operator");
+    let root = add_user(&node.admin, None, "root", "super-admin");
+    let ops = add_user(&node.admin, Some(&root), "ops", "operator");
     let service = json!({"name": "s", "url": "http://a.test"});
     ops.send("POST", "/services", service).expect(201);
     ops.send("POST", "/services/s/routes", json!({"paths": ["/"]}))
@@ -289,8 +284,8 @@ fn admins_can_not_change_users_through_the_configuration() {
         ..AdminOptions::default()
     };
     let node = InMemoryNode::with(options);
-    let root = add_user(&node, None, "root", "super-admin");
-    let admin = add_user(&node, Some(&root), "admin", "admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
+    let admin = add_user(&node.admin, Some(&root), "admin", "admin");
     let document = json!({"_format_version": "3.0", "services": [{"name": "s", "host": "h"}]});
     admin.send("POST", "/config", document.clone()).expect(201);
     // its users are still there
@@ -310,7 +305,7 @@ fn admins_can_not_change_users_through_the_configuration() {
 #[test]
 fn custom_roles() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     root.send(
         "POST",
         "/rbac/roles",
@@ -345,7 +340,7 @@ fn custom_roles() {
         let service = json!({"name": name, "host": "h", "tags": tags});
         root.send("POST", "/services", service).expect(201);
     }
-    let member = add_user(&node, Some(&root), "member", "team");
+    let member = add_user(&node.admin, Some(&root), "member", "team");
     assert_eq!(
         root.get("/rbac/users/member/permissions").expect(200),
         permissions
@@ -373,7 +368,7 @@ fn custom_roles() {
 #[test]
 fn a_team_can_not_control_the_node() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     root.send("POST", "/rbac/roles", json!({"name": "team"}))
         .expect(201);
     let everything = json!({"endpoint": "*", "actions": "*"});
@@ -382,7 +377,7 @@ fn a_team_can_not_control_the_node() {
     let tag = json!({"entity_type": "tags", "entity_id": "team", "actions": "*"});
     root.send("POST", "/rbac/roles/team/entities", tag)
         .expect(201);
-    let member = add_user(&node, Some(&root), "member", "team");
+    let member = add_user(&node.admin, Some(&root), "member", "team");
     let drain = json!({"status": "draining"});
     for (method, path, body) in [
         ("POST", "/status/ready", drain),
@@ -417,7 +412,7 @@ fn add_team_member<'a>(node: &'a InMemoryNode, root: &User) -> User<'a> {
     ] {
         root.send("POST", path, body).expect(201);
     }
-    add_user(node, Some(root), "member", "team")
+    add_user(&node.admin, Some(root), "member", "team")
 }
 
 /// A node with a team's service `mine`, and entities of others. Returns root and the team member.
@@ -449,7 +444,7 @@ fn two_teams(node: &InMemoryNode) -> (User<'_>, User<'_>) {
     ] {
         node.admin.add(path, body);
     }
-    let root = add_user(node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     let member = add_team_member(node, &root);
     (root, member)
 }
@@ -477,8 +472,8 @@ fn a_team_can_only_set_the_health_of_its_targets() {
 fn only_admins_can_name_files_of_the_node() {
     let node = InMemoryNode::start();
     let (root, member) = two_teams(&node);
-    let operator = add_user(&node, Some(&root), "operator", "operator");
-    let admin = add_user(&node, Some(&root), "admin", "admin");
+    let operator = add_user(&node.admin, Some(&root), "operator", "operator");
+    let admin = add_user(&node.admin, Some(&root), "admin", "admin");
     let login = json!({"auth_method": "kubernetes", "kube_role": "a",
         "kube_api_token_file": "/proc/self/environ"});
     let vault = json!({"name": "hcv", "prefix": "files", "tags": ["team"], "config": login});
@@ -568,7 +563,7 @@ fn a_team_can_not_act_as_other_consumers() {
 #[test]
 fn the_status_api_does_not_drain_a_node_with_users() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     let drain = json!({"status": "draining"});
     assert_eq!(node.status.post("/status/ready", drain.clone()).status, 403);
     assert_eq!(node.status.get("/status/ready").status, 200);
@@ -579,7 +574,7 @@ fn the_status_api_does_not_drain_a_node_with_users() {
 fn a_team_can_not_run_lua_code() {
     let node = InMemoryNode::start();
     let (root, member) = two_teams(&node);
-    let operator = add_user(&node, Some(&root), "operator", "operator");
+    let operator = add_user(&node.admin, Some(&root), "operator", "operator");
     for (name, field) in [
         ("pre-function", "access"),
         ("post-function", "log"),
@@ -639,8 +634,8 @@ fn a_team_can_not_take_names_that_others_use() {
 #[test]
 fn connections_are_only_tried_for_users_who_may_create_the_service() {
     let node = InMemoryNode::start();
-    let root = add_user(&node, None, "root", "super-admin");
-    let reader = add_user(&node, Some(&root), "reader", "read-only");
+    let root = add_user(&node.admin, None, "root", "super-admin");
+    let reader = add_user(&node.admin, Some(&root), "reader", "read-only");
     let member = add_team_member(&node, &root);
     let service = json!({"url": "http://127.0.0.1:1"});
     let own = json!({"url": "http://127.0.0.1:1", "tags": ["team"]});
@@ -662,8 +657,8 @@ fn owners_of_credentials_are_hidden_from_users_who_cannot_read_credentials() {
     node.admin.add("/consumers", json!({"username": "anna"}));
     node.admin
         .add("/consumers/anna/key-auth", json!({"key": "first-key"}));
-    let root = add_user(&node, None, "root", "super-admin");
-    let operator = add_user(&node, Some(&root), "operator", "operator");
+    let root = add_user(&node.admin, None, "root", "super-admin");
+    let operator = add_user(&node.admin, Some(&root), "operator", "operator");
     let member = add_team_member(&node, &root);
     let request = json!({"credential": "first-key"});
     let found = root.send("POST", "/search", request.clone()).expect(200);
@@ -679,7 +674,7 @@ fn owners_of_credentials_are_hidden_from_users_who_cannot_read_credentials() {
 #[test]
 fn a_dry_run_shows_the_configuration_only_to_users_who_may_read_it() {
     let node = InMemoryNode::dbless();
-    let root = add_user(&node, None, "root", "super-admin");
+    let root = add_user(&node.admin, None, "root", "super-admin");
     root.send("POST", "/rbac/roles", json!({"name": "deploy"}))
         .expect(201);
     for endpoint in ["/config", "/services"] {
@@ -687,7 +682,7 @@ fn a_dry_run_shows_the_configuration_only_to_users_who_may_read_it() {
         root.send("POST", "/rbac/roles/deploy/endpoints", permission)
             .expect(201);
     }
-    let deployer = add_user(&node, Some(&root), "deployer", "deploy");
+    let deployer = add_user(&node.admin, Some(&root), "deployer", "deploy");
     for (user, is_shown) in [(&root, true), (&deployer, false)] {
         let tried = user.send("POST", "/services?dry_run=1", json!({"host": "h"}));
         assert_eq!(tried.expect(200)["config"].is_string(), is_shown);

@@ -1,5 +1,6 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
+  import { count } from "../format";
   import { causedBy } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
@@ -40,11 +41,18 @@
     </div>
     {#each changes as change (change.id)}
       {const id = $derived((change.folded && change.group) || change.id)}
+      {const cause = $derived(causedBy([id, change.id])?.change)}
+      <!-- the summary of a group can begin with a harmless change -->
+      {const text = $derived(
+        cause && change.folded
+          ? `${summary(cause)}; ${count(change.folded, "more change")}`
+          : summary(change, !!row),
+      )}
       <div class="line">
         <span class="dim small"><Time at={change.at} /></span>
-        <a class="cut" href={to("changes", id)} title={summary(change, !!row)}>
-          {#if causedBy([id, change.id])}<Status is="bad" label="followed by a problem" />{/if}
-          {summary(change, !!row)}
+        <a class="cut" href={to("changes", id)} title={text}>
+          {#if cause}<Status is="bad" label="followed by a problem" />{/if}
+          {text}
         </a>
         <span class="dim small">{author(change)}</span>
       </div>

@@ -8,6 +8,9 @@ function items(list: unknown): unknown[] {
   return Array.isArray(list) ? list.filter(Boolean) : [];
 }
 
+/** Timeouts of up to this many milliseconds are probably meant as seconds. */
+const SHORT_TIMEOUT = 120;
+
 /** By schema or plugin. */
 const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
   targets: ({ target }) => [
@@ -15,7 +18,12 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       "A target is a host and a port, such as 10.0.0.1:8080. Leave out http:// and the path.",
     /^[\w.-]+$/.test(target ?? "") && "Without a port, the target gets port 8000.",
   ],
-  services: ({ protocol, port, ca_certificates, tls_verify }) => [
+  services: ({ protocol, port, ca_certificates, tls_verify, ...timeouts }) => [
+    ...["connect_timeout", "read_timeout", "write_timeout"].map((name) => {
+      const value = timeouts[name];
+      const mayBeSeconds = Number.isInteger(value) && value > 0 && value <= SHORT_TIMEOUT;
+      return mayBeSeconds && `${name} is ${value} milliseconds. For seconds, use ${value * 1000}.`;
+    }),
     ["https 80", "http 443"].includes(`${protocol} ${port}`) &&
       `The port is ${port}, but ${protocol} usually needs ${protocol === "http" ? 80 : 443}. ` +
         "If the host is an upstream, check the ports of its targets instead.",

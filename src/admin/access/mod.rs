@@ -11,6 +11,7 @@
 //! | [`known_names`] | rejects permissions for endpoints and entities that don't exist |
 //! | [`permissions`] | what a user may read and change |
 //! | [`reach`] | values whose effect reaches beyond their entity |
+//! | [`redaction`] | keeps hidden entities out of errors |
 //! | [`roles`] | the built-in roles, and the permissions of a user's roles |
 //! | [`shared_names`] | names that connect entities of different users |
 
@@ -19,6 +20,7 @@ pub mod endpoints;
 pub mod known_names;
 pub mod permissions;
 mod reach;
+mod redaction;
 pub mod roles;
 mod shared_names;
 

@@ -89,6 +89,16 @@ const PUBLIC_KINDS: [&str; 6] = [
     "upstreams",
     "vaults",
 ];
+/// What can follow the route's name in a message, and its past tense.
+const PAST_TENSE: [(&str, &str); 4] = [
+    (" is ", " was "),
+    (" has been ", " was "),
+    (" has not been ", " was not "),
+    (
+        " has lost requests, which now get ",
+        " lost requests, which got ",
+    ),
+];
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/alerts", "GET", handler(list));
@@ -280,6 +290,27 @@ impl Alert {
     /// Whether the last requests were fine again.
     fn has_ended(&self) -> bool {
         self.extent["ongoing"] == false
+    }
+
+    /// The same alert, if no current counts confirm it. `when` says when it was true.
+    fn unconfirmed(&self, when: &str) -> Self {
+        let mut alert = self.clone();
+        if !alert.has_ended() {
+            alert.extent["idle"] = true.into();
+            alert.detail = None;
+            alert.message = self.in_past_tense(when).unwrap_or(alert.message);
+        }
+        alert
+    }
+
+    /// `None` if the message is in the past tense already.
+    fn in_past_tense(&self, when: &str) -> Option<String> {
+        let name = self.entity.label();
+        let text = self.message.strip_prefix(name)?;
+        PAST_TENSE.into_iter().find_map(|(present, past)| {
+            let rest = text.strip_prefix(present)?;
+            Some(format!("{name}{past}{rest} {when}"))
+        })
     }
 }
 
@@ -552,6 +583,15 @@ fn is_visible(call: &AdminRequest, alert: &Alert) -> bool {
     row.is_some() || may_be_gone && call.may_read(schema.name)
 }
 
+fn has_hidden_targets(call: &AdminRequest, upstream: &AlertEntity) -> bool {
+    let (Some(user), Some(id)) = (&call.user, uuid(&upstream.id)) else {
+        return false;
+    };
+    let catalog = call.context.catalog.load();
+    let mut targets = catalog.children("targets", "upstream", id);
+    targets.any(|target| !user.may_read_row(target, &catalog))
+}
+
 fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let mut shown = json!(alert);
     if let Some(fields) = shown.as_object_mut() {
@@ -561,6 +601,10 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
     let other = alert.extent["route"].as_str().and_then(uuid);
     if other.is_some_and(|id| call.catalog.get("routes", &id).is_none()) {
         shown["extent"]["route"] = Value::Null;
+    }
+    if alert.rule == AlertRule::Targets && has_hidden_targets(call, &alert.entity) {
+        shown["detail"] = Value::Null;
+        shown["extent"]["addresses"] = json!([]);
     }
     shown["since"] = times::format(alert.since).into();
     let user = call.user.as_ref();

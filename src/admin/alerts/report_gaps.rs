@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::saved::unconfirmed;
 use super::{Alert, AlertList};
 
 /// After this many milliseconds without a report, a node is considered gone.
@@ -55,7 +54,7 @@ impl ReportTimes {
                     && node.missed.is_some_and(|at| now.abs_diff(at) < RECOVERY)
             });
             if is_about_requests && is_incomplete && found.iter().all(|new| new.id != alert.id) {
-                found.push(unconfirmed(alert, "when a node stopped reporting"));
+                found.push(alert.unconfirmed("when a node stopped reporting"));
             }
         }
     }

@@ -18,16 +18,6 @@ const MAX_AGE: u64 = 24 * 3_600_000;
 const REWRITE_AFTER: u64 = 30_000;
 /// For how many milliseconds requests are counted before a restored alert can end.
 const WARM_UP: u64 = 20_000;
-/// What can follow the route's name in a message, and its past tense.
-const PAST_TENSE: [(&str, &str); 4] = [
-    (" is ", " was "),
-    (" has been ", " was "),
-    (" has not been ", " was not "),
-    (
-        " has lost requests, which now get ",
-        " lost requests, which got ",
-    ),
-];
 
 /// Encrypts and decrypts the copy.
 pub trait AlertCipher: Send + Sync {
@@ -134,30 +124,9 @@ pub fn keep_open(
         let has_counts = age >= WARM_UP
             && traffic.is_some_and(|traffic| traffic.window.requests as f64 >= MIN_REQUESTS);
         if is_restored && !has_counts && found.iter().all(|new| new.id != alert.id) {
-            found.push(unconfirmed(alert, "before the restart"));
+            found.push(alert.unconfirmed("before the restart"));
         }
     }
-}
-
-/// An alert that no current counts confirm. `when` says when it was true.
-pub fn unconfirmed(alert: &Alert, when: &str) -> Alert {
-    let mut alert = alert.clone();
-    if !alert.has_ended() {
-        alert.extent["idle"] = true.into();
-        alert.detail = None;
-        alert.message = in_past_tense(&alert, when).unwrap_or(alert.message);
-    }
-    alert
-}
-
-/// `None` if the message is in the past tense already.
-fn in_past_tense(alert: &Alert, when: &str) -> Option<String> {
-    let name = alert.entity.label();
-    let text = alert.message.strip_prefix(name)?;
-    PAST_TENSE.into_iter().find_map(|(present, past)| {
-        let rest = text.strip_prefix(present)?;
-        Some(format!("{name}{past}{rest} {when}"))
-    })
 }
 
 #[cfg(test)]

@@ -19,8 +19,6 @@ pub fn endpoints(table: &mut EndpointTable) {
 }
 
 async fn read(call: AdminRequest, path: &'static str, kind: AuditKind) -> AdminResult {
-    call.query
-        .allow_only(&["after", "before", "size", "offset"], &[])?;
     let span = (
         times::parameter(&call, "after")?.unwrap_or(0),
         times::parameter(&call, "before")?.unwrap_or(u64::MAX),

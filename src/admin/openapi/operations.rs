@@ -132,6 +132,8 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
 /// The paths that only accept their [`PARAMETERS`], each with those that can be repeated.
 pub const STRICT: &[(&str, &[&str])] = &[
     ("/alerts", &[]),
+    ("/audit/objects", &[]),
+    ("/audit/requests", &[]),
     ("/changes", &[]),
     ("/requests", &[]),
     ("/search", &[]),
@@ -140,6 +142,54 @@ pub const STRICT: &[(&str, &[&str])] = &[
 
 /// Query parameters: path, name, type, and what they are for.
 pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
+    (
+        "/audit/objects",
+        "after",
+        "string",
+        "Time, or 2h for two hours ago",
+    ),
+    (
+        "/audit/objects",
+        "before",
+        "string",
+        "Time, or 1h for an hour ago",
+    ),
+    (
+        "/audit/objects",
+        "size",
+        "integer",
+        "Number of entries on a page",
+    ),
+    (
+        "/audit/objects",
+        "offset",
+        "string",
+        "Where the page begins, from the page before",
+    ),
+    (
+        "/audit/requests",
+        "after",
+        "string",
+        "Time, or 2h for two hours ago",
+    ),
+    (
+        "/audit/requests",
+        "before",
+        "string",
+        "Time, or 1h for an hour ago",
+    ),
+    (
+        "/audit/requests",
+        "size",
+        "integer",
+        "Number of entries on a page",
+    ),
+    (
+        "/audit/requests",
+        "offset",
+        "string",
+        "Where the page begins, from the page before",
+    ),
     (
         "/batch",
         "dry_run",
