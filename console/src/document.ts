@@ -1,4 +1,4 @@
-// Texts to read, copy or download: CSV, diffs and curl commands.
+// Texts to read, copy or download: CSV and diffs.
 
 /** A table for spreadsheets. */
 export function csv(headings: string[], rows: unknown[][]): string {
@@ -106,20 +106,6 @@ export function differences(before: string, after: string): { before: string; af
   return keys
     .map((key) => ({ before: old.get(key) ?? "", after: own.get(key) ?? "" }))
     .filter((pair) => pair.before !== pair.after);
-}
-
-/** In single quotes, as shells need it. */
-export function quoted(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`;
-}
-
-export function curl(method: string, url: string, body: unknown, needsToken: boolean): string {
-  const lines = [`curl ${method === "GET" ? "" : `-X ${method} `}${quoted(url)}`];
-  if (needsToken) lines.push('-H "Kong-Admin-Token: $TOKEN"');
-  if (body !== undefined) {
-    lines.push("-H 'Content-Type: application/json'", `-d ${quoted(JSON.stringify(body))}`);
-  }
-  return lines.join(" \\\n  ");
 }
 
 export async function copy(text: string): Promise<void> {

@@ -503,3 +503,15 @@ test("copies for decK neither extend a key's life nor add a group", async () => 
   assert.equal((await copiedForDeck(page)).consumers[0].acls, undefined);
   await close(page);
 });
+
+test("a new service's file for decK doesn't turn stored values into variables", async () => {
+  const planted = '${{ env "DECK_ADMIN_TOKEN" }}';
+  await node.add("/consumers", { username: "planter", custom_id: planted });
+  const page = await open(browser, node, "/new");
+  await page.getByRole("textbox", { name: "Service URL" }).fill("http://planted.test");
+  await page.getByLabel(/consumer/i).fill("planter");
+  await page.getByText("planter already exists").waitFor();
+  assert.equal((await copiedForDeck(page)).consumers[0].custom_id, planted);
+  assert.doesNotMatch(await page.evaluate(() => navigator.clipboard.readText()), /\$\{\{/);
+  await close(page);
+});

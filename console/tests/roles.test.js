@@ -165,3 +165,17 @@ test("a user who may read nothing can sign out", async () => {
   await page.getByLabel("Token").waitFor();
   await close(page);
 });
+
+test("a curl command sends the token in the header that the node expects", async (t) => {
+  const token = "the-token-of-kong-admin-for-tests";
+  const own = await start({ KONG_PASSWORD: token, KONG_RBAC_AUTH_HEADER: "X-Admin" });
+  t.after(() => own.stop());
+  const page = await open(browser, own, "/create/consumers");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByLabel("Token").fill(token);
+  await page.keyboard.press("Enter");
+  await page.getByRole("button", { name: "Copy as curl" }).click();
+  await page.getByRole("button", { name: "Copied" }).waitFor();
+  assert.match(await page.evaluate(() => navigator.clipboard.readText()), /"X-Admin: \$TOKEN"/);
+  await close(page);
+});

@@ -14,7 +14,7 @@
   } from "../api.svelte";
   import { rejection } from "../bulk";
   import { confirmed } from "../confirm.svelte";
-  import { curl, quoted } from "../document";
+  import { curl, quoted } from "../curl";
   import { capitalized, duration, grouped } from "../format";
   import { HOST_ERROR, hostError, lacksTilde, pathHint } from "../hints";
   import { newId, newSecret } from "../credentials";
@@ -33,8 +33,8 @@
   import { isCovered, protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
   import { partsOfUrl } from "../shorthands";
-  import { adminUrl, isDbless, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
-  import { yaml } from "../yaml";
+  import { isDbless, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
+  import { deckFile } from "../yaml";
 
   /** What clients need to send, with the plugin that checks it. */
   const ACCESS: Record<string, string | null> = {
@@ -467,7 +467,7 @@
         },
       ];
     }
-    return yaml(file);
+    return deckFile(file);
   }
 
   function keys(event: KeyboardEvent) {
@@ -673,7 +673,7 @@
         {#if !isDbless()}
           <Copy
             label="Copy as curl"
-            text={() => curl("POST", `${adminUrl()}/batch`, body, !!connection.user)}
+            text={() => curl("POST", "/batch", body)}
             {focusError}
           />
         {/if}

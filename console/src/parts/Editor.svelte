@@ -5,7 +5,7 @@
   import { rejection } from "../bulk";
   import { confirmed } from "../confirm.svelte";
   import { reachOf } from "../effects";
-  import { curl } from "../document";
+  import { curl } from "../curl";
   import { count, nameOf } from "../format";
   import { newId } from "../credentials";
   import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
@@ -38,7 +38,7 @@
   import { repeatsPairs } from "../secrets";
   import type { Selected } from "../selection.svelte";
   import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
-  import { adminUrl, isDbless, keepFresh, node, say, sayError, saySaved } from "../state.svelte";
+  import { isDbless, keepFresh, node, say, sayError, saySaved } from "../state.svelte";
   import { deck, needsId, parse, PASSWORD, yaml, type Parent } from "../yaml";
   import { lostChain } from "./chain";
   import Clashes, { type Clash } from "./Clashes.svelte";
@@ -584,9 +584,7 @@
   }
 
   function forCurl(): string {
-    return isNew
-      ? curl("POST", adminUrl() + creation.path, creation.body, !!connection.user)
-      : curl("PATCH", adminUrl() + path, body, !!connection.user);
+    return isNew ? curl("POST", creation.path, creation.body) : curl("PATCH", path, body);
   }
 
   function keys(event: KeyboardEvent) {
