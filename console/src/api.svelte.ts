@@ -108,22 +108,33 @@ function urlOf(path: string): string {
   throw new ApiError(404, { message: "Not found" });
 }
 
-/** The ticks since the last response. Unlike the clock, they pause while the page is busy. */
-let silence = 0;
+/** Tells `watchConnection` that the gateway has responded. */
+let noteResponse = () => {};
 
 /** While the page is visible, notices within 5 seconds that the gateway no longer responds. */
 export function watchConnection(): () => void {
-  let isAsking = false;
-  const timer = setInterval(() => {
-    silence = document.visibilityState === "visible" ? silence + 1 : 0;
+  let [timer, isAsking] = [0, false];
+  function restart() {
+    clearTimeout(timer);
+    timer = window.setTimeout(tick, QUIET_TICKS * TICK, QUIET_TICKS);
+  }
+  /** Counts the ticks since the last response. Unlike the clock, they pause while the page is busy. */
+  function tick(silence: number) {
+    if (document.visibilityState !== "visible") return restart();
+    timer = window.setTimeout(tick, TICK, silence + 1);
     if (silence >= QUIET_TICKS + PATIENT_TICKS) connection.lostAt ||= Date.now();
-    if (isAsking || silence % QUIET_TICKS || !silence) return;
+    if (isAsking || silence % QUIET_TICKS) return;
     isAsking = true;
     void exchange(`${base}session`, {})
       .catch(() => {})
       .then(() => (isAsking = false));
-  }, TICK);
-  return () => clearInterval(timer);
+  }
+  noteResponse = restart;
+  restart();
+  return () => {
+    noteResponse = () => {};
+    clearTimeout(timer);
+  };
 }
 
 /** False for what a proxy sends instead of the gateway, such as a 502 or a sign-in page. */
@@ -175,7 +186,7 @@ async function exchange(
     // a redirect has status 0
     connection.isIntercepted = !isFromGateway(response) && response.status <= 403;
     if (!isFromGateway(response)) throw new Error();
-    silence = 0;
+    noteResponse();
     noteNode(response.headers.get("X-Troop-Console") ?? "1", sent);
     text = await response.text();
   } catch (error) {

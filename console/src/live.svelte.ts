@@ -65,9 +65,12 @@ export function pageAge(): number {
   return secondsSince(connection.respondedAt);
 }
 
+/** Derived once, so that its callers don't run again every second. */
+const isRecent = $derived(clock.now - health.at < MAX_AGE);
+
 /** Whether it is known what is wrong now. */
 export function isCurrent(): boolean {
-  return !connection.lostAt && clock.now - health.at < MAX_AGE;
+  return !connection.lostAt && isRecent;
 }
 
 async function loadAlerts(): Promise<Row> {

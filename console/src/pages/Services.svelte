@@ -178,6 +178,8 @@
 
   /** Everything that the search looks at, by route. */
   const searched = $derived(new Map(routes.map((route) => [route.id, textsOf(route)])));
+  // computed in advance, so that the first letter of a search doesn't wait for it
+  $effect(() => void searched);
 
   function textsOf(route: Row) {
     const { id, name, host, port, path, tags } = byId.get(route.service?.id) ?? {};

@@ -117,7 +117,8 @@
       if (own) [rows, total] = [own, own.length];
       return;
     }
-    const [first, last] = [view.first, view.last].map((row) => Math.floor(row / SIZE));
+    // loads ahead, so that rows rarely have to replace placeholders
+    const [first, last] = [view.first, view.last + SIZE / 2].map((row) => Math.floor(row / SIZE));
     for (let page = first; page <= last; page++) {
       if (!asked.has(page) && (page === 0 || total < 0 || page * SIZE < total)) await load(page);
     }
@@ -195,7 +196,7 @@
     </thead>
     <tbody {@attach view.watch}>
       <Gap rows={Math.min(view.first, total)} />
-      {#each visible as { at, row } (at)}
+      {#each visible as { at, row } (at % view.capacity)}
         {const isOpen = $derived(!!opened && row?.id === opened)}
         <tr
           aria-rowindex={at + 1}

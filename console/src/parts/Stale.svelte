@@ -13,12 +13,12 @@
 
 {#if traffic.missing.length}
   <p class="small warn">Without the requests to {traffic.missing.join(", ")}</p>
-{:else if traffic.completeSince > Math.max(clock.now, traffic.until) + MAX_AGE}
+{:else if traffic.completeSince > Math.max(clock.coarse, traffic.until) + MAX_AGE}
   <p class="small warn">Requests may be missing, as a node's clock is ahead</p>
 {:else if traffic.completeSince > traffic.from}
   {const since = $derived(traffic.completeSince)}
   <p class="small dim">
-    Requests before {clock.now - since > DAY ? dayOf(since) : minuteOf(since)}
+    Requests before {clock.coarse - since > DAY ? dayOf(since) : minuteOf(since)}
     {since > traffic.recordedSince ? "may be missing, as a node" : "are unknown, as Troop"} started then
   </p>
 {/if}
