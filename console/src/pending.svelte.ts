@@ -11,7 +11,7 @@ import { newId } from "./credentials";
 const OTHERS = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
 /** What only the running node knows. */
 const LIVE = [
-  /^\/($|(alerts|endpoints|near-limit|requests|schemas|search|series)\b)/,
+  /^\/($|(access|alerts|endpoints|near-limit|requests|schemas|search|series)\b)/,
   /^\/(routes\/[^/]+\/effective|consumers\/[^/]+\/access)$/,
 ];
 /** Memberships have no ID in requests. */

@@ -34,6 +34,18 @@ fn shop(service: &str) -> Node {
 }
 
 #[test]
+fn public_routes_are_counted() {
+    let node = shop("http://127.0.0.1:9");
+    node.admin.add("/routes", json!({"paths": ["/open"]}));
+    let disabled = json!({"name": "old", "host": "old.test", "enabled": false});
+    node.admin.add("/services", disabled);
+    let unserved = json!({"paths": ["/old"]});
+    node.admin.add("/services/old/routes", unserved);
+    let expected = json!({"routes": 3, "public": 2, "public_without_rate_limit": 1});
+    assert_eq!(node.admin.get("/access").expect(200), expected);
+}
+
+#[test]
 fn lua_code_may_decide_about_access() {
     let node = shop("http://127.0.0.1:9");
     let summary = || {

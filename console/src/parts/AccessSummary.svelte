@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { all, allowed, type Row } from "../api.svelte";
+  import { all, allowed, get, type Row } from "../api.svelte";
   import { count, EXPIRY_WARNING_DAYS } from "../format";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
@@ -7,20 +7,19 @@
   import Empty from "./Empty.svelte";
 
   /** What people look at to find out who can call the services, and for how long. */
-  let routes = $state.raw<Row[] | null>(null);
+  let access = $state.raw<Row | null>(null);
   let certificates: Row[] = $state.raw([]);
   let authorities: Row[] = $state.raw([]);
 
   const loading = keepFresh(async () => {
-    [routes, certificates, authorities] = await Promise.all([
-      allowed(all("/routes?details=1"), null),
+    [access, certificates, authorities] = await Promise.all([
+      allowed(get("/access"), null),
       allowed(all("/certificates?details=1"), []),
       allowed(all("/ca_certificates?details=1"), []),
     ]);
   });
 
-  const open = $derived((routes ?? []).filter(({ details }) => details?.access.public));
-  const unlimited = $derived(open.filter(({ details }) => !details.rate_limit).length);
+  const unlimited = $derived(access?.public_without_rate_limit);
 </script>
 
 {#snippet validity(rows: Row[], path: string, noun: string)}
@@ -35,14 +34,13 @@
   {/if}
 {/snippet}
 
-<!-- roles that only include some entities get no details -->
-{#if routes?.some(({ details }) => details)}
+{#if access?.routes}
   <section class="region">
     <div class="head"><h2>Access</h2></div>
     <ul class="stack">
       <li>
         <a class="link" href="{to('services')}?view=public">
-          {count(open.length, "public route")}
+          {count(access.public, "public route")}
         </a>{#if unlimited}, <span class="warn">{unlimited} without a rate limit</span>{/if}
       </li>
       <li><a class="link" href="{to('services')}?flat=1">Who can call each route</a></li>

@@ -88,6 +88,7 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/upstreams/*/*/*/*", ALL, false),
                 ("/upstreams/*/*/*/*/*", ALL, false),
                 ("/batch", &["create"], false),
+                ("/access", READ, false),
                 ("/alerts", READ, false),
                 ("/changes", READ, false),
                 ("/changes/*", READ, false),

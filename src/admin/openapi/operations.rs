@@ -4,6 +4,7 @@
 /// Method, path, and what the endpoint does.
 pub const SUMMARIES: &[(&str, &str, &str)] = &[
     ("GET", "/", "Version, plugins and settings of the node"),
+    ("GET", "/access", "How many routes are public"),
     ("GET", "/alerts", "Current problems"),
     (
         "GET",
@@ -131,6 +132,7 @@ pub const SUMMARIES: &[(&str, &str, &str)] = &[
 
 /// The paths that only accept their [`PARAMETERS`], each with those that can be repeated.
 pub const STRICT: &[(&str, &[&str])] = &[
+    ("/access", &[]),
     ("/alerts", &[]),
     ("/audit/objects", &[]),
     ("/audit/requests", &[]),

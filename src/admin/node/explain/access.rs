@@ -1,4 +1,5 @@
-//! `GET /consumers/{consumer}/access`: which routes a consumer can call, and how often.
+//! `GET /access`: how many routes are public. `GET /consumers/{consumer}/access`: which routes a
+//! consumer can call, and how often.
 
 use std::sync::Arc;
 
@@ -14,6 +15,24 @@ use crate::model::Consumer;
 use crate::plugin::{ConfigView, ConsumerAdmission, Purpose};
 use crate::snapshot::effective::ClientScope;
 use crate::snapshot::{RouteEntry, Snapshot};
+
+pub async fn summary(call: AdminRequest) -> AdminResult {
+    with_snapshot(&call, |snapshot, _| {
+        let (mut routes, mut public, mut unlimited) = (0, 0, 0);
+        for entry in snapshot.served_routes() {
+            routes += 1;
+            let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
+            if snapshot.access(Some(entry), &plugins).is_public {
+                public += 1;
+                unlimited += usize::from(plugins.rate_limit().is_none());
+            }
+        }
+        let counts =
+            json!({"routes": routes, "public": public, "public_without_rate_limit": unlimited});
+        Ok(AdminResponse::ok(&counts))
+    })
+    .await
+}
 
 pub async fn list(call: AdminRequest) -> AdminResult {
     let key = call.key(Consumer::entity())?;

@@ -49,6 +49,7 @@ static EXPLANATIONS: Semaphore = Semaphore::const_new(2);
 pub fn endpoints(table: &mut EndpointTable) {
     table.set("/explain", "POST", handler(explain));
     table.set("/routes/{routes}/effective", "GET", handler(effective));
+    table.set("/access", "GET", handler(access::summary));
     table.set(
         "/consumers/{consumers}/access",
         "GET",
