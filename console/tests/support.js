@@ -22,8 +22,10 @@ export function test(name, run) {
   return unlimited(name, { timeout: 600_000 }, run);
 }
 
+/** The headless shell opens no windows, and so takes a third of the browser's processor time. */
 export function launch(args = []) {
-  return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
+  const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium-headless-shell";
+  return chromium.launch({ executablePath, args });
 }
 
 /** A server that responds with the path, for requests behind the gateway. */
