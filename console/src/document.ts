@@ -24,7 +24,7 @@ const MAX_LINES = 1_500;
 
 /** The changed lines, with a few others around them. */
 export function diff(before: string, after: string): DiffLine[] {
-  const [a, b] = [before, after].map((text) => text.split("\n").filter(Boolean));
+  const [a, b] = [before, after].map((text) => (text ? text.replace(/\n$/, "").split("\n") : []));
   const lines: DiffLine[] = [];
   let start = 0;
   while (start < a.length && start < b.length && a[start] === b[start]) start++;

@@ -86,7 +86,7 @@ export async function saySaved(
   const missing = nodes ? +nodes[1] - +nodes[0] : 0;
   // a frozen or slow node isn't known to be lost
   const others = missing === node.lost.length ? node.lost.join(", ") : count(missing, "node");
-  const late = missing ? `. Not confirmed by ${others}.` : "";
+  const late = missing ? `. Not yet confirmed by ${others}.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };
   say({ text, undo: !!last.change });

@@ -33,9 +33,9 @@ test("a path that only takes POST isn't available", async () => {
   await node.add("/routes", { name: "hook", paths: ["/hook"], methods: ["POST"] });
   const page = await open(browser, node, "/new");
   await page.getByRole("textbox", { name: "Path" }).fill("/hook");
-  await page.getByText("Shares its path with hook").waitFor();
+  await page.getByText("Shares its path with the route hook").waitFor();
   await page.getByRole("textbox", { name: "Host", exact: true }).fill("a.test");
-  await page.getByText("May take requests from hook").waitFor();
+  await page.getByText("May take requests from the route hook").waitFor();
   assert.equal(await page.getByText("Available").count(), 0);
   await close(page);
 });

@@ -515,3 +515,13 @@ test("a new service's file for decK doesn't turn stored values into variables", 
   assert.doesNotMatch(await page.evaluate(() => navigator.clipboard.readText()), /\$\{\{/);
   await close(page);
 });
+
+test("a diff shows that an empty line is removed", async () => {
+  await node.add("/routes", { name: "spaced", paths: ["/spaced"] });
+  const plugin = { name: "request-termination", config: { body: "a\n\nb\n" } };
+  const { id } = await node.add("/routes/spaced/plugins", plugin);
+  const page = await open(browser, node, `/plugins/${id}`);
+  await page.getByRole("textbox", { name: "Body" }).fill("a\nb\n");
+  await page.locator(".diff .d").waitFor();
+  await close(page);
+});

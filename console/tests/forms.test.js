@@ -41,7 +41,7 @@ test("a new service is checked while people type", async () => {
   await url.fill(`http://127.0.0.1:${service.address().port}`);
   await page.getByText("Reachable", { exact: true }).waitFor();
   await page.getByRole("textbox", { name: "Path" }).fill("/orders");
-  await page.getByText("Now goes to orders").waitFor();
+  await page.getByText("These requests now go to the route orders").waitFor();
   const taken = page.getByRole("group", { name: "Service URL" }).getByText("has this name");
   await taken.waitFor();
   assert.deepEqual(await problems(page), []);
@@ -402,7 +402,7 @@ test("a new route with a host warns of a longer path without one", async () => {
   const page = await open(browser, node, "/new");
   await page.getByRole("textbox", { name: "Host", exact: true }).fill("depot.test");
   await page.getByRole("textbox", { name: "Path" }).fill("/depot");
-  await page.getByText("May take requests from parcels").waitFor();
+  await page.getByText("May take requests from the route parcels").waitFor();
   assert.equal(await page.getByText("Available").count(), 0);
   await close(page);
 });

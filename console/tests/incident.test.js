@@ -439,7 +439,7 @@ test("one node shows the load and the targets of another, and drains it", async 
     assert.deepEqual(await problems(page), []);
 
     await page.goto(`${nodes[0].console}/cluster`);
-    await page.getByText(/Propagation time\s+· p99/).waitFor();
+    await page.getByText(/Median propagation time\s+· p99/).waitFor();
     await page
       .locator(".matrix")
       .getByRole("row", { name: /gw-2 \d/ })
@@ -448,6 +448,7 @@ test("one node shows the load and the targets of another, and drains it", async 
     await row.getByRole("button", { name: "Drain" }).click();
     await page.getByRole("dialog").getByRole("button", { name: "Drain" }).click();
     await row.getByRole("button", { name: "Stop draining" }).waitFor();
+    await page.getByText("All 2 nodes in sync, 1 draining").waitFor();
     assert.equal((await fetch(`${nodes[1].admin}/status/ready`)).status, 503);
     assert.deepEqual(await problems(page), []);
     await row.getByRole("button", { name: "Stop draining" }).click();

@@ -311,6 +311,7 @@ test("less usual routes are found, told apart and explained", async (t) => {
     { name: "beta", paths: ["/beta"], headers: { version: ["2"] } },
     { name: "db", protocols: ["tcp"], destinations: [{ port: 5432 }] },
     { name: "rpc", protocols: ["grpc"], paths: ["/rpc"] },
+    { hosts: ["nameless.test"], paths: ["/a"] },
     { name: "tier", paths: ["/tier"], headers: { tier: ["~*^t[0-9]+"] } },
     { name: "put", expression: 'http.path ^= "/put" && http.method == "PUT"' },
   ]);
@@ -318,6 +319,8 @@ test("less usual routes are found, told apart and explained", async (t) => {
   for (const [path, text] of [
     ["/services?q=http://localhost/orders", "POST /orders"],
     ["/services", "header version"],
+    ["/services?view=pubic", "The view “pubic” isn't available"],
+    ["/routes", "nameless.test/a"],
     ["/routes/db", "db gets no traffic"],
     ["/routes/soap", "its service old is disabled"],
     ["/explain?route=soap", "its service old is disabled"],

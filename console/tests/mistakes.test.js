@@ -647,3 +647,17 @@ test("readers see their role and who may change things, and signing out is final
   assert.equal(await status(), 401);
   await close(page);
 });
+
+test("a service that points at the gateway itself isn't called reachable or ready", async () => {
+  const page = await open(browser, node, "/new");
+  const checked = page.waitForResponse("**/api/reachability");
+  const url = node.proxy.replace("127.0.0.1", "localhost");
+  await page.getByRole("textbox", { name: "Service URL" }).fill(url);
+  await page.getByRole("textbox", { name: "Path" }).fill("/loop");
+  await page.getByText("is Troop's own proxy, so requests").waitFor();
+  await checked;
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("Its URL is Troop's own proxy").waitFor();
+  assert.equal(await page.getByText(/Reachable|is ready/).count(), 0);
+  await close(page);
+});

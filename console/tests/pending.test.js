@@ -302,6 +302,6 @@ test("a new service is checked for its port, and against routes that wait", asyn
   await page.getByRole("textbox", { name: "Service URL" }).fill("https://127.0.0.1:80");
   await page.getByText("https usually needs 443").waitFor();
   await page.getByRole("textbox", { name: "Path" }).fill("/basket");
-  await page.getByText("Will go to cart").waitFor();
+  await page.getByText("These requests will go to the route cart").waitFor();
   await close(page);
 });

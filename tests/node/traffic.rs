@@ -269,6 +269,32 @@ fn an_open_alert_names_a_bad_fix() {
 }
 
 #[test]
+fn an_alert_names_a_change_whose_effect_another_failure_has_masked() {
+    let upstream = slow_upstream();
+    let node = Node::with_route_to(&upstream, &[]);
+    let port = node.admin.get("/services/s").expect(200)["port"].clone();
+    let edit = |fields: Value| node.admin.patch("/services/s", fields).expect(200);
+    let blames = |field: &str| {
+        wait_for("an alert names the change", || {
+            node.proxy.get("/slow");
+            let alerts = node.admin.get("/alerts").expect(200);
+            let summary = alerts["data"][0]["change"]["summary"].to_string();
+            summary.contains(field)
+        });
+    };
+    edit(json!({"port": 1}));
+    blames("port");
+    edit(json!({"read_timeout": 50}));
+    let edited = Instant::now();
+    wait_for("the edit is no longer recent", || {
+        assert_eq!(node.proxy.get("/slow").status, 502);
+        edited.elapsed() > Duration::from_secs(4)
+    });
+    edit(json!({"port": port}));
+    blames("read_timeout");
+}
+
+#[test]
 fn requests_are_unanswered_if_the_upstream_hangs_but_not_if_uploads_are_slow() {
     let (upstream, received) = Upstream::manual();
     let node = Node::with_route_to(&upstream, &[]);

@@ -99,21 +99,17 @@
   const USUAL_LAG = 3_000;
   const behind = $derived(nodes.filter(({ lag }) => lag > USUAL_LAG).length);
   const isSyncing = $derived(nodes.some(({ lag }) => lag > 0));
-  const answer = $derived(
-    !isClustered
-      ? `${ownName()}${!readiness ? "" : isReady ? " is ready" : " isn't ready"}`
-      : !cluster
-        ? error
-          ? "Cluster"
-          : "Asking the nodes…"
-        : connection.lostAt
-          ? `${ownName()} ${outage()}`
-          : lost
-            ? `${lost} of ${count(nodes.length, "node")} ${lost === 1 ? "doesn't" : "don't"} respond`
-            : behind
-              ? `${count(behind, "node")} out of sync`
-              : `All ${count(nodes.length, "node")} ${isSyncing ? "up, syncing a change" : "in sync"}`,
-  );
+  const answer = $derived.by(() => {
+    if (!isClustered) return ownName() + (!readiness ? "" : isReady ? " is ready" : " isn't ready");
+    if (!cluster) return error ? "Cluster" : "Asking the nodes…";
+    if (connection.lostAt) return `${ownName()} ${outage()}`;
+    const total = count(nodes.length, "node");
+    if (lost) return `${lost} of ${total} ${lost === 1 ? "doesn't" : "don't"} respond`;
+    if (behind) return `${count(behind, "node")} out of sync`;
+    const draining = reports.filter((report) => report.draining).length;
+    const state = isSyncing ? "up, syncing a change" : "in sync";
+    return `All ${total} ${state}${draining ? `, ${draining} draining` : ""}`;
+  });
 
   async function change(method: string, path: string, body: Row, done: string) {
     // a load balancer may choose another node than the one that is shown
@@ -207,9 +203,12 @@
       {#if propagation?.changes}
         <div class="figure" title="Until a change is in effect on all nodes that respond">
           <dt>
-            Propagation time
+            Median propagation time
             {#if propagation.p99 !== null}· p99 {duration(propagation.p99)}{/if}
-            {#if propagation.late}· <span class="warn">{propagation.late} late</span>{/if}
+            {#if propagation.late}
+              · {number(propagation.late)} of {count(propagation.changes, "change")} not confirmed
+              in time
+            {/if}
           </dt>
           <dd>{propagation.p50 === null ? "–" : number(propagation.p50)}<small>ms</small></dd>
         </div>

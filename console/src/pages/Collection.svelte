@@ -8,6 +8,7 @@
     elapsed,
     hoursAgo,
     isBelowThreshold,
+    labelOf,
     nameOf,
     percent,
     rate,
@@ -121,7 +122,7 @@
     loaded = await all(`/${kind.path}?${query.slice(1)}${search}`);
   });
   const SORTS: Record<string, (row: Row) => string | number> = {
-    name: nameOf,
+    name: labelOf,
     expires: (row) => row.details?.not_after ?? Infinity,
     health: ({ details }) =>
       !details?.targets ? 1 : details.healthy ? details.available_targets / details.targets : 0,
@@ -367,7 +368,7 @@
     >
       {nameOf(row)}
     </a>
-  {:else}<a class="m" href={pageOf(kind.path, row)}>{nameOf(row)}</a>{/if}
+  {:else}<a class="m" href={pageOf(kind.path, row)}>{labelOf(row)}</a>{/if}
   {#if row.description}<span class="dim">{row.description}</span>{/if}
 {/snippet}
 {#snippet tags(row: Row)}

@@ -24,7 +24,7 @@
   import { entryOf } from "../parts/export";
   import { focus } from "../parts/focus";
   import Icon from "../parts/Icon.svelte";
-  import { mistakesOf } from "../parts/mistakes";
+  import { isOwnProxy, mistakesOf } from "../parts/mistakes";
   import Status from "../parts/Status.svelte";
   import TextInput from "../parts/TextInput.svelte";
   import Top from "../parts/Top.svelte";
@@ -224,6 +224,7 @@
   /** Whether the gateway can connect to the service. */
   let reached = $state.raw<Row | null>(null);
   let urlProblem = $state("");
+  const isLoop = $derived(isOwnProxy(partsOfUrl(fullUrl) ?? {}));
   /** Calls `check` when people pause typing, and not if they continue. */
   function afterPause(check: (isCurrent: () => boolean) => Promise<void>): () => void {
     let isCurrent = true;
@@ -516,10 +517,10 @@
         <p class="note warn" role="status">{text}</p>
       {/each}
       <p class="hint" role="status">
-        {#if reached && !reached.problem}
+        {#if reached && !reached.problem && !isLoop}
           <span class="ok"><Icon name="check" /> Reachable</span>
           · connected in {duration(reached.milliseconds)} from {nodeName()}
-        {:else if reached}
+        {:else if reached?.problem}
           <span class="warn">
             <Status is="warn" label="Warning" />
             {reached.reachable ? "Partly" : "Not"} reachable
@@ -565,7 +566,7 @@
         {:else if taken}
           <span class="warn">
             <Status is="warn" label="Note" />
-            {pending.affects(taken.id) ? "Will go" : "Now goes"} to
+            These requests {pending.affects(taken.id) ? "will go" : "now go"} to the route
             {labelBy("routes", taken)}{isTwin(taken)
               ? ", which has the same path and may keep its requests"
               : ""}
@@ -578,7 +579,7 @@
             <Status is="warn" label="Note" />
             {hosts.length && !overlapping.hosts?.length
               ? "May take requests from"
-              : "Shares its path with"}
+              : "Shares its path with"} the route
             {labelBy("routes", overlapping)}
           </span> ·
         {/if}
@@ -714,11 +715,13 @@
       {const obstruction = $derived(reached?.problem)}
       {const isRefused = $derived(!!refusal && !lacksCredential)}
       {const isPending = $derived(pending.affects(created.id))}
-      {const works = $derived(reached && !obstruction && !rival && !isRefused && !lacksCredential)}
-      <div class={["note", obstruction || rival || isRefused ? "warn" : "ok"]} role="status">
+      {const hasWarning = $derived(obstruction || rival || isRefused || isLoop)}
+      {const works = $derived(reached && !hasWarning && !lacksCredential)}
+      <div class={["note", hasWarning ? "warn" : "ok"]} role="status">
         <p class="m">{name} is {isPending ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
           {#if isPending}Apply the changes before you send the test request.
+          {:else if isLoop}Its URL is Troop's own proxy. Open the service to change it.
           {:else if rival}
             <a class="link" href={pageOf("routes", rival)}>{labelBy("routes", rival)}</a>
             {connection.includesAllRows ? "still gets" : "may still get"} these requests. Change the path

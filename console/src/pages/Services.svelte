@@ -526,6 +526,9 @@
     {#if isLoaded}
       {count(shownServices.length, "service")}, {count(shownRoutes.length, "route")}
     {/if}
+    {#if place.query.view && !chosen[0]}
+      · <span class="warn">The view “{place.query.view}” isn't available</span>
+    {/if}
     {#if place.query.view === "idle" && traffic && traffic.completeSince > traffic.from}
       · Requests before the start at {minuteOf(traffic.completeSince)} may be missing
     {/if}

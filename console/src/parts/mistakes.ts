@@ -11,6 +11,15 @@ function items(list: unknown): unknown[] {
 /** Timeouts of up to this many milliseconds are probably meant as seconds. */
 const SHORT_TIMEOUT = 120;
 
+const LOOPBACK = /^(localhost|127(\.\d+){3}|0\.0\.0\.0|\[?::1\]?)$/i;
+
+/** Whether a service points at a port on which this node's proxy listens locally. */
+export function isOwnProxy({ host, port }: Row): boolean {
+  const listeners: Row[] = node.info?.configuration.proxy_listeners ?? [];
+  const local = listeners.filter(({ ip }) => LOOPBACK.test(ip) || ip === "[::]");
+  return LOOPBACK.test(host) && local.some((listener) => listener.port === port);
+}
+
 /** By schema or plugin. */
 const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
   targets: ({ target }) => [
@@ -18,7 +27,10 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       "A target is a host and a port, such as 10.0.0.1:8080. Leave out http:// and the path.",
     /^[\w.-]+$/.test(target ?? "") && "Without a port, the target gets port 8000.",
   ],
-  services: ({ protocol, port, ca_certificates, tls_verify, ...timeouts }) => [
+  services: ({ protocol, host, port, ca_certificates, tls_verify, ...timeouts }) => [
+    isOwnProxy({ host, port }) &&
+      `${host}:${port} is Troop's own proxy, so requests come back to Troop and may loop. ` +
+        `In a container, ${host} is the container itself.`,
     ...["connect_timeout", "read_timeout", "write_timeout"].map((name) => {
       const value = timeouts[name];
       const mayBeSeconds = Number.isInteger(value) && value > 0 && value <= SHORT_TIMEOUT;

@@ -121,6 +121,7 @@ pub fn update_cause(
     // reasons come first, as their times are exact
     let mut escalations = new_reasons.to_vec();
     escalations.retain(|new| new.at > since && persists(rule, &steps, new.at));
+    let of_reasons = escalations.len();
     // the start of the problem must not look like a rise, nor an undone bad fix hide the next one
     for from in [since]
         .into_iter()
@@ -129,15 +130,27 @@ pub fn update_cause(
         steps.retain(|(start, _)| *start >= from + DELAY);
         escalations.extend((1..steps.len()).filter_map(|index| rise(rule, &steps, index)));
     }
-    for Escalation { at, causes } in escalations {
+    // a change and its revert cancel out
+    let is_canceled = |at: u64| undone.iter().any(|each| each.start == at || each.end == at);
+    for (index, Escalation { at, causes }) in escalations.into_iter().enumerate() {
         let oldest = since.max(at.saturating_sub(MAX_DISTANCE));
+        // a change that explains a new reason may have had no effect until the old one was fixed
+        let was_masked = |change: &SuspectChange| {
+            index < of_reasons
+                && change.fits_reasons
+                && (since + 1..causes.start).contains(&change.at)
+                && !is_canceled(change.at)
+        };
         let mut suspects = Vec::from_iter(changes);
-        suspects.retain(|change| change.at > oldest && causes.contains(&change.at));
+        suspects.retain(|change| {
+            change.at > oldest && causes.contains(&change.at) || was_masked(change)
+        });
         suspects.sort_by_key(|change| (!change.fits_reasons, change.at.abs_diff(at)));
         let mut suspects = suspects.into_iter();
-        if let Some(SuspectChange { at: time, shown, .. }) = suspects.next()
-            // a change and its revert cancel out
-            && !undone.iter().any(|each| [each.start, each.end].contains(time))
+        if let Some(SuspectChange {
+            at: time, shown, ..
+        }) = suspects.next()
+            && !is_canceled(*time)
         {
             if alert.displaced.len() >= MAX_OTHER_CHANGES {
                 alert.displaced.remove(0);
