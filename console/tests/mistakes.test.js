@@ -621,6 +621,21 @@ test("a node's start in the future is blamed on its clock", async () => {
   await close(page);
 });
 
+test("a service that points at the gateway itself isn't called reachable or ready", async () => {
+  const page = await open(browser, node, "/new");
+  const checked = page.waitForResponse("**/api/reachability");
+  const url = node.proxy.replace("127.0.0.1", "localhost");
+  await page.getByRole("textbox", { name: "Service URL" }).fill(url);
+  await page.getByRole("textbox", { name: "Path" }).fill("/loop");
+  await page.getByText("is Troop's own proxy, so requests").waitFor();
+  await checked;
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("Its URL is Troop's own proxy").waitFor();
+  assert.equal(await page.getByText(/Reachable|is ready/).count(), 0);
+  await close(page);
+});
+
+// last, as its user makes the node require a token
 test("readers see their role and who may change things, and signing out is final", async () => {
   await node.add("/rbac/users", { name: "rita", user_token: "the-token-of-rita-for-tests" });
   await node.add("/rbac/users/rita/roles", { roles: "read-only" });
@@ -645,19 +660,5 @@ test("readers see their role and who may change things, and signing out is final
   node.kill();
   await node.restart();
   assert.equal(await status(), 401);
-  await close(page);
-});
-
-test("a service that points at the gateway itself isn't called reachable or ready", async () => {
-  const page = await open(browser, node, "/new");
-  const checked = page.waitForResponse("**/api/reachability");
-  const url = node.proxy.replace("127.0.0.1", "localhost");
-  await page.getByRole("textbox", { name: "Service URL" }).fill(url);
-  await page.getByRole("textbox", { name: "Path" }).fill("/loop");
-  await page.getByText("is Troop's own proxy, so requests").waitFor();
-  await checked;
-  await page.getByRole("button", { name: "Create service" }).click();
-  await page.getByText("Its URL is Troop's own proxy").waitFor();
-  assert.equal(await page.getByText(/Reachable|is ready/).count(), 0);
   await close(page);
 });
