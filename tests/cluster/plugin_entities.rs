@@ -53,8 +53,9 @@ fn a_client_can_be_deleted_however_many_tokens_it_has() {
     admin.add("/services/s/routes", json!({"paths": ["/"]}));
     add_oauth2(&nodes[0]);
     let client = admin.get("/oauth2/app").expect(200);
-    for part in 0..10 {
-        let requests = (0..1_001).map(|at| {
+    // in small batches, as a debug build on a busy machine is too slow for large ones
+    for part in 0..20 {
+        let requests = (0..501).map(|at| {
             let body = json!({"access_token": format!("{part}-{at}"), "expires_in": 0,
                 "credential": {"id": client["id"]}, "service": {"id": service["id"]}});
             json!({"method": "POST", "path": "/oauth2_tokens", "body": body})
@@ -62,7 +63,7 @@ fn a_client_can_be_deleted_however_many_tokens_it_has() {
         let batch = json!({"requests": Vec::from_iter(requests), "results": false});
         admin.post("/batch", batch).expect(200);
     }
-    let token = json!({"access_token": "9-0"});
+    let token = json!({"access_token": "19-0"});
     wait_for("the token is valid", || {
         status(&nodes[1].proxy, &token) == 200
     });
