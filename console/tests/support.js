@@ -22,7 +22,7 @@ export function test(name, run) {
   return unlimited(name, { timeout: 600_000 }, run);
 }
 
-/** The headless shell opens no windows, and so takes a third of the browser's processor time. */
+/** The headless shell uses about a third of the CPU time of full Chromium. */
 export function launch(args = []) {
   const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium-headless-shell";
   return chromium.launch({ executablePath, args });
