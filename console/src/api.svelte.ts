@@ -30,8 +30,6 @@ const OUTDATED = "the node may not have the current configuration: ";
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
 /** The largest page of a list. */
 const PAGE_SIZE = 1_000;
-/** Options of lists that the address of the next page may lack. */
-const EXTRAS = ["details=1", "health=1", "usage=1"];
 /** POST requests that change nothing. */
 const READING = ["/explain", "/plugins/dry-run", "/reachability", "/search"];
 
@@ -288,12 +286,10 @@ export async function post(path: string, body: unknown): Promise<Row> {
 export async function all(path: string): Promise<Row[]> {
   const rows: Row[] = [];
   let next: string | null = `${path}${path.includes("?") ? "&" : "?"}size=${PAGE_SIZE}`;
-  const extras = EXTRAS.filter((name) => path.includes(name));
   while (next) {
     const page: Row = await get(next);
     rows.push(...page.data);
-    const missing = extras.filter((name) => !page.next?.includes(name));
-    next = page.next && [page.next, ...missing].join("&");
+    next = page.next;
   }
   return rows;
 }

@@ -118,7 +118,7 @@ class Pending {
       const at: number | undefined = (error as ApiError).body?.rejected;
       const reason = rejection(error);
       // if the changes no longer fit the configuration, applying them says so
-      const isLive = reason.body?.assumed || reason.body?.hint?.startsWith("a batch can contain");
+      const isLive = reason.body?.assumed || reason.body?.unsupported;
       for (const { path, respond } of at === undefined ? reads : [reads[at]]) {
         respond(isLive ? send("GET", path) : Promise.reject(reason));
       }

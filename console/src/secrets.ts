@@ -4,7 +4,7 @@ const SUFFIXES = `accesskey apikey assertion authkey authorization functionskey 
   passphrase passwd password privatekey pwd secret secretkey sessid sessionid signature
   subscriptionkey token tokenhint`.split(/\s+/);
 const NAMES = `auth bearer code codeverifier cookie credential credentials devicecode hmac key otp
-  pass pin pw samlresponse secwebsocketprotocol session sid sig ticket`.split(/\s+/);
+  pass pin pw samlresponse secwebsocketprotocol session setcookie sid sig ticket`.split(/\s+/);
 const SECRET_NAME = new RegExp(`(${SUFFIXES.join("|")}|^x?(${NAMES.join("|")}))\\d*$`, "i");
 
 /** Whether a name, or one of its parts as in `user[password]`, is that of a credential. */

@@ -33,8 +33,12 @@ function loadYaml(text: string): unknown {
 /** Throws an error with a message for people. A list called `kind` may be around the entity. */
 export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
   const read = !text.trim() ? {} : format === "json" ? JSON.parse(text) : loadYaml(text);
-  // an entry that was copied from a file
-  const isWrapped = Array.isArray(read?.[kind]) && Object.keys(read).length === 1;
+  // an entry that was copied from a file, or a file that has nothing else
+  const sections = Object.keys(read ?? {}).filter((name) => !name.startsWith("_"));
+  const isWrapped = Array.isArray(read?.[kind]) && sections.length === 1;
+  if (read?._format_version && !(isWrapped && read[kind].length === 1)) {
+    throw new Error("This form takes one entity. Load a whole file with troop config sync FILE");
+  }
   const entries = isWrapped ? read[kind] : read;
   if (isWrapped && entries.length > 1) throw new Error(`Enter only one of the ${kind} at a time`);
   const value = Array.isArray(entries) && entries.length === 1 ? entries[0] : entries;

@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { close, launch, open, problems, start, test, upstream } from "./support.js";
+import { certificate, close, downloaded, launch, open, problems } from "./support.js";
+import { start, test, upstream } from "./support.js";
 
 let browser;
 let node;
@@ -632,6 +633,58 @@ test("a service that points at the gateway itself isn't called reachable or read
   await page.getByRole("button", { name: "Create service" }).click();
   await page.getByText("Its URL is Troop's own proxy").waitFor();
   assert.equal(await page.getByText(/Reachable|is ready/).count(), 0);
+  await close(page);
+});
+
+test("forms warn of empty groups, wide ranges and a swapped certificate", async () => {
+  await node.add("/consumers", { username: "member" });
+  await node.add("/consumers/member/acls", { group: "partners" });
+  const { cert, key } = certificate(["swapped.test"], 30);
+  const ranges = ["10.0.0.1/2", "10.0.0.1/24", "0.0.0.0/0", "224.0.0.0/4"];
+  const page = await open(browser, node, "/");
+  for (const [form, value, warning] of [
+    ["plugins/acl", { config: { allow: ["partners", "patners"] } }, "added to patners yet."],
+    ["plugins/ip-restriction", { config: { allow: ranges } }, "0.0.0.0 to 63.255.255.255."],
+    ["certificates", { cert: key, key: cert }, "cert and key are swapped."],
+  ]) {
+    await page.goto(`${node.console}/create/${form}`);
+    await page.getByRole("button", { name: "JSON" }).click();
+    await page.getByLabel(/as JSON$/).fill(JSON.stringify(value));
+    await page.getByText(warning).waitFor();
+    assert.equal(await page.locator(".pinned .note.warn").count(), 1);
+  }
+  await close(page);
+});
+
+test("a pasted file is read if it has one entity, and otherwise says what to do", async () => {
+  const page = await open(browser, node, "/create/services");
+  await page.getByRole("button", { name: "YAML" }).click();
+  const file = "_format_version: '3.0'\nservices: [{name: pasted, host: pasted.test}]\n";
+  await page.getByLabel("The service as YAML").fill(`${file}consumers: [{username: anna}]`);
+  await page.getByText("Load a whole file with troop config sync").waitFor();
+  await page.getByLabel("The service as YAML").fill(file);
+  await page.getByRole("region", { name: "Pending changes" }).getByText("pasted.test").waitFor();
+  await close(page);
+});
+
+test("a mistyped name in the address gets a suggestion", async () => {
+  const page = await open(browser, node, "/routes/chekout");
+  await page.getByRole("link", { name: "checkout" }).click();
+  await page.getByRole("heading", { name: "checkout" }).waitFor();
+  await close(page);
+});
+
+test("a change that is too large to revert offers the configuration before it", async () => {
+  const { data } = await node.get("/changes?size=1");
+  const json = { message: "too large", hint: "sync it", restore_at: new Date().toISOString() };
+  await node.add("/consumers", { username: "afterwards" });
+  const page = await open(browser, node, `/changes/${data[0].id}`);
+  await page.route("**/revert?*", (route) =>
+    route.fulfill({ status: 413, headers: { "X-Troop-Console": "1" }, json }),
+  );
+  await page.getByRole("button", { name: "Revert change" }).click();
+  const file = await downloaded(page, "Download earlier.yml");
+  assert.ok(file.includes("checkout") && !file.includes("afterwards"));
   await close(page);
 });
 

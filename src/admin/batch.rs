@@ -246,7 +246,9 @@ async fn respond(
         .find(workspaces::without_prefix(path))
         .filter(|(endpoint, _)| endpoint.is_transactional)
         .ok_or_else(|| {
-            AdminResponse::not_found().hint("a batch can contain requests for entities only")
+            let hint = "a batch can contain requests for entities only";
+            let body = json!({"message": "Not found", "hint": hint, "unsupported": true});
+            AdminResponse::json(404, &body)
         })?;
     let handler = endpoint
         .handler(&method)

@@ -54,6 +54,7 @@ const CREDENTIAL_NAMES: &[&str] = &[
     // tokens of browsers, which cannot send an `Authorization` header with WebSockets
     "secwebsocketprotocol",
     "session",
+    "setcookie",
     "sid",
     "sig",
     "ticket",

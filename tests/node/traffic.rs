@@ -431,6 +431,15 @@ fn alerts_name_the_changes_in_which_routes_have_lost_their_requests() {
     let revert = format!("/changes/{change}/revert");
     node.admin.post(&revert, json!({})).expect(200);
     assert_eq!(node.proxy.get("/deleted/1").status, 200);
+
+    // a route that is created again by hand ends the alert before the 404s have aged out
+    let started = Instant::now();
+    let route = json!({"name": "again", "paths": ["/typo"]});
+    node.admin.add("/services/typo/routes", route);
+    wait_for("the alert ends", || {
+        lost().iter().all(|alert| alert["entity"]["name"] != "typo")
+    });
+    assert!(started.elapsed() < Duration::from_secs(15));
 }
 
 fn requests_to(node: &Node, route: &str) -> u64 {

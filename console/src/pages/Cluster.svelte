@@ -206,8 +206,8 @@
             Median propagation time
             {#if propagation.p99 !== null}· p99 {duration(propagation.p99)}{/if}
             {#if propagation.late}
-              · {number(propagation.late)} of {count(propagation.changes, "change")} not confirmed
-              in time
+              · {number(propagation.late)} of {count(propagation.changes, "change")} not confirmed in
+              time
             {/if}
           </dt>
           <dd>{propagation.p50 === null ? "–" : number(propagation.p50)}<small>ms</small></dd>

@@ -57,6 +57,15 @@
   let row = $state.raw<Row | null>(null);
   let error = $state("");
 
+  /** Entities with about the name that wasn't found. */
+  let similar: Row[] = $state.raw([]);
+
+  async function findSimilar(): Promise<Row[]> {
+    const search = (words: string) => get(apiPath`/${kind.path}?size=3&q=${words}`);
+    const found = await search(key);
+    return found.similar ? (await search(found.similar)).data : found.data;
+  }
+
   /** Once the entity is known, it is found by its ID, as its name may change. */
   let id = "";
   keepFresh(async () => {
@@ -68,6 +77,7 @@
       // a form keeps its edits
       if (status === 404 && !isEdited) row = null;
       if (!row) error = message;
+      if (!row && status === 404) similar = await findSimilar().catch(() => []);
     }
   });
   $effect(() => {
@@ -119,6 +129,14 @@
 {#if error}
   <div class="void">
     <h1>{error}</h1>
+    {#if similar.length}
+      <p class="mid">
+        Did you mean
+        {#each similar as other, at (other.id)}
+          {at ? " or " : ""}<a class="link" href={pageOf(kind.path, other)}>{labelOf(other)}</a>
+        {/each}?
+      </p>
+    {/if}
     <p><a class="btn" href={to(kind.path)}>{kind.many}</a></p>
   </div>
 {:else if row}

@@ -672,11 +672,7 @@
       <span class="dim small wide">Creates {requests.length} entities, all or nothing</span>
       <div class="end">
         {#if !isDbless()}
-          <Copy
-            label="Copy as curl"
-            text={() => curl("POST", "/batch", body)}
-            {focusError}
-          />
+          <Copy label="Copy as curl" text={() => curl("POST", "/batch", body)} {focusError} />
         {/if}
         <Copy label="Copy for decK" text={forDeck} {focusError} />
       </div>

@@ -130,6 +130,7 @@
 
   const marked = $derived(withCause(marks, change));
   const now = $derived(drawing ? latest(drawing.lines[1].values) : null);
+  const rateNow = $derived(typeof now === "number" ? `: ${now.toFixed(1)}/s now` : "");
 </script>
 
 <div class={["alert first", !problem.hasEnded && problem.is]} data-row>
@@ -212,10 +213,7 @@
     </div>
     {#if drawing}
       <div class="marked" style:min-height="{CHART_HEIGHT}px">
-        <Chart
-          label="{drawing.lines[0].label} requests of {problem.name}: {now?.toFixed(1) ?? 0}/s now"
-          {drawing}
-        />
+        <Chart label="{drawing.lines[0].label} requests of {problem.name}{rateNow}" {drawing} />
         <Marks {...marked} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
       </div>
     {:else if measure && !charting.error}

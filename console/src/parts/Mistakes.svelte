@@ -1,9 +1,9 @@
 <script lang="ts">
-  import { all, apiPath, get, type Row } from "../api.svelte";
+  import { all, apiPath, connection, get, type Row } from "../api.svelte";
   import { listed } from "../effects";
   import { labelOf } from "../format";
   import type { Selected } from "../selection.svelte";
-  import { lacksOptions, mistakesOf } from "./mistakes";
+  import { lacksOptions, listedBy, mistakesOf } from "./mistakes";
 
   /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
   interface Props {
@@ -48,11 +48,44 @@
     const hasCors = missesPreflights && (await plugins()).some(({ name }) => name === "cors");
     return hasCors ? addOptions("the methods") : "";
   }
+
+  /** How many groups are looked up, and how long to wait for more typing, in milliseconds. */
+  const [MAX_GROUPS, PAUSE] = [10, 500];
+  let emptyGroups = $state("");
+
+  async function isEmpty(group: string, config: Row): Promise<boolean> {
+    const found = await get(apiPath`/acls?size=1&where=${`group=${group}`}`);
+    if (found.data.length || !config.include_consumer_groups) return !found.data.length;
+    return !(await get(apiPath`/consumer_groups?size=1&where=${`name=${group}`}`)).data.length;
+  }
+
+  // A mistyped group locks everybody out, or nobody. A limited role can't see all members.
+  $effect(() => {
+    const config: Row = $state.snapshot(row.config) ?? {};
+    emptyGroups = "";
+    if (plugin !== "acl" || config.always_use_authenticated_groups) return;
+    if (!connection.includesAllRows) return;
+    const groups = listedBy(config).slice(0, MAX_GROUPS).map(String);
+    let isCurrent = true;
+    const timer = setTimeout(async () => {
+      const empty = await Promise.all(
+        groups.map((each) => isEmpty(each, config).catch(() => false)),
+      );
+      if (isCurrent) emptyGroups = listed(groups.filter((_, at) => empty[at]));
+    }, PAUSE);
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  });
 </script>
 
 {#each mistakesOf(plugin ?? schema, row) as text}
   <p class="note warn" role="status">{text}</p>
 {/each}
+{#if emptyGroups}
+  <p class="note warn wrapped" role="status">No consumer has been added to {emptyGroups} yet.</p>
+{/if}
 <!-- the role may not include the other entities -->
 {#await corsWarning().catch(() => "") then text}
   {#if text}<p class="note warn wrapped" role="status">{text}</p>{/if}

@@ -57,7 +57,12 @@
   }
 
   function own({ details, ...plugin }: Row): Line {
-    return { plugin: { ...plugin, problem: details?.problem }, note: details?.summary };
+    const { limit_by, identifier } = plugin.config ?? {};
+    // on a public route, the same limit is shown as one per IP address
+    const fallsBack =
+      !plugin.consumer && !plugin.consumer_group && (limit_by ?? identifier) === "consumer";
+    const note = details?.summary && details.summary + (fallsBack ? ", or per ip without one" : "");
+    return { plugin: { ...plugin, problem: details?.problem }, note };
   }
 
   /** The entity's own plugins only have the IDs of what they apply to. */

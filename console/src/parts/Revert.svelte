@@ -1,12 +1,22 @@
 <script lang="ts">
   import { tick } from "svelte";
-  import { get, ofAllRows, post, request, writes, type ApiError, type Row } from "../api.svelte";
+  import {
+    apiPath,
+    get,
+    ofAllRows,
+    post,
+    request,
+    writes,
+    type ApiError,
+    type Row,
+  } from "../api.svelte";
   import { CHANGED, gistOf } from "../confirm.svelte";
+  import { download } from "../document";
   import { effectsOfRevert } from "../effects";
   import { capitalized, number, timeOfDay } from "../format";
   import { noun } from "../kinds";
   import { nameOfChanged } from "../references";
-  import { blocked, restriction } from "../roles";
+  import { blocked, needsWholeConfig, restriction } from "../roles";
   import { to } from "../router.svelte";
   import { saySaved } from "../state.svelte";
   import { author, isSync, summary as summaryOf } from "./changes";
@@ -53,6 +63,8 @@
   let groupSize = $state(0);
   /** How to undo its group, if that is too large to revert. */
   let groupHint = $state("");
+  /** The time just before a change that is too large to revert. */
+  let restoreAt = $state("");
   let extent = $state<Extent>("change");
   /** Whether the change has more to restore than its `part`. */
   let offersPart = $state(false);
@@ -84,6 +96,7 @@
     const { message, status, body } = failure as ApiError;
     // a refusal starts with the user's name
     problem = { message: status === 403 ? message : capitalized(message), hint: body?.hint };
+    restoreAt = body?.restore_at ?? restoreAt;
   }
 
   /** The changes that a conflict names, with their summaries. */
@@ -114,7 +127,7 @@
     const isPart = target.group && target.group !== target.id;
     const unlessTooLarge = (failure: ApiError) => {
       if (failure.status !== 413) throw failure;
-      groupHint = failure.body.hint;
+      [groupHint, restoreAt] = [failure.body.hint, failure.body.restore_at];
       return {};
     };
     const found = isPart
@@ -169,6 +182,11 @@
   const isEmpty = $derived(isReady && !problem && !total);
   const isRisky = $derived(effects.length > 0 || !!later);
 
+  async function downloadEarlier() {
+    const file = await get(apiPath`/config?at=${restoreAt}`).catch(explain);
+    if (file) download("earlier.yml", file.text);
+  }
+
   const choices = $derived.by(() => {
     const all: [Extent, string][] =
       groupSize > 1
@@ -182,7 +200,8 @@
   });
 
   function open() {
-    [target, subject, groupSize, groupHint] = [{ id, group, part }, about, 0, ""];
+    [target, subject, groupSize] = [{ id, group, part }, about, 0];
+    [groupHint, restoreAt] = ["", ""];
     offersPart = startsWithPart;
     dialog.showModal();
     void show(startsWithPart ? "part" : "change").then(focus);
@@ -309,6 +328,11 @@
     >
       {later ? "Revert anyway" : "Revert"}
     </button>
+    {#if restoreAt}
+      <button type="button" class="btn" onclick={downloadEarlier} {@attach needsWholeConfig}>
+        Download earlier.yml
+      </button>
+    {/if}
     <button type="button" class="btn plain" bind:this={cancel} onclick={() => dialog.close()}>
       Cancel
     </button>

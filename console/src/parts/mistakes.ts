@@ -8,6 +8,11 @@ function items(list: unknown): unknown[] {
   return Array.isArray(list) ? list.filter(Boolean) : [];
 }
 
+/** The entries of a plugin's allow and deny lists. */
+export function listedBy(config?: Row): unknown[] {
+  return [...items(config?.allow), ...items(config?.deny)];
+}
+
 /** Timeouts of up to this many milliseconds are probably meant as seconds. */
 const SHORT_TIMEOUT = 120;
 
@@ -18,6 +23,15 @@ export function isOwnProxy({ host, port }: Row): boolean {
   const listeners: Row[] = node.info?.configuration.proxy_listeners ?? [];
   const local = listeners.filter(({ ip }) => LOOPBACK.test(ip) || ip === "[::]");
   return LOOPBACK.test(host) && local.some((listener) => listener.port === port);
+}
+
+/** Warns of an address whose prefix length probably lacks a digit, as in `10.0.0.1/2`. */
+function wideRange(range: unknown): string | false {
+  const [, first, rest, bits] = String(range).match(/^(\d+)((?:\.\d+){3})\/([0-7])$/) ?? [];
+  const size = 2 ** (8 - +bits);
+  if (!bits || (rest === ".0.0.0" && +first % size === 0)) return false;
+  const start = +first - (+first % size);
+  return `${range} covers ${start}.0.0.0 to ${start + size - 1}.255.255.255.`;
 }
 
 /** By schema or plugin. */
@@ -51,11 +65,20 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       : ["least-connections", "latency"].includes(algorithm) &&
         `${algorithm} doesn't work with hash_on. Saving keeps only one of them.`,
   ],
+  certificates: (row) =>
+    ["", "_alt"].map(
+      (suffix) =>
+        /PRIVATE KEY-----/.test(row[`cert${suffix}`]) &&
+        /CERTIFICATE-----/.test(row[`key${suffix}`]) &&
+        !/CERTIFICATE-----/.test(row[`cert${suffix}`]) &&
+        `cert${suffix} and key${suffix} are swapped.`,
+    ),
   jwt_secrets: ({ algorithm, rsa_public_key }) => [
     !!rsa_public_key &&
       String(algorithm).startsWith("HS") &&
       `${algorithm} ignores the public key. Choose the algorithm of your tokens, such as RS256.`,
   ],
+  "ip-restriction": ({ config }) => listedBy(config).map(wideRange),
   jwt: ({ config }) => [
     !items(config?.claims_to_verify).includes("exp") &&
       "Expired tokens are accepted. To reject them, add exp to claims_to_verify.",

@@ -77,10 +77,14 @@ pub async fn alerts(
     let (found, probed) = strays::find(context, probes).await;
     let (of_open, of_suspects) = found.split_at(open.len());
     let now = traffic::now();
+    // the counts would only show this after half a minute
+    let is_repaired = |loss: &RouteLoss| {
+        loss.takers.is_empty() && routing::is_replaced(&loss.probe, &changes, catalog)
+    };
     let mut alerts = Vec::new();
     for ((alert, loss), found) in open.into_iter().zip(of_open) {
         let from = alert.since.max(known.restored_at);
-        if loss.continues(found, from, now) {
+        if loss.continues(found, from, now) && !is_repaired(loss) {
             let (alert, loss) = (alert.clone(), loss.clone());
             alerts.push(describe(alert, loss, found, catalog, from, now));
         }
@@ -90,7 +94,7 @@ pub async fn alerts(
         let begun = causes.find_map(|(change, taker)| {
             let at = change.change.position.0;
             let loss = RouteLoss::of(&suspect.probe, found, at, taker, now)?;
-            Some((change, loss))
+            (!is_repaired(&loss)).then_some((change, loss))
         });
         let Some((RoutingChange { change, row, .. }, loss)) = begun else {
             continue;

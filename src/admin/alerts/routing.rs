@@ -109,6 +109,23 @@ fn is_alike(one: &Object, other: &Object) -> bool {
     fields.all(|field| one.get(field) == other.get(field))
 }
 
+/// Whether a recent change has given another route the conditions that the probed one had, as when
+/// a deleted route is created again by hand.
+pub fn is_replaced(probe: &RouteProbe, changes: &RoutingChanges, catalog: &Catalog) -> bool {
+    let others = changes.keys().filter(|id| **id != probe.id);
+    let mut others = others.filter_map(|id| catalog.get(Route::entity().name, id));
+    others.any(|other| {
+        let parents = other.parents().into_iter();
+        let mut services = parents.filter_map(|(entity, id)| catalog.get(entity, &id));
+        let mut other = other.object();
+        // its service may have been created again too
+        if let Some(service) = probe.before.get("service") {
+            other.insert("service".to_owned(), service.clone());
+        }
+        is_alike(&probe.before, &other) && !services.any(|service| service.is_disabled())
+    })
+}
+
 /// For those changes of a route that can have cost it requests, a probe for these. Leaves out the
 /// changes that were undone.
 pub fn probes(changes: &[RoutingChange]) -> Vec<(&RoutingChange, RouteProbe)> {

@@ -118,8 +118,8 @@ fn load(
         && let Some(oldest) = changes.iter().min_by_key(|change| change.position)
     {
         let start = start_of(history, oldest)?;
-        let response = AdminResponse::message(413, "the change is too large to show or revert");
-        return Ok(Some(Err(response.hint(&restore_hint(start)))));
+        let message = "the change is too large to show or revert";
+        return Ok(Some(Err(too_large(message, start))));
     }
     let mut steps = Vec::new();
     for change in &changes {
@@ -138,13 +138,15 @@ fn load(
     })))
 }
 
-/// How to undo a change that began at `start` and is too large to revert.
-pub fn restore_hint(start: u64) -> String {
-    format!(
-        "to undo it and all later changes, save GET /config?at={} as earlier.yml, and run this, \
-         first with --dry-run: troop config sync --in-parts earlier.yml",
-        times::format(start.saturating_sub(1))
-    )
+/// Rejects a change that began at `start` and is too large to revert, and says how to undo it.
+pub fn too_large(message: &str, start: u64) -> AdminResponse {
+    let before = times::format(start.saturating_sub(1));
+    let hint = format!(
+        "to undo it and all later changes, save GET /config?at={before} as earlier.yml, and run \
+         this, first with --dry-run: troop config sync --in-parts earlier.yml"
+    );
+    let body = json!({"message": message, "hint": hint, "restore_at": before});
+    AdminResponse::json(413, &body)
 }
 
 pub async fn get(call: AdminRequest) -> AdminResult {

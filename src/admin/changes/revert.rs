@@ -9,7 +9,7 @@ use schema::{EntitySchema, EntityType, ValidationContext, validate};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::one::{FoundChange, PARTIAL, restore_hint};
+use super::one::{FoundChange, PARTIAL, too_large};
 use super::places::Places;
 use super::{only, read, times};
 use crate::actors::authority::ChangeGuard;
@@ -72,9 +72,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
             "too many entities for one revert in a cluster: {}, the maximum is {MAX_DRAFTS}",
             rows.len()
         );
-        return Err(
-            AdminResponse::message(413, message).hint(&restore_hint(start.unwrap_or_default()))
-        );
+        return Err(too_large(&message, start.unwrap_or_default()));
     }
     if !force {
         let changed = deleted_again(&call, &found, &rows).await?;
