@@ -35,8 +35,8 @@ export function withoutRate(effect: string): string {
 /** How many entities are named. */
 const NAMED = 5;
 
-/** Names each once, as plugins and credentials share their names. */
-export function listed(repeated: string[]): string {
+/** The first few names as a text. Each appears once, as plugins and credentials share names. */
+export function nameList(repeated: string[]): string {
   const names = [...new Set(repeated)];
   return names.slice(0, NAMED).join(", ") + (names.length > NAMED ? ", …" : "");
 }
@@ -44,27 +44,27 @@ export function listed(repeated: string[]): string {
 /** Says which routes no longer need a credential after a dry run. Empty if there are none. */
 function madePublic({ made_public: names = [] }: DryRun): string {
   if (!names.length) return "";
-  return `This makes ${count(names.length, "route")} public: ${listed(names)}`;
+  return `This makes ${count(names.length, "route")} public: ${nameList(names)}`;
 }
 
 /** Says which protected routes lose requests to a less protected one. Empty if there are none. */
 function bypassed({ bypassed: pairs }: DryRun): string {
   if (!pairs) return "";
-  const [from, to] = ["route", "through"].map((at) => listed(pairs.map((pair: Row) => pair[at])));
+  const [from, to] = ["route", "through"].map((at) => nameList(pairs.map((pair: Row) => pair[at])));
   return `Requests of ${from} will go to ${to}, without the same protection.`;
 }
 
 /** Says on which routes `acl` rejects everybody after a dry run. Empty if there are none. */
 function madeClosed({ made_closed: names = [] }: DryRun): string {
   if (!names.length) return "";
-  const routes = `${count(names.length, "route")}: ${listed(names)}`;
+  const routes = `${count(names.length, "route")}: ${nameList(names)}`;
   return `Without a plugin that identifies consumers, acl rejects all requests to ${routes}`;
 }
 
 /** Says on which routes the credentials of today's clients are no longer enough. */
 function moreCredentials({ more_credentials: names = [] }: DryRun): string {
   if (!names.length) return "";
-  const routes = `${count(names.length, "route")}: ${listed(names)}`;
+  const routes = `${count(names.length, "route")}: ${nameList(names)}`;
   return `Requests must pass every authentication plugin, not just one of them, on ${routes}`;
 }
 
@@ -89,7 +89,7 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
     if (!own.length) return "";
     const named = (some: Row[]) => {
       const kind = some.length > 1 ? `${count(some.length, one)}:` : one;
-      return `${one === "consumer" ? "of" : "to"} ${kind} ${listed(some.map(labelOf))}`;
+      return `${one === "consumer" ? "of" : "to"} ${kind} ${nameList(some.map(labelOf))}`;
     };
     const query = [["size", String(own.length)], ...own.map(({ id }) => ["id", id])];
     const traffic = await loadTraffic(one, query, RECENT).catch(() => null);
@@ -108,7 +108,7 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
 /** Says which restrictions are deleted, disabled or narrowed while what they protect stays. */
 function liftedRestrictions({ lifted_restrictions: names = [] }: DryRun): string {
   if (!names.length) return "";
-  return `This can let in requests that are now rejected by ${listed(names)}.`;
+  return `This can let in requests that are now rejected by ${nameList(names)}.`;
 }
 
 /** Says which entities take effect, as their parent is back or what they duplicate is gone. */
@@ -116,15 +116,15 @@ function activated({ activated: names = [] }: DryRun): string {
   if (!names.length) return "";
   const what = count(names.length, "entity", "entities");
   const advice = "To prevent this, first resolve the conflict on the Cluster page.";
-  return `This activates ${what} that lost a conflict: ${listed(names)}. ${advice}`;
+  return `This activates ${what} that lost a conflict: ${nameList(names)}. ${advice}`;
 }
 
 /** Says which plugins refer to something that is deleted or renamed. */
 function brokenReferences({ broken_references: found = [] }: DryRun): string[] {
   const kinds = Map.groupBy(found, ({ entity }) => noun(entity));
   return [...kinds].map(([kind, own]) => {
-    const fields = listed(own.map(({ label, field }) => `${field} of ${label}`));
-    const names = listed(own.map(({ value }) => value));
+    const fields = nameList(own.map(({ label, field }) => `${field} of ${label}`));
+    const names = nameList(own.map(({ value }) => value));
     return `Plugins still use the ${kind} ${names}: ${fields}. Requests that need it will fail.`;
   });
 }
@@ -149,8 +149,8 @@ async function afterwards(rows: Row[], path: string): Promise<Row[]> {
 /** Says which entities still use a name that disappears. */
 function dangling({ names_in_use: found = [] }: DryRun): string[] {
   return found.map(({ entity, field, used_by: rows, effect }: Row) => {
-    const names = listed(rows.map(({ value }: Row) => value));
-    const users = listed(rows.map((row: Row) => `${noun(row.entity)} ${nameOf(row)}`));
+    const names = nameList(rows.map(({ value }: Row) => value));
+    const users = nameList(rows.map((row: Row) => `${noun(row.entity)} ${nameOf(row)}`));
     const missing = `No ${noun(entity)} will have the ${field} ${names}`;
     return `${missing}, which is used by ${users}. ${effect}`;
   });
@@ -166,7 +166,7 @@ async function unbalanced(rows: Row[]): Promise<string> {
   const names = new Set((await afterwards(rows, "/upstreams")).map(({ name }) => name));
   const left = moved.filter((row) => names.has(row.before.host) && !names.has(row.after.host));
   if (!left.length) return "";
-  const [old, hosts] = ["before", "after"].map((at) => listed(left.map((row) => row[at].host)));
+  const [old, hosts] = ["before", "after"].map((at) => nameList(left.map((row) => row[at].host)));
   return `No upstream is called ${hosts}. Requests will go to this host, no longer to ${old}.`;
 }
 
@@ -188,7 +188,7 @@ async function withoutTargets(rows: Row[]): Promise<string[]> {
     const targets = isNew ? [] : await allowed(all(`/upstreams/${id}/targets`), null);
     if (!targets || targets.some(({ weight }: Row) => weight)) return "";
     return (
-      `Requests to ${listed(users)} will fail with 503 until the upstream ${name} has a target. ` +
+      `Requests to ${nameList(users)} will fail with 503 until the upstream ${name} has a target. ` +
       "To avoid this, add targets to an upstream with an unused name, then make it the host."
     );
   });
@@ -203,7 +203,7 @@ function unsupported(rows: Row[]): string {
     )
     .flatMap(({ after }) => after?.protocol ?? [])
     .filter((protocol) => !protocol.startsWith("http"));
-  return protocols.length ? `Troop only speaks HTTP to services, not ${listed(protocols)}.` : "";
+  return protocols.length ? `Troop only speaks HTTP to services, not ${nameList(protocols)}.` : "";
 }
 
 /** The certificates that a changed entity gets, each followed by its chain. */
@@ -220,7 +220,7 @@ function invalidCertificates(rows: Row[]): string {
     .flat()
     .filter(({ not_before, not_after }) => not_after < gatewayTime() || not_before > gatewayTime())
     .map(({ subject }) => subject);
-  return names.length ? `This installs a certificate that isn't valid now: ${listed(names)}` : "";
+  return names.length ? `This installs a certificate that isn't valid now: ${nameList(names)}` : "";
 }
 
 /** Names the server names that get a certificate which isn't for them. */
@@ -246,7 +246,7 @@ async function mismatchedCertificates(rows: Row[]): Promise<string> {
     // a certificate in a vault has no details
     return leaves.flatMap((leaf) => (leaf?.names ? uncovered(leaf, names) : []));
   });
-  const names = listed((await Promise.all(found)).flat());
+  const names = nameList((await Promise.all(found)).flat());
   return names && `The certificate isn't valid for ${names}, so clients may reject it.`;
 }
 
@@ -254,7 +254,7 @@ async function mismatchedCertificates(rows: Row[]): Promise<string> {
 function uncertified(rows: Row[]): string {
   const names = lostNames(rows, "snis", "name");
   if (!names.length) return "";
-  return `Clients of ${listed(names)} will get another certificate, which they may reject.`;
+  return `Clients of ${nameList(names)} will get another certificate, which they may reject.`;
 }
 
 /** Says if the user takes away their own access. */
@@ -349,14 +349,14 @@ async function drained(rows: Row[]): Promise<string[]> {
         return `${need}. After this, all its requests can fail with 503.`;
       }
       if (left.length >= now.filter(isUsable).length || !(await areFailing(id, left))) return "";
-      const names = listed(left.map(({ target }) => target));
+      const names = nameList(left.map(({ target }) => target));
       return `This leaves ${upstream.name} only with targets that have been failing: ${names}`;
     }
     const services: Row[] = await allowed(all("/services"), []);
     const users = services
       .filter(({ host, enabled }) => enabled !== false && host === upstream.name)
       .map(nameOf);
-    const whose = users.length ? `${count(users.length, "service")} (${listed(users)})` : "it";
+    const whose = users.length ? `${count(users.length, "service")} (${nameList(users)})` : "it";
     const result = `Requests to ${whose} will fail with 503.`;
     return `This leaves ${upstream.name} without a healthy target. ${result}`;
   });
@@ -368,7 +368,7 @@ function unchecked({ omitted = [] }: DryRun): string {
   const kinds = omitted
     .filter(({ action }) => action !== "created")
     .map((each) => count(each.count, `${each.action} ${noun(each.entity)}`));
-  return kinds.length ? `This is too large to check in full. Not checked: ${listed(kinds)}` : "";
+  return kinds.length ? `This is too large to check in full. Not checked: ${nameList(kinds)}` : "";
 }
 
 /** What a dry run deletes, by kind: how many (`3 routes`), and those of them that it lists. */
@@ -410,7 +410,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
 /** Says which deleted credentials come back. They may have been revoked because they leaked. */
 function revived(own?: string[]): string {
   if (!own) return "";
-  const names = listed(own);
+  const names = nameList(own);
   const [what, it] =
     own.length > 1
       ? [`${count(own.length, "deleted credential")} (${names})`, "one"]
@@ -424,21 +424,21 @@ function revived(own?: string[]): string {
 /** Says which routes come back unprotected. Their plugins may have been deleted before them. */
 function restoredPublic({ created_public: names = [] }: DryRun): string {
   if (!names.length) return "";
-  return `This restores ${count(names.length, "route")} without authentication: ${listed(names)}`;
+  return `This restores ${count(names.length, "route")} without authentication: ${nameList(names)}`;
 }
 
 /** The same for a revert, which doesn't say by its name that it deletes something. */
 export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<string[]> {
-  const texts = deletions(tried).map(([size, own]) => `${size} (${listed(own.map(labelOf))})`);
+  const texts = deletions(tried).map(([size, own]) => `${size} (${nameList(own.map(labelOf))})`);
   const { deleted, secrets, extended, memberships } = tried.revived ?? {};
   return [
     !isUndo && restoredPublic(tried),
     tried.restored_unrestricted &&
-      `This may give more access than before: ${listed(tried.restored_unrestricted)}`,
+      `This may give more access than before: ${nameList(tried.restored_unrestricted)}`,
     revived(deleted),
-    secrets && `This restores earlier secrets, which may have leaked: ${listed(secrets)}`,
-    extended && `These credentials will work again, or for longer: ${listed(extended)}`,
-    memberships && !isUndo && `This restores memberships or permissions: ${listed(memberships)}`,
+    secrets && `This restores earlier secrets, which may have leaked: ${nameList(secrets)}`,
+    extended && `These credentials will work again, or for longer: ${nameList(extended)}`,
+    memberships && !isUndo && `This restores memberships or permissions: ${nameList(memberships)}`,
     texts.length ? `This deletes ${texts.join(", ")}.` : "",
     ...(await effectsOf(tried)),
     !tried.rows?.some(isStopped) && unchecked(tried),

@@ -4,6 +4,9 @@ import { isPathSegment, type Row } from "./api.svelte";
 import { UUID } from "./credentials";
 import { to } from "./router.svelte";
 
+/** The fields that say what a plugin applies to. */
+export const SCOPE = ["route", "service", "consumer", "consumer_group"];
+
 export interface Kind {
   /** The collection in the Admin API, and the path of its page. */
   path: string;

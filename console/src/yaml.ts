@@ -2,6 +2,7 @@
 
 import { dump, load } from "js-yaml";
 import type { Row } from "./api.svelte";
+import { SCOPE } from "./kinds";
 
 export function yaml(value: unknown): string {
   const isEmpty = value && typeof value === "object" && !Object.keys(value).length;
@@ -56,8 +57,6 @@ export function plain(version: Row | null): string {
   return yaml(JSON.parse(text));
 }
 
-const SCOPES = ["service", "route", "consumer", "consumer_group"];
-
 /** Whether decK can only identify an entity by its ID. */
 export function needsId(path: string, entity: Row): boolean {
   return ["services", "routes", "certificates"].includes(path) && !usableName(entity);
@@ -71,7 +70,7 @@ export function usableName({ name }: Row): string | undefined {
 /** An entity whose references are `{ name }` or `{ id }`, in the forms that decK expects. */
 export function forDeck(path: string, entity: Row): Row {
   const own = { ...entity };
-  const asText = { plugins: SCOPES, services: ["client_certificate"] }[path] ?? [];
+  const asText = { plugins: SCOPE, services: ["client_certificate"] }[path] ?? [];
   for (const field of asText) if (own[field]) own[field] = own[field].name ?? own[field].id;
   if (path === "certificates" && own.snis) own.snis = own.snis.map((name: string) => ({ name }));
   // decK requires what is a default here

@@ -3,7 +3,7 @@
   import { apiPath, get, type Row } from "../api.svelte";
   import { labelOf } from "../format";
   import { UUID } from "../credentials";
-  import { kindOf, kinds, noun, pageOf, type FormSubject } from "../kinds";
+  import { kindOf, kinds, noun, pageOf, SCOPE, type FormSubject } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import { entryOf } from "../parts/export";
   import Top from "../parts/Top.svelte";
@@ -35,8 +35,7 @@
 
   /** Foreign keys in the address, such as `?route=ID` or `?route=NAME`. */
   const preset: Row = Object.fromEntries(
-    ["service", "route", "consumer", "consumer_group"]
-      .filter((name) => !id && place.query[name])
+    SCOPE.filter((name) => !id && place.query[name])
       .map((name) => [name, place.query[name]])
       .map(([name, key]) => [name, UUID.test(key) ? { id: key } : { name: key }]),
   );

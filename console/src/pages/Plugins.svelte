@@ -1,12 +1,12 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
   import { nameOf } from "../format";
-  import { kindOf } from "../kinds";
+  import { kindOf, SCOPE } from "../kinds";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import List, { type Column } from "../parts/List.svelte";
   import SavedViews from "../parts/SavedViews.svelte";
-  import { SCOPE, unsupportedScope } from "../parts/scopes";
+  import { unsupportedScope } from "../parts/scopes";
   import Status from "../parts/Status.svelte";
   import Tabs from "../parts/Tabs.svelte";
   import Time from "../parts/Time.svelte";

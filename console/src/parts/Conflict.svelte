@@ -2,7 +2,7 @@
   import { allowed, get, request, type Row } from "../api.svelte";
   import { accepted, confirmed } from "../confirm.svelte";
   import { capitalized, labelOf, timeOfDay, utc } from "../format";
-  import { kindOf, noun } from "../kinds";
+  import { kindOf, noun, SCOPE } from "../kinds";
   import { gatewayTime } from "../clock.svelte";
   import { health } from "../live.svelte";
   import { needs } from "../roles";
@@ -15,7 +15,7 @@
   /** An entry of `/cluster/conflicts`, with a button for each way to resolve it. */
   let { conflict }: { conflict: Row } = $props();
 
-  const PARENTS = ["service", "route", "consumer", "consumer_group", "upstream"];
+  const PARENTS = [...SCOPE, "upstream"];
   /** How a reason refers to another entity. */
   const REFERENCE = /([\w/-]+)\/([\da-f-]{36})/;
   /** The entities that can't be written by their ID. */

@@ -2,7 +2,7 @@
   import { all, allowed, request, writes, type Row } from "../api.svelte";
   import { rejection } from "../bulk";
   import { CHANGED, gistOf } from "../confirm.svelte";
-  import { deletions, effectsOf, listed, reachOf } from "../effects";
+  import { deletions, effectsOf, nameList, reachOf } from "../effects";
   import { count, joined, labelOf } from "../format";
   import { noun } from "../kinds";
   import { mayRevert, needs, seesPart } from "../roles";
@@ -74,7 +74,7 @@
     if (!kind || !path.startsWith("/certificates/")) return "";
     const users = (await all(`/${kind}`)).filter((each) => each.client_certificate?.id === row.id);
     if (!users.length) return "";
-    const names = `${count(users.length, noun(kind))} (${listed(users.map(labelOf))})`;
+    const names = `${count(users.length, noun(kind))} (${nameList(users.map(labelOf))})`;
     return `This is the client certificate of ${names}. Remove it there first.`;
   }
 

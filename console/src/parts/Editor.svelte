@@ -8,7 +8,7 @@
   import { curl } from "../curl";
   import { count, nameOf } from "../format";
   import { newId } from "../credentials";
-  import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
+  import { keyOf, kindOf, pageOf, SCOPE, SHARED, type Kind } from "../kinds";
   import { pending } from "../pending.svelte";
   import { lookUp } from "../references";
   import { ownFields } from "../roles";
@@ -54,7 +54,7 @@
   import { named } from "./named";
   import OtherScopes from "./OtherScopes.svelte";
   import RouteHints from "./RouteHints.svelte";
-  import { SCOPE, unsupportedScope } from "./scopes";
+  import { unsupportedScope } from "./scopes";
   import Status from "./Status.svelte";
   import Verbatim from "./Verbatim.svelte";
 
@@ -474,8 +474,8 @@
       const { message } = error as Error;
       if (isGone)
         sayError(message === UNCONFIRMED ? message : `Your edits weren't saved: ${message}`);
-      else if (error instanceof ApiError && error.status === 412) await merge().catch(explain);
-      else await explain(rejection(error));
+      else if (error instanceof ApiError && error.status === 412) await merge().catch(showError);
+      else await showError(rejection(error));
     } finally {
       isSaving = false;
     }
@@ -508,7 +508,7 @@
     document.querySelector<HTMLElement>(".clashes")?.focus();
   }
 
-  async function explain(error: ApiError) {
+  async function showError(error: ApiError) {
     if (!isNew && error.status === 404) {
       const message = `Your edits weren't saved, as this ${kind.one} was deleted meanwhile.`;
       error = new ApiError(404, { message });

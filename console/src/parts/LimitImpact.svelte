@@ -2,10 +2,9 @@
   import { ApiError, post, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { count, nameOf, number, percent, seconds } from "../format";
-  import { pageOf } from "../kinds";
+  import { pageOf, SCOPE } from "../kinds";
   import { located } from "../schema";
   import Chart from "./Chart.svelte";
-  import { SCOPE } from "./scopes";
 
   /** What a limit would have rejected in the last hour, next to the one that is saved. */
   let { id, body }: { id?: string; body: Row } = $props();

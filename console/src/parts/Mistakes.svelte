@@ -1,6 +1,6 @@
 <script lang="ts">
   import { all, apiPath, connection, get, type Row } from "../api.svelte";
-  import { listed } from "../effects";
+  import { nameList } from "../effects";
   import { labelOf } from "../format";
   import type { Selected } from "../selection.svelte";
   import { lacksOptions, listedBy, mistakesOf } from "./mistakes";
@@ -42,7 +42,7 @@
 
   async function corsWarning(): Promise<string> {
     if (isCors) {
-      const names = listed((await routes()).filter(lacksOptions).map(labelOf));
+      const names = nameList((await routes()).filter(lacksOptions).map(labelOf));
       return names && addOptions(`the methods of ${names}`);
     }
     const hasCors = missesPreflights && (await plugins()).some(({ name }) => name === "cors");
@@ -71,7 +71,7 @@
       const empty = await Promise.all(
         groups.map((each) => isEmpty(each, config).catch(() => false)),
       );
-      if (isCurrent) emptyGroups = listed(groups.filter((_, at) => empty[at]));
+      if (isCurrent) emptyGroups = nameList(groups.filter((_, at) => empty[at]));
     }, PAUSE);
     return () => {
       isCurrent = false;

@@ -2,14 +2,14 @@
   import { allowed, all, get, request, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
   import { reachOf } from "../effects";
-  import { kindOf } from "../kinds";
+  import { kindOf, SCOPE } from "../kinds";
   import { pending } from "../pending.svelte";
   import { needs, none, seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
   import Empty from "./Empty.svelte";
   import Icon from "./Icon.svelte";
-  import { SCOPE, scopeOf } from "./scopes";
+  import { scopeOf } from "./scopes";
   import Waiting from "./Waiting.svelte";
 
   /** The plugins of an entity. For a route, those of all scopes, in the order in which they run. */

@@ -92,7 +92,7 @@
     return status === 409 && !!body.changes;
   }
 
-  function explain(failure: unknown) {
+  function showError(failure: unknown) {
     const { message, status, body } = failure as ApiError;
     // a refusal starts with the user's name
     problem = { message: status === 403 ? message : capitalized(message), hint: body?.hint };
@@ -165,7 +165,7 @@
       return !!dialog?.open;
     } catch (failure) {
       if (own !== turn) return false;
-      explain(failure);
+      showError(failure);
       // the obstacle may be another entity
       offersPart ||= [400, 403, 409, 413].includes((failure as ApiError).status);
       return false;
@@ -183,7 +183,7 @@
   const isRisky = $derived(effects.length > 0 || !!later);
 
   async function downloadEarlier() {
-    const file = await get(apiPath`/config?at=${restoreAt}`).catch(explain);
+    const file = await get(apiPath`/config?at=${restoreAt}`).catch(showError);
     if (file) download("earlier.yml", file.text);
   }
 
@@ -232,7 +232,7 @@
         hasChanged = await preview();
         return focus();
       }
-      explain(failure);
+      showError(failure);
       isReady = true;
     }
   }

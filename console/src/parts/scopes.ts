@@ -14,9 +14,6 @@ export function scopeOf(plugin: Row, id: string): string {
   return capitalized(names.join(", ")) || "Global";
 }
 
-/** The fields that say what a plugin applies to. */
-export const SCOPE = ["route", "service", "consumer", "consumer_group"];
-
 /** Says that plugins don't support a scope, and what to do instead. */
 export function unsupportedScope(plugins: string[], scope: string) {
   const usesCredentials = formKinds.some(

@@ -33,6 +33,14 @@ pub struct Escalation {
     causes: Range<u64>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EscalationKind {
+    /// Most requests now fail for another reason.
+    NewReason,
+    /// Clearly more requests are affected.
+    Rise,
+}
+
 /// What an alert said before its problem escalated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DisplacedCause {
@@ -119,24 +127,28 @@ pub fn update_cause(
     let (rule, since) = (alert.rule, alert.since);
     let mut steps = steps_with_requests(rule, series);
     // reasons come first, as their times are exact
-    let mut escalations = new_reasons.to_vec();
-    escalations.retain(|new| new.at > since && persists(rule, &steps, new.at));
-    let of_reasons = escalations.len();
+    let mut escalations = Vec::new();
+    for new in new_reasons {
+        if new.at > since && persists(rule, &steps, new.at) {
+            escalations.push((EscalationKind::NewReason, new.clone()));
+        }
+    }
     // the start of the problem must not look like a rise, nor an undone bad fix hide the next one
     for from in [since]
         .into_iter()
         .chain(undone.last().map(|last| last.end))
     {
         steps.retain(|(start, _)| *start >= from + DELAY);
-        escalations.extend((1..steps.len()).filter_map(|index| rise(rule, &steps, index)));
+        let rises = (1..steps.len()).filter_map(|index| rise(rule, &steps, index));
+        escalations.extend(rises.map(|rise| (EscalationKind::Rise, rise)));
     }
     // a change and its revert cancel out
     let is_canceled = |at: u64| undone.iter().any(|each| each.start == at || each.end == at);
-    for (index, Escalation { at, causes }) in escalations.into_iter().enumerate() {
+    for (kind, Escalation { at, causes }) in escalations {
         let oldest = since.max(at.saturating_sub(MAX_DISTANCE));
         // a change that explains a new reason may have had no effect until the old one was fixed
         let was_masked = |change: &SuspectChange| {
-            index < of_reasons
+            kind == EscalationKind::NewReason
                 && change.fits_reasons
                 && (since + 1..causes.start).contains(&change.at)
                 && !is_canceled(change.at)
