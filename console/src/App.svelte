@@ -3,7 +3,7 @@
   import { checkSession, connection, signOut, watchConnection, ApiError } from "./api.svelte";
   import { accepted } from "./confirm.svelte";
   import { capitalized, count, elapsed, number, timeOfDay } from "./format";
-  import { formAt, kindOf, kinds } from "./kinds";
+  import { formAt, formsOfPlugins, kindOf, kinds, type FormKind } from "./kinds";
   import { startClock } from "./clock.svelte";
   import {
     followEvents,
@@ -29,6 +29,7 @@
   import { pending } from "./pending.svelte";
   import { needsAllRows } from "./roles";
   import { isEdited, place, startRouter, to } from "./router.svelte";
+  import { availablePlugins } from "./schema";
   import { keepFresh, loadCounts, loadNode, node, sayError } from "./state.svelte";
 
   startRouter();
@@ -61,12 +62,14 @@
   const current = $derived.by(() => {
     if (first === "new" || first === "requests") return "services";
     if (first !== "create" && first !== "edit") return kindOf(first)?.section ?? first;
+    if (place.query.plugin) return "plugins";
     const parent = kinds.find((kind) => place.query[kind.path]);
     return (parent ?? kindOf(place.segments[1]))?.section;
   });
-  const form = $derived(
-    first === "create" || first === "edit" ? formAt(place.segments, place.query) : null,
-  );
+  const isForm = $derived(first === "create" || first === "edit");
+  /** Only loaded for an address that has none of the built-in forms. */
+  let pluginForms = $state.raw<FormKind[] | null>(null);
+  const form = $derived(isForm ? formAt(place.segments, place.query, pluginForms ?? []) : null);
   const isList = $derived(place.segments.length === 1);
   /** What is built anew when it changes. Tabs and the chosen change are parts of a page. */
   const page = $derived(
@@ -101,6 +104,9 @@
   keepFresh(async () => {
     if (isSignedIn) await loadHealth();
   }, 5);
+  const findingForm = keepFresh(async () => {
+    if (isSignedIn && isForm && !form) pluginForms = formsOfPlugins(await availablePlugins());
+  });
   $effect(() => (isSignedIn ? followEvents() : undefined));
   $effect(() => (isSignedIn ? watchConnection() : undefined));
   onMount(startClock);
@@ -328,6 +334,9 @@
             {:else if kindOf(first)}<pages.Entity kind={kindOf(first)!} />
             {:else if form}<pages.Create {form} />{/if}
           {:catch}{@render outdated()}{/await}
+        {:else if isForm && !pluginForms && !findingForm.error}<div class="region">
+            <p class="sk"></p>
+          </div>
         {:else}
           <div class="void">
             <h1>There is no such page</h1>

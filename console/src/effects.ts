@@ -329,7 +329,7 @@ function targetsAfter(targets: Row[], rows: Row[]): Row[] {
 }
 
 /** Says which upstreams are left with too few targets that get requests, or that answer them. */
-async function drained(rows: Row[]): Promise<string[]> {
+async function lostTargets(rows: Row[]): Promise<string[]> {
   const targets = rows.filter(({ entity }) => entity === "targets");
   const upstreams = Map.groupBy(targets, ({ before, after }) => (after ?? before).upstream.id);
   for (const { id, before, after } of rows.filter(({ entity }) => entity === "upstreams")) {
@@ -391,7 +391,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
     liftedRestrictions(tried),
     moreCredentials(tried),
     lostRequests(rows.filter((row: Row) => row.entity !== "routes" || !isMoved(row))),
-    drained(rows),
+    lostTargets(rows),
     brokenReferences(tried),
     dangling(tried),
     unbalanced(rows),

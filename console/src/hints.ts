@@ -1,4 +1,4 @@
-// Common mistakes in the hosts and paths of routes, and in health checks.
+// Hints next to the hosts and paths of routes, and next to health checks.
 
 import type { Row } from "./api.svelte";
 

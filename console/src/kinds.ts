@@ -57,11 +57,13 @@ export function kindOf(pathOrSchema: string): Kind | undefined {
 }
 
 /** A collection that has a form. */
-interface FormKind {
+export interface FormKind {
   path: string;
   schema: string;
   /** The collections that it can be below. */
   parents: string[];
+  /** The plugin on whose page it is listed. */
+  plugin?: string;
 }
 
 const PARENTS: Record<string, string[]> = {
@@ -69,7 +71,7 @@ const PARENTS: Record<string, string[]> = {
   plugins: ["services", "routes", "consumers", "consumer_groups"],
 };
 
-/** All that an address can open a form for. */
+/** What an address can open a form for, besides `formsOfPlugins`. */
 export const formKinds: FormKind[] = [
   ...kinds.map(({ path, schema }) => ({ path, schema, parents: PARENTS[path] ?? [] })),
   ...[
@@ -84,13 +86,23 @@ export const formKinds: FormKind[] = [
     ["mtls-auth", "mtls_auth_credentials", "consumers"],
     ["oauth2", "oauth2_credentials", "consumers"],
     // only the search leads to these
-    ["graphql-rate-limiting-advanced/costs", "graphql_ratelimiting_cost_decorations"],
     ["oauth2_tokens", "oauth2_tokens"],
     ["rbac/roles", "rbac_roles"],
     ["rbac/users", "rbac_users"],
     ["sessions", "sessions"],
   ].map(([path, schema, ...parents]) => ({ path, schema, parents })),
 ];
+
+/** The forms for the entities of the available plugins, which can be a user's own. */
+export function formsOfPlugins(available: Row[]): FormKind[] {
+  return available.flatMap(({ name: plugin, entities = [] }) =>
+    entities.map(({ name: schema, path, consumer_path }: Row) =>
+      consumer_path
+        ? { path: consumer_path, schema, parents: ["consumers"] }
+        : { path, schema, parents: [], plugin },
+    ),
+  );
+}
 
 /** What a form creates or edits. */
 export interface FormSubject extends Omit<FormKind, "parents"> {
@@ -101,17 +113,18 @@ export interface FormSubject extends Omit<FormKind, "parents"> {
 export function formAt(
   [action, path, last, ...rest]: string[],
   query: Record<string, string>,
+  ofPlugins: FormKind[],
 ): FormSubject | null {
-  const form = formKinds.find((each) => each.path === path);
+  const form = [...formKinds, ...ofPlugins].find((each) => each.path === path);
   const parent = kinds.find((kind) => query[kind.path]);
   if (!form || rest.length) return null;
   const hasPage = !!kindOf(path);
   const fitsParent = parent
     ? form.parents.includes(parent.path) && isPathSegment(query[parent.path])
-    : hasPage || (action === "edit" && !form.parents.length);
+    : hasPage || !!form.plugin || (action === "edit" && !form.parents.length);
   const fitsLast =
     action === "edit" ? !hasPage && UUID.test(last ?? "") : !last || path === "plugins";
-  return fitsParent && fitsLast ? { path: form.path, schema: form.schema, parent } : null;
+  return fitsParent && fitsLast ? { ...form, parent } : null;
 }
 
 /** Edits of these can be shared as a link. Others have keys, which must not be in addresses. */
@@ -131,6 +144,7 @@ export function pageOf(pathOrSchema: string, row: Row): string {
 /** What rows without a page of their own are called. */
 const NOUNS: Record<string, string> = {
   acls: "ACL group",
+  graphql_ratelimiting_cost_decorations: "GraphQL cost",
   snis: "SNI",
   keyauth_credentials: "API key",
   keyauth_enc_credentials: "API key",

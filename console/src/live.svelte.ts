@@ -52,6 +52,8 @@ class Health {
   cutOffFrom = $state("");
   /** When this was so, in seconds since the Unix epoch. */
   at = $state(0);
+  /** When the problems were requested. They can be that old. */
+  askedAt = $state(0);
   /** Figures next to the alerts load again when this changes, so that they agree. */
   problemCount = $derived(this.problems.length);
 }
@@ -81,6 +83,7 @@ async function loadAlerts(): Promise<Row> {
 
 export async function loadHealth(): Promise<void> {
   const isClustered = node.info?.configuration.cluster === true;
+  const askedAt = gatewayTime();
   const [alerts, status, cluster] = await Promise.all([
     loadAlerts(),
     allowed(poll("/status"), {}),
@@ -112,7 +115,9 @@ export async function loadHealth(): Promise<void> {
   // a new list draws all charts again
   if (JSON.stringify(found) !== JSON.stringify(health.problems)) health.problems = found;
   // without the alerts, nobody knows that all is well
-  if (alerts.data) health.at = clock.now = gatewayTime();
+  if (!alerts.data) return;
+  health.at = clock.now = gatewayTime();
+  health.askedAt = askedAt;
 }
 
 function ofAlert(alert: Row): Problem {

@@ -45,7 +45,7 @@ export function uncovered({ names, subject }: Row, snis: string[]): string[] {
   return snis.filter((sni) => !covers(names.length ? names : [subject], sni));
 }
 
-/** For an SNI such as `*` or `shop.*`, any name that it matches is enough. */
+/** For an SNI such as `*` or `shop.*`, any name that it matches is enough, as in `pem.rs`. */
 function covers(names: string[], sni: string): boolean {
   const wanted = [sni, sni.replace(/^[^.]+/, "*")].map((each) => each.toLowerCase());
   const fits = (name: string) =>

@@ -87,10 +87,14 @@ export interface Parent {
 
 /** A file for `deck gateway apply`, with the entities where decK expects them. */
 export function deck(
-  kind: { path: string; schema: string },
+  kind: { path: string; schema: string; isCustom?: boolean },
   entities: Row[],
   parent?: Parent,
 ): string {
+  if (kind.isCustom) {
+    const custom = entities.map((fields) => ({ type: kind.schema, fields }));
+    return deckFile({ _format_version: "3.0", custom_entities: custom });
+  }
   const own = { [kind.schema]: entities.map((entity) => forDeck(kind.path, entity)) };
   const content = parent ? { [parent.path]: [{ ...parent.entry, ...own }] } : own;
   return deckFile({ _format_version: "3.0", ...content });

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before } from "node:test";
-import { certificate, close, launch, open, settle, start, test } from "./support.js";
+import { certificate, close, launch, open, problems, settle, start, test } from "./support.js";
 
 let browser;
 let node;
@@ -228,5 +228,83 @@ test("an expression's syntax error is shown at its field", async (t) => {
   await page.getByRole("button", { name: "Save changes" }).click();
   await page.getByText("Line 1, column 16: expected binary_operator").waitFor();
   assert.equal(await field.getAttribute("aria-invalid"), "true");
+  await close(page);
+});
+
+test("a plugin's page lists its entities, and has forms for them", async () => {
+  for (const name of ["graph", "other-graph"]) {
+    await node.add("/services", { name, url: "http://graph.test" });
+  }
+  await node.add("/services/other-graph/degraphql/routes", { uri: "/foreign", query: "{a}" });
+  const page = await open(browser, node, "/create/plugins/degraphql?service=graph");
+  await page.getByText("add degraphql routes on the plugin's page").waitFor();
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.getByRole("link", { name: "Add degraphql route" }).click();
+  await page.getByRole("textbox", { name: /^uri/i }).fill("/me");
+  await page.getByRole("textbox", { name: /^Query/ }).fill("{me}");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByRole("button", { name: "Copy for decK" }).click();
+  const file = await page.evaluate(() => navigator.clipboard.readText());
+  assert.match(file, /custom_entities:\s+- type: degraphql_routes\s+fields:.*name: graph/s);
+  await page.getByRole("button", { name: "Add degraphql route" }).click();
+  const list = page.getByRole("region", { name: "Degraphql routes" });
+  await list.getByRole("cell", { name: "/me", exact: true }).waitFor();
+  assert.equal(await list.getByText("/foreign").count(), 0);
+  assert.deepEqual(await problems(page), []);
+  await list.getByRole("link", { name: "Edit" }).click();
+  await page.getByRole("textbox", { name: /^uri/i }).fill("/you");
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await list.getByRole("cell", { name: "/you", exact: true }).waitFor();
+  const [route] = (await node.get("/services/graph/degraphql/routes")).data;
+  assert.deepEqual([route.uri, route.query], ["/you", "{me}"]);
+  await list.getByRole("button", { name: "Delete" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
+  await list.getByText("No degraphql routes yet").waitFor();
+  await close(page);
+});
+
+test("the entities of all plugins have a form", async () => {
+  await node.add("/consumers", { username: "holder" });
+  const { data } = await node.get("/plugins/enabled?details=1");
+  const entities = data.flatMap((plugin) => plugin.entities);
+  assert.ok(entities.length > 10);
+  const page = await open(browser, node, "/");
+  for (const { path, consumer_path } of entities) {
+    const query = consumer_path ? "?consumers=holder" : "";
+    await page.goto(`${node.console}/create/${encodeURIComponent(consumer_path ?? path)}${query}`);
+    await page.getByRole("button", { name: "Copy for decK" }).waitFor();
+  }
+  await close(page);
+});
+
+test("pasted YAML keeps the scope of its form, and may name its parent", async () => {
+  await node.add("/services", { name: "scope", url: "http://scope.test" });
+  const page = await open(browser, node, "/create/plugins/cors?service=scope");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByRole("button", { name: "YAML" }).click();
+  const text = "name: cors\nconfig: {origins: [https://a.test/]}";
+  await page.evaluate((own) => navigator.clipboard.writeText(own), text);
+  await page.getByLabel("The plugin as YAML").press("ControlOrMeta+a");
+  await page.keyboard.press("ControlOrMeta+v");
+  await page.getByText("Remove the final slash").waitFor();
+  await page.getByRole("button", { name: "Add plugin" }).click();
+  await page.waitForURL(/services\/scope$/);
+  assert.equal((await node.get("/services/scope/plugins")).data[0].name, "cors");
+
+  await page.goto(`${node.console}/create/routes?services=scope`);
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.getByLabel("The route as YAML").fill("paths: [/scope]\nservice: graph");
+  await page.getByText("This form is for another service").waitFor();
+  await page.getByLabel("The route as YAML").fill("paths: [/scope]\nservice: {name: scope}");
+  await page.getByRole("button", { name: "Create route" }).click();
+  await page.waitForURL(/services\/scope$/);
+  assert.deepEqual((await node.get("/services/scope/routes")).data[0].paths, ["/scope"]);
+  await close(page);
+});
+
+test("New service says at once that a port is too large", async () => {
+  const page = await open(browser, node, "/new");
+  await page.getByRole("textbox", { name: "Service URL" }).fill("http://localhost:211000");
+  await page.getByText("The port must be a number up to 65535").waitFor();
   await close(page);
 });

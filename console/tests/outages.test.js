@@ -137,3 +137,34 @@ test("a proxy's size limit isn't an outage", async () => {
   await page.getByText("A proxy rejected the request as too large").waitFor();
   await close(page);
 });
+
+test("a revert that was blocked can be checked again", async () => {
+  await node.add("/consumers", { username: "blocked" });
+  const { data } = await node.get("/changes?size=1");
+  const page = await open(browser, node, `/changes/${data[0].id}`);
+  const response = { status: 409, headers: { "X-Troop-Console": "1" }, json: { message: "later" } };
+  await page.route("**/revert?*", (route) => route.fulfill(response), { times: 1 });
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByRole("button", { name: "Check again" }).click();
+  await page.getByRole("dialog").getByText("This deletes").waitFor();
+  await close(page);
+});
+
+test("a table that is exported during an outage has a warning in its name", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  await own.add("/routes", { name: "exported", paths: ["/exported"] });
+  const page = await open(browser, own, "/services");
+  await page.getByText("/exported").first().waitFor();
+  await settle(page);
+  const exportedName = async () => {
+    const saved = page.waitForEvent("download");
+    await page.getByRole("button", { name: /CSV/ }).click();
+    return (await saved).suggestedFilename();
+  };
+  assert.equal(await exportedName(), "routes.csv");
+  own.kill();
+  await page.getByText("doesn't respond").first().waitFor();
+  assert.equal(await exportedName(), "routes-may-be-outdated.csv");
+  await close(page);
+});

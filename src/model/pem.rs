@@ -177,15 +177,22 @@ pub struct CertificateSummary {
 }
 
 impl CertificateSummary {
-    /// Whether it is for this host name.
+    /// Whether it is for this host name. For an SNI such as `*` or `shop.*`, any name that it
+    /// matches is enough. `covers` in `console/src/validity.ts` has the same rule.
     pub fn covers(&self, host: &str) -> bool {
-        let domain = host.split_once('.').map_or("", |(_, domain)| domain);
         let subject = self.names.is_empty().then_some(&self.subject);
-        let mut names = self.names.iter().chain(subject);
-        names.any(|name| match name.strip_prefix("*.") {
-            Some(rest) => rest.eq_ignore_ascii_case(domain),
-            None => name.eq_ignore_ascii_case(host),
-        })
+        let mut names = self.names.iter().chain(subject).map(String::as_str);
+        let matches = |name: &str| {
+            let (own, wanted) = (name.split('.'), host.split('.'));
+            let last = wanted.clone().count() - 1;
+            own.clone().count() == last + 1
+                && own.zip(wanted).enumerate().all(|(at, (own, wanted))| {
+                    own.eq_ignore_ascii_case(wanted)
+                        || at == 0 && last > 0 && own == "*"
+                        || at == last && wanted == "*"
+                })
+        };
+        host == "*" || names.any(matches)
     }
 }
 

@@ -68,6 +68,24 @@ fn details_say_which_plugins_restrict_access() {
 }
 
 #[test]
+fn details_list_the_entities_that_users_create_for_a_plugin() {
+    let node = InMemoryNode::start();
+    let entities = |name: &str| {
+        let path = format!("/schemas/plugins/{name}?details=1");
+        node.admin.get(&path).expect(200)["entities"].take()
+    };
+    assert_eq!(
+        entities("key-auth"),
+        json!([{"name": "keyauth_credentials", "path": "key-auths", "consumer_path": "key-auth"}])
+    );
+    assert_eq!(
+        entities("degraphql"),
+        json!([{"name": "degraphql_routes", "path": "degraphql_routes", "consumer_path": null}])
+    );
+    assert_eq!(entities("session"), json!([]));
+}
+
+#[test]
 fn schemas_have_no_details_by_default() {
     let node = InMemoryNode::start();
     let schema = node.admin.get("/schemas/plugins/rate-limiting").expect(200);

@@ -2,7 +2,6 @@
   import { untrack } from "svelte";
   import { all, allowed, apiPath, get, oneAtATime, type ApiError, type Row } from "../api.svelte";
   import { gatewayTime } from "../clock.svelte";
-  import { csv, download } from "../document";
   import { capitalized, count, dayOf, labelOf, number, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
   import { causedBy, health } from "../live.svelte";
@@ -13,6 +12,7 @@
   import Filter from "../parts/Filter.svelte";
   import Icon from "../parts/Icon.svelte";
   import Impact from "../parts/Impact.svelte";
+  import { downloadTable } from "../parts/export";
   import PastConfig from "../parts/PastConfig.svelte";
   import Revert from "../parts/Revert.svelte";
   import Status from "../parts/Status.svelte";
@@ -255,7 +255,7 @@
     const rows = loaded
       .filter(has)
       .map((each) => [utc(each.at), summary(each), author(each), each.id]);
-    download("changes.csv", csv(["Time", "Change", "By", "ID"], rows));
+    downloadTable("changes", ["Time", "Change", "By", "ID"], rows);
   }
 
   let past: ReturnType<typeof PastConfig>;

@@ -1,7 +1,6 @@
 <script lang="ts">
   import { MediaQuery } from "svelte/reactivity";
   import { all, allowed, get, type Row } from "../api.svelte";
-  import { csv, download } from "../document";
   import {
     count,
     date,
@@ -20,7 +19,7 @@
   import { kinds, pageOf, type Kind } from "../kinds";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
-  import { EXPORTED, exportSelected } from "../parts/export";
+  import { downloadTable, EXPORTED, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import NodeProblems from "../parts/NodeProblems.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -211,7 +210,7 @@
     try {
       const rows = own ?? (await all(`/${kind.path}?${search(firstSort)}${query}${filter}`));
       const lines = rows.map((row) => [...columns.map(({ text }) => text(row)), row.id]);
-      download(`${kind.path}.csv`, csv([...columns.map(({ title }) => title), "ID"], lines));
+      downloadTable(kind.path, [...columns.map(({ title }) => title), "ID"], lines);
     } catch (failure) {
       sayError(failure);
     }

@@ -1,14 +1,14 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { apiPath, get, type Row } from "../api.svelte";
-  import { labelOf } from "../format";
+  import { joined, labelOf } from "../format";
   import { UUID } from "../credentials";
-  import { kindOf, kinds, noun, pageOf, SCOPE, type FormSubject } from "../kinds";
+  import { formsOfPlugins, kindOf, kinds, noun, pageOf, SCOPE, type FormSubject } from "../kinds";
   import Editor from "../parts/Editor.svelte";
   import { entryOf } from "../parts/export";
   import Top from "../parts/Top.svelte";
   import { go, place, to } from "../router.svelte";
-  import { schemaOf } from "../schema";
+  import { availablePlugins, schemaOf } from "../schema";
   import { counted, selection } from "../selection.svelte";
   import { keepFresh, nameBy, saySaved } from "../state.svelte";
   import type { Parent } from "../yaml";
@@ -17,7 +17,7 @@
    * Creates an entity: `/create/routes?service=ID`, `/create/plugins/cors`, or below a parent,
    * `/create/key-auth?consumers=anna`. Edits those without a page of their own:
    * `/edit/key-auth/ID?consumers=anna`. Adds a plugin to all selected rows:
-   * `/create/plugins/cors?for=selection`.
+   * `/create/plugins/cors?for=selection`. With `?plugin=ID`, it returns to that plugin's page.
    */
   let { form }: { form: FormSubject } = $props();
 
@@ -41,13 +41,22 @@
   );
   const scope = kinds.find((other) => preset[other.schema.replace(/s$/, "")]);
   const scopeId = scope ? place.query[scope.schema.replace(/s$/, "")] : "";
-  const back = isBulk
-    ? to(kindOf(targets[0]?.path ?? "")?.section ?? "services")
-    : parent && owner
-      ? to(parent.path, owner)
-      : scope
-        ? to(scope.path, scopeId)
-        : to(kind?.path ?? "");
+  const origin = UUID.test(place.query.plugin ?? "") ? place.query.plugin : "";
+  const back = previousPage();
+
+  function previousPage(): string {
+    if (isBulk) return to(kindOf(targets[0]?.path ?? "")?.section ?? "services");
+    if (origin) return to("plugins", origin);
+    if (parent && owner) return to(parent.path, owner);
+    return scope ? to(scope.path, scopeId) : to(kind?.path ?? "");
+  }
+
+  function previousTitle(): string {
+    if (origin) return nameBy("plugins", origin, "name") || "Plugin";
+    if (scope) return nameBy(scope.path, scopeId, scope.key) || scope.one;
+    return kind?.many ?? "Overview";
+  }
+
   const above = parent && owner ? apiPath`/${parent.path}/${owner}` : "";
   const collection = `${above}/${path}`;
 
@@ -57,14 +66,7 @@
           [parent.many, to(parent.path)],
           [owner, back],
         ]
-      : [
-          [
-            scope
-              ? nameBy(scope.path, scopeId, scope.key) || scope.one
-              : (kind?.many ?? "Overview"),
-            back,
-          ],
-        ],
+      : [[previousTitle(), back]],
   );
 
   let declared = $state.raw<Parent | undefined>(
@@ -76,9 +78,16 @@
     declared = { path: parent.path, id: row.id, entry: entryOf(parent.path, fields, row) };
   });
 
+  /** What a new plugin gets on its own page, such as `degraphql route`. */
+  let later: string[] = $state.raw([]);
+  keepFresh(async () => {
+    const forms = plugin ? formsOfPlugins(await availablePlugins()) : [];
+    later = forms.filter((each) => each.plugin === plugin).map((each) => noun(each.schema));
+  });
+
   function done(row: Row, response: Response) {
     // users of the Admin API and the like have no page
-    const hasPage = kind && !parent && !scope && !isBulk;
+    const hasPage = kind && !isBulk && (later.length || (!parent && !scope));
     go(hasPage ? pageOf(path, row) : back);
     const added = isBulk ? `Added ${one} to ${targetText}` : `Added ${one}`;
     const text = verb === "New" ? `Created ${one} ${labelOf(row)}` : added;
@@ -89,6 +98,11 @@
 
 <Top title="{verb} {one}" path={crumbs} />
 <div class="pad title"><h1>{verb} {one}{targetText && ` to ${targetText}`}</h1></div>
+{#if later.length}
+  <p class="note gap-x">
+    Afterwards, add {joined(later.map((each) => `${each}s`))} on the plugin's page.
+  </p>
+{/if}
 {#if isBulk && !targets.length}
   <div class="void">
     <p class="mid">Nothing is selected any more. Select rows in a list first.</p>
@@ -96,7 +110,7 @@
   </div>
 {:else}
   <Editor
-    kind={{ path, schema, one: plugin ? "plugin" : one }}
+    kind={{ path, schema, one: plugin ? "plugin" : one, isCustom: !!form.plugin }}
     path={id ? collection + apiPath`/${id}` : collection}
     isNew={!id}
     {plugin}

@@ -2,7 +2,8 @@
   import { apiPath, get, request, type ApiError, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
   import { labelOf, targetHealth, timeOfDay } from "../format";
-  import { keyOf, kindOf, pageOf, SHARED, type Kind } from "../kinds";
+  import { formsOfPlugins, keyOf, kindOf, pageOf, SHARED } from "../kinds";
+  import type { FormKind, Kind } from "../kinds";
   import { isFailing, problemOf } from "../live.svelte";
   import Access from "../parts/Access.svelte";
   import Activity from "../parts/Activity.svelte";
@@ -20,6 +21,7 @@
   import Incomplete from "../parts/Incomplete.svelte";
   import Keys from "../parts/Keys.svelte";
   import Members from "../parts/Members.svelte";
+  import PluginEntities from "../parts/PluginEntities.svelte";
   import PluginTable from "../parts/PluginTable.svelte";
   import Range from "../parts/Range.svelte";
   import Replace from "../parts/Replace.svelte";
@@ -32,6 +34,7 @@
   import { pending } from "../pending.svelte";
   import { needs, needsAllRows, restriction } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
+  import { availablePlugins } from "../schema";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
 
   /** An entity with everything that belongs to it, or its form. */
@@ -83,6 +86,11 @@
   $effect(() => {
     if (!row || isEdited || [row.id, keyOf(kind.path, row)].includes(key)) return;
     replace(withQuery({}, [pageOf(kind.path, row), action].filter(Boolean).join("/")));
+  });
+
+  let pluginForms: FormKind[] = $state.raw([]);
+  keepFresh(async () => {
+    if (isPlugin) pluginForms = formsOfPlugins(await availablePlugins());
   });
 
   const scopes = $derived(Object.entries(SCOPES).filter(([, field]) => isPlugin && row?.[field]));
@@ -208,6 +216,9 @@
   {/if}
   {#if kind.path === "routes"}<Unserved route={row} />{/if}
   {#if hasTabs}<EntityTabs path={kind.path} {row} />{/if}
+  {#each pluginForms.filter(({ plugin }) => plugin === row!.name) as form (form.path)}
+    <PluginEntities plugin={row} {form} />
+  {/each}
   {#if isEdited}
     <Editor
       {kind}

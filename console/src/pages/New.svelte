@@ -97,6 +97,8 @@
   const fullUrl = $derived(/^\s*(\w+:\/\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
   const parsed = $derived(URL.canParse(fullUrl) ? new URL(fullUrl) : null);
   const hasUrl = $derived(!!parsed);
+  /** Such a URL can't be parsed, so the gateway isn't asked about it. */
+  const hasLargePort = $derived(!parsed && Number(fullUrl.match(/:(\d+)(\/|$)/)?.[1]) > 65_535);
   /** The gateway stores services with `grpc` or `tcp`, but only speaks HTTP to them. */
   const isUnsupported = $derived(!!parsed && !/^https?:$/.test(parsed.protocol));
   const suggested = $derived(
@@ -439,6 +441,7 @@
     ...failure?.errors,
     ...(urlProblem && { url: urlProblem }),
     ...(isUnsupported && { url: URL_ERRORS.protocol }),
+    ...(hasLargePort && { url: URL_ERRORS.port }),
     ...(hostProblem && { host: hostProblem }),
     ...(limitProblem && { limit: limitProblem }),
   });

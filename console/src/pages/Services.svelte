@@ -5,7 +5,7 @@
   import { all, allowed, connection, get, post, type Row } from "../api.svelte";
   import { gatewayTime } from "../clock.svelte";
   import { isUrl } from "../credentials";
-  import { csv, download } from "../document";
+  import { download } from "../document";
   import {
     capitalized,
     count,
@@ -24,7 +24,7 @@
   import { pageOf } from "../kinds";
   import { health, problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
-  import { exported, exportSelected } from "../parts/export";
+  import { downloadTable, exported, exportSelected } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import Gap from "../parts/Gap.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -321,7 +321,7 @@
       route.id,
     ]);
     const others = ["Plugins", "Tags", "Changed", "Last used", "Requests/s", "Failed", "p95 (ms)"];
-    download("routes.csv", csv([...headings, ...others, "Other conditions", "ID"], rows));
+    downloadTable("routes", [...headings, ...others, "Other conditions", "ID"], rows);
   }
 
   function figures(load?: Series): unknown[] {

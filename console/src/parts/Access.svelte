@@ -1,11 +1,11 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
-  import { csv, download } from "../document";
   import { capitalized, count, labelOf, nameOf, number } from "../format";
   import { pageOf } from "../kinds";
   import { hides } from "../roles";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
+  import { downloadTable } from "./export";
 
   /** The routes that a consumer can call, and how often. */
   let { consumer, isNarrow = false }: { consumer: Row; isNarrow?: boolean } = $props();
@@ -51,10 +51,8 @@
       limit,
       assumption,
     ]);
-    download(
-      `access-${nameOf(consumer)}.csv`,
-      csv(["Route", "Result", "Access", "Rate limit", "Assumption"], rows),
-    );
+    const headings = ["Route", "Result", "Access", "Rate limit", "Assumption"];
+    downloadTable(`access-${nameOf(consumer)}`, headings, rows);
   }
 </script>
 

@@ -30,14 +30,13 @@
     schemaOf,
     setAt,
     unknown,
-    unmasked,
     valueAt,
     withoutSolved,
     type Field,
   } from "../schema";
   import { repeatsPairs } from "../secrets";
   import type { Selected } from "../selection.svelte";
-  import { expandOldNames, expandUrl, partsOfUrl, shaped } from "../shorthands";
+  import { expandUrl, partsOfUrl } from "../shorthands";
   import { isDbless, keepFresh, node, say, sayError, saySaved } from "../state.svelte";
   import { deck, needsId, parse, PASSWORD, yaml, type Parent } from "../yaml";
   import { lostChain } from "./chain";
@@ -56,11 +55,13 @@
   import RouteHints from "./RouteHints.svelte";
   import { unsupportedScope } from "./scopes";
   import Status from "./Status.svelte";
+  import { documentOf, UnknownFields } from "./typed";
   import Verbatim from "./Verbatim.svelte";
 
   /** Creates or edits an entity: as a form made from its schema, as YAML or as JSON. */
   interface Props {
-    kind: Pick<Kind, "path" | "schema" | "one">;
+    /** `isCustom` is for entities of plugins that decK has in `custom_entities`. */
+    kind: Pick<Kind, "path" | "schema" | "one"> & { isCustom?: boolean };
     /** Where the entity is, or for a new one, its collection. */
     path: string;
     isNew?: boolean;
@@ -91,8 +92,6 @@
   }: Props = $props();
 
   const EDIT = "#edit=";
-  /** The entities that a file can have within another one. */
-  const NESTED = /^(routes|plugins|targets|acls|groups|keys|jwt_secrets|\w+_credentials)$/;
 
   let fields: Field[] = $state.raw([]);
   let before: Row = $state.raw({});
@@ -346,15 +345,6 @@
     }
   }
 
-  /** Reads `service: pay` as a reference. Other names than those shown are looked up on saving. */
-  function expandReferences(value: Row) {
-    for (const { name, type } of fields) {
-      if (type !== "foreign" || !["string", "number"].includes(typeof value[name])) continue;
-      const id = shownIds.get(`${name} ${value[name]}`);
-      value[name] = id ? { id } : { name: String(value[name]) };
-    }
-  }
-
   /** Spreads a URL that was meant for Host over its fields, and returns whether it is one. */
   function splitUrl(url: unknown): boolean {
     const parts = isService && !only && format === "form" && partsOfUrl(url);
@@ -367,7 +357,7 @@
     if (isHost && splitUrl(event.clipboardData?.getData("text"))) event.preventDefault();
   }
 
-  function readText() {
+  function readText(isPasted = false) {
     unknownField = undefined;
     try {
       const value = parse(text, format === "json" ? "json" : "yaml", kind.schema);
@@ -376,23 +366,17 @@
       if (fixedName && value.name) throw new Error(`This form is for ${fixedName}`);
       void adaptToVault(value.name ?? null);
       if (isService) expandUrl(value);
-      expandOldNames(fields, value);
-      expandReferences(value);
-      const names = unknown(fields, value);
-      const nested = names.filter((name) => NESTED.test(name)).join(", ");
-      if (nested) {
-        throw new Error(`Create ${nested} separately, or load the file with troop config sync`);
-      }
-      const scope = choosesScope && names.find((name) => SCOPE.includes(name) && value[name]);
-      if (scope) throw new Error(unsupportedScope([plugin!], scope).message);
-      unknownField = names[0];
-      if (names.length) throw new Error(`Unknown fields: ${names.join(", ")}`);
-      const read = unmasked(fields, value, before);
-      for (const field of fields) read[field.name] = shaped(field, read[field.name], field.name);
-      doc = complete(fields, read);
+      // entries that are nested in a file don't name what they apply to
+      const kept = isPasted && plugin ? SCOPE.filter((name) => doc[name]) : [];
+      const keepsScope = kept.length > 0 && !SCOPE.some((name) => name in value);
+      if (keepsScope) for (const name of kept) value[name] = $state.snapshot(doc[name]);
+      const scopedPlugin = choosesScope ? plugin : undefined;
+      doc = documentOf(value, { fields, before, shownIds, parent, scopedPlugin });
+      if (keepsScope) show(format);
       textError = "";
     } catch (error) {
       textError = (error as Error).message;
+      if (error instanceof UnknownFields) [unknownField] = error.names;
     }
   }
 
@@ -724,7 +708,8 @@
           aria-invalid={!!textError}
           data-unreadable={textError || undefined}
           bind:value={text}
-          oninput={readText}></textarea>
+          oninput={(event) =>
+            readText((event as Partial<InputEvent>).inputType === "insertFromPaste")}></textarea>
         {#if textError}<p class="err" role="alert">{textError}</p>{/if}
         {#if unknownField}<FieldHint
             schema={kind.schema}

@@ -38,6 +38,8 @@
   const CHART_HEIGHT = 84;
   /** After how many seconds without failures a revert seems to have helped. */
   const QUIET = 5;
+  /** How long a revert can take to be in effect on this node, in seconds. */
+  const REVERT_TIME = 3;
   /** For each rule, what its requests are called in `/series`, in `/requests` and in a sentence. */
   const MEASURES: Record<string, { name: string; outcome?: string; done?: string }> = {
     failures: { name: "failed", outcome: "failed", done: "failed" },
@@ -49,8 +51,10 @@
   const change = $derived(problem.change);
   const measure = $derived(problem.kind === "routes" ? MEASURES[problem.rule] : undefined);
   const reverted = $derived(revertOf(marks, change));
-  /** Alerts from before the revert can't tell. */
-  const isBack = $derived(!reverted && (lastRevertOf(marks, change)?.at ?? Infinity) < health.at);
+  /** Alerts from before the revert took effect can't tell. */
+  const isBack = $derived(
+    !reverted && (lastRevertOf(marks, change)?.at ?? Infinity) + REVERT_TIME < health.askedAt,
+  );
 
   /** Why most of the recent requests have failed, or were canceled or rejected. */
   let reason = $state("");

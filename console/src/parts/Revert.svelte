@@ -240,7 +240,7 @@
 
 <button
   type="button"
-  class={summary ? "link" : "btn solid"}
+  class={summary ? "link" : ["btn", { solid: !writes.divert }]}
   aria-label={summary && `Revert ${summary}`}
   onclick={open}
   {@attach blocked(writes.divert ? FROM_FILE : restriction("create", "/changes/*/revert"))}
@@ -316,6 +316,13 @@
     <div class="note warn" role="alert">
       <p class="m">{problem.message}</p>
       {#if problem.hint}<p class="mid">{capitalized(problem.hint)}</p>{/if}
+      {#if !isReady && !restoreAt}
+        <p>
+          <button type="button" class="link" onclick={() => preview().then(focus)}>
+            Check again
+          </button>
+        </p>
+      {/if}
     </div>
   {/if}
   <p class="row buttons">

@@ -2,7 +2,7 @@
   import { connection, get, oneAtATime, type Row } from "../api.svelte";
   import { capitalized, nameOf } from "../format";
   import { handedOver, identify, isCurl, isUrl, shareable } from "../credentials";
-  import { formKinds, kindOf, kinds, noun, pageOf } from "../kinds";
+  import { formKinds, formsOfPlugins, kindOf, kinds, noun, pageOf } from "../kinds";
   import { problemOf } from "../live.svelte";
   import { mayFindKeys, seesPart } from "../roles";
   import { go, to } from "../router.svelte";
@@ -204,14 +204,17 @@
       };
     }
     const owner = parent && kindOf(parent.entity)!;
-    const form = formKinds.find(({ schema }) => schema === row.entity);
+    const form = [...formKinds, ...formsOfPlugins(available)].find(
+      ({ schema }) => schema === row.entity,
+    );
     return {
       group: capitalized(`${noun(row.entity)}s`),
       name: row.name ?? text ?? nameOf(row),
       text: parent ? `of ${nameOf(parent)}` : text,
-      address: parent
-        ? pageOf(parent.entity, { id: parent.id })
-        : to("edit", form?.path ?? row.entity, row.id),
+      address:
+        parent && !form?.plugin
+          ? pageOf(parent.entity, { id: parent.id })
+          : to("edit", form?.path ?? row.entity, row.id),
       icon: ICONS[owner?.section ?? ""] ?? "search",
     };
   }

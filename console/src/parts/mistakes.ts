@@ -78,6 +78,12 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       String(algorithm).startsWith("HS") &&
       `${algorithm} ignores the public key. Choose the algorithm of your tokens, such as RS256.`,
   ],
+  cors: ({ config }) =>
+    items(config?.origins).map(
+      (origin) =>
+        /[^:/]\/+$/.test(String(origin)) &&
+        `No browser sends the origin ${origin}. Remove the final slash.`,
+    ),
   "ip-restriction": ({ config }) => listedBy(config).map(wideRange),
   jwt: ({ config }) => [
     !items(config?.claims_to_verify).includes("exp") &&

@@ -96,10 +96,15 @@ impl EndpointRule {
         Some(1 + names)
     }
 
-    /// Whether the rule is about something below this path.
+    /// Whether the rule is about a row of the collection at this path, or something below it.
     fn is_below(&self, path: &str) -> bool {
-        let segments = self.segments.iter().flatten().map(String::as_str);
-        segments.take(path.split('/').count()).eq(path.split('/'))
+        let mut segments = self.segments.iter().flatten().map(String::as_str);
+        let collection = segments.by_ref().take(path.split('/').count());
+        collection.eq(path.split('/'))
+            && !matches!(
+                (path, segments.next()),
+                ("plugins", Some("enabled" | "schema" | "dry-run"))
+            )
     }
 }
 

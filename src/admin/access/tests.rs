@@ -60,6 +60,19 @@ fn permits(permissions: &AdminPermissions, method: Method, at: &str) -> bool {
 const ALL: &[&str] = &["read", "create", "update", "delete"];
 
 #[test]
+fn fixed_paths_below_plugins_reveal_no_plugins() {
+    for (endpoint, is_hidden) in [
+        ("/plugins/enabled", true),
+        ("/plugins/dry-run", true),
+        ("/plugins/schema/*", true),
+        ("/plugins/mine", false),
+    ] {
+        let hidden = custom(&[(endpoint, ALL, false)]).hidden();
+        assert_eq!(hidden.contains("plugins"), is_hidden, "{endpoint}");
+    }
+}
+
+#[test]
 fn a_wildcard_stands_for_one_segment() {
     let role = custom(&[("/services/*", &["read"], false)]);
     assert!(permits(&role, Method::GET, "/services/a"));

@@ -198,7 +198,7 @@ fn mismatch_alert(entity: &AlertEntity, known: &AlertList) -> Alert {
     alert
 }
 
-/// The certificates that aren't for one of their SNIs. Ignores SNIs such as `shop.*`.
+/// The certificates that aren't for one of their SNIs.
 fn mismatched(catalog: &Catalog) -> Vec<AlertEntity> {
     let vaults = Vaults::of(catalog, &process_variable);
     let found = catalog.rows(Certificate::entity().name).filter_map(|row| {
@@ -206,7 +206,7 @@ fn mismatched(catalog: &Catalog) -> Vec<AlertEntity> {
         let snis = catalog.children("snis", "certificate", row.id);
         let sni = snis
             .filter_map(|sni| sni.name())
-            .find(|sni| !sni.ends_with('*') && leaves.iter().any(|leaf| !leaf.covers(sni)))?;
+            .find(|sni| leaves.iter().any(|leaf| !leaf.covers(sni)))?;
         Some(AlertEntity {
             name: Some(sni),
             ..AlertEntity::of(row)
@@ -402,6 +402,31 @@ mod tests {
             "the certificate of shop.test expires in 3 days"
         );
         assert_eq!(alert.since, found[0].expires - WARN_BEFORE);
+    }
+
+    #[test]
+    fn a_certificate_must_have_a_name_that_its_sni_matches() {
+        let names = ["shop.test", "*.api.test"].map(str::to_owned);
+        let made = rcgen::generate_simple_self_signed(names).expect("valid");
+        let certificate = Arc::new(row_of("certificates", 1, &json!({"cert": made.cert.pem()})));
+        let fitting = [
+            "Shop.test",
+            "shop.*",
+            "*",
+            "*.api.test",
+            "a.api.test",
+            "a.api.*",
+        ];
+        let others = ["pay.test", "pay.*", "*.test", "api.test", "a.b.api.test"];
+        for name in fitting.into_iter().chain(others) {
+            let sni = json!({"name": name, "certificate": {"id": Uuid::from_u128(1)}});
+            let catalog = Catalog::of([Arc::clone(&certificate), row_of("snis", 2, &sni).into()]);
+            assert_eq!(
+                mismatched(&catalog).is_empty(),
+                fitting.contains(&name),
+                "{name}"
+            );
+        }
     }
 
     #[test]

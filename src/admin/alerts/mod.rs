@@ -89,7 +89,8 @@ const PUBLIC_KINDS: [&str; 6] = [
     "upstreams",
     "vaults",
 ];
-/// What can follow the route's name in a message, and its past tense.
+/// What can follow the route's name in a message, and its past tense. An alert about requests that
+/// has another verb needs an entry, or stays in the present tense after it has ended.
 const PAST_TENSE: [(&str, &str); 4] = [
     (" is ", " was "),
     (" has been ", " was "),

@@ -191,7 +191,10 @@ fn is_unusual(rule: AlertRule, traffic: &RouteTraffic, usual: f64, is_known: boo
     let has_tail = relevant(rule, tail.requests, tail.rejected) >= MIN_REQUESTS;
     // waiting clients send few requests, so older requests would hide the problem for too long
     let is_tail_enough = has_tail && rule == AlertRule::Unanswered;
+    // if traffic stops after a recovery, the window still has the failures of the closed alert
+    let is_recent = is_known || counted(rule, tail) > 0;
     is_enough
+        && is_recent
         && relevant(rule, window.requests, window.rejected) >= MIN_REQUESTS
         && (is_tail_enough || share(rule, window) > limit)
         && (!has_tail || share(rule, tail) > tail_limit)

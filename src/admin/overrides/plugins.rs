@@ -1,5 +1,6 @@
 //! `/plugins/enabled` and the older path of plugins' schemas.
 
+use schema::EntitySchema;
 use serde_json::{Value, json};
 
 use crate::admin::node::schemas;
@@ -83,4 +84,15 @@ pub fn add_details(described: &mut Value, plugin: &Descriptor) {
         "consumer": plugin.scopes.consumer,
         "consumer_group": plugin.scopes.consumer_group,
     });
+    let entities = plugin.entities.iter().map(|entity| entity());
+    let configured = entities.filter(|entity| entity.admin_api && entity.is_configuration());
+    described["entities"] = configured.map(described_entity).collect();
+}
+
+/// Where the Admin API has an entity of a plugin.
+fn described_entity(entity: &EntitySchema) -> Value {
+    let mut parents = entity.record.foreign_keys();
+    let has_consumer = parents.any(|(_, parent)| parent == "consumers");
+    let consumer_path = has_consumer.then(|| entity.nested_path());
+    json!({"name": entity.name, "path": entity.path(), "consumer_path": consumer_path})
 }

@@ -30,12 +30,24 @@ fn finds(rule: AlertRule, window: (u64, u64), tail: (u64, u64), is_known: bool) 
 fn a_route_fails_if_more_requests_fail_than_usual() {
     let rule = AlertRule::Failures;
     assert!(finds(rule, (1000, 114), (250, 30), false));
-    assert!(finds(rule, (10, 3), (0, 0), false), "little traffic");
+    assert!(finds(rule, (10, 3), (1, 1), false), "little traffic");
     assert!(!finds(rule, (9, 9), (9, 9), false), "too few requests");
     assert!(!finds(rule, (20, 2), (5, 0), false), "too few failures");
     assert!(!finds(rule, (1000, 9), (250, 3), false), "below 1%");
     assert!(!finds(rule, (1000, 114), (250, 0), true), "it is over");
     assert!(finds(rule, (1000, 15), (250, 2), true), "it goes on");
+}
+
+#[test]
+fn old_failures_keep_an_alert_open_but_open_none() {
+    use AlertRule::{Failures, Rejections, Unanswered};
+    for rule in [Failures, Unanswered, Rejections] {
+        for tail in [(0, 0), (5, 0)] {
+            assert!(!finds(rule, (540, 103), tail, false), "{rule:?}");
+            assert!(finds(rule, (540, 103), tail, true), "{rule:?}");
+        }
+        assert!(finds(rule, (540, 103), (1, 1), false), "{rule:?}");
+    }
 }
 
 #[test]

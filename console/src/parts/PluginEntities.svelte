@@ -1,0 +1,110 @@
+<script lang="ts">
+  import { get, type Row } from "../api.svelte";
+  import { capitalized } from "../format";
+  import { noun, type FormKind } from "../kinds";
+  import { needs, none } from "../roles";
+  import { to } from "../router.svelte";
+  import { readable, schemaOf, type Field } from "../schema";
+  import { keepFresh } from "../state.svelte";
+  import Delete from "./Delete.svelte";
+  import Empty from "./Empty.svelte";
+  import Icon from "./Icon.svelte";
+  import Waiting from "./Waiting.svelte";
+
+  /** The entities of one kind that a plugin works with, such as the routes of degraphql. */
+  let { plugin, form }: { plugin: Row; form: FormKind } = $props();
+
+  const MAX_COLUMNS = 3;
+  const PAGE_SIZE = 50;
+
+  const one = $derived(noun(form.schema));
+  let columns: Field[] = $state.raw([]);
+  let rows: Row[] = $state.raw([]);
+  let size = $state(PAGE_SIZE);
+  let hasMore = $state(false);
+  /** The plugin's service, if these entities can belong to one. */
+  let service = $state("");
+
+  const loading = keepFresh(async () => {
+    const [wanted, fields] = [size, await schemaOf(form.schema)];
+    service = (fields.some(({ name }) => name === "service") && plugin.service?.id) || "";
+    const found: Row[] = [];
+    let next: string | null = `/${form.path}?size=${PAGE_SIZE}`;
+    while (next && found.length < wanted) {
+      const page: Row = await get(next);
+      // entities without a service apply to all
+      found.push(
+        ...page.data.filter((row: Row) => !service || (row.service?.id ?? service) === service),
+      );
+      next = page.next;
+    }
+    columns = fields.filter(({ type }) => type !== "foreign").slice(0, MAX_COLUMNS);
+    [rows, hasMore] = [found, !!next];
+  });
+
+  function labelOf(row: Row): string {
+    const field = columns.find(({ required }) => required) ?? columns[0];
+    return field ? readable(field, row[field.name]) : row.id;
+  }
+</script>
+
+<section class="region rule" aria-label="{capitalized(one)}s">
+  <div class="head">
+    <h2>{capitalized(one)}s</h2>
+    <a
+      class="btn end"
+      href="{to('create', form.path)}?plugin={plugin.id}{service && `&service=${service}`}"
+      {@attach needs("create", `/${form.path}`)}
+    >
+      <Icon name="plus" />Add {one}
+    </a>
+  </div>
+  {#if rows.length}
+    <table class="inset">
+      <caption class="hidden">{capitalized(one)}s</caption>
+      <thead>
+        <tr>
+          {#each columns as { title }, at}
+            <th scope="col" class={{ "flex above-900": at === MAX_COLUMNS - 1 }}>{title}</th>
+          {/each}
+          <th scope="col" class="num"><span class="hidden">Actions</span></th>
+        </tr>
+      </thead>
+      <tbody>
+        {#each rows as row (row.id)}
+          <tr>
+            {#each columns as field, at}
+              <td class={at === MAX_COLUMNS - 1 ? "flex above-900" : "wrapped"}>
+                {readable(field, row[field.name])}
+                {#if !at}<Waiting id={row.id} />{/if}
+              </td>
+            {/each}
+            <td class="num">
+              <span class="row actions">
+                <a
+                  class="link small"
+                  href="{to('edit', form.path, row.id)}?plugin={plugin.id}"
+                  {@attach needs("update", `/${form.path}/${row.id}`)}
+                >
+                  Edit
+                </a>
+                <Delete
+                  isSmall
+                  path="/{form.path}/{row.id}"
+                  {one}
+                  row={{ id: row.id, name: labelOf(row) }}
+                  done={() => {}}
+                />
+              </span>
+            </td>
+          </tr>
+        {/each}
+      </tbody>
+    </table>
+    {#if hasMore}
+      <p>
+        <button type="button" class="link" onclick={() => (size += PAGE_SIZE)}>Show more</button>
+      </p>
+    {/if}
+  {:else}<Empty {loading}><p class="dim">{none(`No ${one}s yet`, form.schema)}</p></Empty>{/if}
+</section>
