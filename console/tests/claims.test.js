@@ -87,7 +87,7 @@ test("a certificate that expires soon doesn't hide a chain that expires earlier"
   await close(page);
 });
 
-test("a change that only another node has can't be reverted", async () => {
+test("a change that isn't in the node's history can't be reverted", async () => {
   const page = await withAlerts(browser, node, "/", (json) => {
     const lost = { id: "00000000-0000-4000-8000-000000000000", in_effect: false };
     json.data = json.data.filter(({ change }) => change);
@@ -96,7 +96,7 @@ test("a change that only another node has can't be reverted", async () => {
       alert.other_changes = [{ ...alert.change, is_creation: false }];
     }
   });
-  await page.getByText("Made on another node, not in effect here").waitFor();
+  await page.getByText("No longer in effect, nor in the history").waitFor();
   assert.equal(await page.locator(".first").getByRole("button", { name: "Revert" }).count(), 0);
   await close(page);
 });

@@ -347,6 +347,20 @@ test("the console waits for a node to join, and resolves a conflict", async (t) 
   await page.getByRole("link", { name: "Changes" }).first().click();
   await page.getByRole("link", { name: /Conflicts\s1/ }).click();
   await keep.waitFor();
+  await page.route("**/api/cluster/conflicts", (route) =>
+    route.fulfill({
+      status: 500,
+      headers: { "X-Troop-Console": "1" },
+      json: { message: "broken" },
+    }),
+  );
+  for (const path of ["/changes?view=conflicts", "/cluster"]) {
+    await page.goto(second.console + path);
+    await page.getByText("can't be loaded: broken").waitFor();
+    assert.equal(await page.getByText("No conflicts").count(), 0);
+  }
+  await page.unroute("**/api/cluster/conflicts");
+  await keep.waitFor();
   assert.deepEqual(await problems(page), []);
   await keep.click();
   await page.getByText("No conflicts").waitFor();

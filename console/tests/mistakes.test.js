@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { certificate, close, downloaded, launch, open, problems } from "./support.js";
-import { start, test, upstream } from "./support.js";
+import { settle, start, test, upstream } from "./support.js";
 
 let browser;
 let node;
@@ -653,6 +653,21 @@ test("forms warn of empty groups, wide ranges and a swapped certificate", async 
     await page.getByText(warning).waitFor();
     assert.equal(await page.locator(".pinned .note.warn").count(), 1);
   }
+  await page.goto(`${node.console}/create/services`);
+  await page.getByRole("textbox", { name: "Host" }).fill("localhost:8080");
+  await page.getByText("Put 8080 in the field port").waitFor();
+
+  // groups can also come from an identity provider
+  const config = { issuer: "https://idp.test", auth_methods: ["bearer"] };
+  const oidc = await node.add("/routes/hooks/plugins", { name: "openid-connect", config });
+  await page.goto(`${node.console}/create/plugins/acl`);
+  await page.getByRole("button", { name: "JSON" }).click();
+  const checked = page.waitForResponse(/q=name:openid-connect/);
+  await page.getByLabel(/as JSON$/).fill('{"config": {"allow": ["external"]}}');
+  await checked;
+  await settle(page);
+  assert.equal(await page.getByText("No consumer has been added").count(), 0);
+  await node.send("DELETE", `/plugins/${oidc.id}`);
   await close(page);
 });
 

@@ -20,15 +20,25 @@ pub fn corrected<'a>(q: &str, rows: impl Iterator<Item = &'a Arc<Row>>) -> Optio
     let mut words = Vec::new();
     for word in q.split_whitespace() {
         let lower = word.to_lowercase();
-        if word.contains(':') || known.iter().any(|text| text.contains(&lower)) {
-            words.push(word);
+        if known.iter().any(|text| text.contains(&lower)) {
+            words.push(word.to_owned());
+        } else if let Some((prefix, value)) = word.split_once(':') {
+            let meant = corrected_prefix(&prefix.to_lowercase());
+            words.push(format!("{}:{value}", meant.unwrap_or(prefix)));
+            is_corrected |= meant.is_some();
         } else {
             let similar = schema::closest(&lower, known.iter().map(String::as_str));
-            words.push(similar?);
+            words.push(similar?.to_owned());
             is_corrected = true;
         }
     }
     is_corrected.then(|| words.join(" "))
+}
+
+/// `plugin` for `plugn`. `None` if the prefix of a word is right, or similar to none.
+fn corrected_prefix(prefix: &str) -> Option<&'static str> {
+    let is_field = SEARCHED.iter().any(|field| field.starts_with(prefix));
+    schema::closest(prefix, ["plugin", "tag"]).filter(|meant| *meant != prefix && !is_field)
 }
 
 /// Names, hosts, paths, tags and the like, and the words in them, in lower case.
@@ -73,6 +83,8 @@ mod tests {
             ("Checkout-confrim", Some("checkout-confirm")),
             ("shop paymetns", Some("shop payments")),
             ("tag:payments chekout", Some("tag:payments checkout")),
+            ("plugn:acl", Some("plugin:acl")),
+            ("plugin:acl tags:other host:a.test", None),
             ("checkout", None),
             ("invoices", None),
         ] {

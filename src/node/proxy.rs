@@ -179,10 +179,10 @@ impl Proxy {
             () = out_of_time => {}
             () = force => {}
         }
-        tracing::warn!(
-            connections = self.counters.totals().active,
-            "closing connections with unfinished requests"
-        );
+        let connections = self.counters.totals().active;
+        if connections > 0 {
+            tracing::warn!(connections, "closing connections with unfinished requests");
+        }
         all.iter()
             .for_each(|workers| workers.enter(ShutdownStage::Cut));
         for workers in &all {

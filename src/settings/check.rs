@@ -479,8 +479,8 @@ fn admin_api(settings: &Settings, errors: &mut Vec<String>) {
             .all(|b| b.is_ascii_alphanumeric() || b"-_/".contains(&b))
     {
         errors.push(format!(
-            "admin_gui_path must be a path such as /manager, with letters, digits, hyphens and \
-             underscores: '{path}'"
+            "admin_gui_path must be a path such as /manager, without a final slash, and only with \
+             letters, digits, hyphens and underscores: '{path}'"
         ));
     }
     for url in &settings.admin_gui_url {

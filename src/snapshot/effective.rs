@@ -134,6 +134,10 @@ impl Snapshot {
         let for_options = plugins.descriptors();
         let for_options = for_options.filter(|(row, _)| row.config["run_on_preflight"] != false);
         if !access.is_public && RouteAccess::of(for_options, plan, &self.catalog).is_public {
+            let mut methods = entry
+                .iter()
+                .filter_map(|entry| entry.route.methods.as_ref());
+            access.is_public = methods.any(|all| all.iter().eq(["OPTIONS"]));
             access.summary.push_str(", except for OPTIONS");
         }
         let code: Vec<&str> = plugins.deciding_code().collect();

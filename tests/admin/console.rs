@@ -571,6 +571,19 @@ fn the_last_anonymous_consumer_decides_whether_a_route_is_public() {
     );
     let preflight = access("c", json!({"run_on_preflight": false}), "guest");
     assert_eq!(preflight["summary"], "API key, except for OPTIONS");
+    assert_eq!(preflight["public"], false);
+    let only_options = json!({"methods": ["OPTIONS"]});
+    admin.patch("/routes/c", only_options).expect(200);
+    let route = details(admin, "/routes/c?details=1");
+    assert_eq!(route["access"]["public"], true);
+
+    let plugin = admin.add("/plugins", json!({"name": "jwt"}));
+    let path = format!(
+        "/plugins/{}?dry_run=1",
+        plugin["id"].as_str().expect("an ID")
+    );
+    let tried = admin.patch(&path, json!({"config": {"run_on_preflight": false}}));
+    assert_eq!(tried.expect(200)["lifted_restrictions"], json!(["jwt"]));
 }
 
 #[test]

@@ -140,8 +140,8 @@
     return load();
   });
 
-  let conflicts = $state.raw<Row[] | null>([]);
-  keepFresh(async () => {
+  let conflicts = $state.raw<Row[] | null>();
+  const loadingConflicts = keepFresh(async () => {
     if (isClustered) conflicts = (await allowed(get("/cluster/conflicts"), { data: null })).data;
   }, 30);
   keepFresh(async () => {
@@ -283,7 +283,7 @@
 <PastConfig bind:this={past} />
 <Tabs {tabs} label="Views" />
 {#if showsConflicts}
-  <Conflicts {conflicts} />
+  <Conflicts {conflicts} loading={loadingConflicts} />
 {/if}
 <div class={["cols wide-left fill", { selected: place.segments[1] }]} hidden={showsConflicts}>
   <div class="master">

@@ -29,7 +29,6 @@
   };
   const isClustered = $derived(node.info?.configuration.cluster === true);
   let cluster = $state.raw<Row | null>(null);
-  let conflicts: Row[] | null = $state.raw([]);
   let status = $state.raw<Row | null>(null);
   let readiness = $state("");
   let isReady = $state(false);
@@ -58,11 +57,14 @@
       health.problems.filter(({ rule }) => rule === "conflict").length,
     ),
   );
-  keepFresh(async () => {
-    conflicts = knownConflicts
+  let loadedConflicts = $state.raw<Row[] | null>();
+  const loadingConflicts = keepFresh(async () => {
+    loadedConflicts = knownConflicts
       ? (await allowed(get("/cluster/conflicts"), { data: null })).data
-      : [];
+      : undefined;
   }, SECONDS);
+  /** Undefined until they are known. Without the alerts, nobody knows that there are none. */
+  const conflicts = $derived(knownConflicts ? loadedConflicts : health.at ? [] : undefined);
 
   let logLevel = $state("");
   keepFresh(async () => {
@@ -203,7 +205,7 @@
       {#if propagation?.changes}
         <div class="figure" title="Until a change is in effect on all nodes that respond">
           <dt>
-            Median propagation time
+            Median propagation time{propagation.late ? " of confirmed changes" : ""}
             {#if propagation.p99 !== null}· p99 {duration(propagation.p99)}{/if}
             {#if propagation.late}
               · {number(propagation.late)} of {count(propagation.changes, "change")} not confirmed in
@@ -216,7 +218,7 @@
       <div class="figure">
         <dt>Unresolved conflicts</dt>
         {const unresolved = $derived(conflicts?.length ?? knownConflicts)}
-        <dd class={{ warn: unresolved }}>{number(unresolved)}</dd>
+        <dd class={{ warn: unresolved }}>{unresolved || conflicts ? number(unresolved) : "–"}</dd>
       </div>
       <div class="figure">
         <dt title="Only on the node that has responded">Quarantined entities</dt>
@@ -318,7 +320,7 @@
 {/if}
 {#if cluster}
   <div class="beside joined">
-    <Conflicts {conflicts} />
+    <Conflicts {conflicts} loading={loadingConflicts} />
     {#if reports.length > 1}<RoundTrips nodes={reports} />{/if}
   </div>
   {#if propagation}

@@ -1,9 +1,15 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
+  import type { Loading } from "../state.svelte";
   import Conflict from "./Conflict.svelte";
+  import Empty from "./Empty.svelte";
 
-  /** The entries of `/cluster/conflicts`. Null if the user may not read them. */
-  let { conflicts }: { conflicts: Row[] | null } = $props();
+  interface Props {
+    /** The entries of `/cluster/conflicts`. Null if the user may not read them. */
+    conflicts?: Row[] | null;
+    loading: Loading;
+  }
+  let { conflicts, loading }: Props = $props();
 </script>
 
 <section class="region">
@@ -11,6 +17,9 @@
   {#each conflicts ?? [] as conflict (conflict.id + conflict.stamp + conflict.reason)}
     <Conflict {conflict} />
   {:else}
-    <p class="dim">{conflicts ? "No conflicts" : "Your role doesn't include conflicts"}</p>
+    {#if conflicts === undefined}<Empty {loading}><p class="sk"></p></Empty>
+    {:else}<p class="dim">
+        {conflicts ? "No conflicts" : "Your role doesn't include conflicts"}
+      </p>{/if}
   {/each}
 </section>

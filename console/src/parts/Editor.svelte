@@ -94,11 +94,13 @@
   const EDIT = "#edit=";
 
   let fields: Field[] = $state.raw([]);
+  /** The document as it is stored. */
   let before: Row = $state.raw({});
   /** The entity, including the fields that the form lacks. */
   let loaded: Row = $state.raw({});
+  /** The document that people edit. */
   let doc: Row = $state({});
-  /** The document as it was at first. */
+  /** The document as it was at first, as YAML. */
   let opened = $state("");
   let isReady = $state(false);
   let isSaving = $state(false);
@@ -138,8 +140,10 @@
   const snapshot = $derived(isReady ? compact(fields, $state.snapshot(doc)) : {});
   /** The same without stored secrets. */
   const visible = $derived(masked(fields, snapshot, before));
+  /** The two sides of the diff, as YAML. */
   const former = $derived(isReady && !isNew ? compared(before, $state.snapshot(doc)) : "");
   const edited = $derived(isReady ? compared($state.snapshot(doc), before) : "");
+  /** The document as YAML, to compare it with `opened`. */
   const current = $derived(yaml(snapshot));
   const body = $derived(
     isNew

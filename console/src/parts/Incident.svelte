@@ -1,13 +1,13 @@
 <script lang="ts">
   import { allowed, connection, get, type ApiError, type Row } from "../api.svelte";
   import type { Drawing } from "../chart";
-  import { capitalized, elapsed, mostFrequent, seconds, timeOfDay, utc } from "../format";
+  import { capitalized, elapsed, labelOf, mostFrequent, seconds, timeOfDay, utc } from "../format";
   import { clock, gatewayTime } from "../clock.svelte";
   import { health, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
-  import { keepFresh, node } from "../state.svelte";
+  import { keepFresh, mayHavePeers, node } from "../state.svelte";
   import {
     ends,
     lastRevertOf,
@@ -179,7 +179,11 @@
           {:else if isBack}
             <span class="chip edge {problem.is}">Back in effect after a revert</span>
           {:else if isElsewhere}
-            <span class="chip">Made on another node, not in effect here</span>
+            <span class="chip">
+              {mayHavePeers()
+                ? "Made on another node, not in effect here"
+                : "No longer in effect, nor in the history"}
+            </span>
           {:else}
             <span class="chip edge {problem.is}">
               Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
@@ -194,7 +198,7 @@
           <ul>
             {#each values.slice(0, MAX_EDITS) as { field, before, after } (field)}
               <li>
-                <b class="m">{edited?.row.name ?? edited?.row.entity}</b> <code>{field}</code>
+                <b class="m">{edited?.row.name ?? labelOf(edited!.row)}</b> <code>{field}</code>
                 <code class="dim">{before}</code> → <code class="m">{after}</code>
               </li>
             {/each}

@@ -53,6 +53,14 @@
   const [MAX_GROUPS, PAUSE] = [10, 500];
   let emptyGroups = $state("");
 
+  /** Whether groups can come from an identity provider or a directory. */
+  async function hasExternalGroups(): Promise<boolean> {
+    const found = ["openid-connect", "ldap-auth"].map((name) =>
+      get(`/plugins?size=1&q=name:${name}`),
+    );
+    return (await Promise.all(found)).some(({ data }) => data.length);
+  }
+
   async function isEmpty(group: string, config: Row): Promise<boolean> {
     const found = await get(apiPath`/acls?size=1&where=${`group=${group}`}`);
     if (found.data.length || !config.include_consumer_groups) return !found.data.length;
@@ -65,9 +73,14 @@
     emptyGroups = "";
     if (plugin !== "acl" || config.always_use_authenticated_groups) return;
     if (!connection.includesAllRows) return;
-    const groups = listedBy(config).slice(0, MAX_GROUPS).map(String);
+    // `where` takes `null` for no value
+    const groups = listedBy(config)
+      .map(String)
+      .filter((name) => name !== "null")
+      .slice(0, MAX_GROUPS);
     let isCurrent = true;
     const timer = setTimeout(async () => {
+      if (!groups.length || (await hasExternalGroups().catch(() => true))) return;
       const empty = await Promise.all(
         groups.map((each) => isEmpty(each, config).catch(() => false)),
       );

@@ -45,6 +45,9 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
     isOwnProxy({ host, port }) &&
       `${host}:${port} is Troop's own proxy, so requests come back to Troop and may loop. ` +
         `In a container, ${host} is the container itself.`,
+    /^[\w.-]+:\d+$/.test(host) &&
+      `The host can't have a port. Put ${host.split(":")[1]} in the field port.`,
+    /^\w+:\/\//.test(host) && "The host can't be a URL. Use the fields protocol, port and path.",
     ...["connect_timeout", "read_timeout", "write_timeout"].map((name) => {
       const value = timeouts[name];
       const mayBeSeconds = Number.isInteger(value) && value > 0 && value <= SHORT_TIMEOUT;
