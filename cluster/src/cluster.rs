@@ -145,6 +145,8 @@ pub struct WriteReceipt {
     pub members: usize,
     /// Live nodes that did not confirm in time that the new unique values are available.
     pub silent_peers: usize,
+    /// Live nodes that haven't confirmed that it is in effect.
+    pub pending: Vec<NodeId>,
 }
 
 impl WriteReceipt {
@@ -319,11 +321,13 @@ impl Handle {
                 applied,
                 members,
                 silent_peers,
+                pending,
             } => Ok(WriteReceipt {
                 versions,
                 applied,
                 members,
                 silent_peers,
+                pending,
             }),
             EngineResponse::Taken { key, field, value } => {
                 Err(ClusterError::Taken { key, field, value })

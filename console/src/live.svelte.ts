@@ -95,6 +95,7 @@ export async function loadHealth(): Promise<void> {
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
   node.lost = lost.map((member) => member.name ?? member.id);
+  for (const { id, name } of nodes) node.names[id] = name ?? id;
   const lacksDatabase = health.isLocal && status.database?.reachable === false;
   health.cutOffFrom = lacksDatabase ? "PostgreSQL" : node.lost.join(", ");
   // the alert for a lost node begins and ends later than the cluster knows it

@@ -15,6 +15,8 @@ export const node = $state({
   changesToday: "",
   /** The names of the nodes that don't respond. */
   lost: [] as string[],
+  /** The names of the cluster's nodes, by ID. */
+  names: {} as Record<string, string>,
 });
 
 export async function loadNode(): Promise<void> {
@@ -85,7 +87,9 @@ export async function saySaved(
   const nodes = response?.headers.get("X-Cluster-Applied")?.split("/");
   const missing = nodes ? +nodes[1] - +nodes[0] : 0;
   // a frozen or slow node isn't known to be lost
-  const others = missing === node.lost.length ? node.lost.join(", ") : count(missing, "node");
+  const pending = response?.headers.get("X-Cluster-Pending")?.split(", ") ?? [];
+  const known = [...new Set([...node.lost, ...pending.flatMap((id) => node.names[id] ?? [])])];
+  const others = missing === known.length ? known.join(", ") : count(missing, "node");
   const late = missing ? `. Not yet confirmed by ${others}.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
   last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };

@@ -5,7 +5,8 @@ import { randomUUID } from "node:crypto";
 import { createServer } from "node:http";
 import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { close, freePort, launch, open, problems, start, test, withAlerts } from "./support.js";
+import { close, freePort, launch, open, problems } from "./support.js";
+import { settle, start, test, withAlerts } from "./support.js";
 
 /** How long the service takes, in milliseconds, and a timeout that is too short for it. */
 const [LATENCY, TIMEOUT] = [400, 100];
@@ -240,6 +241,27 @@ test("a killed node is named within 5 seconds, and nothing old is shown as curre
   await other.click();
   await page.getByText("Connected to gw-2").waitFor();
   assert.equal(page.url(), `${nodes[1].console}/changes`);
+  await close(page);
+});
+
+test("a save names the node that hasn't confirmed it, before that is known to be lost", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all(nodes.map((node) => ready(node)));
+  await nodes[0].add("/services", { name: "shop", url: "http://shop.test" });
+  const page = await open(browser, nodes[0], "/services/shop/edit");
+  await page.getByRole("textbox", { name: "Host" }).fill("moved.test");
+  await settle(page);
+  const json = await nodes[0].get("/cluster/status");
+  await page.route("**/api/cluster/status", (route) => route.fulfill({ json }));
+  await page.route("**/api/services/*", (route) => {
+    const request = route.request();
+    if (request.method() === "PATCH" && !request.url().includes("dry_run")) {
+      nodes[1].child.kill("SIGSTOP");
+    }
+    return route.continue();
+  });
+  await page.getByRole("button", { name: "Save changes" }).click();
+  await page.getByText("Saved on 1 of 2 nodes. Not yet confirmed by gw-2.").first().waitFor();
   await close(page);
 });
 

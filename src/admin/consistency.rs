@@ -76,6 +76,10 @@ pub fn after(response: AdminResponse, receipt: &WriteReceipt) -> AdminResponse {
         "X-Cluster-Applied",
         format!("{}/{}", receipt.applied, receipt.members),
     );
+    if !receipt.pending.is_empty() {
+        let ids = Vec::from_iter(receipt.pending.iter().map(ToString::to_string));
+        response = response.header("X-Cluster-Pending", ids.join(", "));
+    }
     if receipt.silent_peers > 0 {
         response = response.header("X-Cluster-Unconfirmed", receipt.silent_peers.to_string());
     }

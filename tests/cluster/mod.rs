@@ -225,6 +225,7 @@ fn changes_on_one_node_apply_to_all() {
         "{}",
         written.text()
     );
+    assert_eq!(written.header("x-cluster-pending"), None);
     // a change is in effect on all nodes that `X-Cluster-Applied` counts
     let id = written.json()["id"].as_str().expect("an id").to_owned();
     for node in [b, c] {

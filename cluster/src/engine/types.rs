@@ -355,6 +355,7 @@ pub enum EngineResponse {
         members: usize,
         /// See [`WriteReceipt`](crate::cluster::WriteReceipt).
         silent_peers: usize,
+        pending: Vec<NodeId>,
     },
     /// Another entity has the unique value.
     Taken {

@@ -68,6 +68,8 @@ pub(super) struct UnacknowledgedWrite {
     needed: usize,
     deadline: u64,
     silent_peers: usize,
+    /// The peers that were live, and haven't confirmed it.
+    pending: Vec<NodeId>,
     /// Number of peers that may still acknowledge it.
     open: usize,
 }
@@ -334,6 +336,7 @@ impl Engine {
                 needed: wanted.min(members),
                 deadline,
                 silent_peers,
+                pending: peers.clone(),
                 open: peers.len(),
             };
             self.unacknowledged.insert(ticket, wait);
@@ -343,6 +346,7 @@ impl Engine {
             for ticket in &tickets {
                 if let Some(wait) = self.unacknowledged.get_mut(ticket) {
                     wait.applied = wait.members;
+                    wait.pending.clear();
                 }
             }
         } else {
@@ -458,6 +462,7 @@ impl Engine {
             for ticket in &group.tickets {
                 if let Some(wait) = self.unacknowledged.get_mut(ticket) {
                     wait.applied += 1;
+                    wait.pending.retain(|peer| *peer != unacked.to);
                 }
             }
         }
@@ -515,6 +520,7 @@ impl Engine {
                 applied,
                 members,
                 silent_peers,
+                pending,
                 ..
             }) = self.unacknowledged.remove(&ticket)
             {
@@ -525,6 +531,7 @@ impl Engine {
                         applied,
                         members,
                         silent_peers,
+                        pending,
                     },
                 );
             }

@@ -22,12 +22,10 @@
   let rows: Row[] = $state.raw([]);
   let size = $state(PAGE_SIZE);
   let hasMore = $state(false);
-  /** The plugin's service, if these entities can belong to one. */
-  let service = $state("");
+  const service: string = $derived(plugin.service?.id ?? "");
 
   const loading = keepFresh(async () => {
     const [wanted, fields] = [size, await schemaOf(form.schema)];
-    service = (fields.some(({ name }) => name === "service") && plugin.service?.id) || "";
     const found: Row[] = [];
     let next: string | null = `/${form.path}?size=${PAGE_SIZE}`;
     while (next && found.length < wanted) {

@@ -100,7 +100,7 @@ impl RouteIdentity {
     fn unidentified(admission: ConsumerAdmission, anonymous: Option<Arc<Consumer>>) -> Self {
         let effect = match anonymous {
             Some(_) => "belong to the anonymous consumer",
-            None => "are anonymous",
+            None => "have no consumer",
         };
         let assumption = format!("The route can't identify the consumer, so requests {effect}.");
         Self {
