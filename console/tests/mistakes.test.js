@@ -628,8 +628,15 @@ test("a service that points at the gateway itself isn't called reachable or read
   const url = node.proxy.replace("127.0.0.1", "localhost");
   await page.getByRole("textbox", { name: "Service URL" }).fill(url);
   await page.getByRole("textbox", { name: "Path" }).fill("/loop");
-  await page.getByText("is Troop's own proxy, so requests").waitFor();
+  const warning = page.getByText("is Troop's own proxy, so requests");
+  await warning.waitFor();
   await checked;
+  // the proxy only listens on 127.0.0.1
+  await page
+    .getByRole("textbox", { name: "Service URL" })
+    .fill(url.replace("localhost", "127.0.0.2"));
+  await warning.waitFor({ state: "detached" });
+  await page.getByRole("textbox", { name: "Service URL" }).fill(url);
   await page.getByRole("button", { name: "Create service" }).click();
   await page.getByText("Its URL is Troop's own proxy").waitFor();
   assert.equal(await page.getByText(/Reachable|is ready/).count(), 0);
@@ -645,6 +652,16 @@ test("forms warn of empty groups, wide ranges and a swapped certificate", async 
   for (const [form, value, warning] of [
     ["plugins/acl", { config: { allow: ["partners", "patners"] } }, "added to patners yet."],
     ["plugins/ip-restriction", { config: { allow: ranges } }, "0.0.0.0 to 63.255.255.255."],
+    [
+      "plugins/cors",
+      { config: { origins: ["https://*.a.test", "https://a.test"] } },
+      "a wildcard.",
+    ],
+    [
+      "plugins/cors",
+      { config: { origins: ["https://a.test/app", "https://.*", "*"] } },
+      "Remove the path.",
+    ],
     ["certificates", { cert: key, key: cert }, "cert and key are swapped."],
   ]) {
     await page.goto(`${node.console}/create/${form}`);

@@ -21,8 +21,11 @@ const LOOPBACK = /^(localhost|127(\.\d+){3}|0\.0\.0\.0|\[?::1\]?)$/i;
 /** Whether a service points at a port on which this node's proxy listens locally. */
 export function isOwnProxy({ host, port }: Row): boolean {
   const listeners: Row[] = node.info?.configuration.proxy_listeners ?? [];
-  const local = listeners.filter(({ ip }) => LOOPBACK.test(ip) || ip === "[::]");
-  return LOOPBACK.test(host) && local.some((listener) => listener.port === port);
+  const addresses = /^(localhost|0\.0\.0\.0)$/i.test(host)
+    ? ["127.0.0.1", "[::1]"]
+    : [host, `[${host}]`];
+  const reached = listeners.filter(({ ip }) => [...addresses, "0.0.0.0", "[::]"].includes(ip));
+  return LOOPBACK.test(host) && reached.some((listener) => listener.port === port);
 }
 
 /** Warns of an address whose prefix length probably lacks a digit, as in `10.0.0.1/2`. */
@@ -32,6 +35,15 @@ function wideRange(range: unknown): string | false {
   if (!bits || (rest === ".0.0.0" && +first % size === 0)) return false;
   const start = +first - (+first % size);
   return `${range} covers ${start}.0.0.0 to ${start + size - 1}.255.255.255.`;
+}
+
+/** Warns of an origin that browsers never send, as `unmatched_origins` in `lint/plugins.rs` does. */
+function unmatchedOrigin(origin: string): string | false {
+  const host = origin.replace(/^.*?:\/\//, "");
+  const start = `No browser sends the origin ${origin}.`;
+  if (host.startsWith("*.")) return `${start} Use a regular expression instead of a wildcard.`;
+  if (/^[^/]+\/+$/.test(host)) return `${start} Remove the final slash.`;
+  return /^[^[(?*|]+\/[^[(?*|]*$/.test(host) && `${start} Remove the path.`;
 }
 
 /** By schema or plugin. */
@@ -81,12 +93,7 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       String(algorithm).startsWith("HS") &&
       `${algorithm} ignores the public key. Choose the algorithm of your tokens, such as RS256.`,
   ],
-  cors: ({ config }) =>
-    items(config?.origins).map(
-      (origin) =>
-        /[^:/]\/+$/.test(String(origin)) &&
-        `No browser sends the origin ${origin}. Remove the final slash.`,
-    ),
+  cors: ({ config }) => items(config?.origins).map(String).map(unmatchedOrigin),
   "ip-restriction": ({ config }) => listedBy(config).map(wideRange),
   jwt: ({ config }) => [
     !items(config?.claims_to_verify).includes("exp") &&
