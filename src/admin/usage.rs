@@ -25,8 +25,10 @@ use crate::entities::ENTITIES;
 use crate::model::{Consumer, Route};
 use crate::services::usage::{UnsavedUsage, UsageReport, hour};
 
-/// How often uses are saved and exchanged with other nodes.
+/// How often uses are exchanged with other nodes, and old ones of deleted entities are removed.
 const INTERVAL: Duration = Duration::from_secs(300);
+/// How often new uses are saved, in seconds. A crash must not make a rarely used key look unused.
+const SAVE_SECONDS: u64 = 5;
 /// How long the last use of deleted entities is kept.
 const KEPT_HOURS: u32 = 24 * 90;
 /// How many entities nodes are asked about at once.
@@ -223,12 +225,17 @@ async fn exchange_regularly(context: Weak<AdminContext>, save: Arc<SaveUsage>) {
     // the first time, a node needs everything that the others know
     let mut from = 0;
     loop {
-        for _ in 0..INTERVAL.as_secs() {
+        let mut can_save = true;
+        for second in 1..=INTERVAL.as_secs() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let Some(context) = context.upgrade() else {
                 return;
             };
             context.services.usage.collect();
+            // after a failure, such as with a full disk, wait until the end of the interval
+            if can_save && second % SAVE_SECONDS == 0 {
+                can_save = save_new(context, Arc::clone(&save)).await;
+            }
         }
         let Some(context) = context.upgrade() else {
             return;
@@ -258,7 +265,22 @@ async fn exchange(context: &Arc<AdminContext>, from: u32) -> u32 {
     next.saturating_sub(1)
 }
 
-/// Saves what has changed.
+/// Saves new uses, if there are any. Returns false if that has failed.
+async fn save_new(context: Arc<AdminContext>, save: Arc<SaveUsage>) -> bool {
+    let saving = spawn_blocking(move || {
+        add_routes(&context);
+        let usage = &context.services.usage;
+        let new = usage.take_new();
+        let is_saved = new.uses.is_empty() || save(&new);
+        if !is_saved {
+            usage.put_back(&new);
+        }
+        is_saved
+    });
+    saving.await.unwrap_or(false)
+}
+
+/// Saves what has changed, and removes what isn't needed anymore.
 pub async fn save_now(context: &Arc<AdminContext>, save: &Arc<SaveUsage>) {
     let (context, save) = (Arc::clone(context), Arc::clone(save));
     let saving = spawn_blocking(move || {

@@ -129,14 +129,14 @@ impl UsageLog {
         for id in &deleted {
             state.hours.remove(id);
         }
-        let changed = std::mem::take(&mut state.unsaved).into_iter();
-        UnsavedUsage {
-            since: state.since,
-            uses: changed
-                .filter_map(|id| Some((id, *state.hours.get(&id)?)))
-                .collect(),
-            deleted,
-        }
+        state.take_unsaved(deleted)
+    }
+
+    /// Like [`Self::take_unsaved`], but forgets nothing, so it needn't look at all last uses.
+    pub fn take_new(&self) -> UnsavedUsage {
+        let mut state = self.state.lock();
+        state.sort_in();
+        state.take_unsaved(Vec::new())
     }
 
     /// What was taken could not be saved.
@@ -150,6 +150,17 @@ impl UsageState {
     fn sort_in(&mut self) {
         while let Ok((id, hour)) = self.arriving.try_recv() {
             self.add(id, hour);
+        }
+    }
+
+    fn take_unsaved(&mut self, deleted: Vec<Uuid>) -> UnsavedUsage {
+        let changed = std::mem::take(&mut self.unsaved).into_iter();
+        UnsavedUsage {
+            since: self.since,
+            uses: changed
+                .filter_map(|id| Some((id, *self.hours.get(&id)?)))
+                .collect(),
+            deleted,
         }
     }
 
