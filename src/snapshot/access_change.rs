@@ -452,7 +452,7 @@ impl<'a> AccessPlugins<'a> {
         let required = authenticating.filter(|(row, _)| anonymous_consumer(row).is_none());
         RouteGuards {
             credentials: required.map(|(_, plugin)| plugin.name).collect(),
-            access: RouteAccess::of(rows, &plan, self.catalog),
+            access: RouteAccess::of(route.typed().as_deref(), rows, &plan, self.catalog),
             restrictions: running
                 .filter(|(_, plugin)| plugin.restricts_access())
                 .cloned()

@@ -7,7 +7,7 @@ use schema::Value;
 use uuid::Uuid;
 
 use crate::catalog::Catalog;
-use crate::model::PluginRow;
+use crate::model::{PluginRow, Route};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
@@ -129,17 +129,9 @@ impl Snapshot {
     /// Who can call a route with these plugins.
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
         let plan = self.plan_of(entry);
-        let mut access = RouteAccess::of(plugins.descriptors(), plan, &self.catalog);
+        let route = entry.map(|entry| &*entry.route);
+        let mut access = RouteAccess::of(route, plugins.descriptors(), plan, &self.catalog);
         let authenticates = plugins.authenticating().next().is_some();
-        let for_options = plugins.descriptors();
-        let for_options = for_options.filter(|(row, _)| row.config["run_on_preflight"] != false);
-        if !access.is_public && RouteAccess::of(for_options, plan, &self.catalog).is_public {
-            let mut methods = entry
-                .iter()
-                .filter_map(|entry| entry.route.methods.as_ref());
-            access.is_public = methods.any(|all| all.iter().eq(["OPTIONS"]));
-            access.summary.push_str(", except for OPTIONS");
-        }
         let code: Vec<&str> = plugins.deciding_code().collect();
         if (access.is_public || !authenticates) && !code.is_empty() {
             let names = code.join(" and ");
@@ -169,9 +161,26 @@ impl Snapshot {
 }
 
 impl RouteAccess {
-    /// The credentials that these plugins of a plan ask for. Stopping the anonymous consumer is the
-    /// usual way to accept one of several credentials.
+    /// Who can call a route with these plugins of a plan.
     pub(super) fn of<'a>(
+        route: Option<&Route>,
+        plugins: impl Iterator<Item = (&'a PluginRow, &'static Descriptor)> + Clone,
+        plan: &PluginPlan,
+        catalog: &Catalog,
+    ) -> Self {
+        let mut access = Self::behind(plugins.clone(), plan, catalog);
+        let for_options = plugins.filter(|(row, _)| row.config["run_on_preflight"] != false);
+        if !access.is_public && Self::behind(for_options, plan, catalog).is_public {
+            let methods = route.and_then(|route| route.methods.as_ref());
+            access.is_public = methods.is_some_and(|all| all.iter().eq(["OPTIONS"]));
+            access.summary.push_str(", except for OPTIONS");
+        }
+        access
+    }
+
+    /// The credentials that these plugins ask for if they all run. Stopping the anonymous consumer
+    /// is the usual way to accept one of several credentials.
+    fn behind<'a>(
         plugins: impl Iterator<Item = (&'a PluginRow, &'static Descriptor)>,
         plan: &PluginPlan,
         catalog: &Catalog,
@@ -284,7 +293,7 @@ impl EffectivePlugins {
     }
 
     /// The plugins that run, except for those that this node doesn't have.
-    pub fn descriptors(&self) -> impl Iterator<Item = (&PluginRow, &'static Descriptor)> {
+    pub fn descriptors(&self) -> impl Iterator<Item = (&PluginRow, &'static Descriptor)> + Clone {
         let running = self.plugins.iter().filter_map(|each| each.running.as_ref());
         running.filter_map(|row| Some((&**row, plugin(&row.name)?)))
     }

@@ -239,6 +239,23 @@ fn dry_runs_name_the_routes_that_become_public() {
 }
 
 #[test]
+fn a_route_for_preflights_becomes_public_if_they_need_no_credential() {
+    let (node, _) = node(&[]);
+    let admin = &node.admin;
+    admin.add("/routes", json!({"name": "all", "paths": ["/all"]}));
+    let preflights = json!({"name": "preflights", "paths": ["/"], "methods": ["OPTIONS"]});
+    admin.add("/routes", preflights);
+    let key = admin.add("/plugins", json!({"name": "key-auth"}));
+    let key = format!("/plugins/{}", key["id"].as_str().expect("an ID"));
+    let off = json!({"config": {"run_on_preflight": false}});
+    let tried = admin.patch(&format!("{key}?dry_run=1"), off.clone());
+    assert_eq!(tried.expect(200)["made_public"], json!(["preflights"]));
+    admin.patch(&key, off).expect(200);
+    let access = &details(admin, "/routes/preflights?details=1")["access"];
+    assert_eq!(access["public"], true);
+}
+
+#[test]
 fn an_acl_that_rejects_the_anonymous_consumer_protects_a_route() {
     let (node, _) = node(&[]);
     let admin = &node.admin;
