@@ -256,7 +256,8 @@ impl Linter<'_> {
             let origins = plugin.config["origins"].as_array().into_iter().flatten();
             let origins = origins.filter_map(|origin| origin.as_str());
             for origin in origins {
-                let host = origin.split_once("://").map_or(origin, |(_, host)| host);
+                let plain = origin.replace(r"\/", "/");
+                let host = plain.split_once("://").map_or(&*plain, |(_, host)| host);
                 let has_path = host.contains('/') && !host.contains(['[', '(', '?', '*', '|']);
                 let [reason, fix] = if host.starts_with("*.") {
                     [

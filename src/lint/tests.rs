@@ -360,6 +360,8 @@ fn origins_that_no_browser_sends_are_found() {
         ("https://a.test/app", 1),
         ("https://*.a.test", 1),
         ("https://[^/]+", 0),
+        (r"https:\/\/a\.test", 0),
+        (r"https:\/\/a\.test\/", 1),
     ] {
         let found = linted(json!({"plugins": [{"name": "cors", "config": {"origins": [origin]}}]}));
         let found = found.iter().filter(|each| each.rule == "unmatched-origin");
