@@ -234,7 +234,7 @@ async fn exchange_regularly(context: Weak<AdminContext>, save: Arc<SaveUsage>) {
             context.services.usage.collect();
             // after a failure, such as with a full disk, wait until the end of the interval
             if can_save && second % SAVE_SECONDS == 0 {
-                can_save = save_new(context, Arc::clone(&save)).await;
+                can_save = save_new(&context, &save).await;
             }
         }
         let Some(context) = context.upgrade() else {
@@ -266,38 +266,44 @@ async fn exchange(context: &Arc<AdminContext>, from: u32) -> u32 {
 }
 
 /// Saves new uses, if there are any. Returns false if that has failed.
-async fn save_new(context: Arc<AdminContext>, save: Arc<SaveUsage>) -> bool {
-    let saving = spawn_blocking(move || {
-        add_routes(&context);
-        let usage = &context.services.usage;
-        let new = usage.take_new();
-        let is_saved = new.uses.is_empty() || save(&new);
-        if !is_saved {
-            usage.put_back(&new);
-        }
-        is_saved
-    });
-    saving.await.unwrap_or(false)
+async fn save_new(context: &Arc<AdminContext>, save: &Arc<SaveUsage>) -> bool {
+    let take = |context: &AdminContext| {
+        Some(context.services.usage.take_new()).filter(|new| !new.uses.is_empty())
+    };
+    save_taken(context, save, take).await
 }
 
 /// Saves what has changed, and removes what isn't needed anymore.
 pub async fn save_now(context: &Arc<AdminContext>, save: &Arc<SaveUsage>) {
-    let (context, save) = (Arc::clone(context), Arc::clone(save));
-    let saving = spawn_blocking(move || {
-        add_routes(&context);
-        let (catalog, usage) = (context.catalog.load(), &context.services.usage);
+    let take = |context: &AdminContext| {
+        let catalog = context.catalog.load();
         // a deleted entity can be restored
         let oldest = hour(SystemTime::now()).saturating_sub(KEPT_HOURS);
         // a node that joins a cluster has no configuration yet
         let is_empty = catalog.is_empty();
-        let unsaved =
-            usage.take_unsaved(|id, last| last >= oldest || is_empty || exists(&catalog, id));
-        if !save(&unsaved) {
-            usage.put_back(&unsaved);
-        }
+        let is_needed = |id, last| last >= oldest || is_empty || exists(&catalog, id);
+        Some(context.services.usage.take_unsaved(is_needed))
+    };
+    save_taken(context, save, take).await;
+}
+
+/// Saves what `take` returns, on a blocking thread. If that fails, puts it back and returns false.
+async fn save_taken(
+    context: &Arc<AdminContext>,
+    save: &Arc<SaveUsage>,
+    take: fn(&AdminContext) -> Option<UnsavedUsage>,
+) -> bool {
+    let (context, save) = (Arc::clone(context), Arc::clone(save));
+    let saving = spawn_blocking(move || {
+        add_routes(&context);
+        let Some(failed) = take(&context).filter(|unsaved| !save(unsaved)) else {
+            return true;
+        };
+        context.services.usage.put_back(&failed);
+        false
     });
     // a panic is logged
-    let _ = saving.await;
+    saving.await.unwrap_or(false)
 }
 
 fn exists(catalog: &Catalog, id: Uuid) -> bool {

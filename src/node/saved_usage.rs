@@ -30,8 +30,11 @@ pub fn load(store: &Arc<Embedded>, services: &Services) -> Arc<SaveUsage> {
         let mut uses = unsaved.uses.clone();
         uses.push((Uuid::nil(), unsaved.since));
         let saved = store.save_usage(&uses, &unsaved.deleted);
-        if let Err(error) = &saved {
-            tracing::warn!(%error, "cannot save when credentials were last used; will retry");
+        match &saved {
+            Ok(()) => tracing::debug!(entities = unsaved.uses.len(), "saved last uses"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot save when credentials were last used; will retry");
+            }
         }
         saved.is_ok()
     })

@@ -44,14 +44,18 @@ fn the_last_use_of_a_credential_survives_a_restart() {
 #[test]
 fn last_uses_survive_a_crash() {
     let upstream = Upstream::start("hello");
-    let mut node = Node::with_route_to(&upstream, &[]);
+    let mut node = Node::with_route_to(&upstream, &[("log_level", "debug")]);
     node.add_plugin("key-auth", json!({}));
     node.admin.add("/consumers", json!({"username": "anna"}));
     let key = json!({"key": "anna"});
     node.admin.add("/consumers/anna/key-auth", key);
     assert_eq!(node.proxy.get("/?apikey=anna").status, 200);
-    // the documented time; nothing shows from outside when they are saved
-    std::thread::sleep(std::time::Duration::from_secs(15));
+    wait_for("the key, the consumer and the route are saved", || {
+        let log = node.log();
+        let saves = log.lines().filter(|line| line.contains("saved last uses"));
+        let counts = saves.filter_map(|line| line.split_once("entities=")?.1.parse::<u32>().ok());
+        counts.sum::<u32>() == 3
+    });
     node.kill();
     let node = node.restart();
     assert!(node.admin.get("/consumers/anna?usage=1").expect(200)["last_seen"].is_u64());
