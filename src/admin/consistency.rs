@@ -1,6 +1,8 @@
-//! Headers for clients of a cluster: `X-Cluster-Wait` for changes, `X-Cluster-Applied` and
-//! `X-Config-Stamp` in their responses, and `X-Config-Min-Stamp` for reading a change from another
-//! node.
+//! Headers for clients of a cluster.
+//!
+//! - `X-Cluster-Wait` says how many nodes a change waits for.
+//! - `X-Cluster-Applied`, `X-Cluster-Pending` and `X-Cluster-Unconfirmed` say which nodes have it.
+//! - `X-Config-Stamp` identifies it, so that `X-Config-Min-Stamp` can wait for it on another node.
 
 use std::time::Duration;
 
