@@ -18,6 +18,7 @@
   import Overview from "./pages/Overview.svelte";
   import SignIn from "./pages/SignIn.svelte";
   import Confirm from "./parts/Confirm.svelte";
+  import Empty from "./parts/Empty.svelte";
   import Icon, { type IconName } from "./parts/Icon.svelte";
   import Messages from "./parts/Messages.svelte";
   import Pending from "./parts/Pending.svelte";
@@ -334,9 +335,8 @@
             {:else if kindOf(first)}<pages.Entity kind={kindOf(first)!} />
             {:else if form}<pages.Create {form} />{/if}
           {:catch}{@render outdated()}{/await}
-        {:else if isForm && !pluginForms && !findingForm.error}<div class="region">
-            <p class="sk"></p>
-          </div>
+        {:else if isForm && !pluginForms}
+          <div class="region"><Empty loading={findingForm}><p class="sk"></p></Empty></div>
         {:else}
           <div class="void">
             <h1>There is no such page</h1>

@@ -21,7 +21,7 @@ export function lacksTilde(path: string): boolean {
 export function pathHint(path: string): string {
   const [, prefix] = path.match(/^(\/(?:[\w.-]+\/)*)\*+$/) ?? [];
   if (prefix) return `This is one literal prefix; ${prefix} without * matches everything below it`;
-  if (/^\/.*,\s*\//.test(path)) return "This is one path, with a comma in it";
+  if (/^\/.*,\s*\//.test(path)) return "This is one path, with a comma in it. Add paths one by one";
   const isLiteral = lacksTilde(path) || (path.startsWith("/") && /[*{}]|\/:\w/.test(path));
   return isLiteral ? "This is one literal prefix; patterns start with ~" : "";
 }

@@ -40,6 +40,12 @@ export function parse(text: string, format: "yaml" | "json", kind = ""): Row {
   if (read?._format_version && !(isWrapped && read[kind].length === 1)) {
     throw new Error("This form takes one entity. Load a whole file with troop config sync FILE");
   }
+  // before format 3.0, paths were regular expressions without a ~
+  if (kind === "routes" && parseFloat(read?._format_version) < 3) {
+    throw new Error(
+      `Paths have another meaning in format ${read._format_version}. Load the file with troop config sync FILE`,
+    );
+  }
   const entries = isWrapped ? read[kind] : read;
   if (isWrapped && entries.length > 1) throw new Error(`Enter only one of the ${kind} at a time`);
   const value = Array.isArray(entries) && entries.length === 1 ? entries[0] : entries;

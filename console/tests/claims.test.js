@@ -98,6 +98,12 @@ test("a change that isn't in the node's history can't be reverted", async () => 
   });
   await page.getByText("No longer in effect, nor in the history").waitFor();
   assert.equal(await page.locator(".first").getByRole("button", { name: "Revert" }).count(), 0);
+
+  const info = await node.get("/");
+  info.configuration.troop_store = "postgres";
+  await page.route("**/api/", (route) => route.fulfill({ json: info }));
+  await page.reload();
+  await page.getByText("Made on another node, not in effect here").waitFor();
   await close(page);
 });
 

@@ -277,6 +277,18 @@ test("the entities of all plugins have a form", async () => {
   await close(page);
 });
 
+test("if the forms of plugins can't be loaded, their page says so", async () => {
+  const page = await open(browser, node, "/");
+  const failure = { status: 500, json: { message: "An unexpected error occurred" } };
+  await page.route("**/api/plugins/enabled*", (route) => route.fulfill(failure));
+  await page.goto(`${node.console}/create/degraphql_routes`);
+  await page.getByText("This can't be loaded").waitFor();
+  await page.unrouteAll();
+  await page.getByRole("button", { name: "Try again" }).click();
+  await page.getByRole("button", { name: "Add degraphql route" }).waitFor();
+  await close(page);
+});
+
 test("pasted YAML keeps the scope of its form, and may name its parent", async () => {
   await node.add("/services", { name: "scope", url: "http://scope.test" });
   const page = await open(browser, node, "/create/plugins/cors?service=scope");

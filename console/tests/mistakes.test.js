@@ -659,7 +659,7 @@ test("forms warn of empty groups, wide ranges and a swapped certificate", async 
     ],
     [
       "plugins/cors",
-      { config: { origins: ["https://a.test/app", "https://.*", "*"] } },
+      { config: { origins: ["https://a.test/app", "https://.*", "https:\\/\\/a\\.test", "*"] } },
       "Remove the path.",
     ],
     ["certificates", { cert: key, key: cert }, "cert and key are swapped."],
@@ -668,7 +668,9 @@ test("forms warn of empty groups, wide ranges and a swapped certificate", async 
     await page.getByRole("button", { name: "JSON" }).click();
     await page.getByLabel(/as JSON$/).fill(JSON.stringify(value));
     await page.getByText(warning).waitFor();
-    assert.equal(await page.locator(".pinned .note.warn").count(), 1);
+    // other tests leave routes without OPTIONS, which cors warns of too
+    const warnings = page.locator(".pinned .note.warn", { hasNotText: "Add OPTIONS" });
+    assert.equal(await warnings.count(), 1);
   }
   await page.goto(`${node.console}/create/services`);
   await page.getByRole("textbox", { name: "Host" }).fill("localhost:8080");
@@ -696,6 +698,11 @@ test("a pasted file is read if it has one entity, and otherwise says what to do"
   await page.getByText("Load a whole file with troop config sync").waitFor();
   await page.getByLabel("The service as YAML").fill(file);
   await page.getByRole("region", { name: "Pending changes" }).getByText("pasted.test").waitFor();
+  await page.goto(`${node.console}/create/routes`);
+  await page.getByRole("button", { name: "YAML" }).click();
+  const old = "_format_version: '2.1'\nroutes: [{paths: ['/orders/\\d+']}]";
+  await page.getByLabel("The route as YAML").fill(old);
+  await page.getByText("Paths have another meaning in format 2.1").waitFor();
   await close(page);
 });
 

@@ -97,9 +97,11 @@
   let source = $state("");
   /** The users and sources that have been seen, as `user=anna`, with their names. */
   const authors: Record<string, string> = $state({});
-  const chosenAuthor = $derived(place.query.user || place.query.source ? keyOf(place.query) : "");
+  const chosenAuthor = $derived(
+    place.query.user || place.query.source ? authorKey(place.query) : "",
+  );
 
-  function keyOf({ user, source }: Row): string {
+  function authorKey({ user, source }: Row): string {
     return user ? `user=${user}` : `source=${source}`;
   }
 
@@ -109,7 +111,7 @@
   }
 
   $effect(() => {
-    for (const change of changes) authors[keyOf(change)] = person(change);
+    for (const change of changes) authors[authorKey(change)] = person(change);
     if (chosenAuthor) authors[chosenAuthor] = person(place.query);
   });
 

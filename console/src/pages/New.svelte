@@ -34,6 +34,7 @@
   import { located, messagesOf, schemaOf } from "../schema";
   import { partsOfUrl } from "../shorthands";
   import { isDbless, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
+  import { afterPause } from "../typing";
   import { deckFile } from "../yaml";
 
   /** What clients need to send, with the plugin that checks it. */
@@ -44,8 +45,6 @@
     "Basic auth": "basic-auth",
   };
   const PERIODS = ["second", "minute", "hour", "day"];
-  /** How long people don't type before something is checked, in milliseconds. */
-  const PAUSE = 400;
 
   type Input = "url" | "name" | "host" | "path" | "consumer" | "group" | "limit";
   /** Why the entities can't be created: an error for each input, or a general message. */
@@ -227,15 +226,6 @@
   let reached = $state.raw<Row | null>(null);
   let urlProblem = $state("");
   const isLoop = $derived(isOwnProxy(partsOfUrl(fullUrl) ?? {}));
-  /** Calls `check` when people pause typing, and not if they continue. */
-  function afterPause(check: (isCurrent: () => boolean) => Promise<void>): () => void {
-    let isCurrent = true;
-    const timer = setTimeout(() => check(() => isCurrent).catch(() => {}), PAUSE);
-    return () => {
-      isCurrent = false;
-      clearTimeout(timer);
-    };
-  }
   $effect(() => {
     const wanted = parsed && !isUnsupported ? fullUrl : "";
     if (untrack(() => created)) return;
@@ -555,12 +545,7 @@
       </div>
       {@render errorsOf(["host", "path"])}
       <p class="hint">
-        {#if !isPattern && /,\s*\//.test(path)}
-          <span class="warn">
-            <Status is="warn" label="Note" /> This is one path, with a comma in it. Add further paths
-            to the route afterwards
-          </span> ·
-        {:else if pathHint(ownPath)}
+        {#if pathHint(ownPath)}
           <span class="warn"><Status is="warn" label="Note" /> {pathHint(ownPath)}</span> ·
           {#if lacksTilde(ownPath)}
             <button type="button" class="link" onclick={() => (path = `~${ownPath}`)}>Add ~</button>

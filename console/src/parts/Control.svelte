@@ -18,6 +18,7 @@
   import Fields, { type Outer } from "./Fields.svelte";
   import Icon from "./Icon.svelte";
   import MapInput from "./MapInput.svelte";
+  import { originMistake } from "./mistakes";
   import NumberInput, { numberProblem } from "./NumberInput.svelte";
   import Reference from "./Reference.svelte";
   import TextInput from "./TextInput.svelte";
@@ -45,16 +46,8 @@
   const MAY_BE_ONE = /^[\w-]+(=|:(?!\/\/))/;
   /** `a,b`, but not paths or patterns such as `a{1,3}`. */
   const NAME_AND_COMMA = /^[\p{L}\w .-]+,\S/u;
-  /** Not the slashes of `https://`, while people type. */
-  const FINAL_SLASH = /(?<=[^:/])\/+$/;
   /** Not the comma of `{1,3}` in a regular expression. */
   const SEPARATOR = /,(?!\d*\})(?=\s*\S)/;
-  const WILDCARD_ORIGIN = /^(https?:\/\/)?\*(\.[\w.:-]+)$/;
-
-  function originPattern(wildcard: string): string {
-    const [, scheme = "https://", domain] = wildcard.match(WILDCARD_ORIGIN)!;
-    return `${scheme}[\\w.-]+${domain.replaceAll(".", "\\.")}`;
-  }
 
   const isWrong = $derived(!!errors);
   const choices = $derived(optionsOf(field));
@@ -286,28 +279,16 @@
               </button>
             </p>
           {/if}
-          {#if field.name === "origins" && FINAL_SLASH.test(value[at])}
-            <p class="warn small">
-              This never matches: an origin doesn't end with a slash.
-              <button
-                type="button"
-                class="link"
-                onclick={() => (value[at] = value[at].replace(FINAL_SLASH, ""))}
-              >
-                Remove the slash
-              </button>
-            </p>
-          {:else if field.name === "origins" && WILDCARD_ORIGIN.test(value[at])}
-            <p class="warn small">
-              Subdomains need a regular expression.
-              <button
-                type="button"
-                class="link"
-                onclick={() => (value[at] = originPattern(value[at]))}
-              >
-                Convert it
-              </button>
-            </p>
+          {#if field.name === "origins"}
+            {const fix = $derived(originMistake(String(value[at]))?.fix)}
+            {#if fix}
+              <p class="warn small">
+                This never matches.
+                <button type="button" class="link" onclick={() => (value[at] = fix.origin)}>
+                  {fix.label}
+                </button>
+              </p>
+            {/if}
           {/if}
         </div>
         <button

@@ -1,24 +1,21 @@
 <script lang="ts">
   import { apiPath, post, type ApiError } from "../api.svelte";
+  import { afterPause } from "../typing";
 
   /** The gateway's suggestion for an unknown field. `name` is that of a plugin or vault. */
   let { schema, name, field }: { schema: string; name?: string; field: string } = $props();
 
-  /** How long to wait for more typing, in milliseconds. */
-  const PAUSE = 500;
   let hint = $state("");
 
   $effect(() => {
-    const asked = field;
-    const nested = asked.split(".").reduceRight((inner, key) => ({ [key]: inner }), {});
+    const nested = field.split(".").reduceRight((inner, key) => ({ [key]: inner }), {});
     const body = { name, ...nested };
     hint = "";
-    const timer = setTimeout(() => {
-      post(apiPath`/schemas/${schema}/validate`, body).catch((error: ApiError) => {
-        if (error.status === 400 && asked === field) hint = error.body.hint;
+    return afterPause(async (isCurrent) => {
+      await post(apiPath`/schemas/${schema}/validate`, body).catch((error: ApiError) => {
+        if (error.status === 400 && isCurrent()) hint = error.body.hint;
       });
-    }, PAUSE);
-    return () => clearTimeout(timer);
+    });
   });
 </script>
 

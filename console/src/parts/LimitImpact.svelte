@@ -4,13 +4,12 @@
   import { count, nameOf, number, percent, seconds } from "../format";
   import { pageOf, SCOPE } from "../kinds";
   import { located } from "../schema";
+  import { afterPause } from "../typing";
   import Chart from "./Chart.svelte";
 
   /** What a limit would have rejected in the last hour, next to the one that is saved. */
   let { id, body }: { id?: string; body: Row } = $props();
 
-  /** How long people may pause while they type, in milliseconds. */
-  const PAUSE = 300;
   const WORDS: Record<string, string> = { at_least: "at least ", estimate: "about " };
 
   let saved = $state.raw<Row | null>(null);
@@ -21,21 +20,20 @@
 
   $effect(() => {
     const sent = wanted;
-    const timer = setTimeout(async () => {
+    return afterPause(async (isCurrent) => {
       try {
         // both at the same time, so that they are about the same requests
         const [after, before] = await Promise.all([
           post("/plugins/dry-run", { id, ...JSON.parse(sent) }),
           id && sent !== "{}" ? post("/plugins/dry-run", { id }) : null,
         ]);
-        if (sent === wanted) [edited, saved, needed] = [after, before, ""];
+        if (isCurrent()) [edited, saved, needed] = [after, before, ""];
       } catch (error) {
-        if (sent !== wanted) return;
+        if (!isCurrent()) return;
         const isInvalid = error instanceof ApiError && error.status === 400;
         [edited, needed] = [null, isInvalid ? neededFor(error.body.fields ?? {}) : ""];
       }
-    }, PAUSE);
-    return () => clearTimeout(timer);
+    });
   });
 
   function neededFor(errors: Row): string {

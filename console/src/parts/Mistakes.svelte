@@ -3,6 +3,7 @@
   import { nameList } from "../effects";
   import { labelOf } from "../format";
   import type { Selected } from "../selection.svelte";
+  import { afterPause } from "../typing";
   import { lacksOptions, listedBy, mistakesOf } from "./mistakes";
 
   /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
@@ -49,8 +50,8 @@
     return hasCors ? addOptions("the methods") : "";
   }
 
-  /** How many groups are looked up, and how long to wait for more typing, in milliseconds. */
-  const [MAX_GROUPS, PAUSE] = [10, 500];
+  /** How many groups are looked up. */
+  const MAX_GROUPS = 10;
   let emptyGroups = $state("");
 
   /** Whether groups can come from an identity provider or a directory. */
@@ -78,18 +79,13 @@
       .map(String)
       .filter((name) => name !== "null")
       .slice(0, MAX_GROUPS);
-    let isCurrent = true;
-    const timer = setTimeout(async () => {
-      if (!groups.length || (await hasExternalGroups().catch(() => true))) return;
+    return afterPause(async (isCurrent) => {
+      if (!groups.length || (await hasExternalGroups())) return;
       const empty = await Promise.all(
         groups.map((each) => isEmpty(each, config).catch(() => false)),
       );
-      if (isCurrent) emptyGroups = nameList(groups.filter((_, at) => empty[at]));
-    }, PAUSE);
-    return () => {
-      isCurrent = false;
-      clearTimeout(timer);
-    };
+      if (isCurrent()) emptyGroups = nameList(groups.filter((_, at) => empty[at]));
+    });
   });
 </script>
 

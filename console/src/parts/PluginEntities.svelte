@@ -26,21 +26,21 @@
 
   const loading = keepFresh(async () => {
     const [wanted, fields] = [size, await schemaOf(form.schema)];
+    // entities without a service apply to all
+    const hasService = service && fields.some(({ name }) => name === "service");
+    const filters = hasService ? [`&where=service=${service}`, "&where=service=null"] : [""];
+    const unread = filters.map((filter) => `/${form.path}?size=${PAGE_SIZE}${filter}`);
     const found: Row[] = [];
-    let next: string | null = `/${form.path}?size=${PAGE_SIZE}`;
-    while (next && found.length < wanted) {
-      const page: Row = await get(next);
-      // entities without a service apply to all
-      found.push(
-        ...page.data.filter((row: Row) => !service || (row.service?.id ?? service) === service),
-      );
-      next = page.next;
+    while (unread.length && found.length <= wanted) {
+      const page = await get(unread.shift()!);
+      found.push(...page.data);
+      if (page.next) unread.unshift(page.next);
     }
     columns = fields.filter(({ type }) => type !== "foreign").slice(0, MAX_COLUMNS);
-    [rows, hasMore] = [found, !!next];
+    [rows, hasMore] = [found.slice(0, wanted), found.length > wanted];
   });
 
-  function labelOf(row: Row): string {
+  function firstValue(row: Row): string {
     const field = columns.find(({ required }) => required) ?? columns[0];
     return field ? readable(field, row[field.name]) : row.id;
   }
@@ -90,7 +90,7 @@
                   isSmall
                   path="/{form.path}/{row.id}"
                   {one}
-                  row={{ id: row.id, name: labelOf(row) }}
+                  row={{ id: row.id, name: firstValue(row) }}
                   done={() => {}}
                 />
               </span>

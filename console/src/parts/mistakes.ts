@@ -37,13 +37,32 @@ function wideRange(range: unknown): string | false {
   return `${range} covers ${start}.0.0.0 to ${start + size - 1}.255.255.255.`;
 }
 
-/** Warns of an origin that browsers never send, as `unmatched_origins` in `lint/plugins.rs` does. */
+interface OriginMistake {
+  advice: string;
+  /** A button that corrects the origin. */
+  fix?: { label: string; origin: string };
+}
+
+/** Why no browser sends an origin. `unmatched_origins` in `lint/plugins.rs` has the same rules. */
+export function originMistake(origin: string): OriginMistake | null {
+  const [, scheme, host] = origin.replaceAll("\\/", "/").match(/^(.*?:\/\/)?(.*)$/s)!;
+  if (host.startsWith("*.")) {
+    const advice = "Use a regular expression instead of a wildcard.";
+    const pattern = `${scheme ?? "https://"}[\\w.-]+${host.slice(1).replaceAll(".", "\\.")}`;
+    const isDomain = /^\*[\w.:-]+$/.test(host);
+    return isDomain ? { advice, fix: { label: "Convert it", origin: pattern } } : { advice };
+  }
+  // not `https:/`, while people type
+  if (/^[^/]*[^/:]\/+$/.test(host)) {
+    const fix = { label: "Remove the slash", origin: origin.replace(/(\\?\/)+$/, "") };
+    return { advice: "Remove the final slash.", fix };
+  }
+  return /^[^[(?*|]*[^[(?*|:]\/[^[(?*|]*$/.test(host) ? { advice: "Remove the path." } : null;
+}
+
 function unmatchedOrigin(origin: string): string | false {
-  const host = origin.replace(/^.*?:\/\//, "");
-  const start = `No browser sends the origin ${origin}.`;
-  if (host.startsWith("*.")) return `${start} Use a regular expression instead of a wildcard.`;
-  if (/^[^/]+\/+$/.test(host)) return `${start} Remove the final slash.`;
-  return /^[^[(?*|]+\/[^[(?*|]*$/.test(host) && `${start} Remove the path.`;
+  const mistake = originMistake(origin);
+  return !!mistake && `No browser sends the origin ${origin}. ${mistake.advice}`;
 }
 
 /** By schema or plugin. */
