@@ -33,7 +33,6 @@ use crate::catalog::{
 use crate::declarative::present::label;
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
-use crate::plugin::Purpose;
 use crate::router::RouterFlavor;
 use crate::snapshot::Snapshot;
 use crate::snapshot::access_change::{AccessChange, may_admit_more};
@@ -386,7 +385,7 @@ pub fn access_effects(
 }
 
 /// The names of restricting plugins that are deleted, disabled, moved or loosened while what they
-/// protect stays. Also those of authentication plugins that stop checking `OPTIONS` requests.
+/// protect stays.
 fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
     let is_gone = |row: &ChangedRow| row.after.as_ref().is_none_or(|after| after.is_disabled());
     let gone: BTreeSet<_> = rows
@@ -400,17 +399,11 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
     let lifted = rows.iter().filter_map(|row| {
         let before = row.before.as_ref().filter(|before| !before.is_disabled())?;
         let old = before.typed::<PluginRow>()?;
-        let kind = crate::plugins::plugin(&old.name)?;
+        let kind = crate::plugins::plugin(&old.name).filter(|kind| kind.restricts_access())?;
         let new = row
             .after
             .as_ref()
             .and_then(|after| after.typed::<PluginRow>());
-        if !kind.restricts_access() {
-            let opens_preflights = matches!(kind.purpose, Purpose::Authentication(_))
-                && old.config["run_on_preflight"] == true
-                && new?.config["run_on_preflight"] == false;
-            return opens_preflights.then_some(kind.name);
-        }
         let loosens = new.is_some_and(|new| may_admit_more(&old.config, &new.config));
         let scope = before.parents();
         let mut new_scope = row.after.iter().flat_map(|after| after.parents());

@@ -13,7 +13,7 @@ use crate::plugin::{ConfigView, Descriptor, Purpose};
 use crate::plugins::plugin;
 use crate::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
 use crate::snapshot::PluginPlan;
-use crate::snapshot::authentication::anonymous_consumer;
+use crate::snapshot::authentication::{anonymous_consumer, checks_preflights};
 use crate::snapshot::effective::RouteAccess;
 use crate::snapshot::plan::InstancesByScope;
 use crate::snapshot::probes::{COMMON_METHODS, examples};
@@ -33,8 +33,8 @@ pub struct AccessChange<'a> {
     pub stacked: Vec<&'a Arc<Row>>,
     /// The routes that now reject everybody.
     pub closed: Vec<&'a Arc<Row>>,
-    /// Routes, each with the name of a restricting plugin that no longer applies to it, for all
-    /// clients or for some consumers.
+    /// Routes, each with the name of a plugin that no longer restricts it: for all clients, for
+    /// some consumers, or for `OPTIONS` requests.
     pub unrestricted: Vec<(&'a Arc<Row>, &'static str)>,
     /// Pairs of routes: the first loses requests to the second, which is less protected.
     pub bypassed: Vec<[&'a Arc<Row>; 2]>,
@@ -68,7 +68,8 @@ impl<'a> AccessChange<'a> {
                 change.stacked.push(route);
             }
             let for_some = lifted_for(&clients, (&old, &was.plan), (&new, &is.plan));
-            let lifted = was.missing_in(&is).chain(for_some);
+            let lifted = was.missing_in(&is).chain(was.preflights_opened_in(&is));
+            let lifted = lifted.chain(for_some);
             change.unrestricted.extend(lifted.map(|name| (route, name)));
         }
         change
@@ -356,6 +357,8 @@ struct RouteGuards {
     restrictions: Vec<(Arc<PluginRow>, &'static Descriptor)>,
     /// The authentication plugins that each request must pass.
     credentials: Vec<&'static str>,
+    /// The authentication plugins, each with whether it checks `OPTIONS` requests.
+    preflight_checks: Vec<(&'static str, bool)>,
     /// Whether no request reaches the service.
     stops_all: bool,
     plan: PluginPlan,
@@ -391,6 +394,13 @@ impl RouteGuards {
     fn credentials_missing_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
         let own = self.credentials.iter().copied();
         own.filter(|name| !others.access.is_public && !others.credentials.contains(name))
+    }
+
+    /// The authentication plugins that the others have too, but not for `OPTIONS` requests.
+    fn preflights_opened_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
+        let checking = self.preflight_checks.iter().filter(|(_, checks)| *checks);
+        let names = checking.map(|(name, _)| *name);
+        names.filter(|name| others.preflight_checks.contains(&(name, false)))
     }
 
     fn are_weaker_than(&self, others: &Self) -> bool {
@@ -449,9 +459,13 @@ impl<'a> AccessPlugins<'a> {
             .clone()
             .filter(|(_, plugin)| matches!(plugin.purpose, Purpose::Authentication(_)));
         let authenticates = authenticating.clone().next().is_some();
+        let preflight_checks = (authenticating.clone())
+            .map(|(row, plugin)| (plugin.name, checks_preflights(row)))
+            .collect();
         let required = authenticating.filter(|(row, _)| anonymous_consumer(row).is_none());
         RouteGuards {
             credentials: required.map(|(_, plugin)| plugin.name).collect(),
+            preflight_checks,
             access: RouteAccess::of(route.typed().as_deref(), rows, &plan, self.catalog),
             restrictions: running
                 .filter(|(_, plugin)| plugin.restricts_access())

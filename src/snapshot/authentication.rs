@@ -7,6 +7,11 @@ use crate::model::PluginRow;
 use crate::plugin::{ConfigView, Descriptor, Phases, Purpose};
 use crate::snapshot::{RouteEntry, Snapshot};
 
+/// Whether a plugin also checks `OPTIONS` requests.
+pub(super) fn checks_preflights(row: &PluginRow) -> bool {
+    row.config["run_on_preflight"] != false
+}
+
 /// The anonymous consumer. Plugins that have one are alternatives to each other.
 pub fn anonymous_consumer(row: &PluginRow) -> Option<&str> {
     let name = row.config["anonymous"].as_str();

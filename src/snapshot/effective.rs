@@ -11,7 +11,7 @@ use crate::model::{PluginRow, Route};
 use crate::plugin::listing::Listing;
 use crate::plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use crate::plugins::plugin;
-use crate::snapshot::authentication::{anonymous_consumer, may_satisfy_acl};
+use crate::snapshot::authentication::{anonymous_consumer, checks_preflights, may_satisfy_acl};
 use crate::snapshot::{PluginPlan, RouteEntry, Snapshot};
 
 /// How many configurations for other consumers are listed for each plugin.
@@ -169,7 +169,7 @@ impl RouteAccess {
         catalog: &Catalog,
     ) -> Self {
         let mut access = Self::behind(plugins.clone(), plan, catalog);
-        let for_options = plugins.filter(|(row, _)| row.config["run_on_preflight"] != false);
+        let for_options = plugins.filter(|(row, _)| checks_preflights(row));
         if !access.is_public && Self::behind(for_options, plan, catalog).is_public {
             let methods = route.and_then(|route| route.methods.as_ref());
             access.is_public = methods.is_some_and(|all| all.iter().eq(["OPTIONS"]));

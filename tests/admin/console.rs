@@ -250,6 +250,9 @@ fn a_route_for_preflights_becomes_public_if_they_need_no_credential() {
     let off = json!({"config": {"run_on_preflight": false}});
     let tried = admin.patch(&format!("{key}?dry_run=1"), off.clone());
     assert_eq!(tried.expect(200)["made_public"], json!(["preflights"]));
+    let own = json!({"name": "key-auth", "config": off["config"]});
+    let tried = admin.post("/routes/all/plugins?dry_run=1", own).expect(200);
+    assert_eq!(tried["lifted_restrictions"], json!(["key-auth"]));
     admin.patch(&key, off).expect(200);
     let access = &details(admin, "/routes/preflights?details=1")["access"];
     assert_eq!(access["public"], true);
