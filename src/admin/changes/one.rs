@@ -176,6 +176,7 @@ pub async fn get(call: AdminRequest) -> AdminResult {
     let changes = found
         .changes
         .iter()
+        .filter(|change| change.rows.is_empty() || change.rows.keys().any(|of| call.may_read(of)))
         .map(|change| shown::change(|entity| call.may_read(entity), change));
     let mut body = json!({"id": found.id, "changes": changes.collect::<Vec<_>>(), "rows": rows,
         "total": visible.len(), "next": null});
