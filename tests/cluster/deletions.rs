@@ -130,6 +130,16 @@ fn inactive_entities_can_be_deleted_but_not_in_a_batch() {
 }
 
 #[test]
+fn a_route_without_its_service_has_an_alert_that_says_so() {
+    let (linked, _) = with_inactive_entities();
+    wait_for("the alert is open", || {
+        let alerts = linked.cluster.nodes[1].admin.get("/alerts").expect(200);
+        let alerts = alerts.to_string();
+        alerts.contains("'orphan' is not in effect") && alerts.contains("belongs to was deleted")
+    });
+}
+
+#[test]
 fn dry_runs_name_the_entities_that_they_activate() {
     let (linked, service) = with_inactive_entities();
     let admin = &linked.cluster.nodes[1].admin;

@@ -531,7 +531,11 @@ pub fn own_conflicts(context: &AdminContext) -> Vec<Alert> {
             .or(record.map(|record| record.version.stamp.millis()));
         alert.since = at.unwrap_or(alert.since);
         alert.message = conflict_message(status, row.as_ref(), &catalog);
-        alert.detail = Some("changed on several nodes at the same time".to_owned());
+        let detail = match status.missing.is_empty() {
+            true => "changed on several nodes at the same time",
+            false => "what it belongs to was deleted or has lost a conflict",
+        };
+        alert.detail = Some(detail.to_owned());
         alerts.push(alert);
     }
     alerts
@@ -545,7 +549,8 @@ fn conflict_message(status: &RecordStatus, row: Option<&Row>, catalog: &Catalog)
     };
     match status.lost.first() {
         Some((field, _)) => format!("{entity} has the same {} as another one", field_name(field)),
-        None => format!("{entity} has conflicting versions"),
+        None if status.missing.is_empty() => format!("{entity} has conflicting versions"),
+        None => format!("{entity} is not in effect"),
     }
 }
 
