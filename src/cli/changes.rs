@@ -311,12 +311,17 @@ fn revert_in(
 
 /// A text with the first names of a list. `None` if there is no list.
 fn with_names(text: &str, list: &Value) -> Option<String> {
-    let mut names = list.as_array()?.iter().filter_map(Value::as_str);
+    let names = list.as_array()?.iter().filter_map(Value::as_str);
+    Some(format!("{text}: {}", first_of(names)))
+}
+
+/// `a, b and 3 more`
+fn first_of<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
     let shown = Vec::from_iter(names.by_ref().take(20)).join(", ");
-    Some(match names.count() {
-        0 => format!("{text}: {shown}"),
-        more => format!("{text}: {shown} and {more} more"),
-    })
+    match names.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
 }
 
 /// What the change of a dry run means for requests.
@@ -384,7 +389,7 @@ fn still_used(found: &Value) -> String {
         names.extend(row["value"].as_str());
         users.extend(row["label"].as_str());
     }
-    let [names, users] = [names, users].map(|set| Vec::from_iter(set).join(", "));
+    let [names, users] = [names, users].map(|set| first_of(set.into_iter()));
     let [entity, field, effect] =
         ["entity", "field", "effect"].map(|at| found[at].as_str().unwrap_or_default());
     let kind = noun(entity);
