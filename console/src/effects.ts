@@ -4,6 +4,7 @@ import { all, allowed, apiPath, connection, get, type Row } from "./api.svelte";
 import { gatewayTime } from "./clock.svelte";
 import { count, labelOf, nameOf, rate } from "./format";
 import { noun } from "./kinds";
+import { health } from "./live.svelte";
 import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT, recordedTime } from "./traffic";
 import { uncovered } from "./validity";
 
@@ -95,7 +96,11 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
     const traffic = await loadTraffic(one, query, RECENT).catch(() => null);
     if (!traffic) return `This stops all requests ${named(own)}. It is unknown if there are any.`;
     const busy = traffic.data.filter(({ total }) => total.requests);
-    if (!busy.length) return "";
+    if (!busy.length) {
+      const unasked = health.isLocal ? "other nodes" : traffic.missing.join(", ");
+      const stops = `This stops all requests ${named(own)}.`;
+      return unasked && `${stops} It is unknown if there are any on ${unasked}.`;
+    }
     const requests = busy.reduce((sum, { total }) => sum + total.requests, 0);
     const load = rate(requests / recordedTime(traffic));
     const whose = named(own.filter((row) => busy.some(({ id }) => id === row.id)));

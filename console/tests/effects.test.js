@@ -5,7 +5,17 @@ import { spawnSync } from "node:child_process";
 import { after, before } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { load } from "js-yaml";
-import { close, launch, open, problems, settle, start, test, upstream } from "./support.js";
+import {
+  close,
+  downloaded,
+  launch,
+  open,
+  problems,
+  settle,
+  start,
+  test,
+  upstream,
+} from "./support.js";
 
 let browser;
 let service;
@@ -497,6 +507,75 @@ test("with PostgreSQL, a new limit is shared, and what is per node says so", asy
   await node.send("PATCH", `/plugins/${limit.id}`, { config: { policy: "local" } });
   await page.goto(`${node.console}/plugins/${limit.id}`);
   await page.getByText("Each node allows the full limit").waitFor();
+
+  await page.goto(`${node.console}/services`);
+  await page.getByText("health checks are only those of").waitFor();
+  assert.match(await downloaded(page, "Export CSV"), /Last used \(.+? only\)/);
+  await page.goto(`${node.console}/services/pay`);
+  await page.getByRole("button", { name: "Disable" }).click();
+  await page.getByText("It is unknown if there are any on other nodes").waitFor();
+  assert.equal((await node.get("/services/pay")).enabled, true);
+  await close(page);
+});
+
+test("the console asks before it stops a service whose requests a node hasn't reported", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/services/pay");
+  await page.route("**/api/series?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...json, missing_nodes: ["gw-2"] } });
+  });
+  await page.getByRole("button", { name: "Disable" }).click();
+  await page.getByText("It is unknown if there are any on gw-2").waitFor();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await close(page);
+});
+
+test("the overview marks reverts", async (t) => {
+  const node = await gateway(t);
+  await node.add(`/changes/${(await lastChange(node)).id}/revert`, {});
+  const page = await open(browser, node, "/");
+  await page.locator("section", { hasText: "Recent changes" }).getByText("A revert").waitFor();
+  await close(page);
+});
+
+test("on a phone, a new service's errors and result come into view", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/new", { width: 390 });
+  const url = page.getByRole("textbox", { name: "Service URL" });
+  await url.fill("http:/foo.test");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByText("must start with http:// or https://").waitFor();
+  assert.ok((await url.boundingBox()).y > 0);
+  await url.fill("http://pool");
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("button", { name: "Undo" }).waitFor();
+  const [result, undo] = await Promise.all(
+    [page.locator(".result"), page.getByRole("button", { name: "Undo" })].map((each) =>
+      each.boundingBox(),
+    ),
+  );
+  assert.ok(result.y > 0 && result.y + result.height < undo.y, JSON.stringify([result, undo]));
+  await close(page);
+});
+
+test("Explain points out the port of the Admin API", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, `/explain?url=${node.admin}/checkout`);
+  await page.getByText("This port is that of the Admin API").waitFor();
+  await close(page);
+});
+
+test("a link can't hide a part of its edit", async (t) => {
+  const node = await gateway(t);
+  const { id } = await node.add("/plugins", { name: "loggly", config: { key: "k" } });
+  const edits = { config: { custom_fields_by_lua: { a: `return 1${"\n".repeat(300)}+666` } } };
+  const page = await open(
+    browser,
+    node,
+    `/plugins/${id}#edit=${encodeURIComponent(JSON.stringify(edits))}`,
+  );
+  await page.getByText("blank space would hide a part of its edit").waitFor();
   await close(page);
 });
 

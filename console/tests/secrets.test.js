@@ -36,25 +36,6 @@ test("the console knows the gateway's names of credentials", () => {
   }
 });
 
-test("the console has the linter's rules for patterns and expiry", () => {
-  const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
-  for (const [[own, inOwn], [theirs, inTheirs]] of [
-    [
-      ["hints.ts", /REGEX = \/(.+)\/;/],
-      ["routes.rs", /REGEX_SYNTAX[^"]+"(.+?)"\)/],
-    ],
-    [
-      ["format.ts", /EXPIRY_WARNING_DAYS = (\d+)/],
-      ["certificates.rs", /EXPIRY_WARNING_DAYS: i64 = (\d+)/],
-    ],
-  ]) {
-    assert.equal(
-      read(`../src/${own}`).match(inOwn)[1],
-      read(`../../src/lint/${theirs}`).match(inTheirs)[1],
-    );
-  }
-});
-
 test("links have no stored headers or typed secrets, and masks keep their values", async () => {
   for (const [stored, added, links] of [
     [["Authorization:Bearer s3cret", "Ocp-Apim-Subscription-Key:s3cret"], "X-Env:prod", 0],

@@ -12,7 +12,8 @@ import { dirname, join } from "node:path";
 import { test as unlimited } from "node:test";
 import { chromium } from "playwright-core";
 
-const program = process.env.TROOP ?? new URL("../../target/debug/troop", import.meta.url).pathname;
+export const program =
+  process.env.TROOP ?? new URL("../../target/debug/troop", import.meta.url).pathname;
 /** Whether the program is a debug build. */
 export const isSlow = program.includes("/debug/") || !!process.env.SLOW;
 const axe = readFileSync(new URL("../node_modules/axe-core/axe.min.js", import.meta.url), "utf8");

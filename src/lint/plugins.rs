@@ -250,6 +250,8 @@ impl Linter<'_> {
     }
 
     /// Origins of `cors` that no browser sends.
+    ///
+    /// The console has the same rules in `parts/mistakes.ts`, which `linter.test.js` checks.
     pub(super) fn unmatched_origins(&mut self) {
         let plugins = self.enabled_plugins();
         for (row, plugin) in plugins.filter(|(_, plugin)| plugin.name == "cors") {

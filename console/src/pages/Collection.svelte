@@ -19,7 +19,7 @@
   import { kinds, pageOf, type Kind } from "../kinds";
   import ConsumerPanel from "../parts/ConsumerPanel.svelte";
   import Empty from "../parts/Empty.svelte";
-  import { downloadTable, EXPORTED, exportSelected } from "../parts/export";
+  import { downloadTable, EXPORTED, exportSelected, usageHeading } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import NodeProblems from "../parts/NodeProblems.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -210,7 +210,10 @@
     try {
       const rows = own ?? (await all(`/${kind.path}?${search(firstSort)}${query}${filter}`));
       const lines = rows.map((row) => [...columns.map(({ text }) => text(row)), row.id]);
-      downloadTable(kind.path, [...columns.map(({ title }) => title), "ID"], lines);
+      const headings = columns.map(({ title, cell }) =>
+        cell === seen || cell === requests ? usageHeading(title) : title,
+      );
+      downloadTable(kind.path, [...headings, "ID"], lines);
     } catch (failure) {
       sayError(failure);
     }

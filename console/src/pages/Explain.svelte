@@ -16,7 +16,7 @@
   import Top from "../parts/Top.svelte";
   import Unserved from "../parts/Unserved.svelte";
   import { go, place, replace, to, withQuery } from "../router.svelte";
-  import { keepFresh } from "../state.svelte";
+  import { keepFresh, node } from "../state.svelte";
   import { messagesOf, METHODS } from "../schema";
   import { validityOf } from "../validity";
 
@@ -160,6 +160,15 @@
   function literalPath({ matches, reason }: Row): string | undefined {
     return reason.includes("different path") ? matches.split(/,? /).find(pathHint) : undefined;
   }
+
+  /** Whether the request has a port of this node's Admin API, which people mix up with the proxy's. */
+  const hasAdminPort = $derived.by(() => {
+    const { admin_listeners: admin = [], proxy_listeners: proxy = [] } =
+      node.info?.configuration ?? {};
+    const [, port] = found?.request.url.match(/^\w+:\/\/[^/]*:(\d+)(\/|$)/) ?? [];
+    const isAt = (listener: Row) => listener.port === Number(port);
+    return admin.some(isAt) && !proxy.some(isAt);
+  });
 
   /** The number of the step that selects the route. */
   const first = $derived(found?.tls ? 2 : 1);
@@ -324,6 +333,9 @@
               {/each}
             </tbody>
           </table>
+          {#if hasAdminPort}
+            <p class="note warn">This port is that of the Admin API. Send requests to the proxy.</p>
+          {/if}
           {#each (found.other_routes as Row[]).slice(0, 5).map(literalPath) as path}
             {#if path}<p class="hint wrapped"><code>{path}</code>: {pathHint(path)}</p>{/if}
           {/each}

@@ -93,13 +93,13 @@
   let created = $state.raw<Row | null>(null);
   const secret = newSecret();
 
-  const fullUrl = $derived(/^\s*(\w+:\/\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
+  const fullUrl = $derived(/^\s*(\w+:\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
   const parsed = $derived(URL.canParse(fullUrl) ? new URL(fullUrl) : null);
   const hasUrl = $derived(!!parsed);
   /** Such a URL can't be parsed, so the gateway isn't asked about it. */
   const hasLargePort = $derived(!parsed && Number(fullUrl.match(/:(\d+)(\/|$)/)?.[1]) > 65_535);
   /** The gateway stores services with `grpc` or `tcp`, but only speaks HTTP to them. */
-  const isUnsupported = $derived(!!parsed && !/^https?:$/.test(parsed.protocol));
+  const isUnsupported = $derived(!!parsed && !/^https?:\/\//i.test(fullUrl));
   const suggested = $derived(
     path
       .split("/")
@@ -365,11 +365,13 @@
       const found = isKnown ? await currentRoute(route.id).catch(() => null) : null;
       refusal = isKnown ? await tryTest().catch(() => null) : null;
       [created, rival] = [route, found?.id === route.id ? null : found];
+      await tick();
+      form.querySelector(".result")?.scrollIntoView({ block: "center" });
       await saySaved(`Created ${name}`, route.service.id, response);
     } catch (error) {
       problem = explained(error);
       await tick();
-      form.querySelector<HTMLElement>("[aria-invalid=true], .note.bad")?.focus();
+      focus(form, "[aria-invalid=true], .note.bad");
     } finally {
       isSaving = false;
     }
@@ -441,7 +443,7 @@
     return errors[input] ? { "aria-invalid": true, "aria-describedby": `error-${input}` } : {};
   }
 
-  function forDeck(): string {
+  function deckText(): string {
     const plugins = requests.filter((each) => each.kind === "Plugin").map((each) => each.body);
     const file: Row = {
       _format_version: "3.0",
@@ -662,7 +664,7 @@
         {#if !isDbless()}
           <Copy label="Copy as curl" text={() => curl("POST", "/batch", body)} {focusError} />
         {/if}
-        <Copy label="Copy for decK" text={forDeck} {focusError} />
+        <Copy label="Copy for decK" text={deckText} {focusError} />
       </div>
     </div>
     <div class="panel">
@@ -701,7 +703,7 @@
       {const isPending = $derived(pending.affects(created.id))}
       {const hasWarning = $derived(obstruction || rival || isRefused || isLoop)}
       {const works = $derived(reached && !hasWarning && !lacksCredential)}
-      <div class={["note", hasWarning ? "warn" : "ok"]} role="status">
+      <div class={["note result", hasWarning ? "warn" : "ok"]} role="status">
         <p class="m">{name} is {isPending ? "not applied yet" : works ? "ready" : "created"}</p>
         <p class="mid">
           {#if isPending}Apply the changes before you send the test request.

@@ -24,7 +24,7 @@
   import { pageOf } from "../kinds";
   import { health, problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
-  import { downloadTable, exported, exportSelected } from "../parts/export";
+  import { downloadTable, exported, exportSelected, usageHeading } from "../parts/export";
   import Filter from "../parts/Filter.svelte";
   import Gap from "../parts/Gap.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -320,7 +320,12 @@
       otherConditions(route).join(", "),
       route.id,
     ]);
-    const others = ["Plugins", "Tags", "Changed", "Last used", "Requests/s", "Failed", "p95 (ms)"];
+    const others = [
+      "Plugins",
+      "Tags",
+      "Changed",
+      ...["Last used", "Requests/s", "Failed", "p95 (ms)"].map(usageHeading),
+    ];
     downloadTable("routes", [...headings, ...others, "Other conditions", "ID"], rows);
   }
 

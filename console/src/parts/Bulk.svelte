@@ -8,6 +8,7 @@
   import { to } from "../router.svelte";
   import { counted, selection, type Selected } from "../selection.svelte";
   import { saySaved } from "../state.svelte";
+  import { afterPause } from "../typing";
   import { plain } from "../yaml";
   import Diff from "./Diff.svelte";
   import Icon from "./Icon.svelte";
@@ -45,7 +46,7 @@
   /** The selected rows as they were when they were last read. */
   let current: Promise<Selected[]> = Promise.resolve([]);
   let turn = 0;
-  let timer = 0;
+  let cancelPreview = () => {};
 
   const selected = $derived(selection.all);
   const text = $derived(counted(selected.map(({ path }) => path)));
@@ -130,8 +131,8 @@
 
   function edit() {
     isReady = false;
-    clearTimeout(timer);
-    timer = window.setTimeout(preview, 250);
+    cancelPreview();
+    cancelPreview = afterPause(preview);
   }
 
   async function run(event: Event) {

@@ -92,6 +92,8 @@
   }: Props = $props();
 
   const EDIT = "#edit=";
+  /** In JSON: many blank lines, or a long gap. */
+  const HIDES_TEXT = /(\\n(\s|\\[rt])*){6}|(\s|\\t){80}/;
 
   let fields: Field[] = $state.raw([]);
   /** The document as it is stored. */
@@ -321,6 +323,10 @@
         problem = { message: "This link was ignored: it sets secrets or fields that aren't here" };
         return;
       }
+      if (HIDES_TEXT.test(JSON.stringify(edits))) {
+        problem = { message: "This link was ignored: blank space would hide a part of its edit" };
+        return;
+      }
       doc = patched(fields, $state.snapshot(doc), edits);
       isShared = true;
     } catch {
@@ -548,7 +554,7 @@
   // loads the names before anything is copied
   $effect(() => void named(fields, snapshot));
 
-  function forDeck(): string {
+  function deckText(): string {
     // as on saving, the changes of others stay
     const merged = isNew
       ? snapshot
@@ -732,7 +738,7 @@
             {#if !isNew && changed}<span class="dim small">{count(changed, "field")}</span>{/if}
             {#if isReady}<div class="end">
                 {#if !isDbless()}{@render copier("Copy as curl", forCurl)}{/if}
-                {@render copier("Copy for decK", forDeck)}
+                {@render copier("Copy for decK", deckText)}
               </div>{/if}
           </div>
           {#if targets.length}

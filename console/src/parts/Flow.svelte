@@ -160,8 +160,8 @@
     known.sort((a, b) => (priorities[b.name]?.priority ?? 0) - (priorities[a.name]?.priority ?? 0));
     // those that let requests pass are only shown if there is room
     const room = MAX_PLUGINS - known.filter((step) => step.losses.length).length;
-    let others_shown = 0;
-    const shown = known.filter((step) => step.losses.length || others_shown++ < room);
+    let othersShown = 0;
+    const shown = known.filter((step) => step.losses.length || othersShown++ < room);
     const successful = total.requests - total.client_errors - total.failed;
     return [
       {
@@ -218,7 +218,11 @@
   <section class="region">
     <div class="head">
       <h2>Request flow</h2>
-      <span class="dim small">{count(total.requests, "request")}</span>
+      <span class="dim small">
+        {count(total.requests, "request")}{scope === "route"
+          ? ""
+          : " · only plugins that have rejected some"}
+      </span>
     </div>
     <ol class="flow" style:--n={steps.length}>
       {#each steps as { name, text, address, losses }, at}

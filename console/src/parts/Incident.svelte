@@ -188,6 +188,7 @@
             <span class="chip edge {problem.is}">
               Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
             </span>
+            {#if change.in_effect === false}<span class="chip">Not in effect now</span>{/if}
           {/if}
           <a class="dim" href={linkTo(change)}>
             {#if reverted}The change:{/if}

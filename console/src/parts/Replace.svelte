@@ -7,6 +7,7 @@
   import { needs } from "../roles";
   import { isVaultReference } from "../schema";
   import { saySaved } from "../state.svelte";
+  import { afterPause } from "../typing";
   import { certificatesIn, chainOf, lostChain } from "./chain";
   import Status from "./Status.svelte";
 
@@ -22,7 +23,7 @@
   let next = $state.raw<Row | null>(null);
   let error = $state("");
   let isBusy = $state(false);
-  let timer = 0;
+  let cancelPreview = () => {};
   let turn = 0;
 
   const body = $derived({ cert: blocks(text, false), key: blocks(text, true) });
@@ -84,8 +85,8 @@
 
   function edit() {
     next = null;
-    clearTimeout(timer);
-    timer = window.setTimeout(preview, 300);
+    cancelPreview();
+    cancelPreview = afterPause(preview);
   }
 
   async function preview() {

@@ -4,7 +4,7 @@ import { all, allowed, type Row } from "../api.svelte";
 import { refreshed } from "../bulk";
 import { csv, download } from "../document";
 import { kindOf } from "../kinds";
-import { health, isCurrent } from "../live.svelte";
+import { health, isCurrent, ownName } from "../live.svelte";
 import { hides } from "../roles";
 import { compact, masked, schemaOf, type Field } from "../schema";
 import type { Selected } from "../selection.svelte";
@@ -15,6 +15,11 @@ import { deckFile, forDeck, needsId, usableName } from "../yaml";
 export function downloadTable(name: string, headings: string[], rows: unknown[][]): void {
   const warning = health.cutOffFrom || !isCurrent() ? "-may-be-outdated" : "";
   download(`${name}${warning}.csv`, csv(headings, rows));
+}
+
+/** The heading of a column about requests, which says if other nodes may have had more. */
+export function usageHeading(title: string): string {
+  return health.isLocal ? `${title} (${ownName()} only)` : title;
 }
 
 /** What can be exported. Certificates and keys would be incomplete. */

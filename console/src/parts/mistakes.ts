@@ -53,10 +53,11 @@ export function originMistake(origin: string): OriginMistake | null {
     return isDomain ? { advice, fix: { label: "Convert it", origin: pattern } } : { advice };
   }
   // not `https:/`, while people type
-  if (/^[^/]*[^/:]\/+$/.test(host)) {
+  if (/[^/:]\/+$/.test(host)) {
     const fix = { label: "Remove the slash", origin: origin.replace(/(\\?\/)+$/, "") };
     return { advice: "Remove the final slash.", fix };
   }
+  if (/,\s*\w+:\/\//.test(host)) return { advice: "Enter each origin by itself." };
   return /^[^[(?*|]*[^[(?*|:]\/[^[(?*|]*$/.test(host) ? { advice: "Remove the path." } : null;
 }
 
