@@ -45,6 +45,11 @@ impl LocalCopy {
         self.pending.is_some() || self.outdated
     }
 
+    /// How many rows the next write has besides new ones.
+    pub fn unsaved_rows(&self) -> usize {
+        self.unsaved.iter().map(|change| change.edits.len()).sum()
+    }
+
     pub fn load(&self) -> Result<StoredRows, StoreError> {
         self.store.load()
     }

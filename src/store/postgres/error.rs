@@ -67,7 +67,10 @@ pub enum PostgresError {
             To keep this node's, save it first with `troop config db_export`"
     )]
     Diverged,
-    #[error("the disk of this node doesn't respond; check the volume of its data directory")]
+    #[error(
+        "a write to this node's disk takes too long; check the volume of its data directory, and \
+            its CPU limit"
+    )]
     DiskHangs,
     #[error("cannot read {entity} {id} in the database: {source}")]
     Undecryptable {

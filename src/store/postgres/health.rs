@@ -12,6 +12,8 @@ use crate::store::embedded::position::Position;
 
 /// How long a write to the copy may take before the node counts as behind.
 const MAX_SAVE_TIME: Duration = Duration::from_secs(10);
+/// How much longer it may take for each row, as a node with a CPU limit is slow but not stuck.
+const TIME_PER_ROW: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub struct PostgresHealth {
@@ -27,8 +29,8 @@ pub struct PostgresHealth {
     refusal: Mutex<Option<PostgresError>>,
     /// The database's time when the node last read it, in milliseconds since the Unix epoch.
     read_at: Mutex<Option<i64>>,
-    /// When the current write to the node's copy began.
-    saving_since: Mutex<Option<Instant>>,
+    /// When the current write to the node's copy must be done.
+    save_deadline: Mutex<Option<Instant>>,
     is_copy_behind: AtomicBool,
 }
 
@@ -75,19 +77,25 @@ impl PostgresHealth {
         self.is_copy_behind.load(Ordering::Acquire)
     }
 
-    /// Writes to the copy, and records how that goes.
-    pub(super) fn write_copy(&self, copy: &mut LocalCopy, write: impl FnOnce(&mut LocalCopy)) {
-        *self.saving_since.lock() = Some(Instant::now());
+    /// Writes the copy's unsaved rows and this many new ones, and records how that goes.
+    pub(super) fn write_copy(
+        &self,
+        copy: &mut LocalCopy,
+        new_rows: usize,
+        write: impl FnOnce(&mut LocalCopy),
+    ) {
+        let limit = save_limit(copy.unsaved_rows() + new_rows);
+        *self.save_deadline.lock() = Some(Instant::now() + limit);
         write(copy);
-        *self.saving_since.lock() = None;
+        *self.save_deadline.lock() = None;
         self.is_copy_behind
             .store(copy.is_behind(), Ordering::Release);
     }
 
     /// Whether a write to the copy keeps all changes from taking effect, including its own.
     pub(super) fn disk_hangs(&self) -> bool {
-        let since = *self.saving_since.lock();
-        since.is_some_and(|since| since.elapsed() > MAX_SAVE_TIME)
+        let deadline = *self.save_deadline.lock();
+        deadline.is_some_and(|deadline| Instant::now() > deadline)
     }
 
     /// Why PostgreSQL refuses this node, while others may make changes. This outlasts outages.
@@ -257,9 +265,19 @@ impl PostgresHealth {
     }
 }
 
+fn save_limit(rows: usize) -> Duration {
+    MAX_SAVE_TIME + TIME_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_write_may_take_longer() {
+        assert_eq!(save_limit(1).as_secs(), 10);
+        assert_eq!(save_limit(20_000).as_secs(), 50);
+    }
 
     fn unavailable() -> PostgresError {
         PostgresError::Unavailable {

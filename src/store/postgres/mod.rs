@@ -488,7 +488,8 @@ impl PostgresStore {
         self.health.set_position(session.position);
         self.health.caught_up();
         if let Some(copy) = &mut session.copy {
-            self.health.write_copy(copy, |copy| copy.save(new));
+            let rows = new.changes.iter().map(|change| change.edits.len()).sum();
+            self.health.write_copy(copy, rows, |copy| copy.save(new));
         }
     }
 }
@@ -504,7 +505,7 @@ async fn repair_copy(session: Weak<Mutex<DatabaseSession>>, health: Arc<Postgres
         let retry = move || {
             if let Some(copy) = &mut session.lock().copy {
                 // the first error has been logged
-                health.write_copy(copy, |copy| drop(copy.retry()));
+                health.write_copy(copy, 0, |copy| drop(copy.retry()));
             }
         };
         let _ = tokio::task::spawn_blocking(retry).await;
