@@ -467,7 +467,13 @@ impl ChangeGuard for AdminUser {
 
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
         if let Some((action, edit)) = self.permissions.violation(before, plan) {
-            tracing::info!(user = self.name, ?edit, "change rejected: no permission");
+            tracing::info!(
+                user = self.name,
+                action = action.as_str(),
+                entity = edit.entity().name,
+                id = %edit.id(),
+                "change rejected: no permission"
+            );
             return Err(WriteError::forbidden(self.denial(action)));
         }
         if let Some(entity) = self.permissions.foreign_connection(before, plan) {
