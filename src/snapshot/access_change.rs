@@ -396,11 +396,14 @@ impl RouteGuards {
         own.filter(|name| !others.access.is_public && !others.credentials.contains(name))
     }
 
-    /// The authentication plugins that the others have too, but not for `OPTIONS` requests.
+    /// The authentication plugins that stop checking `OPTIONS` requests in the others, or are
+    /// replaced by plugins that don't check them.
     fn preflights_opened_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
         let checking = self.preflight_checks.iter().filter(|(_, checks)| *checks);
         let names = checking.map(|(name, _)| *name);
-        names.filter(|name| others.preflight_checks.contains(&(name, false)))
+        let theirs = &others.preflight_checks;
+        let has_none = !theirs.is_empty() && theirs.iter().all(|(_, checks)| !checks);
+        names.filter(move |name| has_none || theirs.contains(&(name, false)))
     }
 
     fn are_weaker_than(&self, others: &Self) -> bool {

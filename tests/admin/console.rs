@@ -253,6 +253,11 @@ fn a_route_for_preflights_becomes_public_if_they_need_no_credential() {
     let own = json!({"name": "key-auth", "config": off["config"]});
     let tried = admin.post("/routes/all/plugins?dry_run=1", own).expect(200);
     assert_eq!(tried["lifted_restrictions"], json!(["key-auth"]));
+    let jwt = json!({"name": "jwt", "config": off["config"]});
+    let swap = json!({"requests": [{"method": "DELETE", "path": key},
+        {"method": "POST", "path": "/plugins", "body": jwt}]});
+    let tried = admin.post("/batch?dry_run=1", swap).expect(200);
+    assert_eq!(tried["lifted_restrictions"], json!(["key-auth"]));
     admin.patch(&key, off).expect(200);
     let access = &details(admin, "/routes/preflights?details=1")["access"];
     assert_eq!(access["public"], true);
