@@ -15,11 +15,13 @@ pub fn of(descriptor: &Descriptor, config: &Object) -> String {
     let mut config = config.clone();
     let record = (descriptor.config)();
     secret_fields::hide(record, None, &mut config);
-    if let Some(text) = (descriptor.summary)(&config) {
-        return text;
-    }
+    (descriptor.summary)(&config).unwrap_or_else(|| of_fields(record, &config))
+}
+
+/// The first fields that aren't defaults.
+pub fn of_fields(record: &RecordSchema, config: &Object) -> String {
     let mut fields = Vec::new();
-    changed_fields(record, &config, "", &mut fields);
+    changed_fields(record, config, "", &mut fields);
     let more = fields.len().saturating_sub(MAX_FIELDS);
     fields.truncate(MAX_FIELDS);
     let has_list = fields.iter().any(|field| field.contains(", "));
@@ -115,8 +117,9 @@ mod tests {
             ("acl", json!({"allow": ["gold"]}), "allow: gold"),
             (
                 "acl",
-                json!({"allow": ["a", "b"], "hide_groups_header": true}),
-                "allow: a, b; hide_groups_header: true",
+                json!({"allow": ["a", "b"], "hide_groups_header": true,
+                    "include_consumer_groups": true}),
+                "allow: a, b; include_consumer_groups: true",
             ),
             (
                 "request-termination",

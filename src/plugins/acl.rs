@@ -45,7 +45,7 @@
 
 use std::collections::HashSet;
 
-use schema::{Check, EntitySchema, EntityType, Object, Record, Violations};
+use schema::{Check, EntitySchema, EntityType, Object, Record, RecordType, Violations};
 use serde::Deserialize;
 use uuid::Uuid;
 
@@ -55,7 +55,7 @@ use crate::model::ConsumerGroup;
 use crate::plugin::listing::Listing;
 use crate::plugin::{
     AdmissionCheck, ConfigView, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin,
-    Purpose, Reply, Scopes,
+    Purpose, Reply, Scopes, summary,
 };
 
 pub struct Acl {
@@ -102,6 +102,13 @@ impl Plugin for Acl {
     fn checks() -> Vec<Check> {
         let lists = &["config.allow", "config.deny"];
         vec![Check::only_one_of(lists), Check::at_least_one_of(lists)]
+    }
+
+    /// Only what decides about access.
+    fn summary(config: &Object) -> Option<String> {
+        let mut config = config.clone();
+        config.remove("hide_groups_header");
+        Some(summary::of_fields(Config::record(), &config))
     }
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
