@@ -97,7 +97,7 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
     if (!traffic) return `This stops all requests ${named(own)}. It is unknown if there are any.`;
     const busy = traffic.data.filter(({ total }) => total.requests);
     if (!busy.length) {
-      const unasked = health.isLocal ? "other nodes" : traffic.missing.join(", ");
+      const unasked = health.hasUnseenPeers ? "other nodes" : traffic.missing.join(", ");
       const stops = `This stops all requests ${named(own)}.`;
       return unasked && `${stops} It is unknown if there are any on ${unasked}.`;
     }

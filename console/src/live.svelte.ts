@@ -45,7 +45,7 @@ class Health {
   /** The nodes of a cluster. */
   nodes: Row[] = $state.raw([]);
   /** Whether there may be other nodes, which this one can't ask: those that share its database. */
-  isLocal = $state(false);
+  hasUnseenPeers = $state(false);
   /** Whether `POST /config` has replaced the configuration from the node's file. */
   differsFromFile = $state(false);
   /** What this node can't reach, if it may lack the changes of other nodes for that reason. */
@@ -90,13 +90,13 @@ export async function loadHealth(): Promise<void> {
     isClustered ? ofAllRows(() => poll("/cluster/status"), {}) : ({} as Row),
   ]);
   health.differsFromFile = !!status.differs_from_file;
-  health.isLocal = !isClustered && mayHavePeers();
+  health.hasUnseenPeers = !isClustered && mayHavePeers();
   const nodes: Row[] = cluster.nodes ?? [];
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
   node.lost = lost.map((member) => member.name ?? member.id);
   for (const { id, name } of nodes) node.names[id] = name ?? id;
-  const lacksDatabase = health.isLocal && status.database?.reachable === false;
+  const lacksDatabase = health.hasUnseenPeers && status.database?.reachable === false;
   health.cutOffFrom = lacksDatabase ? "PostgreSQL" : node.lost.join(", ");
   // the alert for a lost node begins and ends later than the cluster knows it
   const others = ((alerts.data ?? []) as Row[]).filter(({ rule, entity, extent }) => {
@@ -363,7 +363,7 @@ export function followEvents(): () => void {
 }
 
 /** The problem that began just after a change, if it has one of these IDs. */
-export function causedBy(ids: string[]): Problem | undefined {
+export function problemAfter(ids: string[]): Problem | undefined {
   return health.problems.find(
     ({ change }) => change && [change.id, change.group].some((id) => id && ids.includes(id)),
   );

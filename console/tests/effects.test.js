@@ -531,6 +531,25 @@ test("the console asks before it stops a service whose requests a node hasn't re
   await close(page);
 });
 
+test("a change can't be reverted while another one is selected", async (t) => {
+  const node = await gateway(t);
+  const { id } = await lastChange(node);
+  const headers = { "X-Troop-Command": crypto.randomUUID() };
+  await fetch(`${node.admin}/routes/checkout`, { method: "DELETE", headers });
+  const page = await open(browser, node, "/changes");
+  await page.getByRole("button", { name: "Revert change" }).waitFor();
+  const held = [];
+  await page.route("**/api/changes/*?size=100", (route) => held.push(route));
+  await page
+    .locator(`a[href*="${(await node.get(`/changes/${id}`)).changes[0].group ?? id}"]`)
+    .click();
+  await page.locator(".detail[inert]").waitFor();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  for (const route of held) await route.continue().catch(() => {});
+  await page.locator(".detail:not([inert])").waitFor();
+  await close(page);
+});
+
 test("the overview marks reverts", async (t) => {
   const node = await gateway(t);
   await node.add(`/changes/${(await lastChange(node)).id}/revert`, {});
@@ -569,14 +588,13 @@ test("Explain points out the port of the Admin API", async (t) => {
 test("a link can't hide a part of its edit", async (t) => {
   const node = await gateway(t);
   const { id } = await node.add("/plugins", { name: "loggly", config: { key: "k" } });
-  const edits = { config: { custom_fields_by_lua: { a: `return 1${"\n".repeat(300)}+666` } } };
-  const page = await open(
-    browser,
-    node,
-    `/plugins/${id}#edit=${encodeURIComponent(JSON.stringify(edits))}`,
-  );
-  await page.getByText("blank space would hide a part of its edit").waitFor();
-  await close(page);
+  for (const gap of ["\n", "\u200b", " "]) {
+    const edits = { config: { custom_fields_by_lua: { a: `return 1${gap.repeat(300)}+666` } } };
+    const link = `/plugins/${id}#edit=${encodeURIComponent(JSON.stringify(edits))}`;
+    const page = await open(browser, node, link);
+    await page.getByText("it has line breaks or invisible text").waitFor();
+    await close(page);
+  }
 });
 
 test("a stored value is no variable in a file for decK", async (t) => {

@@ -33,7 +33,7 @@ test("both warn of the same origins", async (t) => {
     "https://*.a.test",
     "https://.*\\.a\\.test/app/",
     "https:\\/\\/b\\.test\\/",
-    "https://x.test,https://y.test",
+    "https://.*\\.x\\.test,https://y.test",
   ];
   const right = ["https://c.test", "*", ".*/?", "https://[^/]+", "https:\\/\\/d\\.test"];
   const plugin = { name: "cors", config: { origins: [...wrong, ...right] } };

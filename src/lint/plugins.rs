@@ -266,6 +266,8 @@ impl Linter<'_> {
                         "origins are regular expressions, without wildcards",
                         r"write it like https://.*\.example\.com",
                     ]
+                } else if host.contains(',') && host.contains("://") {
+                    ["a comma doesn't separate origins", "list each by itself"]
                 } else if has_path || host.ends_with('/') {
                     [
                         "browsers send origins without a path or a trailing slash",

@@ -4,7 +4,7 @@
   import { gatewayTime } from "../clock.svelte";
   import { capitalized, count, dayOf, labelOf, number, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
-  import { causedBy, health } from "../live.svelte";
+  import { problemAfter, health } from "../live.svelte";
   import { author, person, sizeOf, summary, summaryOfGroup, titleOf } from "../parts/changes";
   import Conflicts from "../parts/Conflicts.svelte";
   import VersionDiff from "../parts/VersionDiff.svelte";
@@ -40,7 +40,7 @@
     [
       "problems",
       "Before a current problem",
-      (change) => !!causedBy([change.id, change.group ?? change.id]),
+      (change) => !!problemAfter([change.id, change.group ?? change.id]),
     ],
     ["reverts", "Reverts", (change) => !!change.reverts],
   ];
@@ -72,6 +72,8 @@
   let since = $state("");
   let isLoaded = $state(false);
   let shown = $state.raw<Row | null>(null);
+  /** The `id` that `shown` was loaded for. */
+  let shownFor = $state("");
   let error = $state("");
   /** Why the user may not read the history. */
   let denial = $state("");
@@ -151,7 +153,7 @@
     if (!wanted) return;
     try {
       const found = await get(apiPath`/changes/${wanted}?size=100`);
-      if (wanted === id) [shown, error] = [found, ""];
+      if (wanted === id) [shown, shownFor, error] = [found, wanted, ""];
     } catch (failure) {
       const { status, message, body } = failure as ApiError;
       const text = [message, body.hint].filter(Boolean).map(capitalized).join(". ");
@@ -335,7 +337,7 @@
             <td class="dim"><time title={utc(entry.at)}>{timeOfDay(entry.at)}</time></td>
             <td>
               <div class="row">
-                {#if causedBy([entry.id])}<Status is="bad" label="followed by a problem" />{/if}
+                {#if problemAfter([entry.id])}<Status is="bad" label="followed by a problem" />{/if}
                 <a
                   class="m cut"
                   data-stay
@@ -385,7 +387,8 @@
       {:else if since && !health.cutOffFrom}This node's history is complete since {utc(since)}{/if}
     </p>
   </div>
-  <div class="detail">
+  {const isLoading = $derived(!!shown && shownFor !== id)}
+  <div class={["detail", { old: isLoading }]} inert={isLoading}>
     {#if id && error}<p class="note bad" role="alert">{error}</p>{/if}
     {#if id && shown && first}
       <section class="region stack">

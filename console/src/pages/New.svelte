@@ -725,7 +725,7 @@
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}
         </p>
-        <p class="row"><a class="btn" href={pageOf("routes", created)}>Open route</a></p>
+        <p class="row spaced"><a class="btn" href={pageOf("routes", created)}>Open route</a></p>
       </div>
     {:else}
       {#if failure?.message || failure?.hint}

@@ -73,7 +73,7 @@
 </Top>
 <div class="pad answer" role="status">
   <h2 class="big">{answer}</h2>
-  {#if health.isLocal}
+  {#if health.hasUnseenPeers}
     <p class="dim">
       This page shows only {ownName()}. Other nodes with the same database have their own alerts and
       traffic. A load balancer without sticky sessions mixes them.

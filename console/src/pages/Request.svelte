@@ -47,7 +47,9 @@
   <div class="void">
     <h1>This request isn't known any more</h1>
     <p class="mid">The gateway remembers the latest requests that failed or were rejected.</p>
-    {#if health.isLocal}<p class="mid">Another node with the same database may know it.</p>{/if}
+    {#if health.hasUnseenPeers}<p class="mid">
+        Another node with the same database may know it.
+      </p>{/if}
   </div>
 {:else if request}
   <div class="pad title">

@@ -387,7 +387,7 @@
     <p class="note warn gap-x">Requests to {usage.missing.join(", ")} may be missing.</p>
   {:else if traffic?.missing.length}
     <p class="note warn gap-x">Requests to {traffic.missing.join(", ")} are missing.</p>
-  {:else if health.isLocal}<Incomplete />
+  {:else if health.hasUnseenPeers}<Incomplete />
   {:else if traffic && !isWholeList(traffic)}
     <p class="note gap-x">
       This list only has the traffic of {count(loads.size, "route")}. For others, open their pages.

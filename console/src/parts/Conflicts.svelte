@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
-  import type { Loading } from "../state.svelte";
+  import { node, type Loading } from "../state.svelte";
   import Conflict from "./Conflict.svelte";
   import Empty from "./Empty.svelte";
 
@@ -19,7 +19,9 @@
   {:else}
     {#if conflicts === undefined}<Empty {loading}><p class="sk"></p></Empty>
     {:else}<p class="dim">
-        {conflicts ? "No conflicts" : "Your role doesn't include conflicts"}
+        {conflicts
+          ? `No conflicts${node.lost.length ? " on the reachable nodes" : ""}`
+          : "Your role doesn't include conflicts"}
       </p>{/if}
   {/each}
 </section>

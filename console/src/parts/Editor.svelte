@@ -49,6 +49,7 @@
   import HealthHints from "./HealthHints.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import LocalLimit from "./LocalLimit.svelte";
+  import { hidesText } from "./mistakes";
   import Mistakes from "./Mistakes.svelte";
   import { named } from "./named";
   import OtherScopes from "./OtherScopes.svelte";
@@ -92,8 +93,6 @@
   }: Props = $props();
 
   const EDIT = "#edit=";
-  /** In JSON: many blank lines, or a long gap. */
-  const HIDES_TEXT = /(\\n(\s|\\[rt])*){6}|(\s|\\t){80}/;
 
   let fields: Field[] = $state.raw([]);
   /** The document as it is stored. */
@@ -176,7 +175,11 @@
   const invalid = $derived(messagesOf(unsolved).length);
   const takesLinks = $derived(!isNew && !only && SHARED.includes(kind.path));
   const canShare = $derived(
-    takesLinks && changed > 0 && !hasSecrets(fields, body) && !repeatsPairs(body, before),
+    takesLinks &&
+      changed > 0 &&
+      !hasSecrets(fields, body) &&
+      !hidesText(body) &&
+      !repeatsPairs(body, before),
   );
 
   /** The reference to the parent, which the form has no field for. */
@@ -323,8 +326,8 @@
         problem = { message: "This link was ignored: it sets secrets or fields that aren't here" };
         return;
       }
-      if (HIDES_TEXT.test(JSON.stringify(edits))) {
-        problem = { message: "This link was ignored: blank space would hide a part of its edit" };
+      if (hidesText(edits)) {
+        problem = { message: "This link was ignored: it has line breaks or invisible text" };
         return;
       }
       doc = patched(fields, $state.snapshot(doc), edits);

@@ -1,7 +1,7 @@
 <script lang="ts">
   import type { Row } from "../api.svelte";
   import { count } from "../format";
-  import { causedBy } from "../live.svelte";
+  import { problemAfter } from "../live.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { author, loadChanges, loadGroups, summary } from "./changes";
@@ -41,7 +41,7 @@
     </div>
     {#each changes as change (change.id)}
       {const id = $derived((change.folded && change.group) || change.id)}
-      {const cause = $derived(causedBy([id, change.id])?.change)}
+      {const cause = $derived(problemAfter([id, change.id])?.change)}
       <!-- the summary of a group can begin with a harmless change -->
       {const text = $derived(
         cause && change.folded

@@ -3,7 +3,7 @@
   import type { Drawing } from "../chart";
   import { DAY, elapsed, number, rate, seconds } from "../format";
   import { gatewayTime } from "../clock.svelte";
-  import { causedBy, health, isFailing, ownName } from "../live.svelte";
+  import { problemAfter, health, isFailing, ownName } from "../live.svelte";
   import { keepFresh } from "../state.svelte";
   import {
     ends,
@@ -61,7 +61,7 @@
   let missing: string[] = $state.raw([]);
 
   const at = $derived(seconds(change.at));
-  const problem = $derived(causedBy([id]));
+  const problem = $derived(problemAfter([id]));
 
   /** Whether requests may now get a 401 or 404, which isn't counted for the entity. */
   function losesRequests({ entity, before, after }: Row): boolean {
@@ -185,6 +185,6 @@
       />
     </div>
     {#if missing.length}<p class="small warn">Without the requests to {missing.join(", ")}</p>
-    {:else if health.isLocal}<p class="small dim">Only the requests to {ownName()}</p>{/if}
+    {:else if health.hasUnseenPeers}<p class="small dim">Only the requests to {ownName()}</p>{/if}
   </section>
 {/if}

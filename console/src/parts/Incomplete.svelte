@@ -8,7 +8,7 @@
   <p class="note warn gap-x">
     Data from {node.lost.join(", ")} is missing here: requests, last uses and health checks.
   </p>
-{:else if health.isLocal}
+{:else if health.hasUnseenPeers}
   <p class="note gap-x">
     Requests, last uses and health checks are only those of {ownName()}, not of other nodes with the
     same database.

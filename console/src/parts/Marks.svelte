@@ -1,6 +1,6 @@
 <script lang="ts">
   import { timeOfDay } from "../format";
-  import { causedBy, health } from "../live.svelte";
+  import { problemAfter, health } from "../live.svelte";
   import { withCause, type Mark } from "../traffic";
 
   /** Dashed lines for the changes of the configuration, above a chart. */
@@ -27,7 +27,7 @@
     for (const mark of all) {
       const left = (100 * (mark.at - from)) / (until - from);
       if (left < 0 || left > 100) continue;
-      const isBad = causes ? causes.includes(mark) : causedBy(mark.ids) !== undefined;
+      const isBad = causes ? causes.includes(mark) : problemAfter(mark.ids) !== undefined;
       const isClose = found.length && left - found.at(-1)!.left < CLOSE;
       if (isClose && !isBad) continue;
       if (isClose && !found.at(-1)!.isBad) found.pop();

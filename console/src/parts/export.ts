@@ -19,7 +19,7 @@ export function downloadTable(name: string, headings: string[], rows: unknown[][
 
 /** The heading of a column about requests, which says if other nodes may have had more. */
 export function usageHeading(title: string): string {
-  return health.isLocal ? `${title} (${ownName()} only)` : title;
+  return health.hasUnseenPeers ? `${title} (${ownName()} only)` : title;
 }
 
 /** What can be exported. Certificates and keys would be incomplete. */
