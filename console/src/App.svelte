@@ -12,6 +12,7 @@
     loadHealth,
     otherConsole,
     outage,
+    ownMember,
     ownName,
     pageAge,
   } from "./live.svelte";
@@ -138,6 +139,18 @@
       () => {},
     );
   }
+
+  /** The names of other nodes that respond, but don't apply changes or are far behind. */
+  const behind = $derived(
+    health.nodes
+      .filter(({ id }) => id !== ownMember()?.id)
+      .filter(({ id }) =>
+        health.problems.some(
+          ({ rule, entity }) => entity === id && ["store", "lag"].includes(rule),
+        ),
+      )
+      .map(({ id, name }) => name ?? id),
+  );
 
   /** The problems of a section of the navigation. The overview has all. */
   function problemsIn(section: string) {
@@ -303,9 +316,16 @@
         </p>
       {:else if health.cutOffFrom}
         <p class="note warn lost">
-          This node can't reach {health.cutOffFrom}. Changes made there may be missing here.
+          This node can't reach {health.cutOffFrom}.
+          {#if health.hasUnseenPeers}You can't save, and changes made on other nodes may be missing.
+          {:else}Changes made there may be missing here.{/if}
           {#if node.lost.length}A node that is only cut off keeps serving requests, without changes
             made here.{/if}
+        </p>
+      {:else if behind.length}
+        <p class="note warn lost">
+          {behind.join(", ")} may serve requests without the changes that you see here.
+          <a class="link" href={to("cluster")}>See why</a>
         </p>
       {:else if connection.mixedUntil > connection.respondedAt}
         <p class="note warn lost">

@@ -20,7 +20,7 @@ export function lacksTilde(path: string): boolean {
 /** Warns of a path that looks like a pattern, but isn't one. */
 export function pathHint(path: string): string {
   const [, prefix] = path.match(/^(\/(?:[\w.-]+\/)*)\*+$/) ?? [];
-  if (prefix) return `This is one literal prefix; ${prefix} without * matches everything below it`;
+  if (prefix) return `* isn't a wildcard. Use ${prefix}, which matches everything below it`;
   if (/^\/.*,\s*\//.test(path)) return "This is one path, with a comma in it. Add paths one by one";
   const isLiteral = lacksTilde(path) || (path.startsWith("/") && /[*{}]|\/:\w/.test(path));
   return isLiteral ? "This is one literal prefix; patterns start with ~" : "";

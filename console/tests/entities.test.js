@@ -289,6 +289,33 @@ test("if the forms of plugins can't be loaded, their page says so", async () => 
   await close(page);
 });
 
+test("pasted YAML keeps its scope or service while a typo is corrected", async () => {
+  await node.add("/services", { name: "typos", url: "http://typos.test" });
+  await node.add("/services/typos/routes", { name: "typos", paths: ["/typos"] });
+  const page = await open(browser, node, "/");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  for (const [form, text, missing] of [
+    [
+      "/create/plugins/ip-restriction?service=typos",
+      "config:\n  allow: [10.0.0.0/8]\n  messag",
+      "e: no",
+    ],
+    ["/routes/typos/edit", "name: typos\npaths: [/other", "]"],
+  ]) {
+    await page.goto(node.console + form);
+    await page.getByRole("button", { name: "YAML" }).click();
+    await page.evaluate((own) => navigator.clipboard.writeText(own), text);
+    const input = page.getByLabel(/as YAML$/);
+    await input.press("ControlOrMeta+a");
+    await page.keyboard.press("ControlOrMeta+v");
+    await page.locator("textarea[aria-invalid=true]").waitFor();
+    await page.keyboard.insertText(missing);
+    await page.locator("textarea[aria-invalid=false]").waitFor();
+    assert.match(await input.inputValue(), /service: typos/);
+  }
+  await close(page);
+});
+
 test("pasted YAML keeps the scope of its form, and may name its parent", async () => {
   await node.add("/services", { name: "scope", url: "http://scope.test" });
   const page = await open(browser, node, "/create/plugins/cors?service=scope");

@@ -204,6 +204,8 @@ test("a node that can't store changes isn't called healthy", async (t) => {
   await page.locator(".nodes").getByText("1 of 2 nodes unhealthy").waitFor();
   await page.getByRole("link", { name: "Nodes", exact: true }).click();
   await page.getByRole("table").getByRole("img", { name: "unhealthy" }).waitFor();
+  await page.goto(`${nodes[0].console}/services`);
+  await page.getByText("gw-2 may serve requests without the changes").waitFor();
   await close(page);
 });
 

@@ -34,8 +34,16 @@ test("both warn of the same origins", async (t) => {
     "https://.*\\.a\\.test/app/",
     "https:\\/\\/b\\.test\\/",
     "https://.*\\.x\\.test,https://y.test",
+    "a.test,b.test",
   ];
-  const right = ["https://c.test", "*", ".*/?", "https://[^/]+", "https:\\/\\/d\\.test"];
+  const right = [
+    "https://a\\d{1,3}\\.test|https://b\\.test",
+    "https://c.test",
+    "*",
+    ".*/?",
+    "https://[^/]+",
+    "https:\\/\\/d\\.test",
+  ];
   const plugin = { name: "cors", config: { origins: [...wrong, ...right] } };
   const found = (text, pattern) => [...text.matchAll(pattern)].map(([, origin]) => origin).sort();
 

@@ -261,12 +261,17 @@ impl Linter<'_> {
                 let plain = origin.replace(r"\/", "/");
                 let host = plain.split_once("://").map_or(&*plain, |(_, host)| host);
                 let has_path = host.contains('/') && !host.contains(['[', '(', '?', '*', '|']);
+                // not the comma of `{1,3}` or `[^,]`
+                let has_comma = host.split(',').skip(1).any(|rest| {
+                    let rest = rest.trim_start_matches(char::is_numeric);
+                    !rest.starts_with(['}', ']'])
+                });
                 let [reason, fix] = if host.starts_with("*.") {
                     [
                         "origins are regular expressions, without wildcards",
                         r"write it like https://.*\.example\.com",
                     ]
-                } else if host.contains(',') && host.contains("://") {
+                } else if has_comma {
                     ["a comma doesn't separate origins", "list each by itself"]
                 } else if has_path || host.ends_with('/') {
                     [

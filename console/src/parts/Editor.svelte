@@ -49,7 +49,7 @@
   import HealthHints from "./HealthHints.svelte";
   import LimitImpact from "./LimitImpact.svelte";
   import LocalLimit from "./LocalLimit.svelte";
-  import { hidesText } from "./mistakes";
+  import { hidesText } from "./links";
   import Mistakes from "./Mistakes.svelte";
   import { named } from "./named";
   import OtherScopes from "./OtherScopes.svelte";
@@ -327,7 +327,7 @@
         return;
       }
       if (hidesText(edits)) {
-        problem = { message: "This link was ignored: it has line breaks or invisible text" };
+        problem = { message: "This link was ignored: it has long, multi-line or invisible text" };
         return;
       }
       doc = patched(fields, $state.snapshot(doc), edits);
@@ -370,8 +370,12 @@
     if (isHost && splitUrl(event.clipboardData?.getData("text"))) event.preventDefault();
   }
 
+  /** Whether pasted text hasn't been read yet, as it has a mistake. */
+  let hasPasted = false;
+
   function readText(isPasted = false) {
     unknownField = undefined;
+    hasPasted ||= isPasted;
     try {
       const value = parse(text, format === "json" ? "json" : "yaml", kind.schema);
       // as in the entries of a file
@@ -380,11 +384,13 @@
       void adaptToVault(value.name ?? null);
       if (isService) expandUrl(value);
       // entries that are nested in a file don't name what they apply to
-      const kept = isPasted && plugin ? SCOPE.filter((name) => doc[name]) : [];
+      const kept =
+        hasPasted && (plugin || kind.path === "routes") ? SCOPE.filter((name) => doc[name]) : [];
       const keepsScope = kept.length > 0 && !SCOPE.some((name) => name in value);
       if (keepsScope) for (const name of kept) value[name] = $state.snapshot(doc[name]);
       const scopedPlugin = choosesScope ? plugin : undefined;
       doc = documentOf(value, { fields, before, shownIds, parent, scopedPlugin });
+      hasPasted = false;
       if (keepsScope) show(format);
       textError = "";
     } catch (error) {

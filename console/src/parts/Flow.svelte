@@ -221,7 +221,7 @@
       <span class="dim small">
         {count(total.requests, "request")}{scope === "route"
           ? ""
-          : " · only plugins that have rejected some"}
+          : " · plugins appear if they reject requests"}
       </span>
     </div>
     <ol class="flow" style:--n={steps.length}>

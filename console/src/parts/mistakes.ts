@@ -52,7 +52,8 @@ export function originMistake(origin: string): OriginMistake | null {
     const isDomain = /^\*[\w.:-]+$/.test(host);
     return isDomain ? { advice, fix: { label: "Convert it", origin: pattern } } : { advice };
   }
-  if (host.includes(",") && host.includes("://")) return { advice: "List each by itself." };
+  // not the comma of `{1,3}` or `[^,]`
+  if (/,(?!\d*[}\]])/.test(host)) return { advice: "List each by itself." };
   // not `https:/`, while people type
   if (/[^/:]\/+$/.test(host)) {
     const fix = { label: "Remove the slash", origin: origin.replace(/(\\?\/)+$/, "") };
@@ -128,13 +129,4 @@ export function mistakesOf(name: string, row: Row): string[] {
 /** Whether a route's methods keep it from matching the preflight requests of browsers. */
 export function lacksOptions({ methods }: Row): boolean {
   return items(methods).length > 0 && !methods.includes("OPTIONS");
-}
-
-/** Line breaks, invisible characters and long gaps, which can push the rest out of view. */
-const HIDING = /[\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]|[\s\u2800]{20}/u;
-
-/** Whether somebody who reviews a value may not see all of it. */
-export function hidesText(value: unknown): boolean {
-  if (typeof value === "string") return HIDING.test(value);
-  return !!value && typeof value === "object" && Object.entries(value).flat().some(hidesText);
 }
