@@ -309,9 +309,11 @@ test("pasted YAML keeps its scope or service while a typo is corrected", async (
     await input.press("ControlOrMeta+a");
     await page.keyboard.press("ControlOrMeta+v");
     await page.locator("textarea[aria-invalid=true]").waitFor();
-    await page.keyboard.insertText(missing);
+    await page.keyboard.type(missing);
     await page.locator("textarea[aria-invalid=false]").waitFor();
-    assert.match(await input.inputValue(), /service: typos/);
+    assert.equal(await input.inputValue(), text + missing);
+    await page.getByRole("button", { name: "JSON" }).click();
+    assert.ok(JSON.parse(await page.getByLabel(/as JSON$/).inputValue()).service);
   }
   await close(page);
 });

@@ -255,7 +255,8 @@
   }
   $effect(() => {
     void [ownClient, hasKey];
-    return afterPause(findConsumer);
+    // while saving, it could find the consumer that is being created
+    return afterPause(async () => isSaving || findConsumer());
   });
   /** What a dry run has found, for example that a name is taken. */
   let obstacle = $state.raw<Failure | null>(null);

@@ -349,7 +349,7 @@
   const pick = (next: typeof format) => focusUnreadable() || show(next);
 
   function show(next: typeof format) {
-    [format, textError, unknownField] = [next, "", undefined];
+    [format, textError, unknownField, hasPasted] = [next, "", undefined, false];
     text = next === "json" ? JSON.stringify(visible, null, 2) : yaml(named(fields, visible));
     for (const own of [before, visible]) {
       for (const [field, name] of Object.entries(named(fields, own))) {
@@ -370,7 +370,7 @@
     if (isHost && splitUrl(event.clipboardData?.getData("text"))) event.preventDefault();
   }
 
-  /** Whether pasted text hasn't been read yet, as it has a mistake. */
+  /** Whether the text was pasted, and may lack the scope that the document keeps. */
   let hasPasted = false;
 
   function readText(isPasted = false) {
@@ -390,8 +390,9 @@
       if (keepsScope) for (const name of kept) value[name] = $state.snapshot(doc[name]);
       const scopedPlugin = choosesScope ? plugin : undefined;
       doc = documentOf(value, { fields, before, shownIds, parent, scopedPlugin });
-      hasPasted = false;
-      if (keepsScope) show(format);
+      hasPasted = keepsScope;
+      // not while people type, as the caret would jump
+      if (keepsScope && isPasted) show(format);
       textError = "";
     } catch (error) {
       textError = (error as Error).message;
