@@ -33,8 +33,8 @@ pub struct AccessChange<'a> {
     pub stacked: Vec<&'a Arc<Row>>,
     /// The routes that now reject everybody.
     pub closed: Vec<&'a Arc<Row>>,
-    /// Routes, each with the name of a plugin that no longer restricts it: for all clients, for
-    /// some consumers, or for `OPTIONS` requests.
+    /// Routes, each with the name of a plugin that no longer guards it: for all clients, for some
+    /// consumers, or for `OPTIONS` requests.
     pub unrestricted: Vec<(&'a Arc<Row>, &'static str)>,
     /// Pairs of routes: the first loses requests to the second, which is less protected.
     pub bypassed: Vec<[&'a Arc<Row>; 2]>,
@@ -68,8 +68,7 @@ impl<'a> AccessChange<'a> {
                 change.stacked.push(route);
             }
             let for_some = lifted_for(&clients, (&old, &was.plan), (&new, &is.plan));
-            let lifted = was.missing_in(&is).chain(was.preflights_opened_in(&is));
-            let lifted = lifted.chain(for_some);
+            let lifted = was.lifted_in(&is).chain(for_some);
             change.unrestricted.extend(lifted.map(|name| (route, name)));
         }
         change
@@ -406,9 +405,19 @@ impl RouteGuards {
         names.filter(move |name| has_none || theirs.contains(&(name, false)))
     }
 
+    /// The plugins that reject requests which the others may let in. Another kind of credential
+    /// doesn't count, but fewer credentials do.
+    fn lifted_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
+        let needs_fewer = (1..self.credentials.len()).contains(&others.credentials.len());
+        let dropped = self.credentials_missing_in(others);
+        self.missing_in(others)
+            .chain(self.preflights_opened_in(others))
+            .chain(dropped.filter(move |_| needs_fewer))
+    }
+
     fn are_weaker_than(&self, others: &Self) -> bool {
         let opens = self.access.is_public && !others.access.is_public;
-        !self.stops_all && (opens || others.missing_in(self).next().is_some())
+        !self.stops_all && (opens || others.lifted_in(self).next().is_some())
     }
 }
 

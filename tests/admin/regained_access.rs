@@ -243,3 +243,44 @@ fn acl_admits_more_depending_on_whether_consumer_groups_count() {
         assert_eq!(*lifted, expected, "{list} {included}");
     }
 }
+
+#[test]
+fn a_route_that_needs_fewer_credentials_is_less_protected() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    admin.add("/services/s/plugins", json!({"name": "key-auth"}));
+    let route = json!({"name": "both", "paths": ["/both"]});
+    admin.add("/services/s/routes", route);
+    let jwt = add(&node, "/routes/both/plugins", json!({"name": "jwt"}));
+
+    let tried = admin.delete(&format!("{jwt}?dry_run=1")).expect(200);
+    assert_eq!(tried["lifted_restrictions"], json!(["jwt"]));
+
+    let inner = json!({"name": "inner", "paths": ["/both/inner"]});
+    let tried = admin.post("/services/s/routes?dry_run=1", inner);
+    assert_eq!(
+        tried.expect(200)["bypassed"],
+        json!([{"route": "both", "through": "inner"}])
+    );
+}
+
+#[test]
+fn a_route_that_skips_preflights_is_less_protected() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add("/services", json!({"name": "s", "host": "a.test"}));
+    admin.add("/services/s/plugins", json!({"name": "key-auth"}));
+    for name in ["strict", "lax"] {
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        admin.add("/services/s/routes", route);
+    }
+    let lax = json!({"name": "key-auth", "config": {"run_on_preflight": false}});
+    admin.add("/routes/lax/plugins", lax);
+
+    let tried = admin.patch("/routes/lax?dry_run=1", json!({"paths": ["/strict/a"]}));
+    assert_eq!(
+        tried.expect(200)["bypassed"],
+        json!([{"route": "strict", "through": "lax"}])
+    );
+}
