@@ -42,6 +42,7 @@ test("both warn of the same origins", async (t) => {
     "*",
     ".*/?",
     "https://[^/]+",
+    "https://[^,/]+",
     "https:\\/\\/d\\.test",
   ];
   const plugin = { name: "cors", config: { origins: [...wrong, ...right] } };

@@ -261,10 +261,10 @@ impl Linter<'_> {
                 let plain = origin.replace(r"\/", "/");
                 let host = plain.split_once("://").map_or(&*plain, |(_, host)| host);
                 let has_path = host.contains('/') && !host.contains(['[', '(', '?', '*', '|']);
-                // not the comma of `{1,3}` or `[^,]`
-                let has_comma = host.split(',').skip(1).any(|rest| {
-                    let rest = rest.trim_start_matches(char::is_numeric);
-                    !rest.starts_with(['}', ']'])
+                // not the comma of `{1,3}` or `[^,/]`
+                let has_comma = host.match_indices(',').any(|(at, _)| {
+                    let bracket = host[at..].matches(['[', ']', '{', '}']).next();
+                    !matches!(bracket, Some("]" | "}"))
                 });
                 let [reason, fix] = if host.starts_with("*.") {
                     [

@@ -360,6 +360,8 @@ fn origins_that_no_browser_sends_are_found() {
         ("https://a.test/app", 1),
         ("https://*.a.test", 1),
         ("https://[^/]+", 0),
+        ("https://[^,/]+", 0),
+        ("https://a.test,https://[a-z]+", 1),
         (r"https:\/\/a\.test", 0),
         (r"https:\/\/a\.test\/", 1),
     ] {

@@ -276,7 +276,7 @@
       This is part of a change that is too large to revert. {capitalized(groupHint)}
     </p>{/if}
   {#if isEmpty}
-    <p class="note" role="alert">Nothing is left to restore. This is already reverted.</p>
+    <p class="note" role="alert">Nothing is left to restore, as this is no longer in effect.</p>
   {:else if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}
   {#if !isReady && !problem}
     <p class="mid" role="status">{total ? "Reverting…" : "Checking what this changes…"}</p>

@@ -52,8 +52,8 @@ export function originMistake(origin: string): OriginMistake | null {
     const isDomain = /^\*[\w.:-]+$/.test(host);
     return isDomain ? { advice, fix: { label: "Convert it", origin: pattern } } : { advice };
   }
-  // not the comma of `{1,3}` or `[^,]`
-  if (/,(?!\d*[}\]])/.test(host)) return { advice: "List each by itself." };
+  // not the comma of `{1,3}` or `[^,/]`
+  if (/,(?![^[{]*[}\]])/.test(host)) return { advice: "List each by itself." };
   // not `https:/`, while people type
   if (/[^/:]\/+$/.test(host)) {
     const fix = { label: "Remove the slash", origin: origin.replace(/(\\?\/)+$/, "") };
