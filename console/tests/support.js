@@ -37,11 +37,21 @@ export function upstream() {
   });
 }
 
+// Below the ports of the Rust tests and the ephemeral ports, which any connection could take before
+// the gateway listens. Browsers block none of these.
+const [FIRST_PORT, PORTS] = [7000, 900];
+let portOffset = Math.floor(Math.random() * PORTS);
+
 export async function freePort() {
-  const server = await upstream();
-  const { port } = server.address();
-  await new Promise((resolve) => server.close(resolve));
-  return port;
+  for (let attempt = 0; attempt < PORTS; attempt++) {
+    const port = FIRST_PORT + (portOffset++ % PORTS);
+    const isFree = await new Promise((resolve) => {
+      const server = createServer().on("error", () => resolve(false));
+      server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
+    });
+    if (isFree) return port;
+  }
+  assert.fail("no port is free");
 }
 
 /** A self-signed certificate with its private key. */
