@@ -50,7 +50,7 @@ export async function loadTraffic(
   }
   const traffic = await loadSeries(of, [...query], range);
   for (const { total, points } of traffic.data) {
-    for (const [name, sign] of Object.entries({ failed: 1, client_errors: -1 })) {
+    for (const [name, sign] of Object.entries({ failed: 1, client_errors: -1, canceled: -1 })) {
       total[name] += sign * total.unanswered;
       points[name] &&= points[name].map(
         (count, at) => (count ?? 0) + sign * (points.unanswered?.[at] ?? 0),

@@ -573,3 +573,31 @@ fn an_open_alert_survives_a_restart_and_ends_after_the_fix() {
     set_path(&node, "/");
     wait_for("it ends", || after_request(&node).is_null());
 }
+
+#[test]
+fn requests_that_clients_cancel_are_not_called_4xx() {
+    let upstream = Upstream::start("ok");
+    let (hanging, _connections) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[]);
+    fill_a_step(&node, "r");
+    let moved = json!({"url": hanging.url()});
+    node.admin.patch("/services/s", moved).expect(200);
+    let mut alert = Value::Null;
+    wait_for("there is an alert", || {
+        let before = hanging.count();
+        let mut client = node.proxy.connect();
+        client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+        wait_for("the upstream has the request", || hanging.count() > before);
+        drop(client);
+        alert = node.admin.get("/alerts").expect(200)["data"][0].clone();
+        alert["rule"] == "client_errors"
+    });
+    let message = alert["message"].as_str().expect("a message");
+    assert!(
+        message.starts_with("r is too slow: clients cancel"),
+        "{alert}"
+    );
+    let series = node.admin.get("/series?of=route&id=r").expect(200);
+    let total = &series["data"][0]["total"];
+    assert_eq!(total["canceled"], total["client_errors"]);
+}

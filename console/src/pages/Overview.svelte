@@ -26,14 +26,14 @@
 
   const loading = keepFresh(async () => {
     void health.problemCount;
-    const measure = "requests,failed,rejected,client_errors,p95,gateway_p95";
+    const measure = "requests,failed,rejected,canceled,client_errors,p95,gateway_p95";
     traffic = await ofAllRows(() => loadTraffic("all", { measure }), null);
     isCounted = traffic !== null;
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
 
   /** Whether more than this share of the latest requests had this outcome. */
-  function exceeds(measure: "failed" | "rejected" | "client_errors", share: number): boolean {
+  function exceeds(measure: string, share: number): boolean {
     const { requests = [], [measure]: counts = [] } = traffic?.data[0]?.points ?? {};
     return [-1, -2].some((at) => (counts.at(at) ?? 0) > share * (requests.at(at) ?? 0));
   }
@@ -60,6 +60,7 @@
     if (ended) parts.push(`${count(ended, "problem")} ended${where}`);
     if (parts.length) return parts.join(", ");
     if (exceeds("rejected", 0.5)) return "No alerts, but most requests are rejected";
+    if (exceeds("canceled", 0.5)) return "No alerts, but clients cancel most requests";
     if (exceeds("client_errors", 0.5)) return "No alerts, but most requests get 4xx";
     return health.cutOffFrom || exceeds("failed", 0.01) ? "No alerts" : "All healthy";
   });

@@ -37,8 +37,9 @@
   const MEASURES = {
     failed: "Failures",
     unanswered: "Unanswered requests",
+    canceled: "Canceled requests",
     rejected: "Rejections",
-    // last, as it includes the previous two
+    // last, as it includes the previous three
     client_errors: "4xx responses",
   };
   /** Smaller differences, in requests per second, are noise. */

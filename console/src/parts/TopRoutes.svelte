@@ -33,7 +33,8 @@
   /** The status of a route without a current problem. */
   function statusOf(route: Series): [is: "off" | "warn" | "ok", label: string] {
     if (isUncertain(route)) return ["off", "too few requests to tell"];
-    const { client_errors, requests } = route.total;
+    const { canceled, client_errors, requests } = route.total;
+    if (canceled * 2 > requests) return ["off", "clients cancel most requests"];
     if (client_errors * 2 > requests) return ["off", "most requests get 4xx"];
     return mostlyFails(route.total) ? ["warn", "most requests have failed"] : ["ok", "healthy"];
   }

@@ -1,4 +1,5 @@
-//! Finds routes that worked until a change, and whose upstream has returned 4xx since then.
+//! Finds routes that worked until a change, and whose upstream has returned 4xx since then, or
+//! has taken longer than even impatient clients wait (499).
 //!
 //! Clients cause most 4xx responses, so there is no alert without a change.
 
@@ -30,11 +31,15 @@ const END_MARGIN: f64 = 0.05;
 /// How many of the last requests decide that. Fewer would often succeed by chance.
 const END_REQUESTS: f64 = 30.0;
 
-/// Numbers of requests, without those that other rules are about.
+/// Numbers of requests, without those that the gateway has rejected.
 #[derive(Default)]
 struct ResponseCounts {
     served: f64,
     errors: f64,
+    /// The errors that are 499s.
+    canceled: f64,
+    /// Failed and unanswered requests, which other rules are about.
+    failed: f64,
 }
 
 impl ResponseCounts {
@@ -51,10 +56,12 @@ impl ResponseCounts {
         let others = counts.rejected.saturating_add(counts.unanswered);
         self.served += counts.requests.saturating_sub(unserved) as f64;
         self.errors += counts.client_errors.saturating_sub(others) as f64;
+        self.canceled += counts.canceled.saturating_sub(counts.unanswered) as f64;
+        self.failed += counts.failed.saturating_add(counts.unanswered) as f64;
     }
 
     fn total(&self) -> f64 {
-        self.served + self.errors
+        self.served + self.errors + self.failed
     }
 
     fn share(&self) -> f64 {
@@ -62,7 +69,7 @@ impl ResponseCounts {
     }
 
     fn are_mostly_errors(&self) -> bool {
-        self.errors > self.served
+        self.share() > 0.5
     }
 }
 
@@ -201,15 +208,24 @@ fn continues(series: &FoundSeries, first: u32, usual: f64) -> bool {
 }
 
 fn describe(mut alert: Alert, counts: &ResponseCounts, usual: f64) -> Alert {
-    let (name, percent) = (alert.entity.label(), percent(counts.share()));
-    alert.message = format!("{name} is returning 4xx for {percent}% of requests");
+    let responses = counts.errors - counts.canceled;
+    let count = responses.max(counts.canceled);
+    let percent = percent(count / counts.total().max(1.0));
+    let name = alert.entity.label();
+    let outcome = if counts.canceled > responses {
+        alert.message = format!("{name} is too slow: clients cancel {percent}% of requests");
+        "were canceled before the response"
+    } else {
+        alert.message = format!("{name} is returning 4xx for {percent}% of requests");
+        "to the upstream got 4xx"
+    };
     alert.severity = AlertSeverity::Failing;
-    let (errors, requests) = (counts.errors as u64, counts.total() as u64);
-    alert.extent = json!({"client_errors": errors, "requests": requests, "percent": percent});
+    let (count, requests) = (count as u64, counts.total() as u64);
+    alert.extent = json!({"client_errors": count, "requests": requests, "percent": percent});
     alert.extent[USUAL_PERCENT] = self::percent(usual).into();
-    let [errors, requests] = [errors, requests].map(grouped);
+    let [count, requests] = [count, requests].map(grouped);
     alert.detail = Some(format!(
-        "{errors} of the last {requests} requests to the upstream got 4xx; most succeeded before"
+        "{count} of the last {requests} requests {outcome}; most succeeded before"
     ));
     alert
 }
@@ -245,6 +261,17 @@ mod tests {
             let found = history(before, after, by_gateway);
             assert_eq!(began_at(&found, at * 1000, 1_120), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_few_errors_among_failures_are_left_to_the_other_rule() {
+        let mut found = history([20, 0], [0, 2], false);
+        assert!(began_at(&found, 1_000_000, 1_120));
+        for (_, counts) in found.steps.range_mut(100..) {
+            (0..50).for_each(|_| counts.count(504, true));
+        }
+        assert!(!began_at(&found, 1_000_000, 1_120));
+        assert!(!continues(&found, 101, 0.0));
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! | [`report`] | what each node knows |
 //! | [`requests`] | routes with too many failed, unanswered or rejected requests |
 //! | [`lost`] | routes that have lost their requests in a change |
-//! | [`client_errors`] | routes whose upstream has returned 4xx since a change |
+//! | [`client_errors`] | routes whose upstream has returned 4xx or is too slow since a change |
 //! | [`routing`] | the changes that affect which requests a route matches |
 //! | [`strays`] | where the requests of a route get errors now |
 //! | [`report_gaps`] | keeps alerts open while a node doesn't report |

@@ -164,7 +164,9 @@ fn error_groups(context: &AdminContext) -> ErrorGroups {
         (RequestOutcome::Failed, |all| all.failed),
         (RequestOutcome::Rejected, |all| all.rejected),
         // such as the 404 of an upstream that doesn't know the path
-        (RequestOutcome::Ok, |all| all.client_errors - all.rejected),
+        (RequestOutcome::Ok, |all| {
+            all.client_errors - all.rejected - all.canceled
+        }),
     ];
     let (mut unmatched, mut matched) = (StepCounts::default(), StepCounts::default());
     let traffic = &context.services.traffic;

@@ -34,11 +34,12 @@ const DEFAULT_PERIOD: u64 = 3_600;
 const ALL: &str = "all";
 
 /// What can be measured. The names are those of the response.
-const MEASURES: [&str; 11] = [
+const MEASURES: [&str; 12] = [
     "requests",
     "client_errors",
     "rejected",
     "failed",
+    "canceled",
     "unanswered",
     "p50",
     "p95",
@@ -508,6 +509,7 @@ fn value(counts: &TrafficCounts, measure: &str) -> Option<f64> {
         "client_errors" => Some(counts.client_errors as f64),
         "rejected" => Some(counts.rejected as f64),
         "failed" => Some(counts.failed as f64),
+        "canceled" => Some(counts.canceled as f64),
         "unanswered" => Some(counts.unanswered as f64),
         "p50" => counts.upstream_percentile(0.5),
         "p95" => counts.upstream_percentile(0.95),

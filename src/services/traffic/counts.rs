@@ -38,7 +38,9 @@ pub struct TrafficCounts {
     pub failed: u64,
     /// Those with a status in [`FAILURES`].
     pub failures: [u64; FAILURES.len()],
-    /// Requests whose client has left after waiting long for an upstream's response.
+    /// Requests whose client has left before the response. They are `client_errors`, too.
+    pub canceled: u64,
+    /// Those whose client had waited long for an upstream.
     pub unanswered: u64,
     pub gateway: [u64; GATEWAY_BUCKETS],
     pub upstream: [u64; UPSTREAM_BUCKETS],
@@ -48,7 +50,7 @@ pub struct TrafficCounts {
 
 /// Without names, as nodes send many of them to each other.
 type CountsTuple = (
-    [u64; 5],
+    [u64; 6],
     [u64; FAILURES.len()],
     [u64; GATEWAY_BUCKETS],
     [u64; UPSTREAM_BUCKETS],
@@ -63,25 +65,41 @@ impl From<TrafficCounts> for CountsTuple {
             rejected,
             failed,
             failures,
+            canceled,
             unanswered,
             gateway,
             upstream,
             slowest,
         } = counts;
-        let totals = [requests, client_errors, rejected, failed, unanswered];
+        let totals = [
+            requests,
+            client_errors,
+            rejected,
+            failed,
+            canceled,
+            unanswered,
+        ];
         (totals, failures, gateway, upstream, slowest)
     }
 }
 
 impl From<CountsTuple> for TrafficCounts {
     fn from((totals, failures, gateway, upstream, slowest): CountsTuple) -> Self {
-        let [requests, client_errors, rejected, failed, unanswered] = totals;
+        let [
+            requests,
+            client_errors,
+            rejected,
+            failed,
+            canceled,
+            unanswered,
+        ] = totals;
         Self {
             requests,
             client_errors,
             rejected,
             failed,
             failures,
+            canceled,
             unanswered,
             gateway,
             upstream,
@@ -102,7 +120,9 @@ impl TrafficCounts {
         }
         self.client_errors += 1;
         // 499 means that the client has closed the connection
-        if by_gateway && status != 499 {
+        if status == 499 {
+            self.canceled += 1;
+        } else if by_gateway {
             self.rejected += 1;
         }
     }
@@ -133,6 +153,7 @@ impl TrafficCounts {
             rejected,
             failed,
             failures,
+            canceled,
             unanswered,
             gateway,
             upstream,
@@ -143,6 +164,7 @@ impl TrafficCounts {
         *client_errors = client_errors.saturating_add(other.client_errors);
         *rejected = rejected.saturating_add(other.rejected);
         *failed = failed.saturating_add(other.failed);
+        *canceled = canceled.saturating_add(other.canceled);
         *unanswered = unanswered.saturating_add(other.unanswered);
         add_all(failures, &other.failures);
         add_all(gateway, &other.gateway);
@@ -188,7 +210,7 @@ fn percentile(buckets: &[u64], bounds: &[f64], max: f64, proportion: f64) -> Opt
     Some(lower)
 }
 
-/// The counts of a step that has ended, in 56 bytes. Latencies and statuses are at most 6% off.
+/// The counts of a step that has ended, in 60 bytes. Latencies and statuses are at most 6% off.
 #[derive(Clone, Copy, Debug)]
 pub struct TrafficPoint {
     /// When the step began, divided by its length.
@@ -197,6 +219,7 @@ pub struct TrafficPoint {
     client_errors: u32,
     pub rejected: u32,
     pub failed: u32,
+    canceled: u32,
     pub unanswered: u32,
     slowest: u16,
     failures: [u8; FAILURES.len()],
@@ -212,6 +235,7 @@ impl TrafficPoint {
             client_errors: saturated(counts.client_errors),
             rejected: saturated(counts.rejected),
             failed: saturated(counts.failed),
+            canceled: saturated(counts.canceled),
             unanswered: saturated(counts.unanswered),
             slowest: u16::try_from(counts.slowest).unwrap_or(u16::MAX),
             failures: counts.failures.map(shorten),
@@ -233,6 +257,7 @@ impl TrafficPoint {
             rejected: self.rejected.into(),
             failed: self.failed.into(),
             failures,
+            canceled: self.canceled.into(),
             unanswered: self.unanswered.into(),
             gateway: self.gateway.map(lengthen),
             upstream: self.upstream.map(lengthen),
@@ -288,7 +313,7 @@ mod tests {
             counts.count(status, by_gateway);
         }
         let totals = [counts.requests, counts.client_errors, counts.rejected];
-        assert_eq!(totals, [6, 3, 1]);
+        assert_eq!((totals, counts.canceled), ([6, 3, 1], 1));
         assert_eq!((counts.failed, counts.failures), (2, [0, 0, 0, 1]));
     }
 
@@ -335,7 +360,7 @@ mod tests {
         counts.count(504, true);
         counts.count_latency(Duration::ZERO, Duration::from_millis(3001), 1);
         assert_eq!(TrafficPoint::new(7, &counts).counts(), counts);
-        assert!(size_of::<TrafficPoint>() <= 56);
+        assert!(size_of::<TrafficPoint>() <= 60);
     }
 
     #[test]
@@ -353,7 +378,7 @@ mod tests {
         let mut counts = TrafficCounts::default();
         counts.count(200, false);
         let text = serde_json::to_string(&counts).expect("plain data");
-        assert!(text.starts_with("[[1,0,0,0,0],"), "{text}");
+        assert!(text.starts_with("[[1,0,0,0,0,0],"), "{text}");
         let read: TrafficCounts = serde_json::from_str(&text).expect("as written");
         assert_eq!(read, counts);
     }
