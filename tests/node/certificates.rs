@@ -423,8 +423,14 @@ fn an_invalid_certificate_in_the_settings_is_an_alert() {
         ]
     };
     let [certificate, key] = valid_between(2000, 2001);
-    let node = Node::start(&[("ssl_cert", &certificate), ("ssl_cert_key", &key)]);
+    let node = Node::start(&[
+        ("ssl_cert", &certificate),
+        ("ssl_cert_key", &key),
+        ("admin_ssl_cert", &certificate),
+        ("admin_ssl_cert_key", &key),
+    ]);
     let alerts = || node.admin.get("/alerts").expect(200).to_string();
+    assert!(alerts().contains("; also renew "), "{}", alerts());
     // the node doesn't use the new file yet
     valid_between(2200, 2201);
     assert!(

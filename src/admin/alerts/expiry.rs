@@ -134,17 +134,21 @@ pub fn of_settings(reports: &[(NodeLabel, NodeReport)], known: &AlertList) -> Ve
                 ExpiringRow::certificate(entity, own.not_before, own.not_after),
             )
         });
-        let (setting, found) = all
-            .filter(|(_, found)| found.needs_attention(now))
-            .min_by_key(|(_, found)| found.urgency(now))?;
-        let mut alert = alert(AlertRule::Certificate, &found, now, known);
+        let mut all = Vec::from_iter(all.filter(|(_, found)| found.needs_attention(now)));
+        all.sort_by_key(|(_, found)| found.urgency(now));
+        let ((setting, found), others) = all.split_first()?;
+        let mut alert = alert(AlertRule::Certificate, found, now, known);
         let action = match setting.as_str() {
             "client_ssl_cert" => "restart",
             _ => "reload",
         };
-        alert.detail = Some(format!(
-            "replace the certificate in the setting {setting}, and {action} the node"
-        ));
+        let mut detail =
+            format!("replace the certificate in the setting {setting}, and {action} the node");
+        if !others.is_empty() {
+            let names = Vec::from_iter(others.iter().map(|(setting, _)| setting.as_str()));
+            detail += &format!("; also renew {}", names.join(", "));
+        }
+        alert.detail = Some(detail);
         Some(alert)
     });
     alerts.collect()
