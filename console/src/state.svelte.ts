@@ -34,7 +34,7 @@ const COUNTED = ["routes", "upstreams", "consumers", "plugins", "certificates"];
 export async function loadCounts(): Promise<void> {
   await Promise.all(
     COUNTED.map(async (path) => {
-      const page = await allowed(get(`/${path}?size=1&total=1`), {});
+      const page = await allowed(get(`/${path}?total=only`), {});
       node.counts[path] = page.total;
     }),
   );

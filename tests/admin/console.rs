@@ -488,6 +488,8 @@ fn lists_have_details() {
         .expect(200);
     assert_eq!(list["total"], 2);
     assert!(list["data"][0]["details"].is_object());
+    let counted = admin.get("/services/pay/routes?total=only").expect(200);
+    assert_eq!(counted, json!({"data": [], "next": null, "total": 2}));
 }
 
 #[test]

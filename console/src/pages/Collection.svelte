@@ -99,7 +99,7 @@
   /** How many entities each related kind and each view has. */
   const totals: Record<string, number | undefined> = $state({});
   async function loadTotal(key: string, path: string, filter = "") {
-    totals[key] = (await allowed(get(`/${path}?size=1&total=1${filter}`), {})).total;
+    totals[key] = (await allowed(get(`/${path}?total=only${filter}`), {})).total;
   }
   async function loadNear() {
     const { data } = await get("/near-limit");

@@ -14,7 +14,7 @@
   const counts: Record<string, number | undefined> = $state({});
 
   async function total(below: string): Promise<number | undefined> {
-    return (await allowed(get(`/${path}/${row.id}/${below}?size=1&total=1`), {})).total;
+    return (await allowed(get(`/${path}/${row.id}/${below}?total=only`), {})).total;
   }
 
   keepFresh(async () => {

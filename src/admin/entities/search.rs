@@ -58,7 +58,10 @@ pub async fn list(
         query.get("sort"),
     )?;
     search.tags = query.tags()?;
-    let size = query.size()?;
+    let size = match query.get("total") {
+        Some("only") => 0,
+        _ => query.size()?,
+    };
     let from = match query.get("offset") {
         None => 0,
         Some(text) => text
