@@ -88,26 +88,6 @@ function folded(lines: DiffLine[]): DiffLine[] {
   return result;
 }
 
-/** The entities of an exported file as texts, by their collection and ID. */
-function entitiesOf(file: string): Map<string, string> {
-  const entities = new Map<string, string>();
-  for (const section of file.split(/^(?=\w)/m)) {
-    const [heading, ...texts] = section.split(/^(?=- )/m);
-    for (const text of texts)
-      entities.set(heading + (text.match(/^[- ] id: (.*)/m)?.[1] ?? text), heading + text);
-  }
-  return entities;
-}
-
-/** The entities that differ in two exported files. */
-export function differences(before: string, after: string): { before: string; after: string }[] {
-  const [old, own] = [before, after].map(entitiesOf);
-  const keys = [...new Set([...old.keys(), ...own.keys()])];
-  return keys
-    .map((key) => ({ before: old.get(key) ?? "", after: own.get(key) ?? "" }))
-    .filter((pair) => pair.before !== pair.after);
-}
-
 export async function copy(text: string): Promise<void> {
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
   // browsers only have a clipboard on HTTPS and localhost

@@ -93,6 +93,28 @@ test("the past configuration tells plugins with the same name apart", async (t) 
   const page = await open(browser, node, `/changes/${last.group}`);
   await page.getByRole("button", { name: "View the configuration before this" }).click();
   await page.getByText("3 entities differ").waitFor();
+  for (const name of ["a", "b", "c"])
+    await page.getByRole("dialog").getByText(`Plugin key-auth of service ${name}`).waitFor();
+  await close(page);
+});
+
+test("the past configuration lists all that differs, but not what was changed back", async (t) => {
+  const node = await gateway(t);
+  const { updated_at } = await node.add("/services", { name: "same", host: "a.test" });
+  await node.send("PATCH", "/services/same", { retries: 1 });
+  const [first] = (await node.get("/changes")).data;
+  // timestamps are in seconds
+  let restored;
+  do restored = await node.send("PATCH", "/services/same", { retries: 5 });
+  while (restored.updated_at === updated_at);
+  const consumers = Array.from({ length: 51 }, (_, at) => ({ username: `client-${at}` }));
+  await node.addAll("/consumers", consumers);
+  const page = await open(browser, node, `/changes/${first.id}`);
+  await page.getByRole("button", { name: "View the configuration before this" }).click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByText("51 entities differ").waitFor();
+  await dialog.getByRole("button", { name: "Show more" }).click();
+  assert.equal(await dialog.getByText(/^Consumer client-\d+/).count(), 51);
   await close(page);
 });
 

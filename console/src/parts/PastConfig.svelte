@@ -1,15 +1,18 @@
 <script lang="ts">
   import { get } from "../api.svelte";
-  import { differences, download } from "../document";
-  import { count } from "../format";
+  import { download } from "../document";
+  import { capitalized, count, number } from "../format";
+  import { noun } from "../kinds";
   import { needsWholeConfig } from "../roles";
   import Diff from "./Diff.svelte";
+  import { Comparison } from "./exported";
 
   /** The whole configuration at an earlier time, to read, compare or download. */
 
   /** Of a longer file, the page only shows the beginning. */
   const MAX_SHOWN = 200_000;
-  const MAX_COMPARED = 50;
+  /** How many differences are shown at first, and how many more at a time. */
+  const PAGE = 50;
 
   let dialog: HTMLDialogElement;
   /** Local time, as the input has it. */
@@ -18,6 +21,7 @@
   let current = $state("");
   let error = $state("");
   let isCompared = $state(true);
+  let shown = $state(PAGE);
   /** In milliseconds since the Unix epoch. */
   let shownAt = 0;
 
@@ -30,7 +34,7 @@
 
   async function load(at: number) {
     if (Number.isNaN(at)) return;
-    [shownAt, past, error] = [at, "", ""];
+    [shownAt, past, error, shown] = [at, "", "", PAGE];
     try {
       const times = [new Date(at).toISOString(), "0s"];
       const files = await Promise.all(
@@ -52,7 +56,8 @@
     }
   }
 
-  const changed = $derived(differences(past, current));
+  const comparison = $derived(new Comparison(past, current));
+  const changed = $derived(comparison.differences);
 </script>
 
 <dialog class="large" bind:this={dialog} aria-label="Past configuration">
@@ -88,9 +93,18 @@
   {:else if isCompared}
     <p class="dim small">
       {count(changed.length, "entity differs", "entities differ")} now, apart from secrets.
-      {#if changed.length > MAX_COMPARED}These are the first {MAX_COMPARED}.{/if}
     </p>
-    {#each changed.slice(0, MAX_COMPARED) as { before, after }}<Diff {before} {after} />{/each}
+    {#each changed.slice(0, shown) as each}
+      {const { name, place } = $derived(comparison.describe(each))}
+      <p>{capitalized(noun(each.collection))} <b class="m">{name}</b> {place}</p>
+      <Diff before={each.before} after={each.after} />
+    {/each}
+    {#if changed.length > shown}
+      <p class="row">
+        <span class="dim">and {number(changed.length - shown)} more</span>
+        <button type="button" class="link" onclick={() => (shown += PAGE)}>Show more</button>
+      </p>
+    {/if}
   {:else}
     <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
     <pre class="diff" tabindex="0">{past.slice(0, MAX_SHOWN)}</pre>
