@@ -54,8 +54,8 @@
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
   ]);
-  /** Pages that read the query only when they open. */
-  const PREFILLED = ["explain", "create", "edit"];
+  /** Pages that start afresh with each visit. They read the query only when they open. */
+  const FORMS = ["explain", "create", "edit", "new"];
   /** The pages in `lazy.ts`, besides forms and entities. */
   const LOADED_LATER = ["changes", "cluster", "explain", "new", "requests"];
   const DOCK = ["", "services", "changes", "cluster"];
@@ -75,7 +75,7 @@
   const isList = $derived(place.segments.length === 1);
   /** What is built anew when it changes. Tabs and the chosen change are parts of a page. */
   const page = $derived(
-    PREFILLED.includes(first)
+    FORMS.includes(first)
       ? place.visits
       : place.segments.slice(0, first === "changes" ? 1 : kindOf(first) ? 2 : undefined).join("/"),
   );
@@ -144,9 +144,11 @@
   const behind = $derived(
     health.nodes
       .filter(({ id }) => id !== ownMember()?.id)
-      .filter(({ id }) =>
+      // a node with a wrong clock accepts no changes, but still applies those of others
+      .filter(({ id, lag }) =>
         health.problems.some(
-          ({ rule, entity }) => entity === id && ["store", "lag"].includes(rule),
+          ({ rule, entity }) =>
+            entity === id && (rule === "lag" || (rule === "store" && lag !== 0)),
         ),
       )
       .map(({ id, name }) => name ?? id),

@@ -12,7 +12,7 @@ export const UNCONFIRMED = "The gateway didn't respond. Check whether your chang
 /** How long a request may take, in milliseconds. */
 const TIMEOUT = 30_000;
 /**
- * The same for what is asked every few seconds, so that it shows soon that the gateway is gone. A
+ * The timeout for polling, which is short so that the page soon shows that the gateway is gone. A
  * node that is joining its cluster waits for 5 seconds before it says so.
  */
 const POLL_TIMEOUT = 7_000;
@@ -150,7 +150,7 @@ let [nodeId, switchedAt] = ["", 0];
 
 /** A restart can change the ID too, but only behind a load balancer does an earlier one return. */
 function noteNode(id: string, sent: number): void {
-  // nodes of a cluster send 1, and a node that is being replaced may respond late
+  // nodes of a cluster all send the ID 1, and a node that is being replaced may respond late
   if (id === "1" || id === nodeId || sent <= switchedAt) return;
   [nodeId, switchedAt] = [id, Date.now()];
   if (nodeIds.has(id)) connection.mixedUntil = switchedAt + MIXED_FOR;
@@ -325,7 +325,7 @@ export async function allowed<T>(reading: Promise<T>, otherwise: T): Promise<T> 
   }
 }
 
-/** The same for what is about all entities. Roles that only include some would be rejected. */
+/** Like `allowed`, for data about all entities. Roles that only include some would be rejected. */
 export async function ofAllRows<T>(read: () => Promise<T>, otherwise: T): Promise<T> {
   return connection.includesAllRows ? allowed(read(), otherwise) : otherwise;
 }

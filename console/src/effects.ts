@@ -2,7 +2,7 @@
 
 import { all, allowed, apiPath, connection, get, type Row } from "./api.svelte";
 import { gatewayTime } from "./clock.svelte";
-import { count, labelOf, nameOf, rate } from "./format";
+import { count, labelOf, nameOf, rate, timeOfDay } from "./format";
 import { noun } from "./kinds";
 import { health } from "./live.svelte";
 import { CURRENT, loadOf, loadTargets, loadTraffic, RECENT, recordedTime } from "./traffic";
@@ -99,7 +99,11 @@ async function lostRequests(rows: Row[]): Promise<string[]> {
     if (!busy.length) {
       const unasked = health.hasUnseenPeers ? "other nodes" : traffic.missing.join(", ");
       const stops = `This stops all requests ${named(own)}.`;
-      return unasked && `${stops} It is unknown if there are any on ${unasked}.`;
+      if (unasked) return `${stops} It is unknown if there are any on ${unasked}.`;
+      const start = traffic.completeSince;
+      const isOlder = own.some(({ before }) => before.created_at < start - 1);
+      const isForgotten = isOlder && start > traffic.from;
+      return isForgotten ? `${stops} Requests before ${timeOfDay(start)} are unknown.` : "";
     }
     const requests = busy.reduce((sum, { total }) => sum + total.requests, 0);
     const load = rate(requests / recordedTime(traffic));
@@ -432,7 +436,7 @@ function restoredPublic({ created_public: names = [] }: DryRun): string {
   return `This restores ${count(names.length, "route")} without authentication: ${nameList(names)}`;
 }
 
-/** The same for a revert, which doesn't say by its name that it deletes something. */
+/** Warnings before a revert. They include deletions, which people may not expect of it. */
 export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<string[]> {
   const texts = deletions(tried).map(([size, own]) => `${size} (${nameList(own.map(labelOf))})`);
   const { deleted, secrets, extended, memberships } = tried.revived ?? {};
@@ -453,7 +457,7 @@ export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<st
 /** Says how many routes a plugin applies to. Empty unless there are several. */
 export async function reachOf({ route, service, consumer, consumer_group }: Row): Promise<string> {
   if (route) return "";
-  const path = `${service ? `/services/${service.id}` : ""}/routes?size=1&total=1`;
+  const path = `${service ? `/services/${service.id}` : ""}/routes?total=only`;
   const { total } = await allowed(get(path), { total: 0 });
   const routes = `all ${count(total, "route")}${service ? " of its service" : ""}`;
   const whom = consumer ? ", for one consumer" : consumer_group ? ", for one group" : "";

@@ -22,7 +22,7 @@ export function number(value: number): string {
 
 /** With separators, but not rounded: `900,000`, `0.125` */
 export function grouped(value: number): string {
-  return String(value).replace(/^\d+/, (digits) => digits.replace(/\B(?=(\d{3})+$)/g, ","));
+  return String(value).replace(/\d+/, (digits) => digits.replace(/\B(?=(\d{3})+$)/g, ","));
 }
 
 /** `1 route`, `4 routes` */

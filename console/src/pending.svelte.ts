@@ -7,8 +7,8 @@ import { rejection, type BatchedRequest } from "./bulk";
 import { download } from "./document";
 import { newId } from "./credentials";
 
-/** What doesn't change the configuration, and the configuration itself. */
-const OTHERS = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
+/** Requests that are sent at once: they don't change entities, or replace all of them. */
+const NEVER_QUEUED = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
 /** What only the running node knows. */
 const LIVE = [
   /^\/($|(access|alerts|endpoints|near-limit|requests|schemas|search|series)\b)/,
@@ -68,7 +68,7 @@ class Pending {
   /** From now on, changes wait here. */
   start(): void {
     writes.divert = (method, path, body, reads) => {
-      if (OTHERS.test(path)) return null;
+      if (NEVER_QUEUED.test(path)) return null;
       const each = { method, path, body: body as Row | undefined };
       if (!reads) return this.inTurn(() => this.add(each));
       if (!this.size) return null;

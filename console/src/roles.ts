@@ -59,11 +59,11 @@ export function needs(action: Action, path: string): Attachment<HTMLElement> {
   return (element) => blocked(restriction(action, path))(element);
 }
 
-/** The same for what tells about all entities, such as an explanation. */
+/** Like `needs`, for what tells about all entities, such as an explanation. */
 export const needsAllRows: Attachment<HTMLElement> = (element) =>
   blocked(connection.includesAllRows ? "" : "This needs a role that includes all routes")(element);
 
-/** The same for a file of the whole configuration. Importing a part would delete the rest. */
+/** Like `needs`, for a file of the whole configuration. Importing a part would delete the rest. */
 export const needsWholeConfig: Attachment<HTMLElement> = (element) => {
   const isPart = seesPart(...connection.hidden.filter((name) => !name.startsWith("rbac_")));
   return blocked(isPart ? "This needs a role that may read the whole configuration" : "")(element);

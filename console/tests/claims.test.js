@@ -1,6 +1,8 @@
 // The console only says "available", "healthy", "valid" or "works" if that is true.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { after, before } from "node:test";
 import { certificate, close, launch, open, start, test, withAlerts } from "./support.js";
 
@@ -26,6 +28,58 @@ test("a service that only returns 404 isn't healthy", async (t) => {
   const page = await open(browser, node, "/");
   await page.getByRole("heading", { name: "most requests get 4xx" }).waitFor();
   await page.getByRole("img", { name: "most requests get 4xx" }).waitFor();
+  await close(page);
+});
+
+test("requests that clients cancel aren't called 4xx", async (t) => {
+  const [own, silent] = [await start(), createServer(() => {})];
+  t.after(() => (own.stop(), silent.close()));
+  await once(silent.listen(0, "127.0.0.1"), "listening");
+  await own.add("/services", { name: "silent", url: `http://127.0.0.1:${silent.address().port}` });
+  await own.add("/services/silent/routes", { paths: ["/"] });
+  for (let sent = 0; sent < 5; sent++) {
+    const [client, arrived] = [new AbortController(), once(silent, "request")];
+    fetch(own.proxy, { signal: client.signal }).catch(() => {});
+    await arrived;
+    client.abort();
+  }
+  const page = await open(browser, own, "/");
+  await page.getByRole("heading", { name: "clients cancel most requests" }).waitFor();
+  await page.getByRole("img", { name: "clients cancel most requests" }).waitFor();
+  await close(page);
+});
+
+test("a service isn't ready after Undo, and another one can follow it", async () => {
+  const page = await open(browser, node, "/new");
+  const url = page.getByRole("textbox", { name: "Service URL" });
+  const [create, result] = [
+    page.getByRole("button", { name: "Create service" }),
+    page.locator(".result"),
+  ];
+  await url.fill("http://undone.test");
+  await page.getByRole("textbox", { name: "Path" }).fill("/undone");
+  await create.click();
+  await result.waitFor();
+  await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Undo the change" }).click();
+  await result.waitFor({ state: "hidden" });
+  assert.equal(await url.inputValue(), "http://undone.test");
+  await create.click();
+  await page.getByRole("link", { name: "Create another" }).click();
+  await result.waitFor({ state: "hidden" });
+  assert.equal(await url.inputValue(), "");
+  await close(page);
+});
+
+test("a form says if the anonymous consumer doesn't exist", async () => {
+  await node.add("/consumers", { username: "guest" });
+  const page = await open(browser, node, "/create/plugins/key-auth");
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.getByLabel(/as YAML$/).fill("config: {anonymous: gest}");
+  const warning = page.getByText("There is no consumer called");
+  await warning.waitFor();
+  await page.getByLabel(/as YAML$/).fill("config: {anonymous: guest}");
+  await warning.waitFor({ state: "hidden" });
   await close(page);
 });
 

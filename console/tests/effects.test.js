@@ -518,6 +518,20 @@ test("with PostgreSQL, a new limit is shared, and what is per node says so", asy
   await close(page);
 });
 
+test("the console asks before it stops a service whose requests a restart has lost", async (t) => {
+  const node = await gateway(t);
+  const page = await open(browser, node, "/services/pay");
+  const { created_at } = await node.get("/services/pay");
+  await page.route("**/api/series?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    const complete_since = new Date((created_at + 5) * 1000).toISOString();
+    await route.fulfill({ json: { ...json, complete_since } });
+  });
+  await page.getByRole("button", { name: "Disable" }).click();
+  await page.getByRole("dialog").getByText("are unknown").waitFor();
+  await close(page);
+});
+
 test("the console asks before it stops a service whose requests a node hasn't reported", async (t) => {
   const node = await gateway(t);
   const page = await open(browser, node, "/services/pay");

@@ -318,6 +318,18 @@ test("pasted YAML keeps its scope or service while a typo is corrected", async (
   await close(page);
 });
 
+test("YAML that is pasted after clearing the text keeps its scope", async () => {
+  await node.add("/services", { name: "cleared", url: "http://cleared.test" });
+  const page = await open(browser, node, "/create/plugins/correlation-id?service=cleared");
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.evaluate(() => navigator.clipboard.writeText("config: {echo_downstream: true}"));
+  const input = page.getByLabel(/as YAML$/);
+  for (const key of ["ControlOrMeta+a", "Delete", "ControlOrMeta+v"]) await input.press(key);
+  assert.match(await input.inputValue(), /service: cleared/);
+  await close(page);
+});
+
 test("pasted YAML keeps the scope of its form, and may name its parent", async () => {
   await node.add("/services", { name: "scope", url: "http://scope.test" });
   const page = await open(browser, node, "/create/plugins/cors?service=scope");

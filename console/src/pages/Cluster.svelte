@@ -1,7 +1,7 @@
 <script lang="ts">
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
-  import { capitalized, count, duration, number } from "../format";
+  import { capitalized, count, duration, grouped, number } from "../format";
   import { health, outage, ownMember, ownName, statusOfNode } from "../live.svelte";
   import AddNode from "../parts/AddNode.svelte";
   import Conflicts from "../parts/Conflicts.svelte";
@@ -92,7 +92,12 @@
     return (a.name ?? a.id).localeCompare(b.name ?? b.id, "en", { numeric: true });
   }
 
-  const nodes: Row[] = $derived(cluster?.nodes.toSorted(byName) ?? []);
+  /** `health` learns sooner than this page that a node is lost. */
+  function latestOf(member: Row): Row {
+    return health.nodes.find(({ id, alive }) => id === member.id && !alive) ?? member;
+  }
+
+  const nodes: Row[] = $derived(cluster?.nodes.map(latestOf).sort(byName) ?? []);
   const ownId = $derived(ownMember()?.id ?? node.info?.node_id);
   /** Behind a load balancer, `readiness` is that of any node. */
   const ownState = $derived(reports.find(({ id }) => id === ownId)?.state ?? readiness);
@@ -287,7 +292,9 @@
           </td>
           <td class="num above-1320">{report ? `${number(report.memory / 2 ** 20)} MiB` : "–"}</td>
           <td class="num above-1320 dim">
-            {each.alive && each.clock_offset_ms !== null ? `${each.clock_offset_ms} ms` : "–"}
+            {each.alive && each.clock_offset_ms !== null
+              ? `${grouped(each.clock_offset_ms)} ms`
+              : "–"}
           </td>
           <td>
             {#if report}{@render levels(path, report.log_level, `Log level of ${each.name}`)}{/if}

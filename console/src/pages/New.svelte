@@ -320,10 +320,11 @@
     });
   });
 
-  // a change that no longer waits was either applied or discarded
+  // the change may be undone, or discarded while it waits
   $effect(() => {
     const route = created;
-    if (!route || !writes.divert || pending.affects(route.id)) return;
+    void connection.changes;
+    if (!route || pending.affects(route.id)) return;
     get(`/routes/${route.id}`).catch(({ status }: ApiError) => {
       if (status === 404 && created === route) created = null;
     });
@@ -726,7 +727,10 @@
             {#if hasKey}The {access === "API key" ? "key" : "password"} isn't shown again here.{/if}
           {/if}
         </p>
-        <p class="row spaced"><a class="btn" href={pageOf("routes", created)}>Open route</a></p>
+        <p class="row spaced">
+          <a class="btn" href={pageOf("routes", created)}>Open route</a>
+          <a class="btn plain" href={to("new")}>Create another</a>
+        </p>
       </div>
     {:else}
       {#if failure?.message || failure?.hint}

@@ -1,6 +1,5 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
-  import { nameOf } from "../format";
   import { kindOf, SCOPE } from "../kinds";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";

@@ -370,12 +370,12 @@
     if (isHost && splitUrl(event.clipboardData?.getData("text"))) event.preventDefault();
   }
 
-  /** Whether the text was pasted, and may lack the scope that the document keeps. */
+  /** Whether the text was pasted or cleared, and may lack the scope that the document keeps. */
   let hasPasted = false;
 
   function readText(isPasted = false) {
     unknownField = undefined;
-    hasPasted ||= isPasted;
+    hasPasted ||= isPasted || !text.trim();
     try {
       const value = parse(text, format === "json" ? "json" : "yaml", kind.schema);
       // as in the entries of a file

@@ -87,6 +87,18 @@
       if (isCurrent()) emptyGroups = nameList(groups.filter((_, at) => empty[at]));
     });
   });
+
+  const anonymous = $derived(row.config?.anonymous);
+  let lacksAnonymous = $state(false);
+  $effect(() => {
+    const name = anonymous;
+    lacksAnonymous = false;
+    if (!name || typeof name !== "string" || !connection.includesAllRows) return;
+    return afterPause(async (isCurrent) => {
+      const status = await get(apiPath`/consumers/${name}`).catch((error) => error.status);
+      if (isCurrent()) lacksAnonymous = status === 404;
+    });
+  });
 </script>
 
 {#each mistakesOf(plugin ?? schema, row) as text}
@@ -94,6 +106,11 @@
 {/each}
 {#if emptyGroups}
   <p class="note warn wrapped" role="status">No consumer has been added to {emptyGroups} yet.</p>
+{/if}
+{#if lacksAnonymous}
+  <p class="note warn wrapped" role="status">
+    There is no consumer called {anonymous}, so requests without a valid credential will fail.
+  </p>
 {/if}
 <!-- the role may not include the other entities -->
 {#await corsWarning().catch(() => "") then text}

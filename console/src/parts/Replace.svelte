@@ -84,7 +84,8 @@
   }
 
   function edit() {
-    next = null;
+    // a preview that is still loading is about the former text
+    [next, turn] = [null, turn + 1];
     cancelPreview();
     cancelPreview = afterPause(preview);
   }

@@ -55,7 +55,7 @@ use crate::settings::value::RbacEnforcement;
 
 /// Maximum number of wrong tokens per minute from one [`TokenOrigin`].
 const WRONG_TOKENS: MinuteLimit = MinuteLimit {
-    message: "too many requests with wrong tokens",
+    message: "too many requests with wrong tokens; try again in a minute",
     max: 20,
 };
 /// Maximum number of users whose last token and permissions are remembered.
