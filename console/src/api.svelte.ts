@@ -17,8 +17,8 @@ const TIMEOUT = 30_000;
  */
 const POLL_TIMEOUT = 7_000;
 /**
- * A frozen node keeps its connections open. It is asked for a sign of life after the first number
- * of ticks without any response, and has the second one to give it.
+ * A frozen node keeps its connections open. After `QUIET_TICKS` without any response, it gets a
+ * ping, which it must answer within `PATIENT_TICKS`.
  */
 const [TICK, QUIET_TICKS, PATIENT_TICKS] = [450, 4, 5];
 /** How soon the page is loaded again after a server error, in milliseconds. */
@@ -191,7 +191,7 @@ async function exchange(
     if (error instanceof ApiError) throw error;
     connection.lostAt ||= Date.now();
     if (!late.signal.aborted) connection.closedFor = "";
-    throw new ApiError(0, { message: "The gateway doesn't respond" });
+    throw new ApiError(0, { message: "The gateway didn't respond" });
   } finally {
     clearTimeout(timer);
   }

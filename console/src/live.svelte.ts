@@ -46,6 +46,8 @@ class Health {
   nodes: Row[] = $state.raw([]);
   /** Whether there may be other nodes, which this one can't ask: those that share its database. */
   hasUnseenPeers = $state(false);
+  /** The nodes that are alive, but haven't reported their alerts in time. */
+  late = $state("");
   /** Whether `POST /config` has replaced the configuration from the node's file. */
   differsFromFile = $state(false);
   /** What this node can't reach, if it may lack the changes of other nodes for that reason. */
@@ -95,6 +97,8 @@ export async function loadHealth(): Promise<void> {
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
   const lost = health.nodes.filter((member) => !member.alive);
   node.lost = lost.map((member) => member.name ?? member.id);
+  const missing: string[] = alerts.missing_nodes ?? [];
+  health.late = missing.filter((name) => !node.lost.includes(name)).join(", ");
   for (const { id, name } of nodes) node.names[id] = name ?? id;
   const lacksDatabase = health.hasUnseenPeers && status.database?.reachable === false;
   health.cutOffFrom = lacksDatabase ? "PostgreSQL" : node.lost.join(", ");

@@ -71,6 +71,28 @@ test("a service isn't ready after Undo, and another one can follow it", async ()
   await close(page);
 });
 
+test("all isn't healthy while a node hasn't reported its alerts", async () => {
+  const page = await open(browser, node, "/services");
+  await page.route("**/api/alerts", async (route) => {
+    const json = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...json, missing_nodes: ["gw-2"] } });
+  });
+  await page.goto(node.console);
+  await page.getByText("Alerts of gw-2 may be missing").waitFor();
+  assert.equal(await page.getByText("All healthy").count(), 0);
+  await close(page);
+});
+
+test("a new service gets another key if its own exists already", async () => {
+  const page = await open(browser, node, "/new");
+  const [, key] = (await page.getByLabel("Test request").innerText()).match(/apikey: (\w+)/);
+  await node.add("/consumers", { username: "copied" });
+  await node.add("/consumers/copied/key-auth", { key });
+  await page.getByRole("textbox", { name: "Service URL" }).fill("http://second.test");
+  await page.getByLabel("Test request").filter({ hasNotText: key }).waitFor();
+  await close(page);
+});
+
 test("a form says if the anonymous consumer doesn't exist", async () => {
   await node.add("/consumers", { username: "guest" });
   const page = await open(browser, node, "/create/plugins/key-auth");

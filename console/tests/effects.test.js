@@ -602,11 +602,14 @@ test("Explain points out the port of the Admin API", async (t) => {
 test("a link can't hide a part of its edit", async (t) => {
   const node = await gateway(t);
   const { id } = await node.add("/plugins", { name: "loggly", config: { key: "k" } });
-  for (const gap of ["\n", "\u200b", " ", "."]) {
-    const edits = { config: { custom_fields_by_lua: { a: `return 1${gap.repeat(300)}+666` } } };
+  const texts = ["\n", "\u200b", " ", "."].map((gap) => ({
+    config: { custom_fields_by_lua: { a: `return 1${gap.repeat(300)}+666` } },
+  }));
+  const tags = Array.from({ length: 40 }, (_, at) => `t${at}`);
+  for (const edits of [...texts, { tags, enabled: false }]) {
     const link = `/plugins/${id}#edit=${encodeURIComponent(JSON.stringify(edits))}`;
     const page = await open(browser, node, link);
-    await page.getByText("it has long, multi-line or invisible text").waitFor();
+    await page.getByText("a part of its edit could be out of view").waitFor();
     await close(page);
   }
 });

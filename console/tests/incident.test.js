@@ -363,6 +363,8 @@ test("the console waits for a node to join, and resolves a conflict", async (t) 
 
   const keep = page.getByRole("button", { name: "Keep gw-1 version" });
   await keep.waitFor();
+  await page.goto(`${first.console}/services/shop`);
+  await page.getByText("This service is in a conflict").waitFor();
   await page.goto(`${first.console}/changes`);
   await page.getByRole("row", { name: /Lost a conflict/ }).waitFor();
   // the node whose edit won may never have seen the other one

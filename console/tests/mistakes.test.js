@@ -536,7 +536,6 @@ test("lists link to any name, count their views, and fold services", async () =>
   await close(page);
 });
 
-// the last test, because the gateway needs a token afterwards
 test("the form of a route warns of a regular expression without ~", async () => {
   await node.add("/routes", { name: "users", paths: ["/users/(\\d+)"] });
   const page = await open(browser, node, "/routes/users/edit");

@@ -4,7 +4,7 @@
   import { labelOf, targetHealth, timeOfDay } from "../format";
   import { formsOfPlugins, keyOf, kindOf, pageOf, SHARED } from "../kinds";
   import type { FormKind, Kind } from "../kinds";
-  import { isFailing, problemOf } from "../live.svelte";
+  import { health, isFailing, problemOf } from "../live.svelte";
   import Access from "../parts/Access.svelte";
   import Activity from "../parts/Activity.svelte";
   import Balancing from "../parts/Balancing.svelte";
@@ -213,6 +213,12 @@
   {#if /^(services|routes|consumers|upstreams)$/.test(kind.path) && !isEdited}<Incomplete />{/if}
   {#if problem?.rule === "vault" || problem?.rule === "canary"}
     <p class="note gap-x {problem.is}" role="status">{problem.message}: {problem.detail}</p>
+  {/if}
+  {#if health.problems.some(({ rule, entity }) => rule === "conflict" && entity === row?.id)}
+    <p class="note gap-x warn" role="status">
+      This {kind.one} is in a conflict between nodes.
+      <a class="link" href={to("cluster")}>Resolve it</a> first, as an edit can discard the other version.
+    </p>
   {/if}
   {#if kind.path === "routes"}<Unserved route={row} />{/if}
   {#if hasTabs}<EntityTabs path={kind.path} {row} />{/if}

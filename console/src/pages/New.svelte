@@ -91,7 +91,7 @@
   let problem: Failure | null = $state(null);
   let isSaving = $state(false);
   let created = $state.raw<Row | null>(null);
-  const secret = newSecret();
+  let secret = $state(newSecret());
 
   const fullUrl = $derived(/^\s*(\w+:\/|$)/.test(url) ? url.trim() : `http://${url.trim()}`);
   const parsed = $derived(URL.canParse(fullUrl) ? new URL(fullUrl) : null);
@@ -269,7 +269,10 @@
         await request("POST", "/batch?dry_run=1", tried);
       } catch (error) {
         const { status } = error as ApiError;
-        if (isCurrent() && [400, 409].includes(status)) obstacle = explained(error);
+        if (!isCurrent() || isSaving || ![400, 409].includes(status)) return;
+        // a copied command has created the key already
+        if (rejection(error).body?.fields?.key) secret = newSecret();
+        else obstacle = explained(error);
       }
     });
   });

@@ -62,7 +62,8 @@
     if (exceeds("rejected", 0.5)) return "No alerts, but most requests are rejected";
     if (exceeds("canceled", 0.5)) return "No alerts, but clients cancel most requests";
     if (exceeds("client_errors", 0.5)) return "No alerts, but most requests get 4xx";
-    return health.cutOffFrom || exceeds("failed", 0.01) ? "No alerts" : "All healthy";
+    const isUnsure = health.cutOffFrom || health.late || exceeds("failed", 0.01);
+    return isUnsure ? "No alerts" : "All healthy";
   });
 </script>
 
@@ -74,7 +75,9 @@
 </Top>
 <div class="pad answer" role="status">
   <h2 class="big">{answer}</h2>
-  {#if health.hasUnseenPeers}
+  {#if health.late && !health.hasUnseenPeers}
+    <p class="dim">Alerts of {health.late} may be missing, as there was no report in time.</p>
+  {:else if health.hasUnseenPeers}
     <p class="dim">
       This page shows only {ownName()}. Other nodes with the same database have their own alerts and
       traffic. A load balancer without sticky sessions mixes them.

@@ -41,7 +41,7 @@
       <li>
         <a class="link" href="{to('services')}?view=public">
           {count(access.public, "public route")}
-        </a>{#if unlimited}, <span class="warn">{unlimited} without a rate limit</span>{/if}
+        </a>{#if unlimited}, <span class="warn">{unlimited} of them without a rate limit</span>{/if}
       </li>
       <li><a class="link" href="{to('services')}?flat=1">Who can call each route</a></li>
       {@render validity(certificates, "certificates", "certificate")}

@@ -167,7 +167,7 @@
       : body,
   });
   const changed = $derived(
-    Object.keys(body.config ? { ...body, ...body.config } : body).length - (body.config ? 1 : 0),
+    Object.keys(body).length + (body.config ? Object.keys(body.config).length - 1 : 0),
   );
   const isEdited = $derived(isReady && (current !== opened || !!textError));
   /** The errors, without those whose fields were edited since. */
@@ -327,7 +327,7 @@
         return;
       }
       if (hidesText(edits)) {
-        problem = { message: "This link was ignored: it has long, multi-line or invisible text" };
+        problem = { message: "This link was ignored: a part of its edit could be out of view" };
         return;
       }
       doc = patched(fields, $state.snapshot(doc), edits);

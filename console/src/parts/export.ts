@@ -39,7 +39,7 @@ export function entryOf(path: string, fields: Field[], row: Row): Row {
   return { ...(needsId(path, row) && { id: row.id }), ...forDeck(path, compact(fields, row)) };
 }
 
-/** Returns whether the configuration of a plugin has the ID of a row, as `anonymous` can. */
+/** Returns a test for rows whose ID is in the configuration of a plugin, as in `anonymous`. */
 async function idsInPlugins(): Promise<(row: Row) => boolean> {
   const configs = (await allowed(all("/plugins"), [])).map(({ config }) => config);
   const ids = new Set(JSON.stringify(configs).match(/[\da-f-]{36}/g));

@@ -3,8 +3,17 @@
 /** Line breaks, invisible characters, long gaps and long texts, which can push the rest out of view. */
 const HIDING = /[\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]|[\s\u2800]{20}|.{300}/u;
 
+/** Long lists can do that, too. This counts names and values. */
+const MAX_PARTS = 30;
+
+/** The keys and values at all levels. */
+function partsOf(value: unknown): unknown[] {
+  if (!value || typeof value !== "object") return [value];
+  return (Array.isArray(value) ? value : Object.entries(value).flat()).flatMap(partsOf);
+}
+
 /** Whether somebody who reviews a value may not see all of it. */
 export function hidesText(value: unknown): boolean {
-  if (typeof value === "string") return HIDING.test(value);
-  return !!value && typeof value === "object" && Object.entries(value).flat().some(hidesText);
+  const parts = partsOf(value);
+  return parts.length > MAX_PARTS || parts.some((part) => HIDING.test(String(part)));
 }
