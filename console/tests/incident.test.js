@@ -204,8 +204,17 @@ test("a node that can't store changes isn't called healthy", async (t) => {
   await page.locator(".nodes").getByText("1 of 2 nodes unhealthy").waitFor();
   await page.getByRole("link", { name: "Nodes", exact: true }).click();
   await page.getByRole("table").getByRole("img", { name: "unhealthy" }).waitFor();
+  // only a node that lags lacks changes; one with a wrong clock doesn't
+  const banner = page.getByText("gw-2 may serve requests without the changes");
+  await page.getByText("All 2 nodes in sync").waitFor();
+  await banner.waitFor({ state: "hidden" });
+  await page.route("**/api/cluster/status", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.nodes.find(({ id }) => id === entity.id).lag = 1_000;
+    await route.fulfill({ json });
+  });
   await page.goto(`${nodes[0].console}/services`);
-  await page.getByText("gw-2 may serve requests without the changes").waitFor();
+  await banner.waitFor();
   await close(page);
 });
 
