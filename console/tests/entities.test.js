@@ -289,11 +289,22 @@ test("if the forms of plugins can't be loaded, their page says so", async () => 
   await close(page);
 });
 
+/** Replaces a form's YAML with text from the clipboard. Returns the text area. */
+async function pasteYaml(page, text, { clearsFirst = false } = {}) {
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.getByRole("button", { name: "YAML" }).click();
+  await page.evaluate((own) => navigator.clipboard.writeText(own), text);
+  const input = page.getByLabel(/as YAML$/);
+  await input.press("ControlOrMeta+a");
+  if (clearsFirst) await input.press("Delete");
+  await input.press("ControlOrMeta+v");
+  return input;
+}
+
 test("pasted YAML keeps its scope or service while a typo is corrected", async () => {
   await node.add("/services", { name: "typos", url: "http://typos.test" });
   await node.add("/services/typos/routes", { name: "typos", paths: ["/typos"] });
   const page = await open(browser, node, "/");
-  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
   for (const [form, text, missing] of [
     [
       "/create/plugins/ip-restriction?service=typos",
@@ -303,11 +314,7 @@ test("pasted YAML keeps its scope or service while a typo is corrected", async (
     ["/routes/typos/edit", "name: typos\npaths: [/other", "]"],
   ]) {
     await page.goto(node.console + form);
-    await page.getByRole("button", { name: "YAML" }).click();
-    await page.evaluate((own) => navigator.clipboard.writeText(own), text);
-    const input = page.getByLabel(/as YAML$/);
-    await input.press("ControlOrMeta+a");
-    await page.keyboard.press("ControlOrMeta+v");
+    const input = await pasteYaml(page, text);
     await page.locator("textarea[aria-invalid=true]").waitFor();
     await page.keyboard.type(missing);
     await page.locator("textarea[aria-invalid=false]").waitFor();
@@ -321,11 +328,7 @@ test("pasted YAML keeps its scope or service while a typo is corrected", async (
 test("YAML that is pasted after clearing the text keeps its scope", async () => {
   await node.add("/services", { name: "cleared", url: "http://cleared.test" });
   const page = await open(browser, node, "/create/plugins/correlation-id?service=cleared");
-  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
-  await page.getByRole("button", { name: "YAML" }).click();
-  await page.evaluate(() => navigator.clipboard.writeText("config: {echo_downstream: true}"));
-  const input = page.getByLabel(/as YAML$/);
-  for (const key of ["ControlOrMeta+a", "Delete", "ControlOrMeta+v"]) await input.press(key);
+  const input = await pasteYaml(page, "config: {echo_downstream: true}", { clearsFirst: true });
   assert.match(await input.inputValue(), /service: cleared/);
   await close(page);
 });
@@ -333,12 +336,7 @@ test("YAML that is pasted after clearing the text keeps its scope", async () => 
 test("pasted YAML keeps the scope of its form, and may name its parent", async () => {
   await node.add("/services", { name: "scope", url: "http://scope.test" });
   const page = await open(browser, node, "/create/plugins/cors?service=scope");
-  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
-  await page.getByRole("button", { name: "YAML" }).click();
-  const text = "name: cors\nconfig: {origins: [https://a.test/]}";
-  await page.evaluate((own) => navigator.clipboard.writeText(own), text);
-  await page.getByLabel("The plugin as YAML").press("ControlOrMeta+a");
-  await page.keyboard.press("ControlOrMeta+v");
+  await pasteYaml(page, "name: cors\nconfig: {origins: [https://a.test/]}");
   await page.getByText("Remove the final slash").waitFor();
   await page.getByRole("button", { name: "Add plugin" }).click();
   await page.waitForURL(/services\/scope$/);

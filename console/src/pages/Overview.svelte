@@ -32,8 +32,10 @@
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
 
+  type Outcome = "failed" | "rejected" | "canceled" | "client_errors";
+
   /** Whether more than this share of the latest requests had this outcome. */
-  function exceeds(measure: string, share: number): boolean {
+  function exceeds(measure: Outcome, share: number): boolean {
     const { requests = [], [measure]: counts = [] } = traffic?.data[0]?.points ?? {};
     return [-1, -2].some((at) => (counts.at(at) ?? 0) > share * (requests.at(at) ?? 0));
   }
@@ -75,13 +77,13 @@
 </Top>
 <div class="pad answer" role="status">
   <h2 class="big">{answer}</h2>
-  {#if health.late && !health.hasUnseenPeers}
-    <p class="dim">Alerts of {health.late} may be missing, as there was no report in time.</p>
-  {:else if health.hasUnseenPeers}
+  {#if health.hasUnseenPeers}
     <p class="dim">
       This page shows only {ownName()}. Other nodes with the same database have their own alerts and
       traffic. A load balancer without sticky sessions mixes them.
     </p>
+  {:else if health.late}
+    <p class="dim">Alerts of {health.late} may be missing, as there was no report in time.</p>
   {/if}
 </div>
 {#if health.problems.length}

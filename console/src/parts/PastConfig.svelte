@@ -4,8 +4,8 @@
   import { capitalized, count, number } from "../format";
   import { noun } from "../kinds";
   import { needsWholeConfig } from "../roles";
+  import { Comparison } from "./comparison";
   import Diff from "./Diff.svelte";
-  import { Comparison } from "./exported";
 
   /** The whole configuration at an earlier time, to read, compare or download. */
 

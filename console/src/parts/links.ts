@@ -1,9 +1,9 @@
 // What a link to an edit must not contain.
 
-/** Line breaks, invisible characters, long gaps and long texts, which can push the rest out of view. */
+/** Line breaks, invisible characters, long gaps and long texts can push an edit out of view. */
 const HIDING = /[\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]|[\s\u2800]{20}|.{300}/u;
 
-/** Long lists can do that, too. This counts names and values. */
+/** Maximum number of keys and values, as a long list can push other edits out of view. */
 const MAX_PARTS = 30;
 
 /** The keys and values at all levels. */

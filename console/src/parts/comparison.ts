@@ -15,7 +15,7 @@ interface Difference {
   after: string;
 }
 
-/** The entities of a file as YAML, by `collection/ID`. A revert changes timestamps, so they go. */
+/** The entities of a file as YAML, by `collection/ID`, without timestamps: reverts change them. */
 function entitiesOf(file: string): Map<string, string> {
   const entities = new Map<string, string>();
   for (const section of file.split(/^(?=\w)/m)) {
