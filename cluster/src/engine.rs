@@ -14,6 +14,7 @@ mod readiness;
 mod record_status;
 mod sync;
 mod types;
+mod undecodable;
 mod writes;
 
 #[cfg(test)]
@@ -43,6 +44,7 @@ use claims::{ClaimRound, ValueReservation};
 use peers::{PeerInfo, is_recent};
 use quarantine::Suspects;
 use sync::BarrierWait;
+use undecodable::DecodeState;
 use writes::{UnackedPushes, UnacknowledgedWrite};
 
 /// Maximum number of records in a status or list.
@@ -71,7 +73,7 @@ pub struct Engine {
     ever_ready: bool,
     /// Number of other members at the start.
     others: usize,
-    /// The nodes found at the seeds, if all seeds have responded.
+    /// The nodes found at the seeds, if all seeds responded the last time.
     seeds: Option<BTreeSet<NodeId>>,
     /// When this node was last synchronized with a ready peer, by the cluster's wall clock, in
     /// milliseconds.
@@ -106,6 +108,8 @@ pub struct Engine {
     /// Why changes of other nodes could not be stored. They are not in effect here, so the node is
     /// not ready.
     missing_changes: Option<String>,
+    /// Whether a peer has changes that could not be decoded here. The node is not ready either.
+    lacks_undecoded: bool,
     unusable: BTreeMap<RecordKey, String>,
     scrubbed_at: u64,
     horizon_checked_at: u64,
@@ -179,6 +183,7 @@ impl Engine {
             quarantined,
             commit_error: None,
             missing_changes: None,
+            lacks_undecoded: false,
             unusable: BTreeMap::new(),
             scrubbed_at: 0,
             horizon_checked_at: 0,
@@ -228,7 +233,8 @@ impl Engine {
             Event::Applied { commit, rejected } => self.applied(commit, rejected, now),
             Event::Message { from, message } => self.handle_message(from, message, now),
             Event::Connected(node) => self.peer_connected(node, now),
-            Event::Seeds(nodes) => self.seeds = Some(nodes),
+            Event::Seeds(nodes) => self.seeds = nodes,
+            Event::Undecodable(node) => self.note_undecodable(node, now),
             Event::PeerUp(node) => self.peer_up(node),
             Event::PeerDown(node) => self.peer_down(node, now),
             Event::Stopping(node) => drop(self.stopped.insert(node)),
@@ -261,7 +267,7 @@ impl Engine {
         if let Some(response) = repair::respond(
             &self.replica,
             &self.seen,
-            self.ready && !self.merging,
+            self.ready && !self.merging && !self.lacks_undecoded,
             &message,
         ) {
             return self.send(from, response);
@@ -422,6 +428,7 @@ impl Engine {
                 .map(|(key, reason)| (key.clone(), reason.clone()))
                 .collect(),
             peers,
+            undecodable_peers: self.undecodable_peers(),
             counters: self.counters,
         }
     }

@@ -271,7 +271,10 @@ fn weight(id: WindowId, node: NodeId) -> (u64, NodeId) {
 }
 
 /// The owner of a window and its successor.
-fn owner_and_successor(id: WindowId, live: &BTreeSet<NodeId>) -> (Option<NodeId>, Option<NodeId>) {
+pub fn owner_and_successor(
+    id: WindowId,
+    live: &BTreeSet<NodeId>,
+) -> (Option<NodeId>, Option<NodeId>) {
     let (mut first, mut second) = (None, None);
     for weighed in live.iter().map(|node| weight(id, *node)) {
         if first < Some(weighed) {

@@ -122,7 +122,10 @@ impl Socket for MeshTransport {
             match decode(&bytes) {
                 Ok(message) => return Ok((address_of(from), message)),
                 // the peer is authenticated, so it probably has another version
-                Err(error) => tracing::debug!(%from, %error, "cannot decode gossip message"),
+                Err(error) => {
+                    tracing::debug!(%from, %error, "cannot decode gossip message");
+                    self.mesh.undecodable(from);
+                }
             }
         }
     }
@@ -259,7 +262,7 @@ fn member_of(id: &ChitchatId, state: &chitchat::NodeState) -> Member {
 }
 
 /// Formats a state, as gossip only supports text.
-fn format_state(
+pub fn format_state(
     NodeState {
         ready,
         merging,

@@ -99,8 +99,10 @@ pub enum MeshEvent {
         from: NodeId,
         bytes: Vec<u8>,
     },
-    /// All seeds have responded: these nodes, without this one.
-    Seeds(BTreeSet<NodeId>),
+    /// The nodes at the seeds, without this one; `None` if a seed doesn't respond.
+    Seeds(Option<BTreeSet<NodeId>>),
+    /// A node has sent something that can't be decoded, or has no protocol version in common.
+    Undecodable(NodeId),
     /// How far the peer's clock is ahead of this one, in milliseconds.
     ClockOffset {
         node: NodeId,
@@ -254,9 +256,14 @@ impl Mesh {
         &self.shared.counters
     }
 
-    /// Adds a node, for example one known from gossip.
+    /// Adds a node that is known from gossip. A node that has connected has told its address
+    /// itself, while gossip may still have the one from before its restart.
     pub fn learn(&self, node: NodeId, advertise: &str) {
-        peers::learn(&self.shared, node, advertise);
+        let has_connected = lock(&self.shared.incoming).contains_key(&node);
+        let is_known = lock(&self.shared.peers).contains_key(&node);
+        if !(has_connected && is_known) {
+            peers::learn(&self.shared, node, advertise);
+        }
     }
 
     /// Drops all nodes except these.
@@ -308,6 +315,11 @@ impl MeshSender {
         self.send(to, &Frame::Gossip(bytes));
     }
 
+    /// Reports that a peer has sent something that can't be decoded.
+    pub fn undecodable(&self, from: NodeId) {
+        self.0.undecodable(from);
+    }
+
     fn send(&self, to: NodeId, frame: &Frame) {
         let frame = frame.encode();
         let sent = lock(&self.0.peers)
@@ -348,9 +360,16 @@ impl MeshState {
             return Some("the node belongs to another cluster");
         }
         if hello.oldest > frame::PROTOCOL || hello.protocol < frame::PROTOCOL {
+            self.undecodable(hello.node);
             return Some("no common protocol version");
         }
         None
+    }
+
+    /// Counts and reports what the peer will repeat, so a full queue loses nothing.
+    fn undecodable(&self, from: NodeId) {
+        self.counters.undecodable.fetch_add(1, Ordering::Relaxed);
+        let _ = self.events.try_send(MeshEvent::Undecodable(from));
     }
 
     /// This node's certificate, if there is TLS.

@@ -89,9 +89,8 @@ pub struct SyncSession {
     known: BTreeMap<u16, u128>,
     /// Whether the peer was ready, as last reported.
     pub peer_ready: bool,
-    /// Number of records that could not be read since the last call of
-    /// [`SyncSession::take_unreadable`].
-    unreadable: u64,
+    /// Number of received records that could not be decoded.
+    pub unreadable: u64,
 }
 
 impl SyncSession {
@@ -280,10 +279,6 @@ impl SyncSession {
                 self.staged.insert(record.key.clone(), record);
             }
         }
-    }
-
-    pub fn take_unreadable(&mut self) -> u64 {
-        std::mem::take(&mut self.unreadable)
     }
 
     fn compare_summaries(

@@ -31,6 +31,8 @@ pub enum Readiness {
     Removed,
     /// Changes of other nodes cannot be stored, so the configuration is outdated.
     NotStored,
+    /// Changes of another node cannot be decoded, so the configuration is outdated.
+    NotDecoded,
     /// PostgreSQL has changes that the node can't read, so the configuration is outdated.
     NotFollowing,
     /// The store's file was deleted: requests are handled with the configuration in memory, but
@@ -53,6 +55,7 @@ impl Readiness {
             Self::Joining => "waiting for the configuration of the cluster",
             Self::Removed => "the node was removed from the cluster",
             Self::NotStored => "changes of other nodes cannot be stored; the log has the reason",
+            Self::NotDecoded => "changes of another node cannot be decoded; the log names it",
             Self::NotFollowing => "changes of other nodes cannot be read from PostgreSQL",
             Self::NoStore => {
                 "the configuration store was deleted: save the configuration, restart the node, \

@@ -391,8 +391,9 @@ fn forget(node: &str, force: bool, location: &NodeLocation, name: Program) -> Co
             // certificates have a precision of one second, so one from this second is revoked too
             std::thread::sleep(Duration::from_secs(1));
             print_line(&format!(
-                "node {node} was removed from the cluster; to let it join again, run `troop \
-                    cluster invite --node {node}`"
+                "node {node} was removed from the cluster; with cluster_secret, it joins again \
+                    when it restarts; with certificates, it needs `troop cluster invite --node \
+                    {node}`"
             ));
             Ok(ExitCode::SUCCESS)
         }
@@ -427,11 +428,13 @@ fn release(location: &NodeLocation, name: Program) -> CommandResult {
 /// Succeeds if all known nodes are ready.
 fn status(location: &NodeLocation, name: Program) -> CommandResult {
     let status = call(location, name, "GET", "/cluster/status")?;
+    let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
+    let names = nodes.iter().filter_map(|node| node["name"].as_str());
+    let width = names.map(str::len).fold(20, usize::max);
     print_line(&format!(
-        "{:36}  {:20}  {:5}  {:8}  {:>8}  {:10}  {}",
+        "{:36}  {:width$}  {:5}  {:8}  {:>8}  {:10}  {}",
         "id", "name", "alive", "ready", "lag ms", "version", "digest"
     ));
-    let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     // only each node itself knows this; a node that is still joining can't ask the others
     let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_else(|error| {
         print_error(&format!("cannot tell which nodes are draining: {error:#}"));
@@ -458,7 +461,7 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
                 }
             });
         print_line(&format!(
-            "{id:36}  {name:20}  {alive:5}  {ready:8}  {lag:>8}  {version:10}  {digest}"
+            "{id:36}  {name:width$}  {alive:5}  {ready:8}  {lag:>8}  {version:10}  {digest}"
         ));
     }
     for error in nodes.iter().filter_map(last_error) {

@@ -101,6 +101,7 @@ impl ClusterIdentity {
         if settings.cluster_size_hint > SMALL_CLUSTER {
             config.engine.gossip_interval = SLOW_GOSSIP_INTERVAL;
         }
+        config.engine.seeds_complete = settings.cluster_seeds_complete;
         let forget_after = settings.cluster_forget_after.0.as_millis() as u64;
         config.engine.remove_absent_after = (forget_after > 0).then_some(forget_after);
         config

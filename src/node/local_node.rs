@@ -69,6 +69,7 @@ impl LocalNode {
             match overview.and_then(|overview| overview.status.unready) {
                 Some(Unready::Removed) => Readiness::Removed,
                 Some(Unready::NotStored) => Readiness::NotStored,
+                Some(Unready::Undecodable) => Readiness::NotDecoded,
                 _ => Readiness::Joining,
             },
         )

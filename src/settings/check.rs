@@ -112,6 +112,9 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
                 .into(),
         );
     }
+    if settings.cluster_seeds_complete && settings.cluster_seeds.is_empty() {
+        errors.push("cluster_seeds_complete = on: cluster_seeds must not be empty".into());
+    }
     for (name, addresses) in [
         ("cluster_seeds", &settings.cluster_seeds[..]),
         ("cluster_advertise", settings.cluster_advertise.as_slice()),

@@ -571,7 +571,13 @@ impl Settings {
                 Some(NOT_POSTGRES)
             }
             // Kong's hybrid mode has the others too
-            Some(_) if !self.cluster && matches!(name, "cluster_secret" | "cluster_seeds") => {
+            Some(_)
+                if !self.cluster
+                    && matches!(
+                        name,
+                        "cluster_secret" | "cluster_seeds" | "cluster_seeds_complete"
+                    ) =>
+            {
                 Some(NOT_CLUSTERED)
             }
             Some(_) => None,

@@ -441,6 +441,11 @@ settings! {
     /// them. Use the same value on all nodes. Without it, a new node starts its own cluster unless
     /// another node connects within 2 seconds.
     cluster_seeds: Vec<String> = "";
+    /// Whether `cluster_seeds` lead to every running node, as a headless service of Kubernetes
+    /// does. A node without data then only starts a new cluster when all seeds respond. While they
+    /// do, members that aren't among them are removed within 15 seconds, unless
+    /// `cluster_forget_after` is 0.
+    cluster_seeds_complete: bool = "off";
     /// A secret that all nodes share, instead of certificates: at least 32 random characters, or
     /// the path of a file that contains them. Anyone who has it can join the cluster. To replace
     /// it, set `NEW, OLD` on all nodes first.

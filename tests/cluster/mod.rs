@@ -14,9 +14,11 @@ mod link;
 mod members;
 mod plugin_entities;
 mod plugin_protection;
+mod replicas;
 mod secret;
 mod sessions;
 mod traffic;
+mod undecodable;
 mod versions;
 
 use std::net::SocketAddr;

@@ -154,7 +154,6 @@ fn the_admin_api_is_closed_until_a_node_knows_the_users() {
         .admin
         .post("/rbac/users?dry_run=1", json!({"name": "eve"}));
     assert_eq!(rejected.status, 503, "{}", rejected.text());
-    // the console recognizes this text: `OUTDATED` in console/src/api.svelte.ts
     let outdated = "\"the node may not have the current configuration: ";
     assert!(rejected.text().contains(outdated), "{}", rejected.text());
     // operators can still find out what is wrong

@@ -78,11 +78,16 @@ pub struct Node {
 impl Node {
     /// Starts a gateway with these settings and waits until it responds.
     pub fn start(settings: &[(&str, &str)]) -> Self {
+        Self::start_program(program(), settings)
+    }
+
+    /// The same with another program, such as an earlier version. A restart upgrades it.
+    pub fn start_program(program: &str, settings: &[(&str, &str)]) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let prefix = directory.path().join("prefix");
         create_certificates(&prefix);
         Self::launch(
-            Command::new(program()),
+            Command::new(program),
             prefix,
             Some(directory),
             owned(settings),

@@ -90,9 +90,9 @@ pub(super) struct Driver {
     unstored: Option<String>,
     /// When it was last logged that changes cannot be stored.
     logged_at: Option<Instant>,
-    /// Dropped pushes and unreadable records that were logged.
+    /// Dropped pushes and undecodable peers that were logged.
     dropped: LoggedCounter,
-    unreadable: LoggedCounter,
+    undecodable: BTreeSet<NodeId>,
     /// Why the node wasn't ready when this was last logged.
     unready: Option<Unready>,
 }
@@ -186,7 +186,7 @@ impl Driver {
             unstored: None,
             logged_at: None,
             dropped: LoggedCounter::default(),
-            unreadable: LoggedCounter::default(),
+            undecodable: BTreeSet::new(),
             unready: None,
         })
     }
@@ -416,7 +416,10 @@ impl Driver {
                     }
                 }
                 Action::Publish(state) => {
-                    self.published = Some(state);
+                    let was_ready = self.published.replace(state).is_some_and(|old| old.ready);
+                    if state.ready && !was_ready && state.digest.count == 0 {
+                        tracing::info!("no existing cluster found; starting a new one");
+                    }
                     self.show_ready();
                     self.membership.publish(state).await;
                 }
@@ -426,7 +429,7 @@ impl Driver {
         self.notify_waiting();
     }
 
-    /// Logs changes that found a queue full and records that could not be read.
+    /// Logs changes that found a queue full.
     fn report_losses(&mut self) {
         let counters = self.engine.counters();
         if let Some(dropped) = self.dropped.increase(counters.dropped) {
@@ -435,12 +438,20 @@ impl Driver {
                 "changes dropped because a queue is full; they will be synced later"
             );
         }
-        if let Some(unreadable) = self.unreadable.increase(counters.unreadable) {
+    }
+
+    fn report_undecodable(&mut self) {
+        let peers = self.engine.undecodable_peers();
+        for node in peers.difference(&self.undecodable) {
+            let member = self.alive.get(node);
             tracing::error!(
-                unreadable,
-                "can't read records of a peer; do all nodes run the same version?"
+                %node,
+                name = member.map(|member| member.name.as_str()),
+                version = member.map(|member| member.version.as_str()),
+                "cannot decode messages of a peer; run the same version on all nodes"
             );
         }
+        self.undecodable = peers;
     }
 
     /// Logs why the node isn't ready, if it needs attention.
@@ -566,6 +577,7 @@ impl Driver {
                 }
             }
             mesh::MeshEvent::Seeds(nodes) => self.handle_event(Event::Seeds(nodes)).await,
+            mesh::MeshEvent::Undecodable(node) => self.handle_event(Event::Undecodable(node)).await,
             mesh::MeshEvent::ClockOffset { node, millis } => {
                 self.handle_event(Event::ClockOffset { node, millis }).await
             }
@@ -578,6 +590,7 @@ impl Driver {
         if removed != self.engine.is_removed() {
             self.handle_event(Event::Removed(removed)).await;
         }
+        self.report_undecodable();
         self.report_unready();
         let alive = self.membership.alive().await;
         if alive == self.alive {

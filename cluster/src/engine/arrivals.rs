@@ -222,6 +222,9 @@ impl Engine {
         }
         if let Some(group) = self.arrivals.add(from, push, part, records, now) {
             self.counters.unreadable += u64::from(group.unreadable);
+            if group.unreadable > 0 {
+                self.note_undecodable(from, now);
+            }
             if self.peer_time(from, now) > group.until.millis().saturating_add(DELAYED_AFTER) {
                 self.arrivals.gather(now);
             }

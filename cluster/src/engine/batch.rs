@@ -527,7 +527,7 @@ impl Engine {
 
     /// Whether all changes that the node knows of are in effect.
     pub(super) fn is_up_to_date(&self) -> bool {
-        self.ready && self.missing_changes.is_none()
+        self.ready && self.missing_changes.is_none() && !self.lacks_undecoded
     }
 
     /// A disk may hang instead of failing.

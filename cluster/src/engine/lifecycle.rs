@@ -21,6 +21,8 @@ const MEMBERS_EVERY: u64 = 5_000;
 /// How long a member whose address another node has taken can be unreachable, in milliseconds. It
 /// may be restarting with another address.
 const REMOVE_REPLACED_AFTER: u64 = 30_000;
+/// The same for a member that complete seeds don't lead to.
+const REMOVE_UNLISTED_AFTER: u64 = 5_000;
 /// How long to wait until other nodes know that a node was removed, in milliseconds.
 const REMOVAL_KNOWN_AFTER: u64 = 500;
 
@@ -53,6 +55,7 @@ impl Engine {
         for node in live {
             self.compare_digest(node, now);
         }
+        self.check_undecodable(now);
         self.start_without_peers(now);
         self.begin_session(now);
         self.write_own_membership(now);
@@ -137,12 +140,15 @@ impl Engine {
         // without a majority, this node may be the one that is cut off
         let majority = lost.count() * 2 < running;
         let first = self.live().all(|peer| peer > self.config.node);
-        if !majority || !first || self.rejection().is_some() {
+        // this node reaches all that are running, so nobody is cut off
+        let sees_all = self.config.seeds_complete && self.live_seeds().is_some();
+        if !(majority || sees_all) || !first || self.rejection().is_some() {
             return;
         }
-        let limit_of = |member: &NodeId| match self.replaced.contains(member) {
-            true => limit.min(REMOVE_REPLACED_AFTER),
-            false => limit,
+        let limit_of = |member: &NodeId| match () {
+            () if sees_all => limit.min(REMOVE_UNLISTED_AFTER),
+            () if self.replaced.contains(member) => limit.min(REMOVE_REPLACED_AFTER),
+            () => limit,
         };
         let gone: Vec<Draft> = self
             .absent

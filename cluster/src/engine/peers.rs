@@ -32,6 +32,7 @@ pub(super) struct PeerInfo {
     pub reported: Option<(u64, Vec<Stamp>)>,
     /// When a push was last skipped because the peer had too many unacknowledged ones.
     pub skipped_at: Option<u64>,
+    pub decoding: DecodeState,
 }
 
 impl PeerInfo {
@@ -80,6 +81,7 @@ impl Engine {
             peer.state = None;
             peer.differs_since = None;
             peer.reported = None;
+            peer.decoding = DecodeState::default();
         }
         if self
             .session
@@ -119,6 +121,7 @@ impl Engine {
         let Some(state) = peer.state else { return };
         if state.digest == ours {
             peer.differs_since = None;
+            peer.caught_up();
             if settled && peer.live {
                 self.missing_changes = None;
                 peer.equal_at_wall = time;
@@ -134,6 +137,7 @@ impl Engine {
             .any(|(at, digest)| *at >= oldest && *digest == state.digest)
         {
             peer.differs_since = None;
+            peer.caught_up();
         } else {
             peer.differs_since.get_or_insert(now.mono);
         }
@@ -161,7 +165,7 @@ impl Engine {
             .saturating_add_signed(offset.unwrap_or(self.last_median_offset))
     }
 
-    fn has_room_for(&self, node: NodeId) -> bool {
+    pub(super) fn has_room_for(&self, node: NodeId) -> bool {
         node != self.config.node
             && (self.peers.len() < crate::MAX_MEMBERS * 2 || self.peers.contains_key(&node))
     }

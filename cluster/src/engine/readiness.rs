@@ -6,7 +6,7 @@ use super::*;
 impl Engine {
     /// Continues with the node's own records if there is nobody to synchronize with.
     pub(super) fn start_without_peers(&mut self, now: Now) {
-        if self.ready || self.removed || self.session.is_some() {
+        if self.ready || self.removed || self.session.is_some() || self.waits_for_undecodable() {
             return;
         }
         let started = self
@@ -26,6 +26,7 @@ impl Engine {
         let up_for = now.mono.saturating_sub(started);
         // peers that are not ready either and have not become synchronized
         let stuck = up_for >= 3 * self.config.alone_after
+            && (self.ever_ready || !self.config.seeds_complete)
             && !self
                 .live_peers()
                 .any(|(_, peer)| peer.state.is_some_and(|state| state.ready));
@@ -47,16 +48,22 @@ impl Engine {
         }
     }
 
-    /// Whether all seeds have responded, and the nodes found there are live.
+    /// The other nodes at the seeds, if all seeds have responded and these nodes are live.
+    pub(super) fn live_seeds(&self) -> Option<&BTreeSet<NodeId>> {
+        let seeds = self.seeds.as_ref();
+        seeds.filter(|seeds| seeds.iter().all(|node| self.is_live(*node)))
+    }
+
     fn is_connected_to_seeds(&self) -> bool {
-        self.seeds
-            .as_ref()
-            .is_some_and(|seeds| !seeds.is_empty() && seeds.iter().all(|node| self.is_live(*node)))
+        self.live_seeds().is_some_and(|seeds| !seeds.is_empty())
     }
 
     /// Whether a new node can be part of a new cluster. If it can't reach any seed, there may be a
     /// cluster with a configuration, and an empty node must not serve or accept anything.
     fn may_start_cluster(&self) -> bool {
+        if self.config.seeds_complete {
+            return self.live_seeds().is_some();
+        }
         let only_seed = self.seeds.as_ref().is_some_and(BTreeSet::is_empty);
         !self.config.has_seeds
             || self.config.has_configuration
@@ -72,13 +79,18 @@ impl Engine {
         match () {
             () if self.removed => Some(Unready::Removed),
             () if self.missing_changes.is_some() => Some(Unready::NotStored),
+            () if self.lacks_undecoded => Some(Unready::Undecodable),
             () if self.ready => None,
+            () if self.waits_for_undecodable() => Some(Unready::Undecodable),
             () if self.waits_for_merge() => Some(Unready::Merging),
             () if !self.ever_ready
                 && !self.may_start_cluster()
                 && up_for >= self.config.alone_after =>
             {
-                Some(Unready::Unreachable)
+                Some(match self.config.seeds_complete {
+                    true => Unready::SeedsMissing,
+                    false => Unready::Unreachable,
+                })
             }
             () => Some(Unready::Joining),
         }

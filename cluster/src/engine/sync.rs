@@ -110,8 +110,12 @@ impl Engine {
         let Some(session) = self.session.as_mut().filter(|session| session.peer == from) else {
             return;
         };
+        let before = session.unreadable;
         let step = session.handle_response(&self.replica, response);
-        self.counters.unreadable += session.take_unreadable();
+        if session.unreadable > before {
+            self.counters.unreadable += session.unreadable - before;
+            self.note_undecodable(from, now);
+        }
         if let Some(step) = step {
             self.session_progress = now.mono;
             self.step(step, now);
@@ -152,12 +156,18 @@ impl Engine {
         }
     }
 
-    /// Completes a session. This node now has everything that the peer had.
+    /// Completes a session. This node now has everything that the peer had, if it was readable.
     fn end_session(&mut self, peer: NodeId, now: Now) {
         let Some(session) = self.session.take() else {
             return;
         };
+        if session.unreadable > 0 {
+            self.counters.sessions_failed += 1;
+            self.next_session_at = now.mono + self.config.gossip_interval;
+            return;
+        }
         if let Some(other) = self.peers.get_mut(&peer) {
+            other.caught_up();
             // the peer may still lack changes of this node, so `differs_since` stays
             other.synced_at_mono = now.mono;
             other.reported = None;

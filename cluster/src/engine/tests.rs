@@ -3,6 +3,7 @@ mod delayed;
 mod fresh;
 mod peers;
 mod readiness;
+mod undecodable;
 mod writes;
 
 use super::*;

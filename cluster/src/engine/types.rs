@@ -25,6 +25,9 @@ pub struct EngineConfig {
     pub name: String,
     /// Whether there are other nodes to look for.
     pub has_seeds: bool,
+    /// Whether the seeds lead to every running node. A new cluster then needs all of them, and
+    /// members that aren't among them are gone.
+    pub seeds_complete: bool,
     /// Whether the node has a configuration of its own, which it will merge into the cluster's.
     pub has_configuration: bool,
     pub gossip_interval: u64,
@@ -78,6 +81,7 @@ impl EngineConfig {
             node,
             name: name.into(),
             has_seeds: true,
+            seeds_complete: false,
             has_configuration: false,
             gossip_interval: 500,
             claim_timeout: 250,
@@ -252,8 +256,10 @@ pub enum Event {
     },
     /// A node was connected, whose state is unknown.
     Connected(NodeId),
-    /// All seeds have responded: these nodes, without this one.
-    Seeds(BTreeSet<NodeId>),
+    /// The nodes at the seeds, without this one; `None` if a seed doesn't respond.
+    Seeds(Option<BTreeSet<NodeId>>),
+    /// A node has sent something that can't be decoded, or has no protocol version in common.
+    Undecodable(NodeId),
     /// A node is alive and connected.
     PeerUp(NodeId),
     PeerDown(NodeId),
@@ -422,6 +428,13 @@ pub enum Unready {
     )]
     Unreachable,
     #[error(
+        "the node has no configuration yet, and only starts a new cluster when all cluster_seeds \
+            respond"
+    )]
+    SeedsMissing,
+    #[error("changes of another node cannot be decoded; run the same version on all nodes")]
+    Undecodable,
+    #[error(
         "the node was removed from the cluster: to add it again, renew its certificate and run \
             `troop reload`"
     )]
@@ -494,6 +507,8 @@ pub struct NodeStatus {
     /// Records that this node cannot use, with reasons.
     pub unusable: Vec<(RecordKey, String)>,
     pub peers: Vec<PeerStatus>,
+    /// The peers that have recently sent something that can't be decoded.
+    pub undecodable_peers: BTreeSet<NodeId>,
     pub counters: EngineCounters,
 }
 

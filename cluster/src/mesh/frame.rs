@@ -13,7 +13,7 @@ pub const MAX_HELLO: usize = 4 * 1024;
 pub const MAX_FRAME: usize = MAX_MESSAGE + 16;
 /// Number of bytes to allocate at a time for data that has not arrived yet.
 const STEP: usize = 64 * 1024;
-/// The protocol version.
+/// The version of frames, messages and gossip. `tests/formats` has a recording of each version.
 pub const PROTOCOL: u32 = 1;
 
 /// The first frame of each side.

@@ -250,13 +250,13 @@ pub(super) async fn process_frame(
                     room: MessagePermit(room),
                 })
             }
-            Err(_) => count_undecodable(shared),
+            Err(_) => count_undecodable(shared, from),
         },
         Ok(Frame::Gossip(bytes)) if bytes.len() <= MAX_GOSSIP => {
             Some(MeshEvent::Gossip { from, bytes })
         }
         Ok(Frame::Gossip(_) | Frame::Hello(_) | Frame::Revoked) | Err(_) => {
-            count_undecodable(shared)
+            count_undecodable(shared, from)
         }
     };
     let sent = match event {
@@ -269,7 +269,7 @@ pub(super) async fn process_frame(
     sent
 }
 
-fn count_undecodable(shared: &MeshState) -> Option<MeshEvent> {
+fn count_undecodable(shared: &MeshState, from: NodeId) -> Option<MeshEvent> {
     shared.counters.undecodable.fetch_add(1, Ordering::Relaxed);
-    None
+    Some(MeshEvent::Undecodable(from))
 }

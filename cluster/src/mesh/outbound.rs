@@ -50,11 +50,15 @@ pub(super) async fn maintain_connection(
     loop {
         // the peer may have been removed and added again, in which case another task has its new
         // queue
-        if own_link(&mut lock(&shared.peers), node, &pending_bytes).is_none() {
-            return;
-        }
+        let address = || {
+            let mut peers = lock(&shared.peers);
+            own_link(&mut peers, node, &pending_bytes).map(|peer| peer.advertise.clone())
+        };
+        let Some(dialed) = address() else { return };
         let connection = match dial(&shared, node).await {
             Ok(stream) => Some(PeerConnection::Outgoing(stream)),
+            // it has restarted at another address, about which the error says nothing
+            Err(_) if address() != Some(dialed) => continue,
             Err(error) => {
                 let incoming = lock(&shared.peers)
                     .get(&node)

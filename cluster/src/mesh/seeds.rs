@@ -15,8 +15,9 @@ use super::peers::learn_contacted;
 use super::{HANDSHAKE, MeshEvent, MeshState, lock};
 use crate::id::NodeId;
 
-/// How often to contact seeds if there are no connected peers, and if there are.
+/// How often to contact seeds: without connected peers, while a seed or peer is missing, and else.
 const EVERY_ALONE: Duration = Duration::from_millis(500);
+const EVERY_INCOMPLETE: Duration = Duration::from_secs(2);
 const EVERY: Duration = Duration::from_secs(10);
 /// Nodes often start together, so errors are only logged after this time.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -50,59 +51,91 @@ pub(super) async fn find_duplicate(shared: &Arc<MeshState>) -> Option<String> {
 
 pub(super) async fn find_nodes(shared: Arc<MeshState>) {
     let mut known: HashMap<SocketAddr, NodeId> = HashMap::new();
-    let mut reported = BTreeSet::new();
+    let mut reported = None;
     let mut failures = SeedFailures::default();
     loop {
-        let mut found = Some(BTreeSet::new());
-        for seed in &shared.config.seeds {
-            let addresses: Vec<SocketAddr> =
-                match timeout(HANDSHAKE, tokio::net::lookup_host(seed.as_str())).await {
-                    Ok(Ok(addresses)) => addresses.take(MAX_ADDRESSES).collect(),
-                    Ok(Err(error)) => {
-                        failures.add(seed, error.to_string());
-                        Vec::new()
-                    }
-                    Err(_) => {
-                        failures.add(seed, "name resolution timed out".to_owned());
-                        Vec::new()
-                    }
-                };
-            found = found.filter(|_| !addresses.is_empty());
-            for address in addresses {
-                let here = known
-                    .get(&address)
-                    .filter(|node| **node == shared.config.node || is_up(&shared, **node));
-                if let Some(node) = here {
-                    found.iter_mut().for_each(|found| found.extend([*node]));
-                    continue;
-                }
-                match timeout(HANDSHAKE, shared.dial(address, None)).await {
-                    Ok(Ok((_, hello))) => {
-                        known.insert(address, hello.node);
-                        learn_contacted(&shared, hello.node, &hello.advertise, Some(address));
-                        found
-                            .iter_mut()
-                            .for_each(|found| found.extend([hello.node]));
-                        continue;
-                    }
-                    Ok(Err(error)) => failures.add(&address.to_string(), source_of(&error)),
-                    Err(_) => failures.add(&address.to_string(), "it does not respond".to_owned()),
-                }
-                found = None;
-            }
-        }
-        if let Some(mut found) = found.take_if(|found| *found != reported) {
+        known.retain(|_, node| *node == shared.config.node || is_up(&shared, *node));
+        let found = contact_seeds(&shared, &mut known, &mut failures).await;
+        if found != reported {
             reported.clone_from(&found);
-            found.remove(&shared.config.node);
             if shared.events.send(MeshEvent::Seeds(found)).await.is_err() {
                 return;
             }
         }
-        known.retain(|_, node| *node == shared.config.node || is_up(&shared, *node));
-        let alone = !lock(&shared.peers).values().any(|peer| peer.up);
-        let every = if alone { EVERY_ALONE } else { EVERY };
-        let jitter = rand::rng().random_range(0.5..1.5);
-        tokio::time::sleep(every.mul_f64(jitter)).await;
+        let contacted = Instant::now();
+        while contacted.elapsed() < interval(&shared, reported.is_some()) {
+            let jitter = rand::rng().random_range(1.0..1.25);
+            tokio::time::sleep(EVERY_ALONE.mul_f64(jitter)).await;
+        }
+    }
+}
+
+fn interval(shared: &MeshState, all_responded: bool) -> Duration {
+    let peers = lock(&shared.peers);
+    match peers.values().filter(|peer| peer.up).count() {
+        0 => EVERY_ALONE,
+        up if up < peers.len() || !all_responded => EVERY_INCOMPLETE,
+        _ => EVERY,
+    }
+}
+
+/// Contacts all addresses of the seeds that aren't `known` yet, at the same time, so that a dead
+/// one delays no other. Returns the other nodes at the seeds, if all have responded.
+async fn contact_seeds(
+    shared: &Arc<MeshState>,
+    known: &mut HashMap<SocketAddr, NodeId>,
+    failures: &mut SeedFailures,
+) -> Option<BTreeSet<NodeId>> {
+    let mut lookups = JoinSet::new();
+    for seed in shared.config.seeds.iter().cloned() {
+        lookups.spawn(async move { (resolve(&seed).await, seed) });
+    }
+    let mut all_resolved = true;
+    let mut addresses = BTreeSet::new();
+    let mut probes = JoinSet::new();
+    while let Some(lookup) = lookups.join_next().await {
+        let (resolved, seed) = lookup.ok()?;
+        let resolved = resolved.unwrap_or_else(|error| {
+            failures.add(&seed, error);
+            Vec::new()
+        });
+        all_resolved &= !resolved.is_empty();
+        for address in resolved {
+            if addresses.insert(address) && !known.contains_key(&address) {
+                let shared = Arc::clone(shared);
+                probes.spawn(async move { (probe(&shared, address).await, address) });
+            }
+        }
+    }
+    while let Some(probed) = probes.join_next().await {
+        match probed.ok()? {
+            (Ok(node), address) => drop(known.insert(address, node)),
+            (Err(error), address) => failures.add(&address.to_string(), error),
+        }
+    }
+    let nodes = addresses.iter().map(|address| known.get(address).copied());
+    let mut nodes = nodes.collect::<Option<BTreeSet<NodeId>>>()?;
+    nodes.remove(&shared.config.node);
+    all_resolved.then_some(nodes)
+}
+
+async fn resolve(seed: &str) -> Result<Vec<SocketAddr>, String> {
+    match timeout(HANDSHAKE, tokio::net::lookup_host(seed)).await {
+        Ok(Ok(addresses)) => Ok(addresses.take(MAX_ADDRESSES).collect()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("name resolution timed out".to_owned()),
+    }
+}
+
+/// Adds the node at this address as a peer.
+async fn probe(shared: &Arc<MeshState>, address: SocketAddr) -> Result<NodeId, String> {
+    match timeout(HANDSHAKE, shared.dial(address, None)).await {
+        Ok(Ok((_, hello))) => {
+            learn_contacted(shared, hello.node, &hello.advertise, Some(address));
+            Ok(hello.node)
+        }
+        Ok(Err(error)) => Err(source_of(&error)),
+        Err(_) => Err("it does not respond".to_owned()),
     }
 }
 

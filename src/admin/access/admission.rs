@@ -69,6 +69,7 @@ fn has_unverifiable_token(request: &HttpRequest, context: &AdminContext) -> bool
 fn is_about_status(request: &HttpRequest, context: &AdminContext) -> bool {
     match request.path() {
         "/status" | "/status/ready" => true,
+        "/alerts" => is_local_request(request),
         // it has the addresses of all nodes, so other machines need a token
         "/cluster/status" => {
             is_local_request(request) || context.options.access.is_enforced(&context.catalog.load())

@@ -49,6 +49,7 @@ mod routing;
 pub mod saved;
 mod scan;
 pub mod strays;
+mod undecodable;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -532,6 +533,7 @@ async fn evaluate(
     alerts.extend(memory.lost_logs.alerts(&all.responses, known));
     let unreachable = memory.unreachable.alerts(context, &all.responses, known);
     alerts.extend(unreachable.await);
+    undecodable::add(&mut alerts, context, &all.responses, known).await;
     alerts.extend(nodes::conflicts(&all.responses));
     let unusable = nodes::certificates(&catalog, &all.responses, known);
     let mut expiring = memory.expiry.alerts(context, known).await;

@@ -76,6 +76,9 @@ pub struct NodeReport {
     /// The number of quarantined entities.
     #[serde(default)]
     pub quarantined: usize,
+    /// IDs of the nodes whose messages this one can't decode.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undecodable_peers: Vec<String>,
 }
 
 /// The traffic of a route. The renamed fields keep the names that other nodes expect.
@@ -145,6 +148,7 @@ impl NodeQuery for ReportQuery {
             own_certificates: Vec::clone(&context.node.certificates.load()),
             conflicts: nodes::own_conflicts(context),
             quarantined: quarantine::count(context),
+            undecodable_peers: super::undecodable::own_peers(context),
         }
     }
 }

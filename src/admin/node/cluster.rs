@@ -151,7 +151,10 @@ async fn status(call: AdminRequest) -> AdminResult {
             );
             let slow = "it acknowledges changes too slowly; they will be synced later";
             let skipped = peer.filter(|peer| peer.skipped).map(|_| slow.to_owned());
-            shown["last_error"] = overview.problems.get(&node).cloned().or(skipped).into();
+            let undecodable = status.undecodable_peers.contains(&node);
+            let undecodable = undecodable.then(|| "its messages cannot be decoded".to_owned());
+            let problem = overview.problems.get(&node).cloned();
+            shown["last_error"] = undecodable.or(problem).or(skipped).into();
         }
         nodes.push(shown);
     }

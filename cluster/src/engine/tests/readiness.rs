@@ -13,7 +13,7 @@ fn state_of(peer: &Engine, ready: bool, merging: bool) -> Event {
     }
 }
 
-fn tick(engine: &mut Engine, at: u64) {
+pub(super) fn tick(engine: &mut Engine, at: u64) {
     let actions = engine.handle(Event::Tick, now(at));
     settle(engine, actions, now(at));
 }
@@ -61,7 +61,7 @@ fn a_new_node_starts_a_cluster_if_it_is_its_only_seed_or_has_a_configuration() {
         });
         tick(&mut node, 0);
         if !has_configuration {
-            node.handle(Event::Seeds(BTreeSet::new()), now(1_000));
+            node.handle(Event::Seeds(Some(BTreeSet::new())), now(1_000));
         }
         tick(&mut node, 9_999);
         assert!(!node.is_ready());
@@ -136,4 +136,22 @@ fn a_node_that_was_removed_is_not_ready_until_it_may_join_again() {
     assert!(!node.is_ready(), "it has to synchronize first");
     node.handle(state_of(&node, true, false), now(100_003));
     assert!(node.is_ready());
+}
+
+#[test]
+fn with_complete_seeds_a_new_cluster_needs_all_of_them() {
+    for has_configuration in [false, true] {
+        let mut node = engine(|config| {
+            (config.has_seeds, config.seeds_complete) = (true, true);
+            config.has_configuration = has_configuration;
+        });
+        tick(&mut node, 0);
+        node.handle(Event::PeerUp(PEER), now(1));
+        node.handle(state_of(&node, false, false), now(2));
+        tick(&mut node, 1_000_000);
+        assert_eq!(node.unready(now(1_000_000)), Some(Unready::SeedsMissing));
+        node.handle(Event::Seeds(Some([PEER].into())), now(1_000_001));
+        tick(&mut node, 1_000_002);
+        assert!(node.is_ready());
+    }
 }

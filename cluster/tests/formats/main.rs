@@ -1,0 +1,175 @@
+//! Encodings stay as they were recorded for their version. A recording is never edited: a change
+//! needs a new version, whose file `UPDATE_GOLDEN=1` writes. See docs/formats.md.
+
+mod samples;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bincode::error::DecodeError;
+use chitchat::Serializable;
+use cluster::engine::{Meta, NodeState};
+use cluster::id::NodeId;
+use cluster::lease::{self, LeaseMessage, WindowId};
+use cluster::membership;
+use cluster::mesh::ca::JoinToken;
+use cluster::mesh::frame::{Frame, PROTOCOL};
+use cluster::mesh::secret::certify;
+use cluster::record::{BUCKETS, Record, bucket_of};
+use cluster::replica::{Conflict, ConflictReason, Replica};
+use cluster::wire::Message;
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn from_hex(text: &str) -> Vec<u8> {
+    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
+    (0..text.len()).step_by(2).map(byte).collect()
+}
+
+fn assert_recorded(version: &str, lines: &[String]) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/formats/{version}.txt"));
+    if std::env::var_os("UPDATE_GOLDEN").is_some() && !path.exists() {
+        std::fs::write(&path, lines.join("\n") + "\n").expect("written");
+    }
+    let recorded = std::fs::read_to_string(path).expect("a recording of this version");
+    assert_eq!(
+        Vec::from_iter(recorded.lines()),
+        lines,
+        "this change needs a version after {version}"
+    );
+}
+
+#[test]
+fn what_nodes_send_only_changes_with_the_protocol() {
+    let mut lines = Vec::new();
+    for frame in samples::frames() {
+        assert_eq!(Frame::decode(&frame.encode()[4..]).expect("a frame"), frame);
+        lines.push(format!("frame {}", hex(&frame.encode())));
+    }
+    let leases = samples::leases().into_iter().map(Message::Lease);
+    for message in samples::messages().into_iter().chain(leases) {
+        assert_eq!(
+            Message::decode(&message.encode()).expect("a message"),
+            message
+        );
+        lines.push(format!("message {}", hex(&message.encode())));
+    }
+    let state = NodeState {
+        ready: true,
+        merging: false,
+        digest: samples::DIGEST,
+    };
+    lines.push(format!("state {}", membership::format_state(state)));
+    assert_recorded(&format!("protocol-{PROTOCOL}"), &lines);
+}
+
+#[test]
+fn what_all_nodes_must_compute_alike_only_changes_with_the_protocol() {
+    let record = samples::record();
+    let nodes = (1..=5).map(NodeId).collect();
+    let owners = (0..32).flat_map(|id| lease::owner_and_successor(WindowId(id), &nodes).0);
+    let secret = "a secret with more than enough characters".to_owned();
+    let authority = certify(&[secret], NodeId(1)).expect("a certificate").ca;
+    let (_, authority) = x509_parser::pem::parse_x509_pem(authority.as_bytes()).expect("PEM");
+    let authority = authority.parse_x509().expect("a certificate");
+    let lines = [
+        format!("bucket {} of {BUCKETS}", bucket_of(&record.key)),
+        format!("digest {:x}", Replica::load([record], 0).digest().root),
+        format!("owners {:?}", Vec::from_iter(owners.map(|node| node.0))),
+        format!(
+            "authority {} {}",
+            authority.subject(),
+            hex(authority.public_key().raw)
+        ),
+    ];
+    assert_recorded(&format!("protocol-{PROTOCOL}-hashes"), &lines);
+}
+
+#[test]
+fn every_type_of_message_has_a_sample() {
+    fn ends_before<T: bincode::Decode<()>>(variant: usize) -> bool {
+        let decoded =
+            bincode::decode_from_slice::<T, _>(&[variant as u8], bincode::config::standard());
+        matches!(decoded, Err(DecodeError::UnexpectedVariant { .. }))
+    }
+    assert!(ends_before::<Frame>(samples::frames().len()));
+    assert!(ends_before::<Message>(samples::messages().len()));
+    assert!(ends_before::<LeaseMessage>(samples::leases().len()));
+}
+
+/// The version of records also covers what is stored beside them.
+#[test]
+fn what_nodes_store_only_changes_with_the_format_of_records() {
+    let (record, meta, totals) = (samples::record(), samples::meta(), samples::totals());
+    assert_eq!(Record::decode(&record.encode()).expect("a record"), record);
+    assert_eq!(Meta::decode(&meta.encode()).expect("metadata"), meta);
+    let encoded_totals = lease::encode_totals(&totals);
+    assert_eq!(lease::decode_totals(&encoded_totals), Some(totals));
+    let mut lines = vec![
+        format!("record {}", hex(&record.encode())),
+        format!("meta {}", hex(&meta.encode())),
+        format!("totals {}", hex(&encoded_totals)),
+    ];
+    for reason in [ConflictReason::Concurrent, ConflictReason::TooOld] {
+        let conflict = Conflict {
+            record: record.clone(),
+            reason,
+        };
+        assert_eq!(
+            Conflict::decode(&conflict.encode()).expect("a conflict"),
+            conflict
+        );
+        lines.push(format!("conflict {}", hex(&conflict.encode())));
+    }
+    assert_recorded(&format!("records-{}", record.encode()[0]), &lines);
+}
+
+#[test]
+fn join_tokens_only_change_with_their_prefix() {
+    let text = samples::join_token().to_text();
+    assert_eq!(
+        JoinToken::from_text(&text).expect("a token"),
+        samples::join_token()
+    );
+    let (prefix, token) = text.split_once(':').expect("a prefix");
+    assert_recorded(prefix, &[token.to_owned()]);
+}
+
+/// The file has frames from the connections between three nodes with `cluster_insecure = on`,
+/// while they joined, replicated changes, shared a rate limit, restarted and stopped.
+#[test]
+fn the_traffic_of_the_first_release_is_decoded_whole() {
+    let (mut types, mut kinds, mut gossip) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for bytes in include_str!("traffic-008ec616.txt").lines().map(from_hex) {
+        let frame = Frame::decode(&bytes).expect("a frame");
+        assert_eq!(frame.encode()[4..], bytes);
+        match frame {
+            Frame::Message(bytes) => {
+                let message = Message::decode(&bytes).expect("a message");
+                assert_eq!(message.encode(), bytes);
+                types.insert(bytes[0]);
+                if let Message::Push { records, .. } | Message::Snapshot { records, .. } = message {
+                    for encoded in records {
+                        let record = encoded.decode().expect("a record");
+                        assert_eq!(record.encode(), encoded.0);
+                        kinds.insert(record.key.kind.to_string());
+                    }
+                }
+            }
+            Frame::Gossip(bytes) => {
+                let message = membership::decode(&bytes).expect("gossip");
+                assert_eq!(message.serialized_len(), bytes.len());
+                gossip.insert(bytes[3]);
+            }
+            _ => (),
+        }
+    }
+    assert!(types.len() >= 12, "{types:?}");
+    assert!(
+        kinds.contains("plugins") && kinds.contains("@member"),
+        "{kinds:?}"
+    );
+    assert_eq!(gossip.len(), 3);
+}
