@@ -45,10 +45,41 @@ pub fn run(options: &StartOptions, name: Program) -> CommandResult {
 }
 
 fn serve(settings: Settings, name: Program) -> CommandResult {
-    node::run(settings, move || {
-        print_line(&format!("{} started", name.title))
-    })?;
+    let started = format!("{} started{}", name.title, addresses(&settings));
+    node::run(settings, move || print_line(&started))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A line with the first URL of each listener, for someone on this machine.
+fn addresses(settings: &Settings) -> String {
+    let mut lines = String::new();
+    // the node starts without the console if its default port is taken
+    let console = match check::console_warnings(settings).is_empty() {
+        true => settings.console_listen(),
+        false => &[],
+    };
+    for (title, listeners, path) in [
+        ("Proxy", &settings.proxy_listen[..], ""),
+        ("Admin API", &settings.admin_listen[..], ""),
+        (
+            "Console",
+            console,
+            settings.admin_gui_path.trim_end_matches('/'),
+        ),
+    ] {
+        let Some(listen) = listeners.first() else {
+            continue;
+        };
+        let scheme = if listen.ssl { "https" } else { "http" };
+        let host = match listen.address.ip() {
+            ip if ip.is_unspecified() || ip == std::net::Ipv4Addr::LOCALHOST => {
+                format!("localhost:{}", listen.address.port())
+            }
+            _ => listen.address.to_string(),
+        };
+        lines += &format!("\n  {title:9}  {scheme}://{host}{path}");
+    }
+    lines
 }
 
 /// The settings of a node that isn't running yet.
@@ -319,6 +350,7 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<String> {
         Readiness::Joining,
         Readiness::Removed,
         Readiness::NotStored,
+        Readiness::NotDecoded,
         Readiness::NotFollowing,
         Readiness::NoStore,
         Readiness::NoFirstUser,

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Pastes the README's five commands into a minimal Debian: from the package to three nodes and a first request.
-# Needs root, debootstrap and access to Debian's archive. Takes a few minutes.
-#   tests/guide/fresh.sh target/packages/troop_0.1.0_amd64.deb
+# Pastes the README's commands into a minimal Debian that only has Rust and the last commit: from `./run` to three nodes.
+# With a package, the three nodes come from that instead, and nothing is compiled.
+# Needs root, debootstrap and access to Debian's archive.
+#   tests/guide/fresh.sh [target/packages/troop_0.1.0_amd64.deb]
 set -euo pipefail
-package=$(realpath "$1")
+package=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/../.."
 fail() { echo "FAIL: $*" >&2; exit 1; }
 
 # commands SECTION: the lines of the section's code blocks
 commands() { sed -n "/^## $1\$/,/^## /p" README.md | sed -n '/^```sh$/,/^```$/{/^```/!p}'; }
 mapfile -t cluster < <(commands "Run a cluster")
-install=$(commands "Quick start" | sed -n 1p) start=${cluster[0]} requests=$(printf '%s\n' "${cluster[@]:1:3}")
+start=${cluster[0]} requests=$(printf '%s\n' "${cluster[@]:1:3}")
 
 system=$(mktemp -d)
 trap 'rm -rf --one-file-system "$system"' EXIT
@@ -19,17 +20,34 @@ unshare --mount debootstrap --variant=minbase bookworm "$system" > /dev/null
 # As in Debian's container image, there are no lists of packages.
 rm -rf "$system"/var/lib/apt/lists/*
 echo '127.0.0.1 localhost' > "$system/etc/hosts"
-cp "$package" "$system/srv"
 
 # inside NETWORK SCRIPT: runs the script in the new system, with the network `shared` or its `own`
 inside() {
     local network=() setup=true
     [ "$1" = shared ] || network=(--net) setup='ip link set lo up'
     unshare "${network[@]}" --pid --fork --kill-child --mount-proc="$system/proc" sh -c "$setup"' && exec "$@"' - \
-        chroot "$system" env -i PATH=/usr/sbin:/usr/bin TERM=dumb bash -ec "cd /srv; $2"
+        chroot "$system" env -i PATH=/usr/sbin:/usr/bin:/opt/rust/bin HOME=/root TERM=dumb bash -ec "cd /srv; $2"
 }
 
-inside shared "$install" <<< y > /dev/null
+if [ -n "$package" ]; then
+    cp "$package" "$system/srv"
+    inside shared 'apt-get update && apt-get install -y ./troop_*.deb' > /dev/null
+    start=/usr/share/troop/cluster/start.sh
+else
+    git archive HEAD | tar -x -C "$system/srv"
+    cargo fetch --locked --quiet
+    mkdir -p "$system/opt/rust" "$system/root/.cargo"
+    cp -a "$(rustc --print sysroot)"/{bin,lib} "$system/opt/rust"
+    cp -a "${CARGO_HOME:-$HOME/.cargo}/registry" "$system/root/.cargo"
+    # installs and builds, without taking this machine's ports
+    inside shared './run --help' > /dev/null
+    inside own "
+        ./run > log 2>&1 &
+        until grep -qs 'Console .*localhost:8002' log; do kill -0 \$! || { cat log; exit 1; }; sleep 0.1; done
+        ($(commands "Quick start" | grep -v '^\./')
+        ) > first"
+    grep -q '"connections_active"' "$system/srv/first" || fail "wrong response: $(cat "$system/srv/first")"
+fi
 inside own "
     ($start
     ) > log 2>&1 &
