@@ -28,6 +28,20 @@ pub fn counter<'a>(
     family(name, help, MetricType::COUNTER, metrics.collect())
 }
 
+/// The means of histograms, as a gauge with the same name and labels.
+pub fn means(histograms: &MetricFamily) -> MetricFamily {
+    let samples = histograms.get_metric().iter().map(|metric| {
+        let labels = metric
+            .get_label()
+            .iter()
+            .map(|pair| (pair.name(), pair.value()));
+        let histogram = metric.get_histogram();
+        let mean = histogram.get_sample_sum() / histogram.get_sample_count() as f64;
+        (labels.collect(), mean)
+    });
+    gauge(histograms.name(), histograms.help(), samples)
+}
+
 pub fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
     let mut family = MetricFamily::default();
     family.set_name(name.to_owned());

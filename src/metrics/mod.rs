@@ -37,6 +37,8 @@ pub struct Metrics {
     queues: Mutex<BTreeMap<String, Weak<QueueDepth>>>,
     tables: Mutex<Vec<MemoryTable>>,
     notes: Mutex<Vec<Note>>,
+    /// See [`Metrics::show_mean`].
+    means: Mutex<Vec<&'static str>>,
     /// Number of plugin configurations that need the health of targets.
     health: Arc<AtomicUsize>,
 }
@@ -154,6 +156,11 @@ impl Metrics {
             .collect()
     }
 
+    /// Adds the mean of a histogram to the text, as samples with the histogram's own name.
+    pub fn show_mean(&self, histogram: &'static str) {
+        self.means.lock().push(histogram);
+    }
+
     /// Adds a comment for the reader.
     pub fn explain(&self, note: Note) {
         self.notes.lock().push(note);
@@ -185,17 +192,33 @@ impl Metrics {
 
     /// The same in Prometheus' text format.
     pub fn text(&self) -> String {
-        let mut text = TextEncoder::new()
-            .encode_to_string(&self.gather())
-            .unwrap_or_else(|error| {
-                tracing::error!(%error, "cannot write metrics");
-                String::new()
-            });
+        let mut text = self.encode().unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot write metrics");
+            String::new()
+        });
         self.notes
             .lock()
             .iter()
             .for_each(|note| text.push_str(note()));
         text
+    }
+
+    fn encode(&self) -> prometheus::Result<String> {
+        let (encoder, mut text) = (TextEncoder::new(), String::new());
+        let means = self.means.lock().clone();
+        for each in self.gather() {
+            encoder.encode_utf8(std::slice::from_ref(&each), &mut text)?;
+            if means.contains(&each.name()) {
+                // a name can only be declared once
+                let lines = encoder.encode_to_string(&[family::means(&each)])?;
+                text.extend(
+                    lines
+                        .split_inclusive('\n')
+                        .filter(|line| !line.starts_with('#')),
+                );
+            }
+        }
+        Ok(text)
     }
 }
 

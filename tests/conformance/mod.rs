@@ -12,6 +12,7 @@
 //! - `oauth2-flows`: `authorize_refused`
 //! - `opentelemetry`: `logs`
 //! - `pdk`: `service_target`
+//! - `prometheus`: `everything_on`, `only_defaults`
 //! - `proxy`: `path_normalization`
 //! - `proxy-cache`: `keys_and_vary`, `storage_ttl`, `wildcards_and_toggles`
 //! - `request-transformer`: `bodies`

@@ -101,7 +101,8 @@ fn metrics_have_the_names_labels_and_buckets_of_kong() {
     let kongs = std::fs::read_to_string(golden("metrics.kong.txt")).expect("what Kong shows");
     let missing: Vec<_> = kongs
         .lines()
-        .filter(|line| !shown.contains(*line))
+        .map(|line| line.replace("bandwidth_bytes{", "bandwidth_bytes{type,"))
+        .filter(|line| !shown.contains(line))
         .collect();
     assert!(
         missing.is_empty(),
@@ -123,7 +124,9 @@ fn bandwidth(node: &Node, direction: &str) -> usize {
     let labels = format!(
         "service=\"s\",route=\"r\",direction=\"{direction}\",workspace=\"default\",consumer=\"\""
     );
-    node.metric(&format!("kong_bandwidth_bytes{{{labels}}}")) as usize
+    node.metric(&format!(
+        "kong_bandwidth_bytes{{type=\"{direction}\",{labels}}}"
+    )) as usize
 }
 
 #[test]
@@ -138,6 +141,35 @@ fn bandwidth_is_counted_in_bytes_on_the_wire() {
     wait_for("the request is counted", || bandwidth(&node, "egress") > 0);
     assert_eq!(bandwidth(&node, "ingress"), request.len());
     assert_eq!(bandwidth(&node, "egress"), response.len());
+    let series = metrics(&node).matches("kong_bandwidth_bytes{").count();
+    assert_eq!(series, 2, "each byte is counted once");
+}
+
+#[test]
+fn the_default_configuration_tells_services_apart() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("prometheus", json!({}));
+    node.proxy.get("/");
+    node.proxy.get("/");
+    let latency = |part: &str| {
+        node.metric(&format!(
+            r#"kong_latency_ms{part}{{type="request",service="s"}}"#
+        ))
+    };
+    wait_for("the requests are counted", || latency("_count") == 2.0);
+    let text = metrics(&node);
+    for start in [
+        r#"kong_http_requests_total{service="s",route="r",code="200","#,
+        r#"kong_latency_ms{type="request",service="s"} "#,
+        r#"kong_bandwidth_bytes{type="ingress",service="s",route="r","#,
+    ] {
+        assert!(
+            text.lines().any(|line| line.starts_with(start)),
+            "{start} in {text}"
+        );
+    }
+    assert_eq!(latency(""), latency("_sum") / 2.0);
 }
 
 #[test]
@@ -155,7 +187,7 @@ fn metrics_of_a_deleted_route_are_removed() {
     node.admin.delete("/routes/r");
     let text = metrics(&node);
     assert!(
-        !text.contains("route=\"r\"") && text.contains("kong_bandwidth_bytes{type=\"ingress\"}"),
+        !text.contains("route=\"r\"") && text.contains("kong_latency_ms_count{"),
         "{text}"
     );
 }

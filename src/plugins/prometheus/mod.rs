@@ -18,8 +18,8 @@
 //!     upstream_health_metrics: true
 //! ```
 //!
-//! Without these options, the metrics cover all services together. [Metrics](../metrics.md)
-//! describes all of them. Requests that don't match a service aren't counted.
+//! Without options, requests and bytes are counted by service and route, and latencies by service.
+//! [Metrics](../metrics.md) describes all of them. Requests without a service aren't counted.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -55,11 +55,10 @@ pub struct Prometheus {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
-    /// Adds the consumer's username to request and bandwidth metrics.
+    /// Adds the consumer's username, with `status_code_metrics` or `bandwidth_metrics`.
     #[field(optional, default = false)]
     per_consumer: bool,
-    /// Exports the number of requests by service, route and status code:
-    /// `kong_http_requests_total`.
+    /// Applies `per_consumer` to `kong_http_requests_total`, which is always exported.
     #[field(optional, default = false)]
     status_code_metrics: bool,
     /// Exports requests, tokens and costs of language models, if `ai-proxy` logs statistics:
@@ -70,7 +69,7 @@ pub struct Config {
     /// and `kong_request_latency_ms`.
     #[field(optional, default = false)]
     latency_metrics: bool,
-    /// Exports the bytes sent and received by service and route: `kong_bandwidth_bytes`.
+    /// Applies `per_consumer` to `kong_bandwidth_bytes`, which is always exported.
     #[field(optional, default = false)]
     bandwidth_metrics: bool,
     /// Exports the health of all targets: `kong_upstream_target_health`.
@@ -80,17 +79,6 @@ pub struct Config {
     #[field(optional, default = false)]
     #[allow(dead_code, reason = "accepted: there are no WebAssembly filters")]
     wasm_metrics: bool,
-}
-
-/// Metrics that are not enabled are counted for all services together, so that Kong's default
-/// configuration shows something.
-#[inline]
-fn key_if_enabled(is_enabled: bool, key: SeriesKey) -> SeriesKey {
-    if is_enabled {
-        key
-    } else {
-        SeriesKey::total(key.kind)
-    }
 }
 
 impl Plugin for Prometheus {
@@ -113,6 +101,7 @@ impl Plugin for Prometheus {
             capacity: traffic.series.max_bytes(),
             used: Box::new(move || counted.series.bytes()),
         });
+        services.metrics.show_mean(traffic::SERVICE_LATENCY);
         services.metrics.explain(Box::new(move || traffic.hint()));
     }
 
@@ -149,46 +138,30 @@ impl Plugin for Prometheus {
             status: x.response.status,
             upstream: x.source == ResponseSource::Upstream,
         };
-        series.count(
-            key_if_enabled(
-                self.config.status_code_metrics,
-                SeriesKey {
-                    route,
-                    service,
-                    consumer,
-                    kind: requests,
-                },
-            ),
-            |cell| cell.add(0, 1),
-        );
-        series.count(
-            key_if_enabled(
-                self.config.bandwidth_metrics,
-                SeriesKey {
-                    route,
-                    service,
-                    consumer,
-                    kind: SeriesKind::Bandwidth,
-                },
-            ),
-            |cell| {
-                cell.add(0, x.size.request);
-                cell.add(1, x.size.response);
-            },
-        );
+        let key = |kind, by_consumer: bool| SeriesKey {
+            route,
+            service,
+            consumer: if by_consumer { consumer } else { Uuid::nil() },
+            kind,
+        };
+        let requests = key(requests, self.config.status_code_metrics);
+        series.count(requests, |cell| cell.add(0, 1));
+        let bandwidth = key(SeriesKind::Bandwidth, self.config.bandwidth_metrics);
+        series.count(bandwidth, |cell| {
+            cell.add(0, x.size.request);
+            cell.add(1, x.size.response);
+        });
         let latencies = Latencies::of(&x.timing);
-        series.count(
-            key_if_enabled(
-                self.config.latency_metrics,
-                SeriesKey {
-                    route,
-                    service,
-                    consumer: Uuid::nil(),
-                    kind: SeriesKind::Latency,
-                },
-            ),
-            |cell| latency::observe(cell, &latencies),
-        );
+        // not a sum of routes, which would decrease when one is deleted
+        let of_service = SeriesKey {
+            route: Uuid::nil(),
+            ..key(SeriesKind::ServiceLatency, false)
+        };
+        series.count(of_service, |cell| latency::observe(cell, &latencies));
+        if self.config.latency_metrics {
+            let of_route = key(SeriesKind::Latency, false);
+            series.count(of_route, |cell| latency::observe(cell, &latencies));
+        }
     }
 }
 
@@ -252,73 +225,33 @@ mod tests {
     }
 
     #[test]
-    fn services_are_not_told_apart_unless_asked() {
-        assert_eq!(counted(json!({})), "");
-        assert_eq!(
-            counted(json!({"per_consumer": true, "ai_metrics": true, "wasm_metrics": true})),
-            ""
-        );
-    }
-
-    #[test]
-    fn kongs_defaults_count_over_all_services() {
-        let env = env();
-        let world = TestConfig::default().configuration();
-        Prometheus::start(&env.services);
-        env.services.configuration.set(move || world.clone());
-        let plugin: Prometheus = plugin_with(json!({}), &env);
+    fn consumers_are_not_told_apart_unless_asked() {
+        let text = counted(json!({"per_consumer": true, "ai_metrics": true, "wasm_metrics": true}));
         assert!(
-            env.services
-                .metrics
-                .text()
-                .contains("# No requests counted yet")
+            text.contains("code=\"200\"") && !text.contains("bob"),
+            "{text}"
         );
-        let mut x = exchange("GET", "/", &[]);
-        (x.response.status, x.size) = (
-            404,
-            MessageSizes {
-                request: 10,
-                response: 100,
-                response_body: 50,
-            },
-        );
-        x.route = Some(via(row::<Route>(
-            json!({"id": Uuid::from_u128(1), "paths": ["/"]}),
-        )));
-        x.service = Some(via(row::<Service>(
-            json!({"id": Uuid::from_u128(2), "host": "up.test"}),
-        )));
-        plugin.log(&mut x);
-        let text = env.services.metrics.text();
-        for line in [
-            "kong_http_requests_total{code=\"404\",source=\"kong\"} 1\n",
-            "kong_bandwidth_bytes{type=\"egress\"} 100\n",
-            "kong_latency_ms_count{type=\"request\"} 1\n",
-            "# Requests are counted without their service and route",
-        ] {
-            assert!(text.contains(line), "{line} is not in\n{text}");
-        }
     }
 
     #[test]
-    fn each_flag_adds_a_family() {
-        assert_eq!(
-            counted(json!({"status_code_metrics": true})),
-            "kong_http_requests_total{code=\"200\",source=\"service\",consumer=\"\"} 1\n\
-             kong_http_requests_total{code=\"401\",source=\"kong\",consumer=\"\"} 1\n"
-        );
-        assert_eq!(
-            counted(json!({"bandwidth_metrics": true, "per_consumer": true})),
-            "kong_bandwidth_bytes{direction=\"egress\",consumer=\"\"} 100\n\
-             kong_bandwidth_bytes{direction=\"egress\",consumer=\"bob\"} 100\n\
-             kong_bandwidth_bytes{direction=\"ingress\",consumer=\"\"} 10\n\
-             kong_bandwidth_bytes{direction=\"ingress\",consumer=\"bob\"} 10\n"
-        );
-        assert_eq!(
-            counted(json!({"latency_metrics": true, "per_consumer": true})),
-            "kong_kong_latency_ms_count{} 2\nkong_request_latency_ms_count{} \
-                2\nkong_upstream_latency_ms_count{} 1\n"
-        );
+    fn each_flag_adds_details() {
+        let details = [
+            (
+                "status_code_metrics",
+                r#"source="service",consumer="bob"} 1"#,
+            ),
+            (
+                "bandwidth_metrics",
+                r#"direction="egress",consumer="bob"} 100"#,
+            ),
+            ("latency_metrics", "kong_upstream_latency_ms_count{} 1"),
+        ];
+        for (enabled, _) in details {
+            let text = counted(json!({enabled: true, "per_consumer": true}));
+            for (flag, line) in details {
+                assert_eq!(text.contains(line), flag == enabled, "{line} in {text}");
+            }
+        }
     }
 
     #[test]

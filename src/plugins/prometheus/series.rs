@@ -21,6 +21,7 @@ pub const LIMIT: usize = 50_000;
 /// Identifies a label set. Uses IDs, so that counters continue after an entity is renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SeriesKey {
+    /// Nil if routes are not distinguished.
     pub route: Uuid,
     pub service: Uuid,
     /// Nil if consumers are not distinguished.
@@ -29,8 +30,8 @@ pub struct SeriesKey {
 }
 
 impl SeriesKey {
-    /// For requests of all services.
-    pub fn total(what: SeriesKind) -> Self {
+    /// For requests whose own label set is above the limit.
+    fn overflow(what: SeriesKind) -> Self {
         Self {
             route: Uuid::nil(),
             service: Uuid::nil(),
@@ -39,8 +40,8 @@ impl SeriesKey {
         }
     }
 
-    pub fn is_total(&self) -> bool {
-        self.route.is_nil()
+    fn is_overflow(&self) -> bool {
+        self.service.is_nil()
     }
 }
 
@@ -51,8 +52,10 @@ pub enum SeriesKind {
     Requests { status: u16, upstream: bool },
     /// Two values: received and sent bytes.
     Bandwidth,
-    /// The buckets and sums of the latency histograms.
+    /// The buckets and sums of the latency histograms of a route.
     Latency,
+    /// The same for a service.
+    ServiceLatency,
 }
 
 impl SeriesKind {
@@ -60,7 +63,7 @@ impl SeriesKind {
         match self {
             Self::Requests { .. } => 1,
             Self::Bandwidth => 2,
-            Self::Latency => latency::WIDTH,
+            Self::Latency | Self::ServiceLatency => latency::WIDTH,
         }
     }
 }
@@ -129,26 +132,30 @@ impl Series {
     pub fn count(&self, key: SeriesKey, count: impl FnOnce(&SeriesCounters)) {
         LOCAL.with_borrow_mut(|local| {
             let local = self.local(local);
-            if let Some(cell) = local.cells.get(&key) {
-                return self.apply(cell.as_deref(), count);
+            if let Some(Some(cell)) = local.cells.get(&key) {
+                count(cell);
+            } else if let Some(cell) = self.new_cell(local, key) {
+                count(&cell);
             }
-            // rejected label sets are stored too, so that they do not need the lock each time
-            if local.cells.len() >= 2 * self.limit {
-                return self.apply(None, count);
-            }
-            let cell = self.enter(key);
-            self.apply(cell.as_deref(), count);
-            local.cells.insert(key, cell);
         });
     }
 
-    fn apply(&self, cell: Option<&SeriesCounters>, count: impl FnOnce(&SeriesCounters)) {
-        match cell {
-            Some(cell) => count(cell),
-            None => {
-                self.not_counted.fetch_add(1, Ordering::Relaxed);
-            }
+    /// The cell for a label set that has none in this thread.
+    #[cold]
+    fn new_cell(&self, local: &mut ThreadSeries, key: SeriesKey) -> Option<Arc<SeriesCounters>> {
+        // rejected label sets are stored too, so that they do not need the lock each time
+        if local.cells.len() < 2 * self.limit
+            && let Some(cell) = local.cells.entry(key).or_insert_with(|| self.enter(key))
+        {
+            return Some(Arc::clone(cell));
         }
+        self.not_counted.fetch_add(1, Ordering::Relaxed);
+        let key = SeriesKey::overflow(key.kind);
+        local
+            .cells
+            .entry(key)
+            .or_insert_with(|| self.enter(key))
+            .clone()
     }
 
     fn local<'t>(&self, local: &'t mut Option<ThreadSeries>) -> &'t mut ThreadSeries {
@@ -177,7 +184,7 @@ impl Series {
     /// Creates a cell for this thread; `None` if there are too many label sets.
     fn enter(&self, key: SeriesKey) -> Option<Arc<SeriesCounters>> {
         let mut known = self.known.lock();
-        if !known.contains_key(&key) && known.len() >= self.limit {
+        if !known.contains_key(&key) && known.len() >= self.limit && !key.is_overflow() {
             return None;
         }
         let values = (0..key.kind.width()).map(|_| AtomicU64::new(0)).collect();
@@ -203,27 +210,16 @@ impl Series {
             .collect()
     }
 
-    /// Removes label sets and returns their totals.
-    pub fn retire(&self, deleted: &[SeriesKey]) -> Vec<(SeriesKey, Vec<u64>)> {
+    /// Removes label sets.
+    pub fn retire(&self, deleted: &[SeriesKey]) {
         if deleted.is_empty() {
-            return Vec::new();
+            return;
         }
         let mut known = self.known.lock();
-        let mut out = Vec::new();
-        for key in deleted {
-            let cells = known.remove(key).unwrap_or_default();
-            cells
-                .iter()
-                .for_each(|cell| cell.retired.store(true, Ordering::Relaxed));
-            out.push((*key, sum(*key, &cells)));
+        for cell in deleted.iter().filter_map(|key| known.remove(key)).flatten() {
+            cell.retired.store(true, Ordering::Relaxed);
         }
         self.epoch.fetch_add(1, Ordering::Release);
-        out
-    }
-
-    /// Whether there are counters for all services together.
-    pub fn has_totals(&self) -> bool {
-        self.known.lock().keys().any(SeriesKey::is_total)
     }
 
     /// Number of label sets.
@@ -255,7 +251,7 @@ impl Series {
                 + 8 * SeriesKind::Latency.width())
     }
 
-    /// How often something was not counted because there were too many label sets.
+    /// How often something was not counted separately because there were too many label sets.
     pub fn not_counted(&self) -> u64 {
         self.not_counted.load(Ordering::Relaxed)
     }
@@ -281,7 +277,7 @@ mod tests {
     fn key(n: u128) -> SeriesKey {
         SeriesKey {
             route: Uuid::from_u128(n),
-            service: Uuid::nil(),
+            service: Uuid::max(),
             consumer: Uuid::nil(),
             kind: SeriesKind::Bandwidth,
         }
@@ -342,7 +338,7 @@ mod tests {
         count(&series, 1);
         count(&series, 1);
         count(&series, 2);
-        assert_eq!(sorted(series.retire(&[key(1)])), [(1, vec![2, 0])]);
+        series.retire(&[key(1)]);
         assert_eq!(series.len(), 1);
         count(&series, 1);
         count(&series, 2);
@@ -353,14 +349,14 @@ mod tests {
     fn the_number_of_label_sets_is_bounded() {
         let series = Series::new(2);
         for _ in 0..100 {
-            for n in 0..10 {
+            for n in 1..=10 {
                 count(&series, n);
             }
         }
-        assert_eq!(series.len(), 2);
+        assert_eq!(series.len(), 3);
         assert_eq!(series.not_counted(), 800);
-        series.retire(&[key(0)]);
+        series.retire(&[key(1), key(2)]);
         count(&series, 7);
-        assert_eq!(sorted(series.sums()), [(1, vec![100, 0]), (7, vec![1, 0])]);
+        assert_eq!(sorted(series.sums()), [(0, vec![800, 0]), (7, vec![1, 0])]);
     }
 }

@@ -1,14 +1,13 @@
 //! The prometheus plugin's request metrics: by service, route and consumer, with Kong's names and
 //! labels.
 //!
-//! Totals of all services are also available as `kong_latency_ms{type}` and
-//! `kong_bandwidth_bytes{type}`, which older versions of Kong and many dashboards use.
+//! `kong_latency_ms` and the label `type` are those of older versions of Kong, which many
+//! dashboards use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use ahash::AHashMap;
-use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Metric, MetricFamily, MetricType};
 use uuid::Uuid;
@@ -21,42 +20,11 @@ use crate::plugin::ConfigView;
 use crate::services::Services;
 use crate::services::config_view::CurrentConfig;
 
+pub const SERVICE_LATENCY: &str = "kong_latency_ms";
+
 #[derive(Default)]
 pub struct Traffic {
     pub series: Series,
-    /// Counts of removed label sets, so that totals never decrease.
-    deleted: Mutex<TrafficTotals>,
-}
-
-/// Totals of all services.
-struct TrafficTotals {
-    /// By status, and whether an upstream sent the response. Only for requests that are not counted
-    /// by service and route.
-    requests: BTreeMap<(u16, bool), u64>,
-    bandwidth: [u64; 2],
-    latency: [u64; WIDTH],
-}
-
-impl Default for TrafficTotals {
-    fn default() -> Self {
-        Self {
-            requests: BTreeMap::new(),
-            bandwidth: [0; 2],
-            latency: [0; WIDTH],
-        }
-    }
-}
-
-impl TrafficTotals {
-    fn add(&mut self, what: SeriesKind, numbers: &[u64]) {
-        match what {
-            SeriesKind::Requests { status, upstream } => {
-                *self.requests.entry((status, upstream)).or_default() += numbers[0]
-            }
-            SeriesKind::Bandwidth => add(&mut self.bandwidth, numbers),
-            SeriesKind::Latency => add(&mut self.latency, numbers),
-        }
-    }
 }
 
 fn add(to: &mut [u64], numbers: &[u64]) {
@@ -77,9 +45,6 @@ impl Traffic {
         if self.series.is_empty() {
             "# No requests counted yet. Only the prometheus plugin counts them, see \
                 docs/metrics.md.\n"
-        } else if self.series.has_totals() {
-            "# Requests are counted without their service and route where status_code_metrics, \
-             latency_metrics and bandwidth_metrics of the prometheus plugin are off.\n"
         } else {
             ""
         }
@@ -87,28 +52,22 @@ impl Traffic {
 
     /// `configuration` has the names of services, routes and consumers.
     fn families(&self, world: Arc<dyn ConfigView>) -> Vec<MetricFamily> {
+        let unnamed = AHashMap::from_iter([(Uuid::nil(), Some(String::new()))]);
         let mut rows = EntityNames {
             configuration: world,
-            services: AHashMap::new(),
-            routes: AHashMap::new(),
-            consumers: AHashMap::new(),
+            services: unnamed.clone(),
+            routes: unnamed.clone(),
+            consumers: unnamed,
         };
         let (mut requests, mut bandwidth, mut latency) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut gone = Vec::new();
-        let mut overall = TrafficTotals::default();
+        let mut by_service = BTreeMap::new();
         for (key, numbers) in self.series.sums() {
-            if key.is_total() {
-                overall.add(key.kind, &numbers);
-                continue;
-            }
             let Some(labels) = rows.labels(&key) else {
                 gone.push(key);
                 continue;
             };
-            if !matches!(key.kind, SeriesKind::Requests { .. }) {
-                overall.add(key.kind, &numbers);
-            }
             match key.kind {
                 SeriesKind::Requests { status, upstream } => {
                     add(
@@ -118,22 +77,15 @@ impl Traffic {
                 }
                 SeriesKind::Bandwidth => add(bandwidth.entry(labels).or_insert([0; 2]), &numbers),
                 SeriesKind::Latency => add(latency.entry(labels).or_insert([0; WIDTH]), &numbers),
+                SeriesKind::ServiceLatency => {
+                    add(by_service.entry(labels.0).or_insert([0; WIDTH]), &numbers)
+                }
             }
         }
-        let retired = self.series.retire(&gone);
-        let mut past = self.deleted.lock();
-        retired
-            .iter()
-            .for_each(|(key, numbers)| past.add(key.kind, numbers));
-        add(&mut overall.bandwidth, &past.bandwidth);
-        add(&mut overall.latency, &past.latency);
-        drop(past);
-        let mut families = vec![
-            self::requests(&requests, &overall),
-            self::bandwidth(&bandwidth, &overall),
-        ];
+        self.series.retire(&gone);
+        let mut families = vec![self::requests(&requests), self::bandwidth(&bandwidth)];
         families.extend(latencies(&latency));
-        families.push(overall_latency(&overall));
+        families.push(service_latency(&by_service));
         families.push(gauge(
             "troop_metrics_label_sets",
             "Label sets of request metrics",
@@ -153,17 +105,8 @@ fn source(upstream: bool) -> &'static str {
     if upstream { "service" } else { "kong" }
 }
 
-fn requests(
-    requests: &BTreeMap<(Labels, u16, bool), [u64; 1]>,
-    overall: &TrafficTotals,
-) -> MetricFamily {
+fn requests(requests: &BTreeMap<(Labels, u16, bool), [u64; 1]>) -> MetricFamily {
     let mut samples = Vec::new();
-    for ((status, upstream), count) in &overall.requests {
-        samples.push(counter_sample(
-            &[("code", &status.to_string()), ("source", source(*upstream))],
-            *count,
-        ));
-    }
     for (((service, route, consumer), status, upstream), [count]) in requests {
         let code = status.to_string();
         let labels = [
@@ -185,20 +128,13 @@ fn requests(
     )
 }
 
-fn bandwidth(bandwidth: &BTreeMap<Labels, [u64; 2]>, overall: &TrafficTotals) -> MetricFamily {
+fn bandwidth(bandwidth: &BTreeMap<Labels, [u64; 2]>) -> MetricFamily {
     const DIRECTIONS: [&str; 2] = ["ingress", "egress"];
     let mut samples: Vec<Metric> = Vec::new();
-    if overall.bandwidth != [0; 2] {
-        samples.extend(
-            DIRECTIONS
-                .iter()
-                .zip(overall.bandwidth)
-                .map(|(direction, bytes)| counter_sample(&[("type", direction)], bytes)),
-        );
-    }
     for ((service, route, consumer), bytes) in bandwidth {
         for (direction, bytes) in DIRECTIONS.iter().zip(bytes) {
-            let labels: [(&str, &str); 5] = [
+            let labels: [(&str, &str); 6] = [
+                ("type", direction),
                 ("service", service),
                 ("route", route),
                 ("direction", direction),
@@ -237,18 +173,20 @@ fn latencies(latency: &BTreeMap<Labels, [u64; WIDTH]>) -> Vec<MetricFamily> {
     families
 }
 
-fn overall_latency(overall: &TrafficTotals) -> MetricFamily {
+fn service_latency(by_service: &BTreeMap<String, [u64; WIDTH]>) -> MetricFamily {
     let mut samples = Vec::new();
-    for each in &LATENCIES {
-        let (counts, sum) = each.of(&overall.latency);
-        if counts.iter().any(|count| *count > 0) {
-            let labels = [("type", each.kind)];
-            samples.push(histogram_sample(&labels, each.bounds, counts, sum));
+    for (service, numbers) in by_service {
+        for each in &LATENCIES {
+            let (counts, sum) = each.of(numbers);
+            if counts.iter().any(|count| *count > 0) {
+                let labels = [("type", each.kind), ("service", service.as_str())];
+                samples.push(histogram_sample(&labels, each.bounds, counts, sum));
+            }
         }
     }
     family(
-        "kong_latency_ms",
-        "Latency of all services by type",
+        SERVICE_LATENCY,
+        "Latency of each service by type",
         MetricType::HISTOGRAM,
         samples,
     )
@@ -289,18 +227,10 @@ impl EntityNames {
                     .map_or_else(|| route.id.to_string(), |name| name.to_string()),
             )
         });
-        let consumer = consumers
-            .entry(key.consumer)
-            .or_insert_with(|| match key.consumer {
-                id if id.is_nil() => Some(String::new()),
-                id => Some(
-                    world
-                        .get::<Consumer>(id)?
-                        .username
-                        .clone()
-                        .unwrap_or_default(),
-                ),
-            });
+        let consumer = consumers.entry(key.consumer).or_insert_with(|| {
+            let consumer = world.get::<Consumer>(key.consumer)?;
+            Some(consumer.username.clone().unwrap_or_default())
+        });
         Some((service.clone()?, route.clone()?, consumer.clone()?))
     }
 }
@@ -336,6 +266,7 @@ impl Collector for TrafficCollector {
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
     use serde_json::json;
 
     use super::*;
@@ -445,14 +376,15 @@ mod tests {
                     r#"source="service",workspace="default",consumer="bob \"b\""} 2"#
                 ),
                 concat!(
-                    r#"kong_bandwidth_bytes{service="up.test",route="rt",direction="ingress","#,
+                    r#"kong_bandwidth_bytes{type="ingress","#,
+                    r#"service="up.test",route="rt",direction="ingress","#,
                     r#"workspace="default",consumer=""} 100"#
                 ),
                 concat!(
-                    r#"kong_bandwidth_bytes{service="up.test",route="rt",direction="egress","#,
+                    r#"kong_bandwidth_bytes{type="egress","#,
+                    r#"service="up.test",route="rt",direction="egress","#,
                     r#"workspace="default",consumer=""} 1000"#
                 ),
-                r#"kong_bandwidth_bytes{type="ingress"} 200"#,
                 "# TYPE kong_kong_latency_ms histogram",
                 concat!(
                     r#"kong_kong_latency_ms_bucket{service="up.test","#,
@@ -491,23 +423,14 @@ mod tests {
                     r#"kong_request_latency_ms_bucket{service="up.test","#,
                     r#"route="rt",workspace="default",le="10000"} 2"#
                 ),
-                r#"kong_latency_ms_bucket{type="request",le="100"} 1"#,
-                r#"kong_latency_ms_count{type="upstream"} 1"#,
                 "kong_nginx_metric_errors_total 0",
                 "troop_metrics_label_sets 5",
             ],
         );
-        let overall = text.find("kong_bandwidth_bytes{type").unwrap_or_default();
-        assert!(
-            overall
-                < text
-                    .find("kong_bandwidth_bytes{service")
-                    .unwrap_or_default()
-        );
     }
 
     #[test]
-    fn what_is_gone_vanishes_and_sums_over_all_stay() {
+    fn what_is_gone_vanishes() {
         let services = started();
         let metrics = &services.metrics;
         let there = Arc::new(Mutex::new(configuration("rt")));
@@ -518,7 +441,8 @@ mod tests {
         has(
             &metrics.text(),
             &[concat!(
-                r#"kong_bandwidth_bytes{service="up.test",route="renamed",direction="egress","#,
+                r#"kong_bandwidth_bytes{type="egress","#,
+                r#"service="up.test",route="renamed",direction="egress","#,
                 r#"workspace="default",consumer=""} 1000"#
             )],
         );
@@ -529,23 +453,16 @@ mod tests {
                 !text.contains("renamed") && !text.contains("kong_http_requests_total"),
                 "{text}"
             );
-            has(
-                &text,
-                &[
-                    r#"kong_bandwidth_bytes{type="egress"} 2000"#,
-                    r#"kong_latency_ms_sum{type="request"} 9099"#,
-                    "troop_metrics_label_sets 0",
-                ],
-            );
+            has(&text, &["troop_metrics_label_sets 0"]);
         }
         *there.lock() = configuration("rt");
         count(&services);
         let text = metrics.text();
-        has(&text, &[r#"kong_bandwidth_bytes{type="egress"} 4000"#]);
         has(
             &text,
             &[concat!(
-                r#"kong_bandwidth_bytes{service="up.test",route="rt",direction="egress","#,
+                r#"kong_bandwidth_bytes{type="egress","#,
+                r#"service="up.test",route="rt",direction="egress","#,
                 r#"workspace="default",consumer=""} 1000"#
             )],
         );
