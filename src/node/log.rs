@@ -75,7 +75,13 @@ pub fn ignored_settings(settings: &Settings) {
     for (setting, expired) in settings.expired_certificates() {
         tracing::warn!(setting, expired, "a certificate has expired");
     }
+    for why in crate::plugins::unused_custom(&settings.lua_package_path) {
+        tracing::warn!(why, "a custom plugin is not used");
+    }
     for plugin in &settings.plugins {
+        if crate::plugins::is_replaced(plugin) {
+            tracing::warn!(plugin, "a custom plugin replaces the included one");
+        }
         for why in crate::plugins::handler_warnings(plugin) {
             tracing::warn!(plugin, why, "a plugin's handler may have a mistake");
         }

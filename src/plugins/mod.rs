@@ -184,7 +184,18 @@ static ADDED: Mutex<Option<Vec<Descriptor>>> = Mutex::new(Some(Vec::new()));
 /// All plugins.
 pub static PLUGINS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
     let added = ADDED.lock().take().unwrap_or_default();
-    INCLUDED.iter().copied().chain(added).collect()
+    let mut all = INCLUDED.to_vec();
+    for mut plugin in added {
+        match all.iter_mut().find(|included| included.name == plugin.name) {
+            Some(included) => {
+                // the store may have rows of them
+                plugin.entities = included.entities;
+                *included = plugin;
+            }
+            None => all.push(plugin),
+        }
+    }
+    all
 });
 
 /// Adds a plugin of another crate. Call this at the beginning of `main`.
@@ -208,13 +219,14 @@ pub fn add<P: Plugin>() {
 /// Loads the custom plugins among `names`, which are those of the setting `plugins`. `paths` is
 /// `lua_package_path`. Returns the names that have files, and what is wrong with them.
 ///
+/// They replace included plugins of the same name, except for those in [`OPEN_SOURCE`].
 /// Once the plugins were used, others are only checked: they are available after a restart.
 pub fn load_custom<'n>(
     names: impl Iterator<Item = &'n String>,
     paths: &str,
 ) -> Vec<(&'n str, Result<(), String>)> {
     let mut found = Vec::new();
-    for name in names.filter(|name| INCLUDED.iter().all(|plugin| plugin.name != name.as_str())) {
+    for name in names.filter(|name| !OPEN_SOURCE.contains(&name.as_str())) {
         let is_known = match &*ADDED.lock() {
             Some(added) => added.iter().any(|plugin| plugin.name == name),
             None => plugin(name).is_some(),
@@ -232,6 +244,41 @@ pub fn load_custom<'n>(
     }
     found
 }
+
+/// Whether a custom plugin is used instead of the included one with this name.
+pub fn is_replaced(name: &str) -> bool {
+    INCLUDED.iter().any(|included| included.name == name)
+        && plugin(name).is_some_and(Descriptor::is_custom)
+}
+
+/// Warnings about plugins in `lua_package_path` that lose to an included one of the same name.
+pub fn unused_custom(paths: &str) -> Vec<String> {
+    let included = INCLUDED.iter().map(|plugin| plugin.name);
+    let warnings = included.filter_map(|name| {
+        let file = custom_plugin::handler_file(name, paths).filter(|_| !is_replaced(name))?;
+        let fix = match OPEN_SOURCE.contains(&name) {
+            true => "give it another name",
+            false => "add its name to the setting plugins and restart",
+        };
+        Some(format!(
+            "Troop's own '{name}' is used instead of {file}; to use yours, {fix}"
+        ))
+    });
+    warnings.collect()
+}
+
+/// The included plugins that open-source Kong has too. Files with these names are usually Kong's.
+#[rustfmt::skip]
+pub const OPEN_SOURCE: &[&str] = &[
+    "acl", "acme", "ai-prompt-decorator", "ai-prompt-guard", "ai-prompt-template", "ai-proxy",
+    "ai-request-transformer", "ai-response-transformer", "aws-lambda", "azure-functions",
+    "basic-auth", "bot-detection", "correlation-id", "cors", "datadog", "file-log", "hmac-auth",
+    "http-log", "ip-restriction", "jwt", "key-auth", "ldap-auth", "loggly", "oauth2",
+    "opentelemetry", "post-function", "pre-function", "prometheus", "proxy-cache", "rate-limiting",
+    "redirect", "request-size-limiting", "request-termination", "request-transformer",
+    "response-ratelimiting", "response-transformer", "session", "standard-webhooks", "statsd",
+    "syslog", "tcp-log", "udp-log", "zipkin",
+];
 
 /// Kong's open-source plugins that are not part of this release.
 pub const MISSING_OPEN_SOURCE: &[&str] = &["grpc-gateway", "grpc-web"];

@@ -511,6 +511,9 @@ impl Settings {
                 "{name} is set more than once in the file; the last value is used"
             ));
         }
+        for warning in crate::plugins::unused_custom(&self.lua_package_path) {
+            warnings.push(format!("plugins: {warning}"));
+        }
         for name in &self.plugins {
             for warning in crate::plugins::handler_warnings(name) {
                 warnings.push(format!("plugins: handler.lua of '{name}': {warning}"));

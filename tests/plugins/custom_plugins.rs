@@ -221,3 +221,35 @@ fn check_names_the_line_of_a_mistake() {
         checked.stderr
     );
 }
+
+#[test]
+fn a_plugin_with_the_name_of_an_included_one_is_used_or_reported() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let handler = "return { PRIORITY = 900, VERSION = '1.0.0',
+        access = function() return kong.response.exit(503, 'our own') end }";
+    for name in ["circuit-breaker", "cors", "canary"] {
+        let files = folder.path().join("kong/plugins").join(name);
+        let fields = "{ { config = { type = 'record', fields = {} } } }";
+        let schema = format!("return {{ name = '{name}', fields = {fields} }}");
+        std::fs::create_dir_all(&files).expect("a folder");
+        std::fs::write(files.join("handler.lua"), handler).expect("written");
+        std::fs::write(files.join("schema.lua"), schema).expect("written");
+    }
+    let paths = format!("{}/?.lua", folder.path().display());
+    let settings = [
+        ("plugins", "bundled,circuit-breaker,cors"),
+        ("lua_package_path", &paths),
+    ];
+    let node = Node::with_route_to(&Upstream::start("hello"), &settings);
+    node.add_plugin("cors", json!({}));
+    assert_eq!(node.proxy.get("/").text(), "hello");
+    node.add_plugin("circuit-breaker", json!({}));
+    assert_eq!(node.proxy.get("/").text(), "our own");
+    for line in [
+        "a custom plugin replaces the included one",
+        "cors/handler.lua; to use yours, give it another name",
+        "canary/handler.lua; to use yours, add its name to the setting plugins",
+    ] {
+        wait_for(line, || node.log().contains(line));
+    }
+}

@@ -50,6 +50,14 @@ pub fn load(name: &str, paths: &str) -> Option<Result<Descriptor, String>> {
     }
 }
 
+/// The handler of a plugin in `paths` itself. The default paths may have an installation of Kong.
+pub fn handler_file(name: &str, paths: &str) -> Option<String> {
+    let module = format!("kong/plugins/{name}/handler");
+    let templates = paths.split(';').filter(|path| path.contains('?'));
+    let mut files = templates.map(|path| path.trim().replace('?', &module));
+    files.find(|file| std::path::Path::new(file).is_file())
+}
+
 /// The paths where the handler of a plugin wasn't found, and a hint if `paths` has a usual mistake.
 pub fn tried_paths(name: &str, paths: &str) -> Option<String> {
     let paths = absolute(paths);
