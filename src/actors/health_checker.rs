@@ -169,6 +169,7 @@ impl HealthChecker {
                     .stats
                     .probes
                     .set_last(now, outcome, started.elapsed());
+                address.stats.record_connection(outcome, Instant::now());
                 (outcome, address)
             });
             let mut answers = asked.buffer_unordered(schedule.concurrency);

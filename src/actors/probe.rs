@@ -2,26 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use actix_http::error::ParseError;
 use actix_tls::connect::{Connector as TcpConnector, Resolve, Resolver};
-use awc::error::SendRequestError;
+use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HOST;
 use awc::{Client, Connector};
 use futures_util::future::LocalBoxFuture;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 
+use crate::balancer::policy::split;
 use crate::balancer::{Address, HealthReport};
 use crate::model::Healthchecks;
-use crate::snapshot::UpstreamTls;
+use crate::snapshot::{UpstreamTls, tls_failure};
 
 /// How to check an upstream's addresses.
 pub struct Probe {
     kind: ProbeKind,
     path: String,
     headers: BTreeMap<String, Vec<String>>,
+    /// Replaces the Host header of requests.
+    host: Option<String>,
     sni: Option<String>,
     /// Timeout for connecting, including the TLS handshake, and for the response.
     timeout: Duration,
@@ -39,24 +43,8 @@ enum ProbeKind {
     Grpcs,
 }
 
-/// TLS options with verification, without a client certificate.
-static VERIFIED: LazyLock<Arc<UpstreamTls>> = LazyLock::new(|| {
-    let options = crate::snapshot::upstream_tls::UpstreamTlsOptions {
-        verify: true,
-        ..Default::default()
-    };
-    UpstreamTls::new(options).map_or_else(
-        |error| {
-            tracing::error!(%error, "cannot load trusted CA certificates; HTTPS health checks will \
-                fail");
-            UpstreamTls::unusable()
-        },
-        Arc::new,
-    )
-});
-
 impl Probe {
-    /// `tls` has the upstream's client certificate, if there is one.
+    /// `tls` is `None` for checks without TLS.
     pub fn of(checks: &Healthchecks, tls: Option<Arc<UpstreamTls>>) -> Self {
         let active = &checks.active;
         let kind = match &*active.r#type {
@@ -66,18 +54,20 @@ impl Probe {
             "grpcs" => ProbeKind::Grpcs,
             _ => ProbeKind::Http,
         };
-        let secure = matches!(kind, ProbeKind::Https | ProbeKind::Grpcs);
-        let tls = tls.unwrap_or_else(|| match secure && active.https_verify_certificate {
-            true => VERIFIED.clone(),
-            false => UpstreamTls::unverified(),
-        });
+        let mut headers = active.headers.clone().unwrap_or_default();
+        let name = headers
+            .keys()
+            .find(|name| name.eq_ignore_ascii_case("host"))
+            .cloned();
+        let host = name.and_then(|name| headers.remove(&name)?.pop());
         Self {
             kind,
             path: active.http_path.to_string(),
-            headers: active.headers.clone().unwrap_or_default(),
+            headers,
+            host,
             sni: active.https_sni.as_deref().map(str::to_owned),
             timeout: Duration::from_secs_f64(active.timeout.clamp(0.001, 65535.0)),
-            tls,
+            tls: tls.unwrap_or_else(UpstreamTls::unusable),
         }
     }
 
@@ -86,19 +76,43 @@ impl Probe {
         let Some(socket_address) = address.socket_address() else {
             return HealthReport::TcpFailure;
         };
+        let host = self.host.as_deref().unwrap_or(&address.host);
         let outcome = match self.kind {
-            ProbeKind::Http | ProbeKind::Https => self.request(socket_address, &address.host).await,
+            ProbeKind::Http | ProbeKind::Https => self.request(socket_address, host).await,
             // for other types, a connection counts like status 200
             ProbeKind::Tcp | ProbeKind::Grpc | ProbeKind::Grpcs => self
-                .connect(socket_address, &address.host)
+                .connect(socket_address, host)
                 .await
                 .map(|()| HealthReport::Connected),
         };
-        outcome.unwrap_or_else(|error| {
+        let reason = outcome
+            .as_ref()
+            .err()
+            .map(|error| Arc::new(self.reason(error)));
+        if let Some(error) = &reason {
             tracing::debug!(target_host = %address.target, %socket_address, %error, "health check \
                 failed");
-            error.outcome()
-        })
+        }
+        address.stats.probes.last_error.store(reason);
+        outcome.unwrap_or_else(|error| error.outcome())
+    }
+
+    /// Why a check has failed, in the words that a failed request gets.
+    fn reason(&self, error: &ProbeError) -> String {
+        match error {
+            ProbeError::Connect(error)
+            | ProbeError::Ask(
+                SendRequestError::Connect(ConnectError::Io(error))
+                | SendRequestError::Send(error)
+                | SendRequestError::Response(ParseError::Io(error)),
+            ) => match self.kind {
+                ProbeKind::Https | ProbeKind::Grpcs => {
+                    tls_failure::sentence(error, &tls_failure::HEALTH_CHECK)
+                }
+                _ => error.to_string(),
+            },
+            _ => error.to_string(),
+        }
     }
 
     /// Opens a connection.
@@ -155,12 +169,9 @@ impl Probe {
         }
         match request.send().await {
             Ok(answer) => Ok(HealthReport::Status(answer.status().as_u16())),
-            // the response is not HTTP
-            Err(SendRequestError::Response(_)) => Ok(HealthReport::Status(0)),
-            Err(
-                SendRequestError::Timeout
-                | SendRequestError::Connect(awc::error::ConnectError::Timeout),
-            ) => Err(ProbeError::Timeout),
+            Err(SendRequestError::Timeout | SendRequestError::Connect(ConnectError::Timeout)) => {
+                Err(ProbeError::Timeout)
+            }
             Err(error) => Err(ProbeError::Ask(error)),
         }
     }
@@ -169,7 +180,7 @@ impl Probe {
     fn server_name<'a>(&'a self, host: &'a str) -> &'a str {
         self.sni
             .as_deref()
-            .unwrap_or(host)
+            .unwrap_or(split(host).0)
             .trim_start_matches('[')
             .trim_end_matches(']')
     }
@@ -203,6 +214,8 @@ impl ProbeError {
     fn outcome(&self) -> HealthReport {
         match self {
             Self::Timeout => HealthReport::Timeout,
+            // the response is not HTTP
+            Self::Ask(SendRequestError::Response(_)) => HealthReport::Status(0),
             Self::Connect(_) | Self::Ask(_) => HealthReport::TcpFailure,
         }
     }
@@ -302,7 +315,11 @@ mod tests {
         checks: &Healthchecks,
         tls: Option<Arc<UpstreamTls>>,
     ) -> HealthReport {
-        Probe::of(checks, tls).run(address).await
+        let tls = tls.unwrap_or_else(|| match checks.active.https_verify_certificate {
+            true => UpstreamTls::trusting(Vec::new(), 1),
+            false => UpstreamTls::unverified(),
+        });
+        Probe::of(checks, Some(tls)).run(address).await
     }
 
     #[actix_rt::test]

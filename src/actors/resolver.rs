@@ -425,7 +425,8 @@ impl DnsClient {
     }
 
     fn candidates(&self, name: &str) -> Result<Vec<Name>, DnsError> {
-        let mut given = Name::from_utf8(name).map_err(|_| DnsError::NameError)?;
+        // IDNA forbids underscores, which Docker Compose and Swarm put into names
+        let mut given = Name::from_str_relaxed(name).map_err(|_| DnsError::NameError)?;
         if given.is_fqdn() {
             return Ok(vec![given]);
         }

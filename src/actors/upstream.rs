@@ -254,11 +254,12 @@ impl Handler<HealthChanged> for UpstreamActor {
             &self.counts.became_unhealthy
         };
         counter.fetch_add(1, Ordering::Relaxed);
+        let reason = change.reason();
         let HealthChange {
             upstream, address, ..
         } = change;
         tracing::warn!(%upstream, target_host = %address.target, ip = %address.ip,
-            port = address.port, state, "target health changed");
+            port = address.port, state, reason, "target health changed");
     }
 }
 

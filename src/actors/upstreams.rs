@@ -23,10 +23,9 @@ use crate::balancer::{
 use crate::catalog::{Catalog, Row, row};
 use crate::metrics::health::{HealthSource, HealthTotals, TargetAddress};
 use crate::model;
-use crate::model::pem::PemCertificate;
 use crate::snapshot::build::BalancersByName;
-use crate::snapshot::upstream_tls::UpstreamTlsOptions;
-use crate::snapshot::{Certificates, Snapshot, SnapshotBuilder, UpstreamTls, key_pair};
+use crate::snapshot::health_check_tls::HealthCheckTls;
+use crate::snapshot::{Snapshot, SnapshotBuilder, UpstreamTls};
 
 /// The upstreams of a node. Cheap to clone.
 #[derive(Clone)]
@@ -57,7 +56,7 @@ struct CurrentUpstreams {
 struct ManagedUpstream {
     row: Arc<Row>,
     targets: Vec<Arc<Row>>,
-    certificate: Option<Arc<PemCertificate>>,
+    tls: Option<Arc<UpstreamTls>>,
     slot: BalancerSlot,
     history: Arc<AddressHistory>,
     health_forwarder: Arc<HealthForwarder>,
@@ -70,7 +69,7 @@ struct UpstreamRows {
     row: Arc<Row>,
     typed: Arc<model::Upstream>,
     targets: Vec<Arc<Row>>,
-    certificate: Option<Arc<PemCertificate>>,
+    tls: Option<Arc<UpstreamTls>>,
 }
 
 impl Upstreams {
@@ -99,24 +98,25 @@ impl Upstreams {
 
     /// Updates all upstreams from the catalog, and builds its snapshot with their balancers.
     pub fn snapshot(&self, builder: &mut SnapshotBuilder, catalog: &Arc<Catalog>) -> Snapshot {
-        let balancers = self.reconcile(catalog, &builder.certificates(catalog));
+        let balancers = self.reconcile(catalog, builder.health_check_tls(catalog));
         builder.build(Arc::clone(catalog), balancers)
     }
 
     /// Updates everything from the catalog, and returns the balancers for the snapshot. An
     /// unchanged upstream keeps its balancer. Rows that cannot be read are ignored.
-    pub(super) fn reconcile(
-        &self,
-        catalog: &Catalog,
-        certificates: &Certificates,
-    ) -> BalancersByName {
+    pub(super) fn reconcile(&self, catalog: &Catalog, tls: &HealthCheckTls) -> BalancersByName {
         let mut current = self.shared.current.lock();
         // left empty by a panic, so that everything is updated again
         if let Some(last) = current.catalog.take()
-            && ["upstreams", "targets", "certificates"]
+            && ["upstreams", "targets"]
                 .iter()
                 .all(|entity| last.same_rows(catalog, entity))
-            && last.same_vaults(catalog)
+            && tls.iter().all(|(id, tls)| {
+                current
+                    .by_id
+                    .get(id)
+                    .is_some_and(|managed| managed.tls.as_ref() == Some(tls))
+            })
         {
             current.catalog = Some(catalog.clone());
             return current.by_name.clone();
@@ -124,7 +124,7 @@ impl Upstreams {
         let mut before = std::mem::take(&mut current.by_id);
         let mut changed = false;
         for row in catalog.rows("upstreams") {
-            let Some(rows) = UpstreamRows::of(row, catalog, certificates) else {
+            let Some(rows) = UpstreamRows::of(row, catalog, tls) else {
                 tracing::error!(upstream = %row.id,
                     "upstream ignored: this version cannot read it");
                 continue;
@@ -204,15 +204,12 @@ impl Upstreams {
             .schedule(&rows)
             .map(|schedule| self.checker(schedule, &slot));
         let UpstreamRows {
-            row,
-            targets,
-            certificate,
-            ..
+            row, targets, tls, ..
         } = rows;
         ManagedUpstream {
             row,
             targets,
-            certificate,
+            tls,
             slot,
             history,
             health_forwarder,
@@ -241,15 +238,12 @@ impl Upstreams {
             (None, schedule) => schedule.map(|schedule| self.checker(schedule, &managed.slot)),
         };
         let UpstreamRows {
-            row,
-            targets,
-            certificate,
-            ..
+            row, targets, tls, ..
         } = rows;
         ManagedUpstream {
             row,
             targets,
-            certificate,
+            tls,
             ..managed
         }
     }
@@ -281,20 +275,7 @@ impl Upstreams {
 
     fn schedule(&self, rows: &UpstreamRows) -> Option<CheckSchedule> {
         let checks = &rows.typed.healthchecks;
-        let verify = checks.active.https_verify_certificate;
-        let client = rows
-            .certificate
-            .as_ref()
-            .and_then(|pair| key_pair(&pair.cert, &pair.key));
-        let tls = client.and_then(|client| {
-            UpstreamTls::new(UpstreamTlsOptions {
-                verify,
-                client: Some(client),
-                ..UpstreamTlsOptions::default()
-            })
-            .ok()
-        });
-        CheckSchedule::of(checks, self.shared.recovery, tls.map(Arc::new))
+        CheckSchedule::of(checks, self.shared.recovery, rows.tls.clone())
     }
 
     fn checker(
@@ -316,22 +297,18 @@ impl Upstreams {
 }
 
 impl UpstreamRows {
-    fn of(row: &Arc<Row>, catalog: &Catalog, certificates: &Certificates) -> Option<Self> {
+    fn of(row: &Arc<Row>, catalog: &Catalog, tls: &HealthCheckTls) -> Option<Self> {
         let typed = row.typed::<model::Upstream>()?;
         let targets = catalog
             .children("targets", "upstream", row.id)
             .cloned()
             .collect();
-        let certificate = typed
-            .client_certificate
-            .as_ref()
-            .and_then(|parent| certificates.pem(parent.id))
-            .cloned();
+        let tls = tls.get(&row.id).cloned();
         Some(Self {
             row: row.clone(),
             typed,
             targets,
-            certificate,
+            tls,
         })
     }
 }
@@ -341,7 +318,7 @@ impl ManagedUpstream {
     fn is(&self, rows: &UpstreamRows) -> bool {
         Arc::ptr_eq(&self.row, &rows.row)
             && same_rows(&self.targets, &rows.targets)
-            && self.certificate == rows.certificate
+            && self.tls == rows.tls
     }
 
     fn stop(self) {

@@ -1,6 +1,6 @@
 //! The Admin API's access to the balancers: reads and sets the health of targets.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use uuid::Uuid;
@@ -35,6 +35,8 @@ pub struct AddressHealth {
     pub known_since: u64,
     /// Time, result and duration of the last active check.
     pub last_check: Option<(u64, HealthReport, Duration)>,
+    /// Whether recent connections have all failed, whatever the state is.
+    pub is_unreachable: bool,
 }
 
 impl AddressHealth {
@@ -126,6 +128,7 @@ impl UpstreamHealth for Upstreams {
                 known_since: oldest.map_or(self.started_at(), |oldest| oldest.at),
                 transitions,
                 last_check: address.stats.probes.last(),
+                is_unreachable: address.stats.is_unreachable(Instant::now()),
             }
         });
         let to = &ring_target.target;

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwapOption;
+
 use super::clock::nanos;
 use super::health::{HealthCounters, HealthReport, HealthThresholds};
 use super::transitions::HealthTransitions;
@@ -104,6 +106,10 @@ pub struct AddressStats {
     health: AtomicU64,
     connections: AtomicU32,
     turn: AtomicU32,
+    /// Number of connections in a row that have failed, whatever the thresholds are.
+    failed_connections: AtomicU32,
+    /// When the last of them failed, in nanoseconds of the clock.
+    failed_at: AtomicU64,
     /// Moving average of the latency in seconds, as the bits of a float.
     latency: AtomicU64,
     /// When the average was last changed, in nanoseconds of the clock.
@@ -122,6 +128,8 @@ pub struct ProbeCounts {
     last: AtomicU64,
     /// How long the last check took, in microseconds.
     last_duration: AtomicU64,
+    /// Why the last check got no response.
+    pub last_error: ArcSwapOption<String>,
 }
 
 impl ProbeCounts {
@@ -142,6 +150,10 @@ impl ProbeCounts {
 
 /// Time after which the influence of old latencies has decreased to one third, in seconds.
 const DECAY: f64 = 10.0;
+/// After this many failed connections in a row, an address is reported as unreachable.
+const UNREACHABLE_AFTER: u32 = 3;
+/// For how long, if nothing tries to connect.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(300);
 
 impl Default for AddressStats {
     fn default() -> Self {
@@ -151,6 +163,8 @@ impl Default for AddressStats {
             health: AtomicU64::new(HealthCounters::default().pack()),
             connections: AtomicU32::new(0),
             turn: AtomicU32::new(0),
+            failed_connections: AtomicU32::new(0),
+            failed_at: AtomicU64::new(0),
             latency: AtomicU64::new(0),
             updated_at: AtomicU64::new(0),
             transitions: Box::default(),
@@ -186,6 +200,28 @@ impl AddressStats {
                 Err(now) => before = HealthCounters::unpack(now),
             }
         }
+    }
+
+    /// Records whether a request or health check has reached the address.
+    #[inline]
+    pub fn record_connection(&self, outcome: HealthReport, now: Instant) {
+        match outcome {
+            HealthReport::TcpFailure => {
+                self.failed_at.store(nanos(now), Ordering::Relaxed);
+                self.failed_connections.fetch_add(1, Ordering::Relaxed);
+            }
+            HealthReport::Timeout => {}
+            // all workers share this cache line, so avoid writing to it
+            _ if self.failed_connections.load(Ordering::Relaxed) == 0 => {}
+            _ => self.failed_connections.store(0, Ordering::Relaxed),
+        }
+    }
+
+    /// Whether recent connections have all failed. For alerts; it doesn't affect the health.
+    pub fn is_unreachable(&self, now: Instant) -> bool {
+        let since = nanos(now).saturating_sub(self.failed_at.load(Ordering::Relaxed));
+        self.failed_connections.load(Ordering::Relaxed) >= UNREACHABLE_AFTER
+            && Duration::from_nanos(since) < UNREACHABLE_FOR
     }
 
     /// Overrides the health. Returns the previous one.

@@ -270,12 +270,10 @@ impl From<&Healthchecks> for HealthChecks {
             unhealthy_statuses: sorted(&checks.passive.unhealthy.http_statuses),
             gateway_timeout: true,
         };
-        let probes = checks.active.healthy.interval > 0.0 || checks.active.unhealthy.interval > 0.0;
-        let on = probes || !passive.idle();
+        let on = checks.is_enabled();
         let listens = on && (!passive.idle() || passive.successes > 0);
         Self {
-            counts_tcp_failures: passive.tcp_failures > 0
-                || checks.active.healthy.interval > 0.0 && active.tcp_failures > 0,
+            counts_tcp_failures: checks.counts_tcp_failures(),
             active,
             passive,
             enabled: on,

@@ -71,6 +71,22 @@ pub struct HealthChange {
     pub cause: Option<HealthReport>,
 }
 
+impl HealthChange {
+    /// The cause for the log, with the error of the health check that has decided it.
+    pub fn reason(&self) -> String {
+        let Some(cause) = self.cause else {
+            return "set with the Admin API".to_owned();
+        };
+        let probes = &self.address.stats.probes;
+        let is_of_check = probes.last().is_some_and(|(_, result, _)| result == cause);
+        match (cause, probes.last_error.load_full()) {
+            (_, Some(error)) if is_of_check => error.to_string(),
+            (HealthReport::Status(status @ 1..), _) => format!("status {status}"),
+            _ => cause.to_string(),
+        }
+    }
+}
+
 /// Receives health changes. Called on the request's thread, so it must not wait.
 pub trait HealthWatcher: Send + Sync {
     fn health_changed(&self, change: HealthChange);
@@ -155,6 +171,20 @@ impl Balancer {
             .pick(&self.policy, &self.history, hash.unwrap_or(0), tried, now)
     }
 
+    /// Selects this address, if it belongs to a target that gets requests.
+    pub fn peer_at(&self, addr: SocketAddr) -> Option<Peer> {
+        let ring = self.ring.load();
+        let mut addresses = ring.targets.iter().flat_map(|target| &target.addresses);
+        let address = addresses.find(|address| {
+            address.port == addr.port()
+                && address.ips.contains(&addr.ip())
+                && address.weight > 0
+                && address.available()
+        })?;
+        let counted = self.policy.algorithm == Algorithm::LeastConnections;
+        Some(Peer::new(Arc::clone(address), addr, counted))
+    }
+
     /// The address that the next request with this hash gets, unless the algorithm is random. Has
     /// no effect on requests.
     pub fn preview(&self, hash: Option<u32>, now: Instant) -> Result<Arc<Address>, NoPeer> {
@@ -218,6 +248,7 @@ impl Balancer {
         if let (Algorithm::Latency, Some(latency)) = (self.policy.algorithm, latency) {
             peer.stats.observe(latency, now);
         }
+        peer.stats.record_connection(outcome, now);
         if self.policy.checks.passive_enabled {
             let (before, after) = peer.stats.report(outcome, &self.policy.checks.passive);
             self.apply_health(peer, before, after, Some(outcome));

@@ -6,6 +6,7 @@
 //! | [`certificates`] | certificates that expire |
 //! | [`files`] | duplicate keys and shell variables |
 //! | [`generated`] | values that differ between nodes that load the same file |
+//! | [`health_checks`] | health checks that don't notice a target that is down |
 //! | [`json_schema`] | typos in JSON Schemas |
 //! | [`lua`] | modules that Lua code may not load |
 //! | [`plugins`] | plugins that never run |
@@ -17,6 +18,7 @@
 mod certificates;
 mod files;
 mod generated;
+mod health_checks;
 mod json_schema;
 mod lua;
 mod plugins;
@@ -107,6 +109,7 @@ pub fn lint(
     linter.literal_placeholders();
     linter.open_routes();
     linter.upstreams_without_targets();
+    linter.uncounted_tcp_failures();
     linter.unsupported_protocols();
     linter.unusable_plugins();
     if coverage.has_all_routes {

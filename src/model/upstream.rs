@@ -171,6 +171,26 @@ pub struct Healthchecks {
     pub threshold: f64,
 }
 
+impl Healthchecks {
+    /// Whether there are active or passive checks.
+    pub fn is_enabled(&self) -> bool {
+        let (active, passive) = (&self.active, &self.passive.unhealthy);
+        active.healthy.interval > 0.0
+            || active.unhealthy.interval > 0.0
+            || [
+                passive.http_failures,
+                passive.tcp_failures,
+                passive.timeouts,
+            ] != [0; 3]
+    }
+
+    /// Whether a target that refuses connections becomes unhealthy.
+    pub fn counts_tcp_failures(&self) -> bool {
+        self.passive.unhealthy.tcp_failures > 0
+            || self.active.healthy.interval > 0.0 && self.active.unhealthy.tcp_failures > 0
+    }
+}
+
 /// Probes.
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(important(&["type", "http_path", "healthy", "unhealthy"]))]

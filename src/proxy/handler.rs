@@ -14,6 +14,7 @@ use bytes::Bytes;
 use crate::http::{Body, BodyError, HttpError, Request, Response};
 use crate::plugin::Exchange;
 use crate::plugin::exchange::ClientInfo;
+use crate::proxy::client::private::PrivatePools;
 
 /// Handles requests: the phase engine, or a fake in the servers' tests.
 pub trait RequestHandler: 'static {
@@ -24,7 +25,11 @@ pub trait RequestHandler: 'static {
     fn begin(&self, exchange: &mut Exchange, client: &Rc<ClientConnection>);
 
     /// Processes the request until `response` can be sent.
-    fn respond(&self, exchange: &mut Exchange) -> impl Future<Output = ()>;
+    fn respond(
+        &self,
+        exchange: &mut Exchange,
+        client: &ClientConnection,
+    ) -> impl Future<Output = ()>;
 
     /// Called when the response's headers are being sent and its body may take long. Frees memory
     /// that was only needed for the request.
@@ -87,6 +92,17 @@ pub struct ClientConnection {
     pub client: ClientInfo,
     /// The addresses of client and server from the PROXY protocol, if the listener uses it.
     pub proxied: Option<(SocketAddr, SocketAddr)>,
+    pub private_pools: PrivatePools,
+}
+
+impl ClientConnection {
+    pub fn new(client: ClientInfo, proxied: Option<(SocketAddr, SocketAddr)>) -> Rc<Self> {
+        Rc::new(Self {
+            client,
+            proxied,
+            private_pools: PrivatePools::default(),
+        })
+    }
 }
 
 /// How an exchange ended.

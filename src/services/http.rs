@@ -18,6 +18,7 @@ use rustls::ClientConfig;
 use tokio::net::TcpStream;
 
 use crate::http::Headers;
+use crate::services::connection_login::is_login;
 use crate::services::network::{Network, NetworkOptions};
 use crate::services::tunnel::{self, HttpProxy};
 
@@ -135,7 +136,11 @@ impl HttpClient {
         again: Option<HttpRequest>,
     ) -> Result<HttpResponse, HttpClientError> {
         let timeout = request.timeout;
-        let client = self.client(request.verify)?;
+        let mut headers = request.headers.iter();
+        let client = match headers.any(|(name, value)| is_login(name, value)) {
+            true => self.new_client(request.verify)?,
+            false => self.client(request.verify)?,
+        };
         let attempts = async {
             match (exchange(&client, request).await, again) {
                 // the server may have closed this idle connection, and others in the pool too

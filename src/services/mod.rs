@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`config_view`] | looks up entities in the configuration |
+//! | [`connection_login`] | schemes that log in a whole connection, such as NTLM |
 //! | [`counters`] | counters for fixed windows, shared by all workers |
 //! | [`delivery`] | sends log records to other servers |
 //! | [`disk_cache`] | keeps what was fetched from other servers across restarts |
@@ -27,6 +28,7 @@
 //! | [`usage`] | when credentials and consumers were last used |
 
 pub mod config_view;
+pub mod connection_login;
 pub mod counters;
 pub mod delivery;
 pub mod disk_cache;

@@ -14,6 +14,7 @@ use crate::plugin::unusable::{PluginProblems, UNKNOWN, WITH_CONSUMER};
 use crate::plugin::{Descriptor, Phases, Services};
 use crate::plugins::{PLUGINS, plugin, shared_route};
 use crate::router::{self, RouterFlavor};
+use crate::snapshot::health_check_tls::{self, HealthCheckTls};
 use crate::snapshot::instance::BuiltPlugin;
 use crate::snapshot::latencies::PluginLatencies;
 use crate::snapshot::plan::{InstancesByScope, ScopedInstance};
@@ -43,6 +44,8 @@ pub struct SnapshotBuilder {
     plans: AHashMap<(Option<Uuid>, Option<Uuid>), Arc<PluginPlan>>,
     services: AHashMap<Uuid, Arc<ServiceEntry>>,
     tls: TlsConfigCache,
+    /// With the catalog that it was built for.
+    health_check_tls: (Arc<Catalog>, HealthCheckTls),
     certificates: certificates::CertificatesBuilder,
     router: router::RouterBuilder,
     routes: Vector<Option<Arc<RouteEntry>>>,
@@ -112,6 +115,7 @@ impl SnapshotBuilder {
             plans: AHashMap::new(),
             services: AHashMap::new(),
             tls: TlsConfigCache::default(),
+            health_check_tls: Default::default(),
             certificates: certificates::CertificatesBuilder::default(),
             router: router::RouterBuilder::new(flavor),
             routes: Vector::new(),
@@ -124,6 +128,19 @@ impl SnapshotBuilder {
     /// The certificates that the snapshot of this catalog will have.
     pub fn certificates(&mut self, catalog: &Arc<Catalog>) -> Arc<certificates::Certificates> {
         self.certificates.build(catalog)
+    }
+
+    /// The TLS options of the health checks in this catalog.
+    pub fn health_check_tls(&mut self, catalog: &Arc<Catalog>) -> &HealthCheckTls {
+        let last = &self.health_check_tls.0;
+        let mut entities = ["upstreams", "services", "certificates", "ca_certificates"].iter();
+        if !(entities.all(|entity| last.same_rows(catalog, entity)) && last.same_vaults(catalog)) {
+            let certificates = self.certificates(catalog);
+            self.health_check_tls.1 =
+                health_check_tls::build(catalog, &certificates, &self.defaults, &mut self.tls);
+        }
+        self.health_check_tls.0 = Arc::clone(catalog);
+        &self.health_check_tls.1
     }
 
     /// Builds the snapshot of a catalog. Rows that cannot be used are logged and ignored; plugins

@@ -10,6 +10,7 @@
 //! | [`certificates`] | certificates for clients, by server name |
 //! | [`effective`] | lists the plugins of a route, and what they mean for clients |
 //! | [`explain`] | explains which routes a request doesn't match |
+//! | [`health_check_tls`] | the TLS options of health checks |
 //! | [`instance`] | creates plugins, and replaces those that can't be used |
 //! | [`latencies`] | how long the plugins of a route take |
 //! | [`offline`] | snapshots without a node |
@@ -31,6 +32,7 @@ pub mod certificate_requests;
 pub mod certificates;
 pub mod effective;
 pub mod explain;
+pub mod health_check_tls;
 pub mod instance;
 pub mod latencies;
 pub mod offline;
@@ -66,7 +68,7 @@ pub use certificate_requests::CertificateRequests;
 pub use certificates::Certificates;
 pub use latencies::PluginLatencies;
 pub use plan::PluginPlan;
-pub use service::{ServiceDefaults, ServiceEntry, Timeouts, key_pair};
+pub use service::{ServiceDefaults, ServiceEntry, Timeouts};
 pub use target::{AddressPreview, AddressSelection, Destination, SelectedAddress};
 pub use upstream_tls::UpstreamTls;
 

@@ -194,29 +194,37 @@ fn upstream_tls(
     defaults: &ServiceDefaults,
     in_use: &mut TlsConfigCache,
 ) -> Arc<UpstreamTls> {
-    let mut authorities: Vec<_> = service
-        .ca_certificates
-        .iter()
-        .flatten()
-        .filter_map(|id| {
-            CertificateDer::from_pem_slice(
-                text(catalog, "ca_certificates", *id, "cert")?.as_bytes(),
-            )
-            .ok()
-        })
-        .collect();
-    if service.ca_certificates.is_none() {
-        authorities.clone_from(&defaults.authorities);
-    }
     let of_upstream = match destination {
         Destination::Upstream(balancer) => balancer.policy.client_certificate,
         Destination::Address(_) | Destination::Name(_) => None,
     };
-    let client = match service
-        .client_certificate
-        .map(|parent| parent.id)
-        .or(of_upstream)
-    {
+    let options = tls_options(Some(service), of_upstream, catalog, certificates, defaults);
+    in_use.get(options).unwrap_or_else(|error| {
+        tracing::error!(service = %service.id, %error, "invalid TLS configuration of a service; \
+            its requests will fail");
+        UpstreamTls::unusable()
+    })
+}
+
+/// The TLS options of requests and health checks: those of the service, or else the client
+/// certificate `of_upstream`, or else those of the node.
+pub(super) fn tls_options(
+    service: Option<&Service>,
+    of_upstream: Option<uuid::Uuid>,
+    catalog: &Catalog,
+    certificates: &Certificates,
+    defaults: &ServiceDefaults,
+) -> UpstreamTlsOptions {
+    let authorities = match service.and_then(|service| service.ca_certificates.as_ref()) {
+        Some(ids) => ids
+            .iter()
+            .filter_map(|id| text(catalog, "ca_certificates", *id, "cert"))
+            .filter_map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok())
+            .collect(),
+        None => defaults.authorities.clone(),
+    };
+    let of_service = service.and_then(|service| service.client_certificate);
+    let client = match of_service.map(|parent| parent.id).or(of_upstream) {
         Some(id) => certificates
             .pem(id)
             .and_then(|pair| key_pair(&pair.cert, &pair.key)),
@@ -225,20 +233,16 @@ fn upstream_tls(
             .as_ref()
             .and_then(|(cert, key)| key_pair(cert, key)),
     };
-    let options = UpstreamTlsOptions {
-        verify: service.tls_verify.unwrap_or(defaults.tls_verify),
+    UpstreamTlsOptions {
+        verify: service
+            .and_then(|service| service.tls_verify)
+            .unwrap_or(defaults.tls_verify),
         depth: service
-            .tls_verify_depth
-            .and_then(|n| usize::try_from(n).ok())
+            .and_then(|service| usize::try_from(service.tls_verify_depth?).ok())
             .unwrap_or(defaults.tls_verify_depth),
         authorities,
         client,
-    };
-    in_use.get(options).unwrap_or_else(|error| {
-        tracing::error!(service = %service.id, %error, "invalid TLS configuration of a service; \
-            its requests will fail");
-        UpstreamTls::unusable()
-    })
+    }
 }
 
 /// A timeout in milliseconds, or the default.
@@ -261,7 +265,7 @@ fn text(catalog: &Catalog, entity: &str, id: uuid::Uuid, field: &str) -> Option<
 }
 
 /// Parses a client certificate and its key.
-pub fn key_pair(
+fn key_pair(
     cert: &str,
     key: &str,
 ) -> Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {

@@ -137,6 +137,20 @@ impl AddressSelection {
         preview
     }
 
+    /// One of these addresses, which earlier requests have used, unless its target is gone or
+    /// unhealthy.
+    #[cold]
+    pub fn resume(&self, used: &[SocketAddr]) -> Option<SelectedAddress> {
+        used.iter().find_map(|&address| {
+            let peer = match &self.destination {
+                Destination::Address(_) => return None,
+                Destination::Upstream(balancer) => Some(balancer.peer_at(address)?),
+                Destination::Name(_) => None,
+            };
+            Some(SelectedAddress { address, peer })
+        })
+    }
+
     /// The address for the next attempt.
     pub async fn next(&mut self, x: &Exchange) -> Result<SelectedAddress, Reply> {
         match &self.destination {

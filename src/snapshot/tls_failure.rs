@@ -26,6 +26,13 @@ pub const SERVICE: TlsSettingNames = TlsSettingNames {
     server: "'protocol' and 'port' of the service",
 };
 
+pub const HEALTH_CHECK: TlsSettingNames = TlsSettingNames {
+    verify: "'healthchecks.active.https_verify_certificate'",
+    authorities: SERVICE.authorities,
+    client: "'client_certificate' of the service or the upstream",
+    server: "'healthchecks.active.type' and the target's port",
+};
+
 pub const REDIS: TlsSettingNames = TlsSettingNames {
     verify: "'ssl_verify' in the plugin's 'redis'",
     authorities: "'lua_ssl_trusted_certificate'",

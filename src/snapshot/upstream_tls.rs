@@ -29,6 +29,12 @@ pub struct UpstreamTls {
     config: Arc<ClientConfig>,
 }
 
+impl PartialEq for UpstreamTls {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+}
+
 /// The TLS options of a service.
 pub struct UpstreamTlsOptions {
     /// Whether to verify the upstream's certificate.

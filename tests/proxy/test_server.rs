@@ -98,7 +98,7 @@ impl RequestHandler for StandIn {
         state().set(exchange, self.seen.borrow().len() - 1);
     }
 
-    async fn respond(&self, exchange: &mut Exchange) {
+    async fn respond(&self, exchange: &mut Exchange, _: &ClientConnection) {
         let at = *state::<usize>().get(exchange).unwrap();
         exchange.response.status = 200;
         let path = exchange.request.raw_path().to_owned();

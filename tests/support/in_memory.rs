@@ -282,6 +282,7 @@ fn target_health() -> TargetHealth {
         transitions: Vec::new(),
         known_since: 0,
         last_check: None,
+        is_unreachable: false,
     };
     TargetHealth {
         host: "127.0.0.1".to_owned(),

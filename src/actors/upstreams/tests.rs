@@ -20,7 +20,6 @@ use crate::actors::upstream::Panic;
 use crate::balancer::{Balancer, HealthReport, NoPeer};
 use crate::catalog::{Catalog, Row};
 use crate::model::{Target, Upstream};
-use crate::snapshot::Certificates;
 use crate::snapshot::build::BalancersByName;
 
 fn id(number: u128) -> Uuid {
@@ -101,7 +100,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 fn reconcile(node: &Upstreams, rows: impl IntoIterator<Item = Arc<Row>>) -> BalancersByName {
-    node.reconcile(&Catalog::of(rows), &Certificates::default())
+    node.reconcile(&Catalog::of(rows), &Default::default())
 }
 
 fn states(balancer: &Balancer) -> Vec<TargetState> {

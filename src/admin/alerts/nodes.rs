@@ -53,6 +53,7 @@ pub fn targets(
         };
         let mut alert = Alert::new(AlertRule::Targets, AlertEntity::of(row), known);
         let unhealthy: BTreeSet<&String> = seen.iter().flat_map(|seen| &seen.unhealthy).collect();
+        let unreachable: BTreeSet<_> = seen.iter().flat_map(|seen| &seen.unreachable).collect();
         let targets = seen.iter().map(|seen| seen.targets).max().unwrap_or(0);
         let name = alert.entity.label();
         alert.message = if seen.len() == reports.len() && seen.iter().all(|s| !s.is_available) {
@@ -69,9 +70,14 @@ pub fn targets(
                 format!("{name} has no healthy targets")
             }
         } else {
+            let state = if unreachable == unhealthy {
+                "unreachable"
+            } else {
+                "unhealthy"
+            };
             match unhealthy.len() {
-                1 => format!("{name} has 1 unhealthy target"),
-                count => format!("{name} has {count} unhealthy targets"),
+                1 => format!("{name} has 1 {state} target"),
+                count => format!("{name} has {count} {state} targets"),
             }
         };
         let named: Vec<&str> = unhealthy
@@ -89,6 +95,9 @@ pub fn targets(
         });
         alert.extent =
             json!({"unhealthy": unhealthy.len(), "targets": targets, "addresses": named});
+        if !unreachable.is_empty() {
+            alert.extent["unreachable"] = unreachable.len().into();
+        }
         alerts.push(alert);
     }
     alerts
@@ -572,6 +581,7 @@ mod tests {
                 is_available,
                 targets: 2,
                 unhealthy: vec!["10.0.0.1:80".to_owned()],
+                unreachable: Vec::new(),
             }],
             ..NodeReport::default()
         }

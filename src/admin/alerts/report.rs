@@ -121,6 +121,9 @@ pub struct UnhealthyUpstream {
     pub targets: usize,
     /// Host and port of those that are unhealthy.
     pub unhealthy: Vec<String>,
+    /// Those among them that still get requests, although connections to them fail.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<String>,
 }
 
 impl NodeQuery for ReportQuery {
@@ -217,12 +220,18 @@ fn upstreams(context: &AdminContext) -> Vec<UnhealthyUpstream> {
             matches!(target.state, TargetState::Unhealthy | TargetState::DnsError)
         });
         let unhealthy = unhealthy.map(|target| format!("{}:{}", target.host, target.port));
+        let unreachable = targets.clone().filter(|target| {
+            let mut addresses = target.addresses.iter();
+            addresses.any(|address| address.is_unreachable && address.state.is_available())
+        });
+        let unreachable = unreachable.map(|target| format!("{}:{}", target.host, target.port));
         let is_drained = !health.hosts.is_empty() && targets.clone().next().is_none();
         let report = UnhealthyUpstream {
             id: row.id,
             is_available: health.healthy && !is_drained,
             targets: targets.clone().count(),
-            unhealthy: unhealthy.collect(),
+            unhealthy: unhealthy.chain(unreachable.clone()).collect(),
+            unreachable: unreachable.collect(),
         };
         if !report.unhealthy.is_empty() || is_drained && has_service(row, &catalog) {
             reports.push(report);

@@ -23,6 +23,7 @@ use crate::kit::form::{self, MAX_BODY};
 use crate::kit::media_type::MediaType;
 use crate::plugin::exchange::ResponseSource;
 use crate::plugin::{Env, Exchange, PhaseResult, Reply, RequestState};
+use crate::services::connection_login::ConnectionLogin;
 use crate::services::counters::Moment;
 
 /// Headers that belong to a connection, a request or the cache itself. They are not stored.
@@ -389,6 +390,10 @@ impl ResponseCaching {
             || response.tunnel.is_some()
             || x.source != ResponseSource::Upstream
         {
+            return None;
+        }
+        // nothing in the request says which user the response is for
+        if x.find_shared::<ConnectionLogin>().is_some() {
             return None;
         }
         // partial responses and results of conditions are only valid for this request

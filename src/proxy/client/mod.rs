@@ -7,14 +7,17 @@
 //! | [`body`] | the body of a response |
 //! | [`connection_limit`] | limits the number of connections |
 //! | [`pool`] | idle connections |
+//! | [`private`] | connections that belong to one client |
 
 pub mod body;
 pub mod connection;
 pub mod connection_limit;
 pub mod pool;
+pub mod private;
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -60,7 +63,7 @@ pub struct TlsOrigin {
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UpstreamError {
-    #[error("connect: {0}")]
+    #[error("connect: {}", without_code(.0))]
     Connect(std::io::Error),
     #[error("connect: timed out")]
     ConnectTimeout,
@@ -86,6 +89,14 @@ pub enum UpstreamError {
     /// The client's request body failed.
     #[error("request body: {0}")]
     RequestBody(BodyError),
+}
+
+/// The description of an error, without the system's number for it.
+fn without_code(error: &std::io::Error) -> String {
+    match error.raw_os_error() {
+        Some(code) => nix::errno::Errno::from_raw(code).desc().to_owned(),
+        None => error.to_string(),
+    }
 }
 
 /// A failed attempt, with the information needed to decide about a retry.
@@ -120,10 +131,15 @@ pub struct PoolLimits {
     pub idle_timeout: Option<Duration>,
 }
 
+/// Maximum number of idle connections in a private pool. Only HTTP/2 clients need several.
+const PRIVATE_POOL_SIZE: usize = 8;
+
 /// The client of one worker.
 pub struct UpstreamClient {
     pool: ConnectionPool,
     connection_limit: ConnectionLimit,
+    /// See [`Self::with_private_pool`].
+    private: RefCell<Vec<Weak<Self>>>,
 }
 
 impl UpstreamClient {
@@ -131,12 +147,36 @@ impl UpstreamClient {
         Rc::new(Self {
             pool: ConnectionPool::new(limits, connection_limit.clone()),
             connection_limit,
+            private: RefCell::default(),
         })
+    }
+
+    /// A client that shares no connections with this one. It keeps them even if keep-alive is
+    /// disabled, as a login takes several requests.
+    fn with_private_pool(&self) -> Rc<Self> {
+        let limits = PoolLimits {
+            size: PRIVATE_POOL_SIZE,
+            max_requests: 0,
+            idle_timeout: self.pool.idle_timeout(),
+        };
+        let client = Self::new(limits, self.connection_limit.clone());
+        self.private.borrow_mut().push(Rc::downgrade(&client));
+        client
+    }
+
+    /// The addresses to which there are idle connections.
+    pub fn idle_addresses(&self) -> Vec<SocketAddr> {
+        self.pool.addresses()
     }
 
     /// Closes connections that were idle for too long. Called every few seconds.
     pub fn sweep(&self) {
         self.pool.sweep(Instant::now());
+        let mut private = self.private.borrow_mut();
+        private.retain(|client| client.strong_count() > 0);
+        for client in private.iter().filter_map(Weak::upgrade) {
+            client.sweep();
+        }
     }
 
     /// Stops keeping idle connections. Called when the worker is shutting down.

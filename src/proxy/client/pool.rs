@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 
@@ -51,6 +51,19 @@ impl ConnectionPool {
             retired: Cell::new(false),
             idle: RefCell::default(),
         }
+    }
+
+    pub fn idle_timeout(&self) -> Option<Duration> {
+        self.limits.idle_timeout
+    }
+
+    /// The addresses to which there are idle connections.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let idle = self.idle.borrow();
+        let used = idle
+            .iter()
+            .filter(|(_, connections)| !connections.is_empty());
+        used.map(|(key, _)| key.address).collect()
     }
 
     /// An idle connection that is still open. For requests that must not be sent twice (`once`),

@@ -1,6 +1,7 @@
 //! Sends requests to upstreams: selects targets and retries.
 
 use std::net::Ipv6Addr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::balancer::HealthReport;
@@ -10,11 +11,20 @@ use crate::http::{Body, BodyError, Framing, Method, Need, percent};
 use crate::plugin::exchange::Attempt;
 use crate::plugin::{Exchange, Reply};
 use crate::proxy::client::{
-    FailedAttempt, Origin, ProxyHop, SendOptions, TlsOrigin, UpstreamError,
+    FailedAttempt, Origin, ProxyHop, SendOptions, TlsOrigin, UpstreamClient, UpstreamError,
 };
 use crate::proxy::engine::request_headers::{self, ForwardOptions, write_head};
 use crate::proxy::engine::{ErrorReply, ProxyEngine};
+use crate::proxy::handler::ClientConnection;
 use crate::snapshot::{SelectedAddress, ServiceEntry, Snapshot, Timeouts, UpstreamTls};
+
+/// What is the same for all attempts of a request.
+#[derive(Clone, Copy)]
+struct AttemptOptions<'a> {
+    client: &'a Rc<UpstreamClient>,
+    upgrade: Option<&'a [u8]>,
+    framing: Framing,
+}
 
 impl ProxyEngine {
     /// Sends the request to an upstream and reads the response's headers. Retries with other
@@ -24,6 +34,7 @@ impl ProxyEngine {
         x: &mut Exchange,
         snapshot: &Snapshot,
         service: &ServiceEntry,
+        connection: &ClientConnection,
         buffers: bool,
     ) -> Result<(), ErrorReply> {
         // plugins may have taken some time
@@ -52,13 +63,30 @@ impl ProxyEngine {
         let retries = options.and_then(|options| options.retries);
         let mut left = retries.unwrap_or(service.retries);
         let mut selection = snapshot.select_address(x, service);
+        let private = connection.private_pools.client(x, &self.client);
+        let common = AttemptOptions {
+            client: private.as_ref().unwrap_or(&self.client),
+            upgrade: upgrade.as_deref(),
+            framing,
+        };
         loop {
             let requested = if x.attempts.is_empty() {
                 begun
             } else {
                 clock::now()
             };
-            let selected = match selection.next(x).await {
+            let resumed = match &private {
+                // other targets don't know the login
+                Some(private) if x.attempts.is_empty() => {
+                    selection.resume(&private.idle_addresses())
+                }
+                _ => None,
+            };
+            let next = match resumed {
+                Some(selected) => Ok(selected),
+                None => selection.next(x).await,
+            };
+            let selected = match next {
                 Ok(selected) => selected,
                 Err(reply) if x.attempts.is_empty() => return Err(reply.into()),
                 Err(_) => return Err(ErrorReply::proxy(Reply::status(503))),
@@ -72,10 +100,7 @@ impl ProxyEngine {
                 status: None,
                 error: None,
             });
-            let failed = match self
-                .attempt(x, service, &selected, upgrade.as_deref(), framing, body)
-                .await
-            {
+            let failed = match self.attempt(x, service, &selected, &common, body).await {
                 Ok(()) => {
                     x.timing.upstream_headers = Some(clock::now());
                     let status = x.response.status;
@@ -152,10 +177,14 @@ impl ProxyEngine {
         x: &mut Exchange,
         service: &ServiceEntry,
         selected: &SelectedAddress,
-        upgrade: Option<&[u8]>,
-        framing: Framing,
+        common: &AttemptOptions<'_>,
         mut body: Body,
     ) -> Result<(), FailedAttempt> {
+        let AttemptOptions {
+            client,
+            upgrade,
+            framing,
+        } = *common;
         let tls = match self.tls(x, service) {
             None => None,
             Some(tls) => Some(TlsOrigin {
@@ -175,7 +204,7 @@ impl ProxyEngine {
             once: matches!(x.request.method, Method::Post | Method::Patch),
         };
         loop {
-            let mut lease = match self.client.acquire(&options).await {
+            let mut lease = match client.acquire(&options).await {
                 Ok(lease) => lease,
                 Err(failure) => {
                     return Err(FailedAttempt {

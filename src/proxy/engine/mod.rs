@@ -200,6 +200,7 @@ impl ProxyEngine {
         &self,
         x: &mut Exchange,
         snapshot: &Snapshot,
+        connection: &ClientConnection,
         origin: &mut ResponseOrigin,
     ) -> Result<(), ErrorReply> {
         x.path.clear();
@@ -268,7 +269,8 @@ impl ProxyEngine {
             return Err(ambiguous_path());
         }
         *origin = ResponseOrigin::GatewayAfterAttempt;
-        self.proxy(x, snapshot, service, entry.buffers).await?;
+        self.proxy(x, snapshot, service, connection, entry.buffers)
+            .await?;
         *origin = ResponseOrigin::Upstream;
         let options = x.upstream.options.as_ref();
         if entry.plan.buffers_responses || options.is_some_and(|set| set.buffers_response) {
@@ -406,13 +408,13 @@ impl RequestHandler for ProxyEngine {
         );
     }
 
-    async fn respond(&self, x: &mut Exchange) {
+    async fn respond(&self, x: &mut Exchange, connection: &ClientConnection) {
         let config = Arc::clone(&x.configuration);
         let Some(snapshot) = config.as_any().downcast_ref::<Snapshot>() else {
             return;
         };
         let mut origin = ResponseOrigin::Gateway;
-        match self.run_phases(x, snapshot, &mut origin).await {
+        match self.run_phases(x, snapshot, connection, &mut origin).await {
             Ok(()) => {}
             Err(failed) if failed.reply.body == ReplyBody::InPlace => {
                 origin = ResponseOrigin::Cache;

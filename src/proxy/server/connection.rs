@@ -68,7 +68,7 @@ pub async fn serve<H: RequestHandler>(
         tls: None,
     };
     let Some(listener) = &port.tls else {
-        let connection = Rc::new(ClientConnection { client, proxied });
+        let connection = ClientConnection::new(client, proxied);
         let spoken = http1::serve(
             &worker,
             Stream::Tcp(tcp),
@@ -86,7 +86,7 @@ pub async fn serve<H: RequestHandler>(
     match tokio::time::timeout(limit, tcp.peek(&mut first)).await {
         Ok(Ok(1)) if first[0] == HANDSHAKE => {}
         Ok(Ok(1)) => {
-            let connection = Rc::new(ClientConnection { client, proxied });
+            let connection = ClientConnection::new(client, proxied);
             return http1::reject(&worker, Stream::Tcp(tcp), PLAIN_TO_TLS, connection, monitor)
                 .await;
         }
@@ -115,7 +115,7 @@ pub async fn serve<H: RequestHandler>(
     client.tls = Some(Arc::new(tls::facts(session)));
     let h2 = session.alpn_protocol() == Some(b"h2");
     let stream = Stream::Tls(Box::new(TlsStream::Server(stream)));
-    let connection = Rc::new(ClientConnection { client, proxied });
+    let connection = ClientConnection::new(client, proxied);
     if h2 {
         http2::serve(&worker, stream, BytesMut::new(), connection, monitor).await;
     } else {

@@ -221,7 +221,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
     }
 
     async fn respond(&self, exchange: &mut Exchange) -> ExchangeEnd {
-        let mut respond = pin!(self.worker.handler.respond(exchange));
+        let mut respond = pin!(self.worker.handler.respond(exchange, &self.connection));
         poll_fn(|cx| {
             if respond.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(ExchangeEnd::Complete);

@@ -230,7 +230,7 @@ async fn exchange<H: RequestHandler>(
     );
     handler.begin(&mut x, &connection);
     let reset = {
-        let mut answered = pin!(handler.respond(&mut x));
+        let mut answered = pin!(handler.respond(&mut x, &connection));
         poll_fn(|cx| {
             if answered.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(false);

@@ -1,0 +1,154 @@
+//! Health checks reach targets as requests do, and targets that are down are reported.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use crate::support::{Folder, Node, Upstream, certificates, free_ports, troop, wait_for};
+
+fn add_pool(node: &Node, mut upstream: Value, targets: &[SocketAddr]) {
+    upstream["name"] = "pool".into();
+    node.admin.add("/upstreams", upstream);
+    for target in targets {
+        node.admin
+            .add("/upstreams/pool/targets", json!({"target": target}));
+    }
+}
+
+fn health(node: &Node) -> Value {
+    node.admin.get("/upstreams/pool/health").expect(200)["data"][0]["health"].take()
+}
+
+/// A server for `orders_api` with a private authority, which requires a client certificate.
+struct PrivateServer {
+    address: SocketAddr,
+    /// The authority, and a certificate with its key.
+    files: [String; 3],
+    _running: (Node, tempfile::TempDir),
+}
+
+impl PrivateServer {
+    fn start() -> Self {
+        let (folder, [address]) = (tempfile::tempdir().expect("a folder"), free_ports());
+        let files = certificates::create(folder.path(), "orders_api");
+        let files = files.map(|path| path.display().to_string());
+        let node = Node::start(&[
+            ("admin_listen", &format!("ADMIN, {address} ssl")),
+            ("admin_allowed_hosts", "orders_api"),
+            ("nginx_admin_ssl_verify_client", "on"),
+            ("nginx_admin_ssl_client_certificate", &files[0]),
+            ("admin_ssl_cert", &files[1]),
+            ("admin_ssl_cert_key", &files[2]),
+        ]);
+        Self {
+            address,
+            files,
+            _running: (node, folder),
+        }
+    }
+
+    fn check_from(&self, node: &Node) {
+        let active = json!({"type": "https", "http_path": "/status", "timeout": 10,
+            "healthy": {"interval": 0.1, "successes": 1},
+            "unhealthy": {"interval": 0.1, "tcp_failures": 1}});
+        let upstream = json!({"host_header": "orders_api:8443",
+            "healthchecks": {"active": active}});
+        add_pool(node, upstream, &[self.address]);
+    }
+}
+
+#[test]
+fn checks_use_the_certificates_of_the_node() {
+    let server = PrivateServer::start();
+    let node = Node::start(&[
+        ("lua_ssl_trusted_certificate", &server.files[0]),
+        ("client_ssl", "on"),
+        ("client_ssl_cert", &server.files[1]),
+        ("client_ssl_cert_key", &server.files[2]),
+    ]);
+    server.check_from(&node);
+    wait_for("a check succeeds", || {
+        let upstream = node.admin.get("/upstreams/pool?health=1").expect(200);
+        upstream["health"]["targets"][0]["nodes"][0]["check"] == "200"
+    });
+}
+
+#[test]
+fn checks_say_why_they_fail_until_the_service_has_the_certificates() {
+    let (server, node) = (PrivateServer::start(), Node::start(&[]));
+    server.check_from(&node);
+    wait_for("the warning has the reason", || {
+        node.log().contains("not signed by a trusted authority")
+    });
+    assert_eq!(health(&node), "UNHEALTHY");
+    let files = server.files.each_ref();
+    let [ca, cert, key] = files.map(|path| std::fs::read_to_string(path).expect("a file"));
+    let ca = node.admin.add("/ca_certificates", json!({"cert": ca}));
+    let own = node
+        .admin
+        .add("/certificates", json!({"cert": cert, "key": key}));
+    let service = json!({"url": "https://pool", "ca_certificates": [ca["id"]],
+        "client_certificate": {"id": own["id"]}});
+    node.admin.add("/services", service);
+    wait_for("the target recovers", || health(&node) == "HEALTHY");
+}
+
+#[test]
+fn a_configured_host_header_is_the_only_one() {
+    let (target, node) = (Upstream::start(""), Node::start(&[]));
+    let active = json!({"headers": {"Host": ["a.test"]}, "healthy": {"interval": 0.1}});
+    add_pool(
+        &node,
+        json!({"healthchecks": {"active": active}}),
+        &[target.address],
+    );
+    wait_for("the target is checked", || target.count() > 0);
+    assert_eq!(target.requests()[0].header_values("Host"), ["a.test"]);
+}
+
+fn has_alert(node: &Node) -> bool {
+    let alerts = node.admin.get("/alerts").text();
+    alerts.contains("pool has 1 unreachable target")
+}
+
+#[test]
+fn refused_checks_raise_an_alert_whatever_the_thresholds_are() {
+    let (node, [down]) = (Node::start(&[]), free_ports());
+    let active = json!({"healthy": {"interval": 0.1}, "unhealthy": {"http_failures": 3}});
+    add_pool(&node, json!({"healthchecks": {"active": active}}), &[down]);
+    wait_for("the alert opens", || has_alert(&node));
+    assert_eq!(health(&node), "HEALTHY");
+    let _target = Upstream::start_at(down);
+    wait_for("the alert ends", || !has_alert(&node));
+}
+
+#[test]
+fn refused_requests_raise_an_alert_although_their_retries_succeed() {
+    let (up, [down]) = (Upstream::start("hello"), free_ports());
+    let node = Node::with_route_to(&up, &[]);
+    add_pool(&node, json!({}), &[up.address, down]);
+    let service = json!({"host": "pool", "retries": 1});
+    node.admin.patch("/services/s", service).expect(200);
+    for _ in 0..10 {
+        assert_eq!(node.proxy.get("/").text(), "hello");
+    }
+    wait_for("the alert opens", || has_alert(&node));
+}
+
+#[test]
+fn lint_finds_checks_that_ignore_refused_connections() {
+    let folder = Folder::create();
+    for (interval, tcp_failures, is_found) in [(5, 0, true), (5, 2, false), (0, 0, false)] {
+        let active = json!({"healthy": {"interval": interval},
+            "unhealthy": {"tcp_failures": tcp_failures}});
+        let document = json!({"_format_version": "3.0",
+            "upstreams": [{"name": "pool", "healthchecks": {"active": active}}]});
+        let file = folder.write("kong.json", document.to_string());
+        let lint = troop(&["config", "lint", &file], &[]);
+        assert_eq!(
+            lint.stdout.contains("[no-tcp-failures]"),
+            is_found,
+            "{lint:?}"
+        );
+    }
+}
