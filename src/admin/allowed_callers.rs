@@ -5,7 +5,7 @@
 //! (DNS rebinding) has the same origin, and can be recognized by `Host`. Other clients do not send
 //! a foreign origin or host.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use actix_web::http::Method;
@@ -30,15 +30,24 @@ pub struct AllowedCallers {
     pub hosts: Vec<String>,
     /// Whether to check `Host` on all listeners, instead of only on loopback addresses.
     pub hosts_everywhere: bool,
+    /// Where other machines can reach the Admin API without a client certificate.
+    pub public_addresses: Vec<SocketAddr>,
 }
 
 impl AllowedCallers {
     pub fn of(settings: &Settings) -> Self {
-        let api = Some(settings.admin_gui_api_url.as_str()).filter(|url| !url.is_empty());
-        let api = api
-            .map(|url| url.split_once("://").map_or(url, |(_, rest)| rest))
-            .map(|rest| authority(rest).to_owned());
-        let hosts = settings.admin_allowed_hosts.iter().chain(&api);
+        let urls = settings
+            .admin_gui_url
+            .iter()
+            .chain([&settings.admin_gui_api_url]);
+        let of_urls = urls
+            .filter(|url| !url.is_empty())
+            .map(|url| authority(url.split_once("://").map_or(url.as_str(), |(_, rest)| rest)));
+        let hosts = settings
+            .admin_allowed_hosts
+            .iter()
+            .map(String::as_str)
+            .chain(of_urls);
         let callers = Self {
             console: settings
                 .admin_gui_url
@@ -51,6 +60,7 @@ impl AllowedCallers {
                 .map(|name| split_port(name).0.to_ascii_lowercase())
                 .collect(),
             hosts_everywhere: !settings.admin_allowed_hosts.is_empty(),
+            public_addresses: settings.public_admin_addresses(),
         };
         callers.add_proxy_ports(settings);
         callers
@@ -109,7 +119,22 @@ impl AllowedCallers {
         if of_another_page && !headers.contains_key(header::ORIGIN) && !follows_a_link {
             return Err("cross-site requests are not allowed".to_owned());
         }
-        match host {
+        self.check_host(headers, loopback)
+    }
+
+    /// Whether a client that reaches this address of the machine also reaches the Admin API.
+    pub fn is_public_at(&self, called: IpAddr) -> bool {
+        let called = called.to_canonical();
+        let mut ips = self.public_addresses.iter().map(SocketAddr::ip);
+        ips.any(|ip| ip == called || ip.is_unspecified() && ip.is_ipv4() == called.is_ipv4())
+    }
+
+    /// The part of [`Self::check`] that is about `Host`.
+    pub fn check_host(&self, headers: &HeaderMap, loopback: bool) -> Result<(), String> {
+        match headers
+            .get(header::HOST)
+            .map(|host| host.to_str().unwrap_or("?"))
+        {
             Some(host) if (loopback || self.hosts_everywhere) && !self.admits_host(host) => {
                 Err(format!(
                     "host '{host}' is not allowed; use an IP address or localhost, or add the name \
@@ -202,6 +227,7 @@ mod tests {
             proxy_ports: Arc::new(ArcSwap::from_pointee(vec![443, 8000])),
             hosts: vec!["gateway.test".to_owned()],
             hosts_everywhere: false,
+            public_addresses: Vec::new(),
         }
     }
 

@@ -97,9 +97,7 @@ async fn handle(
     let found = service
         .table
         .find(workspaces::without_prefix(request.path()));
-    // the control socket has no address
-    let loopback = connection(&request)
-        .is_none_or(|connection| connection.listener.ip().to_canonical().is_loopback());
+    let loopback = is_on_loopback(&request);
     let rejected = service
         .context
         .options
@@ -187,7 +185,7 @@ async fn authenticate(
     }
     let token = request.headers().get(access.options.header.as_str());
     let token = token.and_then(|token| token.to_str().ok());
-    let client = TokenOrigin::Client(request.peer_addr().map(|client| client.ip()));
+    let client = token_origin(request, service);
     // set by the console
     let session = request.extensions().get::<TokenOrigin>().copied();
     let counters = &context.services.counters;
@@ -391,6 +389,30 @@ async fn api_response(
 
 fn connection(request: &HttpRequest) -> Option<&Rc<AdminConnection>> {
     request.conn_data()
+}
+
+/// Whether the request has arrived on a listener with a loopback address, or the control socket.
+pub fn is_on_loopback(request: &HttpRequest) -> bool {
+    connection(request)
+        .is_none_or(|connection| connection.listener.ip().to_canonical().is_loopback())
+}
+
+/// Whether the client could send the same request to a public listener of the Admin API. That is
+/// unknown for clients of a proxy.
+pub fn reaches_admin_api(request: &HttpRequest, service: &AdminService) -> bool {
+    let callers = &service.context.options.callers;
+    !is_forwarded(request)
+        && connection(request).is_some_and(|connection| callers.is_public_at(connection.local.ip()))
+}
+
+/// Who has sent the token in a request.
+pub fn token_origin(request: &HttpRequest, service: &AdminService) -> TokenOrigin {
+    let ip = request.peer_addr().map(|client| client.ip());
+    let callers = &service.context.options.callers;
+    match callers.check(request.method(), request.headers(), true) {
+        Ok(()) => TokenOrigin::Client(ip),
+        Err(_) => TokenOrigin::UnknownSite(ip),
+    }
 }
 
 /// Whether a client on this machine has sent the request.

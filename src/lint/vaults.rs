@@ -1,10 +1,11 @@
 //! References to vaults that can't be resolved on any node, or are used as they are written.
 
+use schema::references::{is_credential, needs_resolving};
 use schema::{FieldKind, Object, Value};
 
 use super::{FindingLevel, Linter};
 use crate::catalog::Row;
-use crate::catalog::vault::{VaultError, Vaults, is_reference};
+use crate::catalog::vault::{VaultError, Vaults};
 use crate::entities::ENTITIES;
 use crate::plugins::plugin;
 
@@ -57,20 +58,14 @@ impl Linter<'_> {
     }
 
     fn literal_reference(&mut self, row: &Row, path: &str) {
-        let mut parents = row.schema.record.foreign_keys();
-        let is_credential =
-            row.schema.name != "plugins" && parents.any(|(_, parent)| parent == "consumers");
-        let (level, reason) = match is_credential {
-            true => (
-                FindingLevel::Error,
-                "the reference itself is the credential, so everybody who knows it can sign in",
-            ),
+        let (level, reason) = match is_credential(row.schema) {
+            true => (FindingLevel::Error, "nobody can sign in with the secret"),
             false => (
                 FindingLevel::Warning,
                 "the reference itself is used instead of the secret",
             ),
         };
-        let problem = format!("refers to a vault in {path}, which doesn't support references");
+        let problem = format!("refers to a vault in {path}, where the reference isn't resolved");
         let fix = "write the value itself; with config sync, use ${{ env \"DECK_NAME\" }}";
         self.add((level, "literal-reference"), row, [&problem, reason, fix]);
     }
@@ -87,7 +82,7 @@ fn references(body: &Object) -> Vec<String> {
 
 fn add_references(path: &str, value: &Value, found: &mut Vec<String>) {
     match value {
-        Value::String(text) if is_reference(text) => found.push(path.to_owned()),
+        Value::String(text) if needs_resolving(text) => found.push(path.to_owned()),
         Value::Array(items) => {
             for (number, item) in (1..).zip(items) {
                 add_references(&format!("{path}.{number}"), item, found);

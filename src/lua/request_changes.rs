@@ -14,7 +14,7 @@ use crate::kit::transform::arguments::{Arguments, apply_to_multipart};
 use crate::kit::transform::headers;
 use crate::kit::transform::json::{self, FalseField, JsonPath};
 use crate::kit::transform::{
-    ChangeLists, FieldChange, FieldValue, JsonType, header_and_value, split_pair,
+    ChangeLists, FieldChange, FieldValue, JsonType, check_literal, header_and_value, split_pair,
 };
 use crate::plugin::{AccessPreview, Env, Exchange, PhaseResult, Reply};
 
@@ -332,6 +332,7 @@ const PATH: &AsciiSet = &CONTROLS
 /// Validates the elements of a list as `name:value` with a valid template.
 pub fn name_and_template(field: Field) -> Field {
     field.check("template", |entry| {
+        check_literal(entry)?;
         let (name, value) = split_pair(entry.as_str().unwrap_or_default());
         if value.is_empty() {
             return Err(format!("key '{name}' has no value"));
@@ -349,6 +350,7 @@ pub fn header_and_template(field: Field) -> Field {
 
 /// Validates a template for the path of requests. An empty one has no effect.
 pub fn check_path(uri: &Value) -> Result<(), String> {
+    check_literal(uri)?;
     let uri = uri.as_str().unwrap_or_default();
     check_template(uri)?;
     match uri.is_empty() || Template::filled(uri, "/").starts_with('/') {

@@ -106,7 +106,7 @@ mod tests {
             (
                 "rate-limiting",
                 json!({"minute": 600, "limit_by": "ip"}),
-                "600/min per ip",
+                "600/min per IP",
             ),
             (
                 "rate-limiting-advanced",

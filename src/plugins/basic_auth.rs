@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use schema::references::contains_reference;
 use schema::types::{ForeignKey, Id, Tags};
 use schema::{Entity, EntitySchema, EntityType, Object, Record, Value, Violations};
 use serde::Deserialize;
@@ -227,7 +228,9 @@ impl BasicAuth {
             return PasswordCheck::Unknown;
         };
         let hash = password_hash(&password, &credential.consumer.id.to_string());
-        if !bool::from(hash.as_bytes().ct_eq(credential.password.as_bytes())) {
+        if contains_reference(&password)
+            || !bool::from(hash.as_bytes().ct_eq(credential.password.as_bytes()))
+        {
             return PasswordCheck::Wrong;
         }
         self.verified.put(header, &credential);

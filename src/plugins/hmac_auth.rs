@@ -57,6 +57,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::{digest, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use schema::references::contains_reference;
 use schema::types::{ForeignKey, Id, Tags};
 use schema::{Entity, EntitySchema, EntityType, Record, Violations};
 use serde::Deserialize;
@@ -229,6 +230,7 @@ impl HmacAuth {
         let credential = x
             .configuration
             .find::<HmacAuthCredential>("username", &signature.username)
+            .filter(|credential| !contains_reference(&credential.secret))
             .ok_or_else(|| self.unauthorized(NOT_VERIFIED))?;
         let key = hmac::Key::new(algorithm, credential.secret.as_bytes());
         if hmac::verify(

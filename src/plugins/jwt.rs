@@ -54,6 +54,7 @@ use aws_lc_rs::signature::ParsedPublicKey;
 use lru::LruCache;
 use parking_lot::Mutex;
 use schema::check::Condition;
+use schema::references::contains_reference;
 use schema::types::{ForeignKey, Id, Set, Tags};
 use schema::{Check, Entity, EntitySchema, EntityType, Map, Record, Rule, Value, Violations, json};
 use serde::Deserialize;
@@ -394,6 +395,9 @@ impl Jwt {
                 .public_key(token.algorithm, credential)
                 .ok_or_else(|| self.unauthorized("Invalid key/secret"))?;
             return Ok(token.is_signed_by(&key));
+        }
+        if contains_reference(&credential.secret) {
+            return Ok(false);
         }
         if !self.config.secret_is_base64 {
             return Ok(token.is_signed_with(credential.secret.as_bytes()));

@@ -214,7 +214,7 @@ impl Plugin for RateLimiting {
         Some(format!(
             "{} per {}",
             limits.join(", "),
-            by.unwrap_or("consumer")
+            by.unwrap_or("consumer").replace("ip", "IP")
         ))
     }
 

@@ -148,9 +148,10 @@ settings! {
     admin_allowed_hosts: Vec<String> = "";
     /// URLs of another GUI that you use for the Admin API, such as Kong Manager. Browsers can only
     /// call the Admin API from these and from pages on this machine, except pages that the gateway
-    /// itself serves.
+    /// itself serves. Their host names are allowed like `admin_allowed_hosts`.
     admin_gui_url: Vec<String> = "";
-    /// Addresses and ports of the console, or `off`. Without users, it only works on this machine.
+    /// Addresses and ports of the console, or `off`. Without users, it only works on this machine,
+    /// and for clients that can also reach `admin_listen`.
     /// Flags are the same as for `admin_listen`. By default, there is no console if `admin_listen`
     /// is `off` or always requires a client certificate, or if the ports are in use.
     admin_gui_listen: Listeners = "127.0.0.1:8002, 127.0.0.1:8445 ssl";

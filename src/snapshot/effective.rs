@@ -327,7 +327,7 @@ impl EffectivePlugins {
             && let Some((limits, "consumer" | "credential")) = text.rsplit_once(" per ")
             && !self.may_identify()
         {
-            return Some(format!("{limits} per ip"));
+            return Some(format!("{limits} per IP"));
         }
         Some(text)
     }

@@ -154,6 +154,7 @@ fn instance(
     let mut config = row.config.clone();
     descriptor.adjust(&mut config);
     if let Value::Object(table) = &mut config {
+        schema::references::check_secrets((descriptor.config)(), table)?;
         let mut missing = Violations::default();
         let vaults = Vaults::of(catalog, &process_variable);
         for (field, value) in &*table {

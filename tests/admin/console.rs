@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Node, Response, free_ports};
+use crate::support::{Client, Node, Response, curl, free_ports};
 
 /// A gateway with a console.
 fn node(settings: &[(&str, &str)]) -> (Node, Client) {
@@ -72,6 +72,29 @@ fn without_users_only_this_machine_can_use_the_console() {
         for path in ["/api/services", "/session"] {
             let response = console.send("GET", path, &[(name, value)], "");
             assert_eq!(response.status, 403, "{name} {path}");
+        }
+    }
+}
+
+#[test]
+fn without_users_the_console_is_as_open_as_the_admin_api() {
+    let [admin] = free_ports();
+    let public = format!("ADMIN, 0.0.0.0:{}", admin.port());
+    for (listen, is_open) in [("ADMIN", false), (public.as_str(), true)] {
+        let (_node, console) = node(&[("admin_listen", listen)]);
+        assert_eq!(console.get("/session").expect(200)["unprotected"], is_open);
+        let url = format!("http://{console}/api/services");
+        // this address counts as another machine
+        let admits =
+            |header: &str| curl(&["-f", "--interface", "127.0.0.9", "-H", header, &url]).success;
+        assert_eq!(admits("Host: localhost:8002"), is_open);
+        for header in [
+            "Host: evil.test",
+            "Origin: http://evil.test",
+            "Sec-Fetch-Site: cross-site",
+            "X-Forwarded-For: 192.0.2.1",
+        ] {
+            assert!(!admits(header), "{header}");
         }
     }
 }

@@ -322,7 +322,7 @@ fn the_plugins_of_a_route_are_listed_with_their_meaning() {
         fallback["access"],
         json!({"public": true, "summary": "public"})
     );
-    assert_eq!(fallback["rate_limit"], "1,000/min per ip");
+    assert_eq!(fallback["rate_limit"], "1,000/min per IP");
     assert_eq!(node.admin.get("/routes/none/effective").status, 404);
 }
 
@@ -571,7 +571,8 @@ fn explained_headers_are_those_that_the_service_gets() {
 
 #[test]
 fn transformers_with_templates_or_secrets_are_not_explained() {
-    let node = Node::start(&[]);
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::start_in(folder.path().join("node"), &[], &[("HEADER", "X-B:secret")]);
     node.admin.add(
         "/services",
         json!({"name": "s", "url": "http://127.0.0.1:9"}),
@@ -580,7 +581,7 @@ fn transformers_with_templates_or_secrets_are_not_explained() {
         .add("/services/s/routes", json!({"paths": ["/"]}));
     let template = json!({"add": {"headers": ["X-A:$(headers.host)"]}});
     node.add_plugin("request-transformer", template);
-    let secret = json!({"add": {"headers": ["X-B:{vault://env/path}"]}});
+    let secret = json!({"add": {"headers": ["{vault://env/header}"]}});
     node.add_plugin("request-transformer-advanced", secret);
     let explained = node.admin.post("/explain", json!({"url": "/"})).expect(200);
     let both = json!(["request-transformer", "request-transformer-advanced"]);

@@ -20,6 +20,7 @@ mod entity_permissions;
 mod events;
 mod explain;
 mod forms;
+mod guessing;
 mod hidden_changes;
 mod limit_preview;
 mod moves;

@@ -145,6 +145,7 @@ start_node "${environment[@]}"
 until_true "the service responds" command curl -sf http://mcp-server-langgraph:8000/health
 contains "the welcome" "200 OK" "$(curl -i http://localhost:8001/)"
 contains "the GUI" "<title>" "$(curl --compressed http://localhost:8002)"
+contains "the GUI from outside the container" '"unprotected":true' "$(curl --interface 127.0.0.9 http://localhost:8002/session)"
 
 ## Add MCP Server as a service
 curl -X POST http://localhost:8001/services \
@@ -364,9 +365,9 @@ curl -X POST http://localhost:8001/plugins \
 message > /dev/null
 ## Scrape metrics
 metric() { curl http://localhost:8001/metrics | grep -E "$1"; }
-until_true "requests are counted" metric '^kong_http_requests_total\{.*code="200"'
-until_true "latency" metric '^kong_latency_ms_bucket\{.*type="request"'
-until_true "bandwidth" metric '^kong_bandwidth_bytes\{.*type="ingress"'
+until_true "requests are counted" metric '^kong_http_requests_total\{service="mcp-server-langgraph",route="[^"]+",code="200"'
+until_true "latency" metric '^kong_latency_ms\{type="request",service="mcp-server-langgraph"\} [0-9]'
+until_true "bandwidth" metric '^kong_bandwidth_bytes\{type="ingress",service="mcp-server-langgraph"'
 
 ## Grafana dashboard
 query() { curl --fail-with-body http://localhost:9090/api/v1/query --data-urlencode "query=$1"; }
@@ -378,13 +379,10 @@ shows() {
 until_true "Prometheus scrapes the Admin API" shows kong up
 until_true "Request Rate" shows kong 'rate(kong_http_requests_total[5m])'
 until_true "Latency p95" shows kong 'histogram_quantile(0.95, kong_latency_ms_bucket)'
+until_true "the mean latency" shows kong '1 + kong_latency_ms{type="request",service="mcp-server-langgraph"}'
 until_true "Error Rate" shows kong 'rate(kong_http_requests_total{code=~"5.."}[5m])'
 
 # Troop's own dashboard and alerts
-plugin=$(curl http://localhost:8001/plugins | jq -r '.data[0].id')
-curl -X PATCH "http://localhost:8001/plugins/$plugin" --data config.status_code_metrics=true
-message > /dev/null
-until_true "by service" metric '^kong_http_requests_total\{service="mcp-server-langgraph"'
 until_true "errors raise an alert" shows troop 'ALERTS{alertname="TroopServerErrors",service="mcp-server-langgraph"}'
 expect "all alerts can be evaluated" "" "$(curl http://localhost:9090/api/v1/rules | jq -r '.data.groups[].rules[].lastError // empty')"
 jq -r '.. | .expr? // empty' "$project/config/grafana/troop.json" | sed 's/$instance/.*/g; s/$__rate_interval/5m/g' > queries

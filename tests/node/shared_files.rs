@@ -151,12 +151,14 @@ fn lint_finds_references_to_vaults_that_do_not_work() {
         "a-key-that-is-long-enough",
     );
     assert_eq!(good.stdout, "No mistakes found.\n", "{good:?}");
-    let bad = lint("{vault://typo/s/k}", "{vault://own/key}");
+    let bad = lint("{vault://typo/s/k}", "a-key-that-is-long-enough");
     assert!(
         !bad.success && bad.stdout.contains("could not find vault (typo)"),
         "{bad:?}"
     );
-    assert_eq!(bad.stdout.matches("can sign in").count(), 2, "{bad:?}");
+    let bad = lint("{vault://own/secret}", "{vault://own/key}");
+    let errors = bad.stderr.matches("doesn't support vault references");
+    assert_eq!(errors.count(), 2, "{bad:?}");
 }
 
 #[test]

@@ -34,4 +34,5 @@ mod traffic;
 mod transformation;
 mod uploads;
 mod validation_limits;
+mod vault_references;
 mod webhooks;

@@ -15,6 +15,7 @@
 //! | [`hints`] | suggestions for errors |
 //! | [`closest`] | finds similar names for misspelled ones |
 //! | [`rules`] | rules for a value, with their messages |
+//! | [`references`] | finds references to vaults that wouldn't be resolved |
 //! | [`json_value`] | parses JSON without the special names of `serde_json` |
 //! | [`lua`] | Lua patterns and Lua's table format |
 //! | [`violations`] | a tree of errors, and Kong's message for it |
@@ -38,6 +39,7 @@ pub mod json_value;
 pub mod lua;
 pub mod reach;
 pub mod record;
+pub mod references;
 pub mod rules;
 pub mod text;
 pub mod types;

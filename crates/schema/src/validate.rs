@@ -9,7 +9,7 @@ use crate::field::{Field, FieldKind, Rule};
 use crate::json_value::RESERVED_NAME;
 use crate::record::{EntitySchema, RecordSchema, Subschema};
 use crate::violations::Violations;
-use crate::{hints, rules};
+use crate::{hints, references, rules};
 
 /// What validation depends on, in addition to the schema and the input.
 #[derive(Clone, Copy)]
@@ -151,6 +151,7 @@ fn finish(
         errors.1.extend(hints::of(shape, &errors.0, &row));
         return Err(errors);
     }
+    references::check_row(schema, shape, &row, written)?;
     for (field, _) in schema.record.foreign_keys() {
         strip_foreign_key(row.get_mut(field.name));
     }

@@ -35,6 +35,7 @@ use aws_lc_rs::digest;
 use lru::LruCache;
 use parking_lot::Mutex;
 use schema::EntityType;
+use schema::references::contains_reference;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -107,6 +108,9 @@ impl AdminAccessOptions {
 pub enum TokenOrigin {
     /// A client has sent the token itself, so it may be a guess.
     Client(Option<IpAddr>),
+    /// The same with a host or origin that the settings don't name. Any page in a user's browser
+    /// can send such requests, so they must not lock out the others from that address.
+    UnknownSite(Option<IpAddr>),
     /// A valid console session of this user. Other clients with the same address can't lock it out.
     Session(Uuid),
 }
@@ -117,6 +121,7 @@ impl TokenOrigin {
         match self {
             Self::Client(Some(ip)) => client_network(ip).to_string(),
             Self::Client(None) => String::new(),
+            Self::UnknownSite(ip) => format!("site of {}", Self::Client(ip).sender()),
             Self::Session(user) => user.to_string(),
         }
     }
@@ -228,7 +233,8 @@ impl AccessControl {
         let (sender, now) = (origin.sender(), Moment::from(SystemTime::now()));
         // even if the token is correct now, so that clients can't continue guessing
         WRONG_TOKENS.check(counters, &sender, now)?;
-        match self.find(token, catalog).await? {
+        let user = self.find(token, catalog).await?;
+        match user.filter(|_| !contains_reference(token)) {
             Some(user) => Ok(user),
             None => {
                 WRONG_TOKENS.count(counters, &sender, now);

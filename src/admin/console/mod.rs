@@ -1,7 +1,8 @@
 //! The console: a web page for the Admin API, which it reaches at its own address below `api/`.
 //!
 //! The page itself contains nothing about the gateway. Requests to the Admin API need the token of
-//! a user, as everywhere. As long as there are no users, they must come from this machine.
+//! a user, as everywhere. As long as there are no users, they must come from this machine, or from
+//! a client that can use the Admin API anyway.
 //!
 //! | module | contents |
 //! |---|---|
@@ -163,16 +164,20 @@ async fn prepare(
     Ok(())
 }
 
-/// Without users, everyone may use the Admin API. The console is then limited to this machine.
+/// Without users, everyone may use the Admin API. The console must not open it to more clients.
 fn check_caller(request: &HttpRequest, service: &AdminService) -> Result<(), AdminResponse> {
     let options = &service.context.options;
     if options.access.is_enforced(&service.context.catalog.load()) {
-        return Ok(());
+        let loopback = transport::is_on_loopback(request);
+        let checked = options.callers.check_host(request.headers(), loopback);
+        return checked.map_err(|reason| AdminResponse::message(403, reason));
     }
     // Linkerd forwards connections of other pods from the pod's own address
     let client = request.peer_addr().map(|client| client.ip().to_canonical());
-    if !(is_local_request(request) && client.is_some_and(|client| client.is_loopback())) {
-        let message = "as long as there are no users, the console only works at localhost";
+    let is_local = is_local_request(request) && client.is_some_and(|client| client.is_loopback());
+    if !is_local && !transport::reaches_admin_api(request, service) {
+        let message = "Without users, the console only works on the gateway's own machine or \
+            container, or where the Admin API is open too, and not through a proxy";
         let hint = "create a user with `troop admin create NAME`, and sign in with its token";
         return Err(AdminResponse::message(403, message).hint(hint));
     }

@@ -27,7 +27,7 @@ use crate::admin::access::admission::require_current_users;
 use crate::admin::access::{AdminUser, TokenOrigin, missing_token, roles};
 use crate::admin::request_log::RequestLog;
 use crate::admin::response::{AdminResponse, AdminResult};
-use crate::admin::transport::{AdminService, header_text};
+use crate::admin::transport::{AdminService, header_text, token_origin};
 use crate::catalog::{Catalog, Change, RowKey};
 use crate::model::{RbacEndedSession, RbacUser};
 
@@ -45,9 +45,10 @@ pub async fn respond(request: &HttpRequest, service: &AdminService, base: &str) 
     }
     let log = RequestLog::begin(request, service, "/session").needing_user();
     let mut user = None;
-    let response = match *request.method() {
-        Method::POST => sign_in(request, service, base, &mut user).await,
-        Method::DELETE => sign_out(request, service, base, &mut user).await,
+    let response = match (check_caller(request, service), request.method()) {
+        (Err(rejection), _) => Err(rejection),
+        (_, &Method::POST) => sign_in(request, service, base, &mut user).await,
+        (_, &Method::DELETE) => sign_out(request, service, base, &mut user).await,
         _ => Err(AdminResponse::method_not_allowed()),
     };
     let response = response.unwrap_or_else(|rejection| rejection);
@@ -63,8 +64,9 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     }
     let access = &service.context.options.access;
     if !access.is_enforced(&service.context.catalog.load()) {
+        let is_public = !service.context.options.callers.public_addresses.is_empty();
         return Ok(AdminResponse::ok(
-            &json!({"needs_token": false, "user": null}),
+            &json!({"needs_token": false, "user": null, "unprotected": is_public}),
         ));
     }
     let catalog = service.context.catalog.load_full();
@@ -99,7 +101,7 @@ async fn sign_in(
     let token = header_text(request, header::AUTHORIZATION)
         .and_then(|value| value.strip_prefix("Bearer "))
         .ok_or_else(|| missing_token("Authorization: Bearer <token>"))?;
-    let client = TokenOrigin::Client(request.peer_addr().map(|client| client.ip()));
+    let client = token_origin(request, service);
     let user = authenticate(service, token, client).await?;
     *sender = Some(Arc::clone(&user));
     let session = stored_hash(&service.context.catalog.load(), user.id)

@@ -19,8 +19,8 @@ use crate::services::counters::Moment;
 
 /// The number of entities by default, and at most.
 const DEFAULT_SIZE: usize = 20;
-/// Keeps users from guessing credentials, which plugins limit too.
-const UNKNOWN: MinuteLimit = MinuteLimit {
+/// Keeps users from guessing credentials here and with `/explain`. Plugins limit that too.
+pub(super) const UNKNOWN_CREDENTIALS: MinuteLimit = MinuteLimit {
     message: "too many unknown credentials within a minute; try again later",
     max: 60,
 };
@@ -105,10 +105,10 @@ async fn find_owner(call: AdminRequest) -> AdminResult {
         Moment::from(SystemTime::now()),
     );
     let sender = call.sender();
-    UNKNOWN.check(counters, &sender, now)?;
+    UNKNOWN_CREDENTIALS.check(counters, &sender, now)?;
     let owners = owners(&call.catalog, credential);
     if owners.is_empty() {
-        UNKNOWN.count(counters, &sender, now);
+        UNKNOWN_CREDENTIALS.count(counters, &sender, now);
     }
     let search = RowSearch::words(credential).ok();
     let is_name = with_catalog(&call, move |catalog| {

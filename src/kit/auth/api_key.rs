@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use schema::references::contains_reference;
 use schema::types::HeaderName;
 use schema::{Check, Object, Record, Value, Violations};
 use serde::Deserialize;
@@ -160,8 +161,15 @@ impl ApiKeyAuth {
         form: Option<Form>,
     ) -> Result<AuthenticatedClient, AuthFailure> {
         let found = self.find(x, form.as_ref());
-        let found =
-            found.map(|found| found.map(|(name, part, key)| (name, part, C::find(x, &key))));
+        let found = found.map(|found| {
+            found.map(|(name, part, key)| {
+                (
+                    name,
+                    part,
+                    C::find(x, &key).filter(|_| !contains_reference(&key)),
+                )
+            })
+        });
         let hide = self.config.hide_credentials;
         if hide || matches!(found, Ok(Some((.., Some(_))))) {
             self.clear(x, form, |name, part| {

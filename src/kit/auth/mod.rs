@@ -189,6 +189,9 @@ pub fn finish_authentication(
             limit_guesses(x, services, true)?;
         }
         Err(AuthFailure::Rejected(reply)) if reply.status == 401 => {
+            if x.authenticated.is_explained {
+                x.shared::<WrongCredential>();
+            }
             limit_guesses(x, services, false)?;
             x.authenticated.authorization_guesses +=
                 u8::from(has_only_authorization(x, credential_locations));
@@ -219,6 +222,10 @@ pub fn finish_authentication(
     x.request.headers.append("X-Anonymous-Consumer", "true");
     Ok(())
 }
+
+/// Marks an explained request in which a plugin has found a wrong credential.
+#[derive(Default)]
+pub struct WrongCredential;
 
 /// Whether `Authorization` is the only credential that a plugin can have read.
 fn has_only_authorization(x: &Exchange, locations: &[CredentialLocation]) -> bool {

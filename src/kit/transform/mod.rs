@@ -17,6 +17,7 @@ pub mod json_response;
 use std::borrow::Cow;
 
 use schema::Field;
+use schema::references::needs_resolving;
 use serde_json::{Number, Value};
 
 use crate::kit::json_fields;
@@ -174,7 +175,17 @@ impl FieldValue<'_> {
 
 /// Validates the elements of a list as `name:value`.
 pub fn pair(field: Field) -> Field {
-    field.matches("^[^:]+:.*$")
+    field.matches("^[^:]+:.*$").check("literal", check_literal)
+}
+
+/// Rejects a reference to a vault in `name:value`, which would be sent as text.
+pub fn check_literal(entry: &Value) -> Result<(), String> {
+    let text = "this vault reference would be sent as text; only request-transformer-advanced \
+        resolves one, in place of the whole 'name:value'";
+    match entry.as_str().is_some_and(needs_resolving) {
+        true => Err(text.to_owned()),
+        false => Ok(()),
+    }
 }
 
 /// Validates the elements of a list as `name:value`, with the name of a header.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use schema::references::contains_reference;
 use serde_json::json;
 
 use super::entities::{OAuth2Credential, OAuth2Token};
@@ -124,6 +125,7 @@ impl OAuth2 {
         let token = x
             .configuration
             .find::<OAuth2Token>(ACCESS_TOKEN, &found.text)
+            .filter(|token| !contains_reference(&token.access_token))
             .ok_or_else(|| self.invalid_token(INVALID))?;
         let service = x.service.as_ref().map(|service| service.id);
         match token.service {

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA512};
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
+use schema::references::contains_reference;
 use subtle::ConstantTimeEq;
 use tokio::sync::Semaphore;
 
@@ -87,6 +88,9 @@ pub fn hash(secret: &str) -> String {
 /// Whether this is the secret that is stored, as text or as a hash. Hashes are calculated on
 /// another thread.
 pub async fn is_correct(secret: &str, stored: &str) -> bool {
+    if contains_reference(secret) {
+        return false;
+    }
     let Some(expected) = StoredHash::parse(stored) else {
         return secret.as_bytes().ct_eq(stored.as_bytes()).into();
     };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use rand::distr::{Alphanumeric, SampleString};
+use schema::references::contains_reference;
 use schema::{EntityType, Object, Value, json};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -137,6 +138,7 @@ impl OAuth2 {
         let service = self.token_service(x)?;
         let code = parameters
             .get("code")
+            .filter(|code| !contains_reference(code))
             .and_then(|code| {
                 x.configuration
                     .find::<OAuth2AuthorizationCode>("code", code)
@@ -171,6 +173,7 @@ impl OAuth2 {
         let service = self.token_service(x)?;
         let token = parameters
             .get("refresh_token")
+            .filter(|text| !contains_reference(text))
             .and_then(|text| x.configuration.find::<OAuth2Token>("refresh_token", text))
             // those of one service are not valid for all
             .filter(|token| refers_to(token.service, service))

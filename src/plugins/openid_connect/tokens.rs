@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use aws_lc_rs::digest;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::Algorithm;
+use schema::references::contains_reference;
 use schema::{Object, Value};
 
 use super::config::AuthMethod;
@@ -69,6 +70,7 @@ impl OpenIdConnect {
             return Ok(identity);
         }
         if self.has(AuthMethod::KongOauth2)
+            && !contains_reference(&text)
             && let Some(token) = x.configuration.find::<OAuth2Token>("access_token", &text)
         {
             return self.verify_oauth2_token(x, &token);

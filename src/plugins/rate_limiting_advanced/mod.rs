@@ -170,6 +170,7 @@ impl Plugin for RateLimitingAdvanced {
 
     fn summary(config: &Object) -> Option<String> {
         let by = identifiers(config).join(" and ");
+        let by = by.replace("ip", "IP");
         Some(format!("{} per {by}", advanced::summary(config)?))
     }
 

@@ -214,5 +214,5 @@ fn the_summary_names_all_identifiers() {
     let config = json!({"limit": [10], "window_size": [60], "identifier": "consumer",
         "compound_identifier": ["ip", "path"]});
     let summary = RateLimitingAdvanced::summary(config.as_object().unwrap());
-    assert_eq!(summary.as_deref(), Some("10 in 60 s per ip and path"));
+    assert_eq!(summary.as_deref(), Some("10 in 60 s per IP and path"));
 }

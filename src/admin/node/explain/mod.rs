@@ -1,5 +1,5 @@
 //! `POST /explain` says what would happen to a request, and `GET /routes/{route}/effective` which
-//! plugins run on a route. Both use what requests use. Nothing is sent or counted.
+//! plugins run on a route. Both use what requests use. Nothing is sent.
 
 mod access;
 mod curl;
@@ -12,6 +12,7 @@ mod tls;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use schema::EntityType;
 use serde_json::{Value, json};
@@ -19,6 +20,7 @@ use tokio::sync::Semaphore;
 
 use crate::admin::access::AdminUser;
 use crate::admin::context::AdminContext;
+use crate::admin::node::search::UNKNOWN_CREDENTIALS;
 use crate::admin::not_found;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
@@ -26,10 +28,12 @@ use crate::admin::table::{EndpointTable, handler};
 use crate::catalog::WriteError;
 use crate::http::Body;
 use crate::http::path::{Ambiguity, normalize};
+use crate::kit::auth::WrongCredential;
 use crate::model::{Consumer, Route};
 use crate::plugin::exchange::{Credential, EntityRef, RequestId};
 use crate::plugin::forwarded::{is_forwarded, uses_tls};
 use crate::plugin::{ConfigView, Descriptor, Exchange};
+use crate::services::counters::Moment;
 use crate::services::tasks::run_limited;
 use crate::settings::AmbiguousPaths;
 use crate::settings::value::SettingValue;
@@ -97,21 +101,29 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
     let ambiguous_paths =
         AmbiguousPaths::read("ambiguous_paths", setting).unwrap_or(AmbiguousPaths::RejectTraversal);
     let (user, context) = (call.user.clone(), Arc::clone(&call.context));
+    let sender = call.sender();
     with_snapshot(&call, move |snapshot, configuration| {
+        // only now, or all calls that wait for their turn would pass
+        let (counters, now) = (&context.services.counters, Moment::from(SystemTime::now()));
+        UNKNOWN_CREDENTIALS.check(counters, &sender, now)?;
         let consumer = consumer(snapshot, &request)?;
         let (request, client) = request.sent()?;
         let id = RequestId([b'0'; 32]);
         let mut x = Exchange::new(request, client, Arc::clone(configuration), id);
         x.path = normalize(x.request.raw_path()).into_owned();
         x.authenticated.is_explained = true;
-        Ok(AdminResponse::ok(&explanation(
+        let explained = explanation(
             &context,
             snapshot,
             &mut x,
             consumer.as_ref(),
             ambiguous_paths,
             user.as_deref(),
-        )))
+        );
+        if x.find_shared::<WrongCredential>().is_some() {
+            UNKNOWN_CREDENTIALS.count(counters, &sender, now);
+        }
+        Ok(AdminResponse::ok(&explained))
     })
     .await
 }
