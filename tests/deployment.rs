@@ -170,6 +170,19 @@ fn containers_have_valid_settings() {
 }
 
 #[test]
+fn the_seeds_of_the_manifests_name_the_service_and_each_pod() {
+    let spec = &yaml(STATEFUL_SET)[0]["spec"];
+    let service = spec["serviceName"].as_str().expect("a name");
+    let mut seeds = vec![format!("{service}:8005")];
+    for number in 0..spec["replicas"].as_u64().expect("a number") {
+        seeds.push(format!("troop-{number}.{service}:8005"));
+    }
+    let environment = &BTreeMap::from_iter(environments())["statefulset"];
+    assert_eq!(environment["TROOP_CLUSTER_SEEDS"], seeds.join(", "));
+    assert_eq!(environment["TROOP_CLUSTER_SEEDS_COMPLETE"], "on");
+}
+
+#[test]
 fn variables_of_either_prefix_override_the_image() {
     let dockerfile = text("Dockerfile");
     assert!(

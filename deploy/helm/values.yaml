@@ -30,13 +30,13 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Number of pods that keep their data only while they run. They copy the configuration from those with a volume.
-replicaCount: 1
+# The number of pods. Unset: 3, each with a volume. README.md has the numbers for other databases and for autoscaling.
+replicaCount:
 
-# Pods with a persistent volume, such as `kong-0`. They keep the configuration, and handle requests like all others.
-# Not used with `database: "off"`. With PostgreSQL, they have no volume.
+# The volumes of the embedded store.
 persistence:
-  replicaCount: 1
+  # Set this to run two kinds of pods: this many with a volume, such as `kong-0`, and `replicaCount` (unset: 1) without.
+  replicaCount:
   size: 2Gi
   # Unset: the cluster's default.
   storageClass: ""
@@ -156,6 +156,7 @@ deployment:
   tmpDir:
     sizeLimit: 1Gi
 
+# For the Deployment or DaemonSet. Pods with a volume are replaced one at a time.
 updateStrategy: {}
 resources: {}
 nodeSelector: {}
@@ -193,6 +194,7 @@ podDisruptionBudget:
 serviceMonitor:
   enabled: false
 
+# Probes of /status or /status/ready on a port of the Admin API go to the status API instead.
 startupProbe:
   httpGet: {path: /status, port: status}
   periodSeconds: 2
@@ -244,6 +246,7 @@ manager:
 
 # Kong's values for what Troop doesn't have or need. Those that would change how requests are handled can't be enabled.
 ingressController:
+  # `true` installs no controller, and prints a warning. See "Ingress" in README.md.
   enabled: false
 certificates:
   enabled: false

@@ -63,9 +63,12 @@ spec:
                   fieldPath: status.podIP
             - name: TROOP_CLUSTER
               value: "on"
-            # Resolves to all pods.
+            # The service leads to all pods that have an address. The names keep a pod with an empty volume from starting a second
+            # cluster while the others wait for theirs. With fewer than three replicas, remove the names that don't exist.
             - name: TROOP_CLUSTER_SEEDS
-              value: troop-nodes:8005
+              value: troop-nodes:8005, troop-0.troop-nodes:8005, troop-1.troop-nodes:8005, troop-2.troop-nodes:8005
+            - name: TROOP_CLUSTER_SEEDS_COMPLETE
+              value: "on"
             # An address works immediately after a restart, while a name could still be cached. For IPv6: "[$(POD_IP)]:8005".
             - name: TROOP_CLUSTER_ADVERTISE
               value: $(POD_IP):8005

@@ -2,6 +2,7 @@
 //! So do those of Kong's own chart, if only the image is replaced.
 
 mod kongs_chart;
+mod replicas;
 
 use std::path::Path;
 use std::process::Command;
@@ -114,8 +115,8 @@ fn start(container: &Value, probe: &str, status: &str) -> String {
 }
 
 #[test]
-fn a_pod_with_a_volume_becomes_ready() {
-    let objects = render(&[]).expect("the default values");
+fn a_single_pod_becomes_ready() {
+    let objects = with_values(&["replicaCount=1"]).expect("good values");
     let container = container(find(&objects, "StatefulSet", "kong"));
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         assert_eq!(container[probe]["httpGet"]["port"], "status");
@@ -199,7 +200,7 @@ fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
     assert_eq!(deployment["replicas"], Value::Null);
     // the autoscaler measures all pods that the selector matches
     let with_volumes = &find(&objects, "StatefulSet", "kong")["spec"];
-    assert_eq!(with_volumes["replicas"], 1);
+    assert_eq!(with_volumes["replicas"], 3);
     let labels = &with_volumes["template"]["metadata"]["labels"];
     let selector = deployment["selector"]["matchLabels"].as_object();
     let mut selector = selector.expect("labels").iter();

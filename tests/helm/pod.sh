@@ -9,7 +9,7 @@ ip link set lo up
 chown -R "$user:$user" "$volumes"
 mount --bind "$programs" /srv
 mount --bind "$volumes" /mnt
-echo '127.0.0.1 kong-kong-nodes' > /mnt/hosts
+echo '127.0.0.1 kong-kong-nodes kong-0.kong-kong-nodes' > /mnt/hosts
 mount --bind /mnt/hosts /etc/hosts
 mount -o remount,bind,ro /
 setpriv --reuid "$user" --regid "$user" --clear-groups env -i PATH=/srv:/usr/bin:/bin "$@" > /mnt/log 2>&1 &

@@ -11,6 +11,7 @@ render defaults
 render kongs-values --values tests/helm/kongs-values.yaml
 render postgres --set postgresql.enabled=true,env.database=postgres,env.pg_user=kong,env.pg_password=kongpass
 render dbless --set "dblessConfig.config=_format_version: '3.0'"
+render high-availability --values tests/helm/high-availability.yaml
 render daemons --set deployment.daemonset=true
 render autoscaling --set autoscaling.enabled=true,resources.requests.cpu=1,podDisruptionBudget.enabled=true
 render public --set admin.enabled=true,proxy.ingress.enabled=true,proxy.ingress.hostname=a.example

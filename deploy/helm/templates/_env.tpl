@@ -25,8 +25,7 @@
 {{- $_ := set $env "KONG_CLUSTER" "on" -}}
 {{- $_ := set $env "KONG_CLUSTER_ADVERTISE" "$(POD_IP):8005" -}}
 {{- $_ := set $env "KONG_CLUSTER_EPHEMERAL" (ternary "off" "on" (last .)) -}}
-{{- /* Pods without a volume wait for one that has the configuration. */}}
-{{- $_ := set $env "KONG_CLUSTER_SEEDS" (ternary (printf "%s-nodes:8005" $fullname) (include "kong.seeds" $) (last .)) -}}
+{{- $_ := set $env "KONG_CLUSTER_SEEDS" (include "kong.seeds" $) -}}
 {{- if not (include "kong.reference" $values.env.cluster_secret) -}}
 {{- $_ := set $env "KONG_CLUSTER_SECRET" (include "kong.secret" (list $fullname "cluster_secret") | fromYaml) -}}
 {{- end -}}
@@ -72,6 +71,11 @@
 {{- range $name, $value := $values.customEnv -}}
 {{- $text := include (kindIs "slice" $value | ternary "kong.setting" "kong.text") $value -}}
 {{- $_ := set $env (upper $name) (include "kong.reference" $value | fromYaml | default $text) -}}
+{{- end -}}
+{{- /* Other seeds than the chart's may not lead to all nodes. */}}
+{{- $seeds := toString ($env.TROOP_CLUSTER_SEEDS | default $env.KONG_CLUSTER_SEEDS) -}}
+{{- if and (eq $seeds (include "kong.seeds" $)) (not (hasKey $env "KONG_CLUSTER_SEEDS_COMPLETE")) -}}
+{{- $_ := set $env "KONG_CLUSTER_SEEDS_COMPLETE" "on" -}}
 {{- end -}}
 {{- $console := include "kong.listen" (list (omit $values.manager "addresses") (list "127.0.0.1")) -}}
 {{- if $values.manager.enabled -}}

@@ -85,15 +85,6 @@ labels:
 {{- end -}}
 {{- end -}}
 
-{{/* The names of the pods with a volume, which others join. */}}
-{{- define "kong.seeds" -}}
-{{- $names := list -}}
-{{- range $number := until (int .Values.persistence.replicaCount) -}}
-{{- $names = append $names (printf "%s-%d.%s-nodes:8005" $.Release.Name $number (include "kong.fullname" $)) -}}
-{{- end -}}
-{{- join ", " $names -}}
-{{- end -}}
-
 {{/* Addresses and ports of a listener: a list of its values and the IP addresses. */}}
 {{- define "kong.listen" -}}
 {{- $service := first . -}}
@@ -160,7 +151,7 @@ labels:
 {{- $problems = append $problems "admin.ingress.enabled and admin.type=LoadBalancer or NodePort require admin.enabled=true; also set env.password" -}}
 {{- end -}}
 {{- end -}}
-{{- if and (ne $database "off") (lt (int $values.persistence.replicaCount) 1) -}}
+{{- if and (ne $database "off") (not (kindIs "invalid" $values.persistence.replicaCount)) (lt (int $values.persistence.replicaCount) 1) -}}
 {{- $problems = append $problems "persistence.replicaCount must be at least 1" -}}
 {{- end -}}
 {{- if and $values.podDisruptionBudget.enabled (eq $database "off") (not $values.autoscaling.enabled) (le (int $values.replicaCount) 1) -}}

@@ -35,9 +35,8 @@ spec:
   {{- with $deployment.hostname }}
   hostname: {{ . }}
   {{- end }}
-  {{- /* Pods with a volume leave the host's ports to the others, which can run on the same machine. */}}
   {{- $dnsPolicy := $values.dnsPolicy }}
-  {{- if and $deployment.hostNetwork (not $keeps) }}
+  {{- if and $deployment.hostNetwork (include "kong.mayUseHost" .) }}
   {{- $dnsPolicy = $dnsPolicy | default "ClusterFirstWithHostNet" }}
   hostNetwork: true
   {{- end }}
@@ -81,6 +80,16 @@ spec:
             labelSelector:
               matchLabels:
                 {{- include "kong.selector" $ | nindent 16 }}
+        {{- if $keeps }}
+        # Above all, the volumes should be on different machines.
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels:
+                {{- include "kong.selector" $ | nindent 16 }}
+                app.kubernetes.io/component: store
+        {{- end }}
     {{- end }}
   {{- with $values.topologySpreadConstraints }}
   topologySpreadConstraints:
@@ -115,7 +124,13 @@ spec:
       command: [troop, start]
       ports:
         {{- include "kong.ports" . | trim | nindent 8 }}
-      {{- range $name := list "startupProbe" "livenessProbe" "readinessProbe" "lifecycle" "resources" }}
+      {{- range $name := list "startupProbe" "livenessProbe" "readinessProbe" }}
+      {{- if index $values $name }}
+      {{ $name }}:
+        {{- include "kong.probe" (list $ $name) | nindent 8 }}
+      {{- end }}
+      {{- end }}
+      {{- range $name := list "lifecycle" "resources" }}
       {{- with index $values $name }}
       {{ $name }}:
         {{- toYaml . | nindent 8 }}
@@ -127,6 +142,23 @@ spec:
     {{- end }}
   volumes:
     {{- include "kong.volumes" . | nindent 4 }}
+{{- end -}}
+
+{{/*
+A probe: a list of the context and its name. The kubelet usually can't reach the Admin API, so probes of its status go to the status API.
+*/}}
+{{- define "kong.probe" -}}
+{{- $ := first . -}}
+{{- $probe := deepCopy (index $.Values (last .)) -}}
+{{- $status := $.Values.status.http -}}
+{{- $admin := list "admin" "admin-tls" $.Values.admin.http.containerPort $.Values.admin.tls.containerPort | toStrings -}}
+{{- $get := $probe.httpGet | default dict -}}
+{{- if and $status.enabled (has (toString $get.port) $admin) (has $get.path (list "/status" "/status/ready")) -}}
+{{- /* `/status` also succeeds while a pod waits for its cluster's configuration. */}}
+{{- $waits := and (eq (last .) "readinessProbe") (eq (include "kong.database" $) "embedded") -}}
+{{- $_ := set $probe "httpGet" (dict "path" (ternary "/status/ready" $get.path $waits) "port" $status.containerPort) -}}
+{{- end -}}
+{{- toYaml $probe -}}
 {{- end -}}
 
 {{/* What the gateway and commands of it have in common. */}}
@@ -151,7 +183,7 @@ volumeMounts:
 
 {{- define "kong.ports" -}}
 {{- $ := first . -}}
-{{- $keeps := last . -}}
+{{- $mayUseHost := include "kong.mayUseHost" . -}}
 {{- $services := dict "proxy" $.Values.proxy "admin" (include "kong.admin" $ | fromYaml) "status" $.Values.status -}}
 {{- range $name, $service := $services }}
 {{- range $kind, $ending := dict "http" "" "tls" "-tls" }}
@@ -159,7 +191,7 @@ volumeMounts:
 {{- if and .enabled $service.enabled }}
 - name: {{ $name }}{{ $ending }}
   containerPort: {{ .containerPort }}
-  {{- if and .hostPort (not $keeps) }}
+  {{- if and .hostPort $mayUseHost }}
   hostPort: {{ .hostPort }}
   {{- end }}
 {{- end }}

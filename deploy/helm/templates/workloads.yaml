@@ -1,19 +1,22 @@
 {{- include "kong.check" . }}
 {{- $database := include "kong.database" . }}
 {{- $daemons := .Values.deployment.daemonset }}
+{{- $replicas := include "kong.replicas" . | fromYaml }}
+{{- $annotations := dict }}
+{{- range $name, $value := .Values.deploymentAnnotations }}
+{{- $_ := set $annotations $name (tpl (include "kong.text" $value) $) }}
+{{- end }}
 apiVersion: apps/v1
 kind: {{ ternary "DaemonSet" "Deployment" $daemons }}
 metadata:
   {{- include "kong.metadata" (list . "" (dict "app.kubernetes.io/component" "app")) | nindent 2 }}
-  {{- with .Values.deploymentAnnotations }}
+  {{- with $annotations }}
   annotations:
-    {{- range $name, $value := . }}
-    {{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
-    {{- end }}
+    {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  {{- if not (or $daemons .Values.autoscaling.enabled) }}
-  replicas: {{ .Values.replicaCount }}
+  {{- if hasKey $replicas "deployment" }}
+  replicas: {{ $replicas.deployment }}
   {{- end }}
   {{- with .Values.deployment.revisionHistoryLimit }}
   revisionHistoryLimit: {{ . }}
@@ -41,8 +44,15 @@ metadata:
   labels:
     {{- include "kong.labels" . | nindent 4 }}
     app.kubernetes.io/component: store
+  {{- with and $replicas.equal $annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
-  replicas: {{ .Values.persistence.replicaCount }}
+  replicas: {{ $replicas.statefulSet }}
+  {{- with and $replicas.equal .Values.deployment.minReadySeconds }}
+  minReadySeconds: {{ . }}
+  {{- end }}
   serviceName: {{ include "kong.fullname" . }}-nodes
   # Nodes can start in any order.
   podManagementPolicy: Parallel

@@ -1,0 +1,57 @@
+{{/*
+How the pods are divided, as YAML:
+  statefulSet  the number of its pods
+  deployment   the same; missing if that is left to Kubernetes, which starts one, or to an autoscaler
+  equal        whether the StatefulSet takes the place of the Deployment
+*/}}
+{{- define "kong.replicas" -}}
+{{- $database := include "kong.database" . -}}
+{{- $count := .Values.replicaCount -}}
+{{- $hasCount := not (kindIs "invalid" $count) -}}
+{{- $automatic := or .Values.autoscaling.enabled .Values.deployment.daemonset -}}
+{{- $usesHost := .Values.deployment.hostNetwork -}}
+{{- range list .Values.proxy .Values.admin .Values.status -}}
+{{- $usesHost = or $usesHost (.http).hostPort (.tls).hostPort -}}
+{{- end -}}
+{{- $total := ternary (int $count) 3 $hasCount -}}
+{{- $statefulSet := 1 -}}
+{{- $equal := false -}}
+{{- if eq $database "off" -}}
+{{- $statefulSet = 0 -}}
+{{- else if not (kindIs "invalid" .Values.persistence.replicaCount) -}}
+{{- $statefulSet = .Values.persistence.replicaCount -}}
+{{- else if or $automatic (and $usesHost (not $hasCount)) -}}
+{{- /* Three pods with the host's ports would need three machines. */}}
+{{- $statefulSet = ternary 3 1 (eq $database "embedded") -}}
+{{- else if gt $total 0 -}}
+{{- $equal = eq $database "embedded" -}}
+{{- /* With PostgreSQL, it only provides the name `kong-0`. A single pod is in the Deployment, which replaces it without a gap. */}}
+{{- $statefulSet = ternary $total (min 1 (sub $total 1)) $equal -}}
+{{- $count = sub $total $statefulSet -}}
+{{- end -}}
+statefulSet: {{ $statefulSet }}
+equal: {{ $equal }}
+{{- if not (or $automatic (kindIs "invalid" $count)) }}
+deployment: {{ $count }}
+{{- end }}
+{{- end -}}
+
+{{/*
+The service leads to all pods that have an address. A pod that waits for its volume has none, so the names of pods keep an empty one
+from starting a second cluster meanwhile. At most three, so that scaling above that restarts nothing.
+*/}}
+{{- define "kong.seeds" -}}
+{{- $service := printf "%s-nodes:8005" (include "kong.fullname" .) -}}
+{{- $service -}}
+{{- range until (int (min 3 (include "kong.replicas" . | fromYaml).statefulSet)) -}}
+, {{ $.Release.Name }}-{{ . }}.{{ $service }}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Not empty for pods that may use the host's ports: a list of the context, and whether they are in the
+StatefulSet. If there are two kinds of pods, they must be able to run on the same machine.
+*/}}
+{{- define "kong.mayUseHost" -}}
+{{- if or (not (last .)) (include "kong.replicas" (first .) | fromYaml).equal }}true{{ end -}}
+{{- end -}}
