@@ -5,9 +5,12 @@ set -eu
 umask 077
 here=$(cd "$(dirname "$0")" && pwd)
 folder=${1:-troop-cluster}
-program=${TROOP:-troop}
+# In a package or an archive, this script is in share/troop/cluster.
+program=${here%/share/troop/cluster}/bin/troop
+[ -x "$program" ] || program=troop
+program=${TROOP:-$program}
 if ! command -v "$program" > /dev/null; then
-    echo "$0: cannot find $program. Build it with 'cargo build --profile try' and run: TROOP=target/try/troop $0" >&2
+    echo "$0: cannot find $program. Add it to the PATH, or run: TROOP=path/to/troop $0" >&2
     exit 127
 fi
 

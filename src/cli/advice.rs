@@ -36,6 +36,8 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("validate", VALIDATE),
 ];
 const SYNC: &str = "use '{} config sync', which deletes everything that isn't in the file";
+const BACKGROUND: &str = "to run in the background, use 'kong start' (this program under the \
+                          name kong), a service manager, or 'nohup troop start &'";
 const VALIDATE: &str = "use '{} check' for settings, '{} config parse' for a declarative file";
 
 /// What to use instead of an unknown command. `parents` are the commands before it.
@@ -45,10 +47,12 @@ pub fn on_command(unknown: &str, parents: &[String], name: Program) -> String {
         command.find_subcommand(parent).unwrap_or(command)
     });
     let within = [&[name.command.to_owned()], parents].concat().join(" ");
-    let mut known = command.get_subcommands().map(clap::Command::get_name);
-    let lower = unknown.to_ascii_lowercase();
-    if let Some((_, instead)) = ALTERNATIVES.iter().find(|(word, _)| *word == lower) {
-        return instead.replace("{}", name.command);
+    let alternative = |word: &str| {
+        let (_, instead) = ALTERNATIVES.iter().find(|(other, _)| *other == word)?;
+        Some(instead.replace("{}", name.command))
+    };
+    if let Some(instead) = alternative(&unknown.to_ascii_lowercase()) {
+        return instead;
     }
     if parents == ["changes"] && unknown.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
         return format!("did you mean '{within} show {unknown}'?");
@@ -56,10 +60,13 @@ pub fn on_command(unknown: &str, parents: &[String], name: Program) -> String {
     if !parents.is_empty() && program.find_subcommand(unknown).is_some() {
         return format!("did you mean '{} {unknown}'?", name.command);
     }
-    match schema::closest(unknown, known.by_ref()) {
-        Some(known) => format!("did you mean '{within} {known}'?"),
-        None => format!("'{within} --help' lists the commands"),
+    let known = command.get_subcommands().map(clap::Command::get_name);
+    if let Some(known) = schema::closest(unknown, known) {
+        return format!("did you mean '{within} {known}'?");
     }
+    schema::closest(unknown, ALTERNATIVES.iter().map(|(word, _)| *word))
+        .and_then(alternative)
+        .unwrap_or_else(|| format!("'{within} --help' lists the commands"))
 }
 
 /// The commands that a command line begins with, such as `config` and `diff`.
@@ -103,7 +110,11 @@ pub fn on_argument(
     name: Program,
 ) -> Option<String> {
     let command = commands.first().map(String::as_str);
+    let starts = matches!(command, Some("start" | "restart"));
     if unknown.starts_with('-') {
+        if starts && ["-d", "--daemon", "--detach", "--background"].contains(&unknown) {
+            return Some(BACKGROUND.to_owned());
+        }
         if matches!(command, Some("stop" | "restart"))
             && ["-t", "--timeout", "-w", "--wait"].contains(&unknown)
         {
@@ -155,7 +166,14 @@ pub fn on_argument(
     match (path.is_dir(), path.is_file()) {
         (true, _) => Some(format!("to set the data directory, use -p {unknown}")),
         _ if commands == ["config", "dump"] => Some(format!("to write a file, use -o {unknown}")),
-        (_, true) => Some(format!("to set the settings file, use -c {unknown}")),
+        _ if starts && is_declarative(path) => Some(format!(
+            "to start with this file, run 'TROOP_DATABASE=off TROOP_DECLARATIVE_CONFIG={unknown} \
+             {0} start'; to add it to the store, run '{0} config db_import {unknown}'",
+            name.command
+        )),
+        (_, is_file) if is_file || starts => {
+            Some(format!("to set the settings file, use -c {unknown}"))
+        }
         _ if command == Some("undo") => Some(format!("use '{} revert {unknown}'", name.command)),
         _ => None,
     }
@@ -181,17 +199,22 @@ fn path_option(option: &str, path: &Path) -> String {
     }
 }
 
-/// The error if a settings file is a declarative configuration.
-pub fn on_declarative(file: &Path, name: Program) -> Option<String> {
+/// Whether a file's name or content is that of a declarative configuration.
+fn is_declarative(file: &Path) -> bool {
     let is_named_so = file
         .extension()
         .is_some_and(|extension| extension == "yml" || extension == "yaml" || extension == "json");
-    let text = std::fs::read_to_string(file).ok()?;
+    let text = std::fs::read_to_string(file).unwrap_or_default();
     let declares = text.lines().any(|line| {
         line.trim_start_matches([' ', '"', '{'])
             .starts_with("_format_version")
     });
-    (is_named_so || declares).then(|| {
+    is_named_so || declares
+}
+
+/// The error if a settings file is a declarative configuration.
+pub fn on_declarative(file: &Path, name: Program) -> Option<String> {
+    (file.is_file() && is_declarative(file)).then(|| {
         let (file, command) = (file.display(), name.command);
         format!(
             "{file} is a declarative configuration, not a settings file: check it with \

@@ -236,7 +236,8 @@ pub enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Create a certificate for Kong's hybrid mode.
+    /// Create a certificate for Kong's hybrid mode, which Troop itself doesn't support.
+    #[command(hide = true)]
     Hybrid {
         #[command(subcommand)]
         command: HybridCommand,
@@ -503,8 +504,11 @@ pub enum ConfigCommand {
 #[derive(Clone, Debug, ClapArgs)]
 pub struct SyncOptions {
     /// Files or folders with the desired configuration, also those for decK. - is standard input.
-    #[arg(required = true)]
-    pub files: Vec<PathBuf>,
+    #[arg(required_unless_present = "state")]
+    files: Vec<PathBuf>,
+    /// The same, as decK takes them: repeated, or separated by commas.
+    #[arg(short, long, value_name = "FILES", value_delimiter = ',')]
+    state: Vec<PathBuf>,
     /// Only compare and change entities with these tags, separated by commas. By default, those in
     /// `_info.select_tags`.
     #[arg(
@@ -519,6 +523,13 @@ pub struct SyncOptions {
     pub left_out: WithoutPlugins,
     #[command(flatten)]
     pub node: NodeAccess,
+}
+
+impl SyncOptions {
+    /// The files with the desired configuration.
+    pub fn files(&self) -> Vec<PathBuf> {
+        self.files.iter().chain(&self.state).cloned().collect()
+    }
 }
 
 /// Which findings of `config lint` make it fail.

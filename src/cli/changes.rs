@@ -466,7 +466,7 @@ fn described(row: &Value) -> String {
     let [entity, action] =
         ["entity", "action"].map(|field| row[field].as_str().unwrap_or_default());
     let id = row["id"].as_str().unwrap_or_default();
-    let name = row["name"].as_str().unwrap_or(id);
+    let name = row["name"].as_str().or(row["label"].as_str()).unwrap_or(id);
     let place = row["place"].as_str().map(|place| format!(" {place}"));
     let place = place.unwrap_or_default();
     format!("{} {name}{place} {action}", noun(entity))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::args::HybridCommand;
-use super::{CommandResult, fail, print_line};
+use super::{CommandResult, fail, print_error, print_line};
 
 pub fn run(command: &HybridCommand) -> CommandResult {
     let HybridCommand::GenCert {
@@ -36,6 +36,10 @@ pub fn run(command: &HybridCommand) -> CommandResult {
         cert.display(),
         key.display()
     ));
+    print_error(
+        "warning: these files are only for Kong, as Troop doesn't support hybrid mode; for a \
+         cluster of Troop nodes, set cluster_secret or run 'troop cluster init'",
+    );
     Ok(ExitCode::SUCCESS)
 }
 

@@ -67,14 +67,11 @@ fn form(name: &str, entry: &str) -> String {
         {
             "separate addresses with commas".to_owned()
         }
-        _ => "one of the options after the address is unknown".to_owned(),
+        _ => "the options after the address are ssl, http2, proxy_protocol, deferred, bind, \
+              reuseport, backlog=N, ipv6only=on|off and so_keepalive=on|off"
+            .to_owned(),
     };
-    format!(
-        "{name} must be of form: [off] | <ip>:<port> [ssl] [http2] [proxy_protocol] [deferred] \
-         [bind] [reuseport] [backlog=%d+] [ipv6only=on] [ipv6only=off] [so_keepalive=on] \
-         [so_keepalive=off] [so_keepalive=%w*:%w*:%d*], [... next entry ...]; got '{entry}': \
-         {advice}"
-    )
+    format!("{name}: invalid entry '{entry}'; {advice}")
 }
 
 impl Listen {

@@ -258,7 +258,10 @@ impl Sources {
                     texts.hides_prefix = true;
                     texts.lacks_file = true;
                     errors.push(match error.kind() {
-                        std::io::ErrorKind::NotFound => format!("no file at: {}", path.display()),
+                        std::io::ErrorKind::NotFound => format!(
+                            "no file at: {}; correct the path, or create this settings file",
+                            path.display()
+                        ),
                         _ => format!("could not read {}: {error}", path.display()),
                     });
                 }

@@ -244,11 +244,11 @@ fn all_errors_at_once_in_kongs_words() {
     );
     assert!(
         errors(&[("admin_listen", "8001")])[0]
-            .starts_with("admin_listen must be of form: [off] | <ip>:<port> [ssl] [http2]")
+            .starts_with("admin_listen: invalid entry '8001'; add an address")
     );
     assert!(
         errors(&[("proxy_listen", "1.2.3.4:80 sll")])[0]
-            .starts_with("proxy_listen must be of form")
+            .starts_with("proxy_listen: invalid entry '1.2.3.4:80 sll'; the options")
     );
     assert_eq!(
         errors(&[("node_id", "1")]),
@@ -357,7 +357,7 @@ fn a_file_that_was_asked_for_must_exist() {
     };
     assert_eq!(
         Settings::load(&sources).expect_err("no file").0,
-        ["no file at: /nowhere/troop.conf"]
+        ["no file at: /nowhere/troop.conf; correct the path, or create this settings file"]
     );
 }
 

@@ -311,7 +311,11 @@ fn errors_of_commands_say_what_to_do_next() {
             ("prefix", "/nowhere"),
             "TROOP_PROXY_LISTEN",
         ),
-        (&["start", &declarative], ("prefix", "/nowhere"), "-c "),
+        (
+            &["start", &declarative],
+            ("prefix", "/nowhere"),
+            "config db_import",
+        ),
         (
             &["stop", "--timeout", "5"],
             ("prefix", "/nowhere"),

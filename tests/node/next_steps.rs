@@ -251,3 +251,64 @@ fn a_header_that_yaml_reads_as_a_map_needs_quotes() {
     let parsed = troop(&["config", "parse", &file], &[]);
     fails_with(&parsed, "expected a string; in YAML, put text");
 }
+
+#[test]
+fn mistaken_command_lines_have_a_next_step() {
+    for (line, advice) in [
+        ("start kong.yml", "TROOP_DECLARATIVE_CONFIG=kong.yml"),
+        ("start nope.conf", "use -c nope.conf"),
+        ("start -d", "to run in the background"),
+        ("start -c nope.conf", "create this settings file"),
+        ("config exprot", "troop config db_export"),
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        fails_with(&troop(&words, &[]), advice);
+    }
+}
+
+#[test]
+fn a_listener_without_an_address_gets_a_short_error() {
+    let checked = troop(&["check"], &[("admin_listen", "8001")]);
+    fails_with(
+        &checked,
+        "admin_listen: invalid entry '8001'; add an address: 127.0.0.1:8001",
+    );
+}
+
+#[test]
+fn certificates_for_hybrid_mode_come_with_a_warning() {
+    let folder = Folder::create();
+    let (cert, key) = (folder.path("a.crt"), folder.path("a.key"));
+    let created = troop(&["hybrid", "gen_cert", &cert, &key], &[]);
+    assert!(
+        created.success && created.stderr.contains("doesn't support hybrid mode"),
+        "{created:?}"
+    );
+    assert!(!troop(&["--help"], &[]).stdout.contains("hybrid"));
+}
+
+#[test]
+fn sync_takes_files_as_deck_does() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    let [a, b] = ["a", "b"].map(|name| {
+        let text = format!("_format_version: '3.0'\nconsumers: [{{username: {name}}}]\n");
+        folder.write(&format!("{name}.yml"), text)
+    });
+    let synced = node.run(&["config", "sync", "-s", &a, "--state", &b]);
+    assert!(synced.success, "{synced:?}");
+    node.admin.get("/consumers/a").expect(200);
+    node.admin.get("/consumers/b").expect(200);
+}
+
+#[test]
+fn changes_call_a_route_without_a_name_by_its_path() {
+    let node = Node::start(&[]);
+    node.admin.add("/routes", json!({"paths": ["/demo"]}));
+    for (command, line) in [
+        ("changes", "route /demo created"),
+        ("undo", "route /demo deleted"),
+    ] {
+        let output = node.run(&[command]);
+        assert!(output.stdout.contains(line), "{output:?}");
+    }
+}

@@ -45,11 +45,19 @@ impl<'a> Places<'a> {
         self
     }
 
-    /// Like [`shown::row`], with the row's place and the details of its certificates.
+    /// Like [`shown::row`], with the row's place, the details of its certificates, and a label if
+    /// it is a route without a name.
     pub fn shown(&self, row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
         let mut shown = shown::row(row, schemas, versions);
         if let Some(place) = self.of(row) {
             shown["place"] = place.into();
+        }
+        if row.entity.name == "routes"
+            && shown["name"].is_null()
+            && let Some(route) = row.versions().last()
+            && let Some(label) = route.display_name()
+        {
+            shown["label"] = label.into();
         }
         shown::describe_certificates(&mut shown);
         shown

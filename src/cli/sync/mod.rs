@@ -256,7 +256,7 @@ pub fn diff(
 
 fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<Vec<RowDifference>> {
     let state = ConfiguredNode::read(&options.node, name)?;
-    let document = StateDocument::read(&options.files, &options.select_tags)?;
+    let document = StateDocument::read(&options.files(), &options.select_tags)?;
     let file = state.load(&document, options)?;
     let found = compare(&file, &state)?;
     state.print_differences(&found, &file);
@@ -273,7 +273,7 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<
         anyhow::Ok(file)
     };
     let before = Catalog::of(load(against, &Catalog::default())?.rows);
-    let file = load(&options.files, &before)?;
+    let file = load(&options.files(), &before)?;
     let owned = Ownership { tags: &file.tags };
     let found = differences(&before, &file.rows, owned, &schemas.context());
     report::print(&found, &before, &schemas);
@@ -286,7 +286,7 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<
 pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program) -> CommandResult {
     let read = || ConfiguredNode::read_for(&options.node, name, !dry_run);
     let mut state = read()?;
-    let document = StateDocument::read(&options.files, &options.select_tags)?;
+    let document = StateDocument::read(&options.files(), &options.select_tags)?;
     for attempt in 1.. {
         let (file, found) = state.compare_or_reread(&document, options, name)?;
         state.print_differences(&found, &file);
