@@ -14,6 +14,7 @@ mod durability;
 mod golden;
 mod guide;
 mod helm;
+mod how_to;
 mod node;
 mod plugins;
 mod proxy;

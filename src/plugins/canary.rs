@@ -107,7 +107,7 @@
 //!
 //! `GET /canaries` lists the releases that can be rolled back and their numbers, and
 //! `troop_canary_rolled_back` in the [metrics](../metrics.md) is 1 after a rollback, which is
-//! also an [alert](../operations.md#alerts). Each node decides by itself, and forgets its decision
+//! also an [alert](../alerts.md). Each node decides by itself, and forgets its decision
 //! when it restarts, or when the plugin is disabled or created again.
 //!
 //! **A restart continues the release** until enough requests have failed again. To end it for good,

@@ -366,7 +366,7 @@ settings! {
     change_history_size: Size = "256m";
     /// Maximum memory for the number of requests, failures and latencies of the last week, by
     /// route, service, target and consumer. For the console, `GET /series` and
-    /// [alerts](operations.md#alerts). 0: nothing is counted.
+    /// [alerts](alerts.md). 0: nothing is counted.
     traffic_history_size: Size = "32m";
     /// Logs all requests to the Admin API, and the entities that they change, for `/audit/requests`
     /// and `/audit/objects`.

@@ -1,0 +1,17 @@
+//! Runs the commands of the pages in `docs/how-to`. `run.py` says how.
+
+use std::io::Write;
+use std::process::Command;
+
+use crate::support::{output, program};
+use crate::tidy::root;
+
+#[test]
+fn the_commands_of_each_how_to_print_what_it_shows() {
+    let mut command = Command::new("python3");
+    command.arg(root().join("tests/how_to/run.py"));
+    let done = output(command.arg(program()));
+    assert!(done.success, "{}{}", done.stdout, done.stderr);
+    // names the pages that it had to skip
+    let _ = write!(std::io::stderr(), "{}", done.stderr);
+}

@@ -1,0 +1,136 @@
+#!/usr/bin/env python3
+"""Runs the commands of the how-tos, and compares what they print with what the pages show.
+
+Usage, as root: tests/how_to/run.py PROGRAM [docs/how-to/PAGE.md...]
+
+Each page gets one shell, with its own network, processes and directory. Every `sh` block must
+succeed. A `text` block after it is its whole output, in which `...` stands for any text and
+white space is ignored. Comments in the page say the rest:
+
+    <!-- test: run COMMAND -->    does what the prose asks the reader to do; see surroundings.sh
+    <!-- test: repeat -->         repeats the next block until it has its output
+    <!-- test: skip REASON -->    doesn't run the next block
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+PROJECT = Path(__file__).resolve().parents[2]
+PART = re.compile(r"^<!-- test: (\w+) ?(.*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+SHELL = ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
+PAGE_SECONDS = 150
+REPEAT_SECONDS = 60
+# The exit status of a page that needs something that isn't installed.
+NOT_INSTALLED = 77
+
+
+@dataclass
+class Step:
+    commands: str
+    repeats: bool = False
+    shown: str | None = None
+
+    def accepts(self, output: str) -> bool:
+        if self.shown is None:
+            return True
+        parts = "".join(self.shown.split()).split("...")
+        return bool(re.fullmatch(".*".join(map(re.escape, parts)), "".join(output.split())))
+
+
+def read_steps(page: Path) -> list[Step]:
+    steps = [Step('source "$PROJECT/tests/how_to/surroundings.sh"')]
+    previous = ""
+    for directive, argument, language, block in PART.findall(page.read_text()):
+        kind = directive or language
+        if kind == "run":
+            steps.append(Step(argument))
+        elif kind == "sh" and previous == "skip":
+            kind = "skipped"
+        elif kind == "sh":
+            steps.append(Step(block, repeats=previous == "repeat"))
+        elif kind == "text" and previous == "sh":
+            steps[-1].shown = block
+        elif kind not in ("repeat", "skip"):
+            raise ValueError(f"{page}: nothing checks this `{kind}`: {argument}{block}")
+        previous = kind
+    if not any(step.shown for step in steps) or any(s.repeats and not s.shown for s in steps):
+        raise ValueError(f"{page}: the page and each repeated block must show a result")
+    return steps
+
+
+def run_step(shell: subprocess.Popen[bytes], step: Step, script: Path) -> tuple[bool, str]:
+    """Returns whether the step has worked, and its output."""
+    assert shell.stdin and shell.stdout
+    script.write_text(step.commands)
+    log = script.with_suffix(".out")
+    line = f"source '{script}' < /dev/null > '{log}' 2>&1"
+    if step.repeats:
+        line = f"({line}) || true"
+    deadline = time.monotonic() + REPEAT_SECONDS
+    while True:
+        shell.stdin.write(f"{line}; echo\n".encode())
+        if not shell.stdout.readline():
+            shell.wait()
+            return False, log.read_text() if log.exists() else ""
+        output = log.read_text()
+        if step.accepts(output) or not step.repeats or time.monotonic() > deadline:
+            return step.accepts(output), output
+        time.sleep(0.25)
+
+
+def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bool:
+    started = time.monotonic()
+    for number, step in enumerate(read_steps(page)):
+        worked, output = run_step(shell, step, directory / f"step-{number}.sh")
+        if shell.returncode == NOT_INSTALLED and output.startswith("!! NOT CHECKED"):
+            print(output, end="", file=sys.stderr)
+            return True
+        if not worked:
+            logs = (f"--- {log.name}\n{log.read_text()[-1500:]}" for log in directory.glob("*.log"))
+            print(
+                f"FAIL: {page.name}\n{step.commands}\n--- shown\n{step.shown or ''}"
+                f"--- printed\n{output}\n{''.join(logs)}"
+            )
+            return False
+    print(f"ok: {page.name} ({time.monotonic() - started:.0f} s)")
+    return True
+
+
+def run_page(program: Path, page: Path) -> bool:
+    environment = {"PATH": os.environ["PATH"], "PROGRAM": str(program), "PROJECT": str(PROJECT)}
+    pipe = subprocess.PIPE
+    with (
+        tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory,
+        subprocess.Popen(
+            SHELL, bufsize=0, cwd=directory, env=environment, stdin=pipe, stdout=pipe
+        ) as shell,
+    ):
+        # All processes of the page end with its shell.
+        watchdog = threading.Timer(PAGE_SECONDS, shell.kill)
+        watchdog.start()
+        try:
+            return run_steps(shell, page, Path(directory))
+        finally:
+            watchdog.cancel()
+
+
+def main() -> None:
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    program, *pages = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
+    pages = pages or sorted((PROJECT / "docs/how-to").iterdir())
+    with ThreadPoolExecutor(3) as pool:
+        results = list(pool.map(lambda page: run_page(program, page), pages))
+    sys.exit(0 if all(results) else 1)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,80 @@
+# shellcheck shell=bash
+# What the how-tos expect their reader to have. run.py reads this into the shell of each page.
+set -euo pipefail
+
+ip link set lo up
+printf '%s\n' '127.0.0.1 localhost kong-db' 10.0.0.{'1 node-a','2 node-b','3 node-c'} > hosts
+mount --bind hosts /etc/hosts
+mkdir bin
+ln -s "$PROGRAM" bin/troop
+ln -s "$PROJECT/config" config
+export PATH=$PWD/bin:$PATH TROOP_PREFIX=$PWD/prefix
+
+# Requests to an Admin API must succeed. As on a terminal, there is no progress meter.
+curl() {
+  case "$*" in
+    *localhost:8?01/*) command curl -sS --fail-with-body "$@" ;;
+    *) command curl -sS "$@" ;;
+  esac
+}
+
+# run.py limits the time.
+wait_for() { until "$@" > /dev/null 2>&1; do sleep 0.1; done; }
+wait_for_ports() { for port in "$@"; do wait_for curl "localhost:$port"; done; }
+
+start_troop() {
+  troop start > troop.log 2>&1 &
+  wait_for curl --fail localhost:8007/status/ready
+}
+
+# A limit must not start again while a page counts.
+not_at_the_end_of_an_hour() { [ $((EPOCHSECONDS % 3600)) -lt 3570 ]; }
+
+# Makes this machine node-a, in a network with node-b and node-c.
+connect_machines() {
+  hostname node-a
+  mount -t tmpfs none /run
+  ip link add switch up type bridge
+  ip address add 10.0.0.1/24 dev switch
+  local address name
+  grep 'node-[bc]' hosts | while read -r address name; do
+    ip netns add "$name"
+    ip link add "$name" up master switch type veth peer eth0 netns "$name"
+    ip -n "$name" address add "$address/24" dev eth0
+    ip -n "$name" link set eth0 up
+    ip -n "$name" link set lo up
+  done
+}
+
+# on MACHINE COMMAND...
+on() { TROOP_PREFIX=$PWD/$1 TROOP_NODE_NAME=$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
+
+provider=$PROJECT/tests/plugins/openid_connect/certified
+
+start_identity_provider() {
+  if [ ! -d "$provider/node_modules" ]; then
+    echo "!! NOT CHECKED: the how-to for OpenID Connect. Run 'npm ci' in $provider."
+    exit 77
+  fi
+  export ISSUER=http://localhost:9000 CLIENT_ID=app CLIENT_SECRET='a+secret&more'
+  node "$provider/how-to.js" serve > provider.log 2>&1 &
+  wait_for_ports 9000
+}
+
+log_in_with_a_browser() { node "$provider/how-to.js" log-in "$1"; }
+
+# Kong's settings, and its tables with a protected route.
+start_kong_database() {
+  printf '%s\n' 'proxy_listen = 0.0.0.0:8000' 'anonymous_reports = off' > kong.conf
+  local programs as_postgres=(setpriv --reuid=postgres --regid=postgres --clear-groups)
+  programs=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -1)
+  # These go away with the page's processes.
+  mount -t tmpfs none /run
+  mount -t tmpfs none /dev/shm
+  unshare --ipc --wd / "${as_postgres[@]}" sh -c "
+    $programs/initdb --no-sync --username=kong --auth=trust --encoding=UTF8 -D /run/kong &&
+    $programs/postgres -D /run/kong -h kong-db -k /run" > postgres.log 2>&1 &
+  wait_for createdb -h kong-db -U kong kong
+  psql -h kong-db -U kong -v ON_ERROR_STOP=1 \
+    -f "$PROJECT/tests/node/kong_database/tables.sql" -f "$PROJECT/tests/how_to/kong.sql"
+}
