@@ -96,7 +96,8 @@ def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bo
         if not worked:
             logs = (f"--- {log.name}\n{log.read_text()[-1500:]}" for log in directory.glob("*.log"))
             print(
-                f"FAIL: {page.name}\n{step.commands}\n--- shown\n{step.shown or ''}"
+                f"FAIL: {page.name} after {time.monotonic() - started:.0f} of {PAGE_SECONDS} s\n"
+                f"{step.commands}\n--- shown\n{step.shown or ''}"
                 f"--- printed\n{output}\n{''.join(logs)}"
             )
             return False
