@@ -304,6 +304,12 @@
       </div>
     </aside>
     <main id="main" tabindex="-1">
+      {#if connection.isUnprotected}
+        <p class="note warn lost">
+          <b>Anyone who can reach this gateway's admin ports can change it.</b> To require a token, run
+          <code>troop admin create NAME --role super-admin</code>
+        </p>
+      {/if}
       {#if connection.lostAt}
         <p class="note bad lost" role="alert">
           <b>The gateway {outage()}.</b>

@@ -51,6 +51,8 @@ export const connection = $state({
   mixedUntil: 0,
   /** Whether the sign-in page is needed. */
   needsToken: false,
+  /** Whether other machines can use the Admin API without a token. */
+  isUnprotected: false,
   /** Whether the page is being loaded again for another user, so that edits aren't protected. */
   isResetting: false,
   user: null as string | null,
@@ -334,6 +336,7 @@ export async function ofAllRows<T>(read: () => Promise<T>, otherwise: T): Promis
 export async function checkSession(): Promise<void> {
   const [state] = await exchange(`${base}session`, { headers: sessionHeader() });
   connection.user = state.user;
+  connection.isUnprotected = !!state.unprotected;
   [connection.roles, connection.writable] = [state.roles ?? [], state.writable ?? null];
   connection.hidden = state.hidden ?? [];
   connection.includesAllRows = state.includes_all_rows ?? true;
