@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before } from "node:test";
-import { close, launch, open, start, test } from "./support.js";
+import { close, launch, open, problems, start, test, upstream } from "./support.js";
 
 let browser;
 let node;
@@ -23,5 +23,29 @@ test("a gateway that other machines can change without a token has a warning", a
   await page.route("**/session", (route) => route.fulfill({ json }));
   await page.reload();
   await warning.waitFor();
+  await close(page);
+});
+
+test("the first screen leads to a protected MCP server, and then becomes the overview", async (t) => {
+  const server = await upstream();
+  t.after(() => server.close());
+  const page = await open(browser, node, "/", { width: 390 });
+  await page.getByRole("heading", { name: "Welcome to Troop" }).waitFor();
+  await page.getByText(node.proxy).waitFor();
+  assert.equal(await page.locator(".lanes").count(), 0);
+  assert.deepEqual(await problems(page), []);
+
+  await page.getByRole("link", { name: "Add an MCP server" }).click();
+  const url = `http://127.0.0.1:${server.address().port}/v1/mcp`;
+  await page.getByRole("textbox", { name: "Service URL" }).fill(url);
+  await page.getByRole("button", { name: "Create service" }).click();
+  await page.getByRole("link", { name: "Open route" }).waitFor();
+  const [{ key }] = (await node.get("/key-auths")).data;
+  const call = (headers) => fetch(`${node.proxy}/mcp`, { method: "POST", headers });
+  assert.equal((await call({})).status, 401);
+  assert.equal(await (await call({ apikey: key })).text(), "hello from /v1/mcp");
+
+  await page.goto(node.console);
+  await page.locator(".lanes canvas").first().waitFor();
   await close(page);
 });

@@ -30,7 +30,7 @@
   import Top from "../parts/Top.svelte";
   import { pending } from "../pending.svelte";
   import { needs, ownFields, restriction } from "../roles";
-  import { isCovered, protect, to } from "../router.svelte";
+  import { isCovered, place, protect, to } from "../router.svelte";
   import { located, messagesOf, schemaOf } from "../schema";
   import { partsOfUrl } from "../shorthands";
   import { isDbless, labelBy, mayHavePeers, proxyUrl, saySaved } from "../state.svelte";
@@ -70,10 +70,12 @@
     path: "The URL's path has characters that must be encoded, such as %20 for a space",
   };
 
+  const firstPath = place.query.for === "mcp" ? "/mcp" : "";
+
   let url = $state("");
   let ownName = $state("");
   let host = $state("");
-  let path = $state("");
+  let path = $state(firstPath);
   let keepsPath = $state(false);
   let access = $state("API key");
   let group = $state("");
@@ -220,7 +222,7 @@
   });
 
   let form: HTMLFormElement;
-  onMount(() => protect(() => !created && !!(url || host || path)));
+  onMount(() => protect(() => !created && !!(url || host || path !== firstPath)));
 
   /** Whether the gateway can connect to the service. */
   let reached = $state.raw<Row | null>(null);

@@ -14,6 +14,7 @@
   import Stale from "../parts/Stale.svelte";
   import Top from "../parts/Top.svelte";
   import TopRoutes from "../parts/TopRoutes.svelte";
+  import Welcome from "../parts/Welcome.svelte";
   import { needs, seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
@@ -31,6 +32,13 @@
     isCounted = traffic !== null;
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
+
+  /** A gateway that has just lost its routes keeps its charts and its history. */
+  const isNew = $derived.by(() => {
+    const { requests = 0, client_errors = 0 } = traffic?.data[0]?.total ?? {};
+    const hasServed = requests > client_errors || health.problems.some(({ kind }) => kind === "routes");
+    return node.counts.routes === 0 && connection.includesAllRows && !hasServed;
+  });
 
   type Outcome = "failed" | "rejected" | "canceled" | "client_errors";
 
@@ -61,6 +69,7 @@
     const where = node.lost.length ? " on the reachable nodes" : "";
     if (ended) parts.push(`${count(ended, "problem")} ended${where}`);
     if (parts.length) return parts.join(", ");
+    if (isNew) return "Welcome to Troop";
     if (exceeds("rejected", 0.5)) return "No alerts, but most requests are rejected";
     if (exceeds("canceled", 0.5)) return "No alerts, but clients cancel most requests";
     if (exceeds("client_errors", 0.5)) return "No alerts, but most requests get 4xx";
@@ -89,7 +98,8 @@
 {#if health.problems.length}
   <div class={{ old: !isCurrent() }}><Problems /></div>
 {/if}
-{#if isCounted}
+{#if isNew}<Welcome />
+{:else if isCounted}
   <section class="region rule" aria-label="Traffic">
     {#if traffic}
       <Lanes {traffic} {marks} />
@@ -100,20 +110,9 @@
 {:else if seesPart()}
   <p class="region dim">Your role doesn't include all traffic. Each route has its own charts.</p>
 {/if}
+{#if !isNew}
 <div class={["rule fill", { "cols wide-left": connection.includesAllRows }]}>
-  {#if node.counts.routes === 0}
-    <section class="region">
-      <div class="head"><h2>Next steps</h2></div>
-      <ul class="stack">
-        <li>
-          <a class="link" href={to("new")}>Create a service</a> with a route, access and a rate limit
-        </li>
-        <li>
-          <a class="link" href={to("explain")}>Explain a request</a>: which route gets it, and why
-        </li>
-      </ul>
-    </section>
-  {:else}<TopRoutes />{/if}
+  <TopRoutes />
   {#if connection.includesAllRows}
     <div class="both">
       <History size={6} />
@@ -121,4 +120,5 @@
     </div>
   {/if}
 </div>
+{/if}
 {#if health.nodes.length}<Nodes />{/if}
