@@ -4,7 +4,7 @@
   import { joined, labelOf } from "../format";
   import { UUID } from "../credentials";
   import { formsOfPlugins, kindOf, kinds, noun, pageOf, SCOPE, type FormSubject } from "../kinds";
-  import Editor from "../parts/Editor.svelte";
+  import Editor from "../editor/Editor.svelte";
   import { entryOf } from "../parts/export";
   import Top from "../parts/Top.svelte";
   import { go, place, to } from "../router.svelte";

@@ -12,7 +12,7 @@
   import Credentials from "../parts/Credentials.svelte";
   import Declared from "../parts/Declared.svelte";
   import Delete from "../parts/Delete.svelte";
-  import Editor from "../parts/Editor.svelte";
+  import Editor from "../editor/Editor.svelte";
   import EntityTabs from "../parts/EntityTabs.svelte";
   import Facts from "../parts/Facts.svelte";
   import Failures from "../parts/Failures.svelte";

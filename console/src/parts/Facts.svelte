@@ -10,7 +10,7 @@
   import { initial, readable, same, schemaOf, settings, type Field } from "../schema";
   import { nameBy, saySaved } from "../state.svelte";
   import { validityOf } from "../validity";
-  import Editor from "./Editor.svelte";
+  import Editor from "../editor/Editor.svelte";
   import Icon from "./Icon.svelte";
   import { chainOf } from "./chain";
   import Status from "./Status.svelte";

@@ -2,7 +2,7 @@
   import { allowed, apiPath, get, type Row } from "../api.svelte";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
-  import { scopeOf } from "./scopes";
+  import { scopeOf } from "../parts/scopes";
 
   /** The configurations of a plugin that compete for the requests of a route. */
   let { route, name, id }: { route: string; name: string; id?: string } = $props();

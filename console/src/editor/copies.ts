@@ -1,0 +1,37 @@
+// A draft as text for other tools.
+
+import { newId } from "../credentials";
+import { curl } from "../curl";
+import { keyOf } from "../kinds";
+import { named } from "../parts/named";
+import { compact, complete, patched } from "../schema";
+import { deck, needsId, PASSWORD } from "../yaml";
+import type { Draft } from "./draft.svelte";
+
+export function forDeck(draft: Draft): string {
+  const { kind, isNew, parent, targets, fields, loaded, snapshot, body, fixedName, id } = draft;
+  // as on saving, the changes of others stay
+  const merged = isNew
+    ? snapshot
+    : compact(fields, patched(fields, complete(fields, loaded), body));
+  const entity = named(
+    fields,
+    { ...(fixedName && { name: fixedName }), ...merged },
+    (same) => same,
+  );
+  if (loaded.ttl) entity.ttl ??= loaded.ttl;
+  if (needsId(kind.path, entity)) entity.id = id ?? newId();
+  // the saved password is a hash, which would become the new password
+  if (kind.path === "basic-auth" && !isNew && !body.password) {
+    entity.password = PASSWORD;
+  }
+  const copies = targets.map(({ path, row }) => ({
+    ...entity,
+    [path.slice(0, -1)]: { name: keyOf(path, row) },
+  }));
+  return deck(kind, copies.length ? copies : [entity], parent);
+}
+
+export function forCurl({ isNew, creation, path, body }: Draft): string {
+  return isNew ? curl("POST", creation.path, creation.body) : curl("PATCH", path, body);
+}
