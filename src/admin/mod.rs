@@ -36,6 +36,7 @@
 //! | [`context`] | the node, as endpoints see it |
 //! | [`events`] | what has happened, as a list or stream |
 //! | [`usage`] | when credentials, consumers and routes were last used |
+//! | [`rate_limits`] | which rate limits each node counts by itself |
 //! | [`alerts`] | current problems |
 //! | [`all_nodes`] | asks all nodes of the cluster |
 //! | [`database_commands`] | commands to all nodes of a PostgreSQL database |
@@ -68,6 +69,7 @@ pub mod openapi;
 pub mod overrides;
 pub mod plugins;
 pub mod query;
+mod rate_limits;
 pub mod request;
 mod request_log;
 pub mod response;

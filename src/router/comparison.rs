@@ -22,6 +22,21 @@ pub enum Mismatch {
     Precedence(&'static str),
 }
 
+impl Mismatch {
+    /// Its name in the Admin API.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Path => "path",
+            Self::Host => "host",
+            Self::Method => "method",
+            Self::MissingHeader(_) | Self::HeaderValue(_) => "header",
+            Self::ServerName => "sni",
+            Self::Expression => "expression",
+            Self::Precedence(_) => "precedence",
+        }
+    }
+}
+
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -682,7 +682,7 @@ fn changes_are_found_by_what_their_entities_belong_to() {
     let summaries: Vec<&Value> = found.iter().map(|change| &change["summary"]).collect();
     let expected = [
         "Target 127.0.0.1:2 of upstream pool deleted",
-        "Target 127.0.0.1:2 of upstream pool created; 8 more",
+        "Target 127.0.0.1:2 of upstream pool created; 8 other entities changed",
     ];
     assert_eq!(summaries, expected);
     let query = format!("?entity=consumers&parent={}", id(&pool));
@@ -699,7 +699,7 @@ fn summaries_call_entities_as_people_do() {
     let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
     let certificate = json!({"cert": cert, "key": key, "snis": ["shop.test"]});
     node.admin.add("/certificates", certificate);
-    assert_eq!(latest(), "\"Certificate shop.test created; 1 more\"");
+    assert!(latest().contains("Certificate shop.test created; 1 other entity"));
 }
 
 #[test]
@@ -711,11 +711,11 @@ fn a_summary_begins_with_what_the_other_rows_belong_to() {
     }
     node.admin.delete("/consumers/anna").expect(204);
     let deleted = &changes(&node, "")[0];
-    assert_eq!(deleted["summary"], "Consumer anna deleted; 7 more");
+    let summary = |action| format!("Consumer anna {action}; 7 other entities changed");
+    assert_eq!(deleted["summary"], summary("deleted"));
     let revert = format!("/changes/{}/revert", id(deleted));
     node.admin.post(&revert, json!({})).expect(200);
-    let restored = &changes(&node, "")[0];
-    assert_eq!(restored["summary"], "Consumer anna created; 7 more");
+    assert_eq!(changes(&node, "")[0]["summary"], summary("created"));
 }
 
 #[test]

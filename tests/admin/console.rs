@@ -471,6 +471,7 @@ fn lists_have_details() {
     assert_eq!(
         details(admin, "/routes/closed?details=1"),
         json!({"plugins": ["key-auth", "rate-limiting"], "rate_limit": "5/min per consumer",
+            "rate_limits": [{"summary": "5/min per consumer", "per_node": true}],
             "access": {"public": false, "summary": "API key"}})
     );
     assert_eq!(

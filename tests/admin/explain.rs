@@ -644,7 +644,8 @@ fn plugins_of_all_scopes_have_summaries() {
             .admin
             .get(&format!("{path}/plugins?details=1"))
             .expect(200);
-        let details = json!({"summary": "1,000/min per consumer", "problem": null});
+        let details =
+            json!({"summary": "1,000/min per consumer", "per_node": true, "problem": null});
         assert_eq!(list["data"][0]["details"], details, "{path}");
     }
 }

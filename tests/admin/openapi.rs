@@ -4,9 +4,9 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::support::{InMemoryNode, Node, output};
+use crate::support::{InMemoryNode, Node, Upstream, free_ports, output, wait_for};
 
 /// The version of schemathesis that the test installs.
 const SCHEMATHESIS: &str = "schemathesis==4.32.5";
@@ -24,6 +24,60 @@ fn all_endpoints_are_described() {
     let config = &plugin["properties"]["config"]["properties"];
     assert_eq!(config["policy"]["enum"][0], "local");
     assert_ne!(config["minute"]["description"], Value::Null);
+}
+
+/// The console's types rely on this. Schemathesis only sees a node without traffic.
+#[test]
+fn responses_during_an_incident_fit_their_description() {
+    let [own, closed] = free_ports();
+    let listen = own.to_string();
+    let node = Node::start(&[
+        ("cluster", "on"),
+        ("cluster_secret", "a-secret-of-more-than-32-characters"),
+        ("cluster_listen", &listen),
+        ("cluster_seeds", &listen),
+        ("cluster_size_hint", "1"),
+    ]);
+    wait_for("the node is ready", || {
+        node.admin.get("/status/ready").status == 200
+    });
+    let upstream = Upstream::start("ok");
+    node.admin
+        .add("/services", json!({"name": "s", "url": upstream.url()}));
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/a"]}));
+    assert_eq!(node.proxy.get("/a").status, 200);
+    assert_eq!(node.proxy.get("/b").status, 404);
+    node.admin
+        .patch("/services/s", json!({"port": closed.port()}))
+        .expect(200);
+    wait_for("an alert names the change", || {
+        assert_eq!(node.proxy.get("/a").status, 502);
+        node.admin.get("/alerts").expect(200)["data"][0]["change"].is_object()
+    });
+    node.admin
+        .post("/status/ready", json!({"status": "draining"}));
+
+    let requests = node.admin.get("/requests").expect(200);
+    let request = requests["data"][0]["id"].as_str().expect("a request");
+    let document = node.admin.get("/openapi.json").expect(200);
+    let described = include_str!("../../src/admin/openapi/responses.json");
+    let described: Value = serde_json::from_str(described).expect("JSON");
+    for path in described["get"].as_object().expect("paths").keys() {
+        let success = &document["paths"][path]["get"]["responses"]["200"];
+        let mut schema = success["content"]["application/json"]["schema"].clone();
+        schema["components"] = document["components"].clone();
+        let validator = jsonschema::validator_for(&schema).expect("a schema");
+        assert!(!validator.is_valid(&json!({})), "{path} is described");
+        let address = match path.as_str() {
+            "/series" => format!("{path}?of=route&measure=failed,p95"),
+            "/debug/node/log-level" => format!("{path}?details=1"),
+            _ => path.replace("{request}", request),
+        };
+        let body = node.admin.get(&address).expect(200);
+        let errors = Vec::from_iter(validator.iter_errors(&body).map(|error| error.to_string()));
+        assert!(errors.is_empty(), "{path}: {errors:?} in {body}");
+    }
 }
 
 /// The path of schemathesis in a virtual environment below the target folder; `None` if it can't be

@@ -70,7 +70,7 @@ fn an_alert_names_the_route_that_fails_and_the_change_before() {
         assert_eq!(alert["entity"]["name"], "slow");
         assert_eq!(alert["extent"]["status"], 504);
         let change = &alert["change"];
-        assert_eq!(change["summary"], "payments read_timeout 60,000 → 50 ms");
+        assert_eq!(change["summary"], "payments read_timeout 60 s → 50 ms");
         assert!(change["at"].as_str() <= alert["since"].as_str(), "{alert}");
         let revert = format!("/changes/{}/revert", change["id"].as_str().expect("an ID"));
         node.admin.post(&revert, json!({})).expect(200);
@@ -101,7 +101,7 @@ fn an_alert_blames_the_change_that_fits_the_reason() {
         !alert.is_null()
     });
     let summary = &alert["change"]["summary"];
-    assert_eq!(summary, "pay read_timeout 60,000 → 50 ms", "{alert}");
+    assert_eq!(summary, "pay read_timeout 60 s → 50 ms", "{alert}");
     let other = &alert["other_changes"][0];
     assert_eq!(other["entity"]["kind"], "plugins", "{alert}");
 }
@@ -154,7 +154,7 @@ fn an_alert_blames_neither_later_changes_nor_other_routes() {
         !alert.is_null()
     });
     let summary = &alert["change"]["summary"];
-    assert_eq!(summary, "pay read_timeout 60,000 → 50 ms", "{alert}");
+    assert_eq!(summary, "pay read_timeout 60 s → 50 ms", "{alert}");
     let others = alert["other_changes"].to_string();
     assert!(!others.contains("route other"), "{alert}");
     let last = &node.admin.get("/changes").expect(200)["data"][0];

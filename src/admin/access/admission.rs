@@ -51,8 +51,8 @@ pub async fn require_current_users(
         if !waits || started.elapsed() >= JOIN_TIMEOUT {
             let message = format!("the node may not have the current configuration: {reason}");
             let hint = "use another node, or `troop` commands on this node's machine";
-            let rejection = AdminResponse::message(503, message).hint(hint);
-            return Err(rejection.header("Retry-After", "1"));
+            let body = serde_json::json!({"message": message, "hint": hint, "outdated": reason});
+            return Err(AdminResponse::json(503, &body).header("Retry-After", "1"));
         }
         tokio::time::sleep(JOIN_CHECK_INTERVAL).await;
     }

@@ -268,6 +268,7 @@ pub async fn alerts(
             rejected: route.traffic.window.rejected,
             failed: route.traffic.window.failed,
             unanswered: route.traffic.window.unanswered,
+            client_errors: route.traffic.window.rejected + route.traffic.window.unanswered,
             ..TrafficCounts::default()
         });
         let mut alert = describe(route, &counts);
@@ -390,7 +391,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     } = route;
     let totals = RequestTotals::from(counts);
     let requests = relevant(rule, totals.requests, totals.rejected);
-    let (count, percent) = (counted(rule, &totals), percent(share(rule, &totals)));
+    let count = counted(rule, &totals);
+    // of all requests, as in charts and tables
+    let percent = percent(count as f64 / totals.requests.max(1) as f64);
     let (tense, negated) = match state {
         ProblemState::Ongoing => ("is", "is not"),
         ProblemState::Idle => ("has been", "has not been"),
@@ -398,7 +401,6 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     };
     let usual = self::percent(usual);
     let name = alert.entity.label();
-    // elsewhere, percentages are of all requests
     let (base, left_out) = match totals.requests - requests {
         0 => ("requests", String::new()),
         rejected => (
@@ -416,7 +418,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
             (message, "rejected")
         }
         AlertRule::Unanswered => {
-            let message = format!("{name} {negated} responding to {percent}% of {base}");
+            let message = format!("{name} {negated} responding to {percent}% of requests");
             alert.severity = AlertSeverity::Failing;
             alert.extent = json!({"unanswered": count});
             (message, "canceled after waiting for the upstream")
@@ -431,7 +433,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
                 [first, second] => format!("returning {first} or {second}"),
                 _ => "failing".to_owned(),
             };
-            let message = format!("{name} {tense} {problem} for {percent}% of {base}");
+            let message = format!("{name} {tense} {problem} for {percent}% of requests");
             (message, "failed")
         }
     };
@@ -448,15 +450,22 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     let has_worked = relevant(rule, earlier.requests, earlier.rejected) > counted(rule, earlier);
     let usually = match has_worked {
         false => String::new(),
-        true => format!(" ({percent}%, usually {usual}%)"),
+        true => format!(" (usually {usual}%)"),
     };
     alert.detail = Some(format!(
-        "{count} of {all} requests {done}{usually}{quiet}{left_out}"
+        "{count} of {all} {base} {done}{usually}{quiet}{left_out}"
     ));
     alert.extent["ongoing"] = (state != ProblemState::Ended).into();
     alert.extent["idle"] = (state == ProblemState::Idle).into();
     alert.extent["requests"] = requests.into();
-    alert.extent["percent"] = percent.into();
+    alert.extent["percent"] = self::percent(share(rule, &totals)).into();
+    alert.extent["counts"] = json!({
+        "requests": counts.requests,
+        "client_errors": counts.client_errors,
+        "rejected": counts.rejected,
+        "failed": counts.failed,
+        "unanswered": counts.unanswered,
+    });
     alert.extent[USUAL_PERCENT] = usual.into();
     alert
 }

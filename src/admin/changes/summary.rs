@@ -1,4 +1,4 @@
-//! Changes in a few words: `payments read_timeout 60,000 → 3,000 ms`.
+//! Changes in a few words: `payments read_timeout 60 s → 3 s`.
 
 use std::cmp::Reverse;
 
@@ -194,7 +194,8 @@ fn describe(
         }
     };
     if total > 1 {
-        text.push_str(&format!("; {} more", grouped(total - 1)));
+        let others = u32::try_from(total - 1).unwrap_or(u32::MAX);
+        text.push_str(&format!("; {} changed", quantity(others, "other entity")));
     }
     Some(text)
 }
@@ -323,8 +324,20 @@ fn is_unreadable(text: &str) -> bool {
     text.starts_with(HIDDEN) || text.trim_end().contains('\n')
 }
 
-/// `60,000 → 200 ms`
+/// `60 s`, `1.5 s`, `250 ms`
+fn duration(value: &Value) -> String {
+    match value.as_f64() {
+        Some(ms) if ms >= 1000.0 && ms % 100.0 == 0.0 => format!("{} s", grouped(ms / 1000.0)),
+        Some(ms) => format!("{} ms", grouped(ms)),
+        None => whole(value),
+    }
+}
+
+/// `60 s → 200 ms`, `5 → 0`
 fn values(old: &Value, new: &Value, field: Option<&Field>) -> String {
+    if field.and_then(form::unit) == Some("ms") && (old.is_number() || new.is_number()) {
+        return format!("{} → {}", duration(old), duration(new));
+    }
     let is_port = field.is_some_and(|field| field.name.ends_with("port"));
     let [mut before, mut after] = shortened([old, new].map(|value| match value {
         Value::Number(number) if !is_port => grouped(number),
@@ -456,7 +469,10 @@ mod tests {
         let same = summary(new.clone(), new.clone(), 1);
         assert_eq!(same, "Service payments saved without changes");
         assert_eq!(summary(None, new, 1), "Service payments created");
-        assert_eq!(summary(old, None, 4), "Service payments deleted; 3 more");
+        assert_eq!(
+            summary(old, None, 4),
+            "Service payments deleted; 3 other entities changed"
+        );
     }
 
     #[test]

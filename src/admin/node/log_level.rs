@@ -38,10 +38,12 @@ pub fn endpoints(table: &mut EndpointTable) {
 
 async fn get(call: AdminRequest) -> AdminResult {
     call.require_intended_node()?;
-    Ok(AdminResponse::message(
-        200,
-        format!("log level: {}", call.context.log_levels.current().as_str()),
-    ))
+    let level = call.context.log_levels.current();
+    let mut body = serde_json::json!({"message": format!("log level: {}", level.as_str())});
+    if call.query.is_on("details") {
+        body["level"] = level.as_str().into();
+    }
+    Ok(AdminResponse::ok(&body))
 }
 
 async fn put(call: AdminRequest) -> AdminResult {

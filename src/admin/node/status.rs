@@ -63,6 +63,9 @@ async fn status(call: AdminRequest) -> AdminResult {
     } else {
         body["database"] = json!({"reachable": running.store_reachable()});
     }
+    if running.readiness() == Readiness::Draining {
+        body["draining"] = true.into();
+    }
     if let Some(reason) = running.outdated() {
         body["outdated"] = reason.into();
     }

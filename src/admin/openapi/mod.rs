@@ -5,7 +5,7 @@ mod fields;
 mod operations;
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 use schema::{EntitySchema, Object, RecordType};
@@ -30,6 +30,12 @@ const DIFFERENT: &[&str] = &[
     "/consumers/{consumers}/consumer_groups",
     "/consumers/{consumers}/consumer_groups/{consumer_groups}",
 ];
+
+/// Responses other than entities: their `schemas`, and in `get`, which one a path returns. The
+/// console generates its types from the same file.
+static RESPONSES: LazyLock<Value> = LazyLock::new(|| {
+    serde_json::from_str(include_str!("responses.json")).expect("tests parse this file")
+});
 
 /// Rejects undocumented and repeated parameters where an ignored filter would mislead.
 pub fn check_query(path: &str, query: &QueryParams) -> Result<(), WriteError> {
@@ -214,6 +220,9 @@ fn operation(method: &str, path: &str, entity: Option<EntityEndpoint>) -> Value 
                 "text/plain": {"schema": {"type": "string"}},
             }});
             responses["2XX"] = any;
+            if let ("GET", Some(name)) = (method, RESPONSES["get"][path].as_str()) {
+                responses["200"] = response("Success", &reference(name));
+            }
             responses["204"] = json!({"description": "Success, without a body"});
             if matches!(method, "POST" | "PUT" | "PATCH") {
                 let schema = match path {
@@ -280,7 +289,10 @@ fn list_schema(entity: &EntitySchema) -> Value {
 }
 
 fn schemas(plugins: &[&'static Descriptor]) -> Value {
-    let mut schemas = Object::new();
+    let mut schemas = RESPONSES["schemas"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
     schemas.insert(
         "error".to_owned(),
         json!({
@@ -291,6 +303,7 @@ fn schemas(plugins: &[&'static Descriptor]) -> Value {
                 "name": {"type": "string"},
                 "fields": {"type": "object"},
                 "hint": {"type": "string"},
+                "outdated": {"type": "string", "description": "Why the Admin API is closed"},
             },
         }),
     );

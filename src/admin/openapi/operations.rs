@@ -257,6 +257,12 @@ pub const PARAMETERS: &[(&str, &str, &str, &str)] = &[
         "string",
         "change, health, node, alert or missed",
     ),
+    (
+        "/debug/node/log-level",
+        "details",
+        "string",
+        "1: with the level as a field",
+    ),
     ("/events", "size", "integer", "Maximum number of events"),
     ("/requests", "route", "string", "Name or ID of a route"),
     ("/requests", "service", "string", "Name or ID of a service"),

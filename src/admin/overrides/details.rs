@@ -14,6 +14,7 @@ use uuid::Uuid;
 use crate::admin::context::AdminContext;
 use crate::admin::draft::body_of;
 use crate::admin::node::explain;
+use crate::admin::rate_limits;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, MethodHandler, handler};
@@ -170,7 +171,9 @@ fn add_summaries(context: &AdminContext, body: &mut Value) {
             .zip(plugin["config"].as_object())
             .map(|(descriptor, config)| summary::of(descriptor, config));
         let problem = problems.get(&id).map(|problem| &problem.reason);
-        plugin["details"] = json!({"summary": summary, "problem": problem});
+        let name = plugin["name"].as_str().unwrap_or_default();
+        let per_node = rate_limits::is_per_node(name, &plugin["config"]);
+        plugin["details"] = json!({"summary": summary, "per_node": per_node, "problem": problem});
     }
 }
 

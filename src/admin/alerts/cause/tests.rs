@@ -99,7 +99,7 @@ fn changes_of_everything_behind_a_route_are_found() {
     assert_eq!(faster.affecting(&own, &catalog, &schemas), None);
     let found = faster.affecting(&scope, &catalog, &schemas);
     let found = found.expect("the service is behind the route");
-    assert_eq!(found["summary"], "payments read_timeout 60 → 3 ms");
+    assert_eq!(found["summary"], "payments read_timeout 60 ms → 3 ms");
     assert_eq!(found["entity"]["kind"], "services");
 }
 
@@ -254,7 +254,10 @@ fn thousands_of_later_changes_do_not_hide_the_cause() {
     let scope = RouteScope::of(&row(Route::entity(), route), &Catalog::default());
     let edits = [after].into_iter().chain(scan::testing::consumers());
     let found = summaries(&[before], edits.map(Edit::Put).collect(), &scope);
-    assert_eq!(found, ["pay read_timeout 60 → 3 ms", "Service pay created"]);
+    assert_eq!(
+        found,
+        ["pay read_timeout 60 ms → 3 ms", "Service pay created"]
+    );
 }
 
 #[test]

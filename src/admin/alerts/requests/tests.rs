@@ -212,7 +212,7 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
         };
         let alert = describe(route, &counts);
         let (message, detail) = (alert.message, alert.detail.expect("a detail"));
-        assert!(detail.starts_with("100 of 200 requests failed (50%, usually 0%)"));
+        assert!(detail.starts_with("100 of 200 requests failed (usually 0%)"));
         assert_eq!(message, format!("/pay {expected} for 50% of requests"));
     }
 }
@@ -251,7 +251,7 @@ fn rejecting_nearly_all_requests_since_a_change_is_failing() {
 }
 
 #[test]
-fn an_alert_says_that_it_leaves_out_rejected_requests() {
+fn an_alert_tells_accepted_requests_from_all() {
     let (rule, id) = (AlertRule::Failures, uuid::Uuid::from_u128(1));
     let row = Arc::new(Row::new(Route::entity(), id, &schema::Object::new()));
     let route = new_problem(&row, rule);
@@ -262,7 +262,8 @@ fn an_alert_says_that_it_leaves_out_rejected_requests() {
         ..TrafficCounts::default()
     };
     let alert = describe(route, &counts);
-    assert!(alert.message.ends_with("100% of accepted requests"));
+    assert!(alert.message.ends_with("23.6% of requests"));
+    assert_eq!(alert.extent["percent"], 100.0);
     let detail = alert.detail.expect("a detail");
     assert!(detail.starts_with("17 of 17") && detail.ends_with("Troop rejected 55 more"));
 }

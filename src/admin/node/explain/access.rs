@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::identity::RouteIdentity;
 use super::{may_run, shown, with_snapshot};
 use crate::admin::access::AdminUser;
+use crate::admin::rate_limits;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::model::Consumer;
@@ -109,5 +110,6 @@ fn of_route(
         "assumption": identity.assumption,
         "access": {"public": access.is_public, "summary": access.summary},
         "rate_limit": plugins.rate_limit(),
+        "rate_limits": rate_limits::listed(&plugins),
     })
 }

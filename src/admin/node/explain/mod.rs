@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use crate::admin::access::AdminUser;
 use crate::admin::context::AdminContext;
 use crate::admin::not_found;
+use crate::admin::rate_limits;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -308,6 +309,7 @@ fn add_access(
     let access = snapshot.access(entry, plugins);
     explanation["access"] = json!({"public": access.is_public, "summary": access.summary});
     explanation["rate_limit"] = plugins.rate_limit().into();
+    explanation["rate_limits"] = rate_limits::listed(plugins);
 }
 
 /// The response of the gateway itself, if the request reaches no plugin.

@@ -6,6 +6,7 @@ use schema::{Object, RecordSchema};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::admin::rate_limits;
 use crate::model::{PluginRow, Route};
 use crate::plugin::reply::ReplyBody;
 use crate::plugin::{Exchange, summary};
@@ -102,6 +103,7 @@ pub fn considered(snapshot: &Snapshot, considered: &ConsideredRoute<'_>) -> Valu
     let mismatches = considered.mismatches.iter().map(ToString::to_string);
     let mut shown = route(snapshot, &considered.entry.route);
     shown["reason"] = mismatches.collect::<Vec<_>>().join(", ").into();
+    shown["mismatches"] = considered.mismatches.iter().map(|m| m.kind()).collect();
     shown
 }
 
@@ -173,6 +175,7 @@ fn configured(snapshot: &Snapshot, row: &PluginRow) -> Value {
         "priority": descriptor.map(|descriptor| descriptor.priority),
         "scope": scopes,
         "summary": summary,
+        "per_node": rate_limits::is_per_node(&row.name, &row.config),
         "problem": problem.map(|problem| &problem.reason),
     })
 }

@@ -1,0 +1,35 @@
+//! Which rate limits each node counts by itself, so that three nodes allow three times as much.
+
+use serde_json::{Value, json};
+
+use crate::plugin::Purpose;
+use crate::plugins::plugin;
+use crate::snapshot::effective::EffectivePlugins;
+
+/// Whether a plugin with this configuration is a rate limit whose counters aren't shared.
+pub fn is_per_node(name: &str, config: &Value) -> bool {
+    let Some(descriptor) = plugin(name).filter(|own| own.purpose == Purpose::RateLimit) else {
+        return false;
+    };
+    match descriptor.limits.zip(config.as_object()) {
+        Some((limits, config)) => !limits(config).is_shared,
+        // limits on something other than requests, such as the cost of queries
+        None => {
+            config["policy"] == "local" || config["sync_rate"].as_f64().is_some_and(|s| s < 0.0)
+        }
+    }
+}
+
+/// The rate limits among these plugins.
+pub fn listed(plugins: &EffectivePlugins) -> Value {
+    plugins
+        .descriptors()
+        .filter(|(_, descriptor)| descriptor.purpose == Purpose::RateLimit)
+        .map(|(row, descriptor)| {
+            json!({
+                "summary": plugins.summary_of(row, descriptor),
+                "per_node": is_per_node(&row.name, &row.config),
+            })
+        })
+        .collect()
+}
