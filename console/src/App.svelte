@@ -69,6 +69,8 @@
     return (parent ?? kindOf(place.segments[1]))?.section;
   });
   const isForm = $derived(first === "create" || first === "edit");
+  /** Other pages name an unreachable node where its data is missing. */
+  const isAboutChanges = $derived(isForm || ["changes", "new"].includes(first));
   /** Only loaded for an address that has none of the built-in forms. */
   let pluginForms = $state.raw<FormKind[] | null>(null);
   const form = $derived(isForm ? formAt(place.segments, place.query, pluginForms ?? []) : null);
@@ -156,8 +158,10 @@
 
   /** The problems of a section of the navigation. The overview has all. */
   function problemsIn(section: string) {
-    const own = health.problems.filter((problem) => !section || problem.section === section);
-    const failing = own.filter(({ is, hasEnded }) => is === "bad" && !hasEnded).length;
+    const own = health.problems.filter(
+      (problem) => !problem.hasEnded && (!section || problem.section === section),
+    );
+    const failing = own.filter(({ is }) => is === "bad").length;
     return { is: failing ? "bad" : "warn", size: own.length, failing } as const;
   }
 
@@ -268,16 +272,15 @@
           <a href={path ? to(path) : to()} aria-current={current === path ? "page" : undefined}>
             <Icon name={icon} /><span>{name}</span>
             {const { is, size, failing } = $derived(problemsIn(path))}
-            {#if size && isCurrent()}
-              {const label = $derived(failing ? `${failing} failing` : `${size} to check`)}
-              <span class="n" title={label}><Status {is} {label} /> {failing || size}</span>
-            {:else}
-              <span class="n">
-                {#if counted && node.counts[counted]}{number(node.counts[counted])}
-                {:else if path === "changes"}{node.changesToday}
-                {:else if path === "cluster" && health.nodes.length}{health.nodes.length}{/if}
-              </span>
-            {/if}
+            {const label = $derived(failing ? `${failing} failing` : `${size} to check`)}
+            {const isMarked = $derived(size > 0 && isCurrent())}
+            <span class="n" title={isMarked ? label : undefined}>
+              {#if isMarked}<Status {is} {label} />{/if}
+              {#if counted && node.counts[counted]}{number(node.counts[counted])}
+              {:else if path === "changes"}{node.changesToday}
+              {:else if path === "cluster" && health.nodes.length}{health.nodes.length}
+              {:else if !path && isMarked}{failing || size}{/if}
+            </span>
           </a>
         {/each}
       </nav>
@@ -306,7 +309,8 @@
     <main id="main" tabindex="-1">
       {#if connection.isUnprotected}
         <p class="note warn lost">
-          <b>Anyone who can reach this gateway's admin ports can change it.</b> To require a token, run
+          <b>Anyone who can reach this gateway's admin ports can change it.</b> To require a token,
+          run
           <code>troop admin create NAME --role super-admin</code>
         </p>
       {/if}
@@ -322,13 +326,12 @@
           {const other = $derived(otherConsole())}
           {#if other}<a class="btn" href={other.address}>Switch to {other.name}</a>{/if}
         </p>
-      {:else if health.cutOffFrom}
+      {:else if health.cutOffFrom && (health.hasUnseenPeers || isAboutChanges)}
         <p class="note warn lost">
-          This node can't reach {health.cutOffFrom}.
-          {#if health.hasUnseenPeers}You can't save, and changes made on other nodes may be missing.
-          {:else}Changes made there may be missing here.{/if}
-          {#if node.lost.length}A node that is only cut off keeps serving requests, without changes
-            made here.{/if}
+          {#if health.hasUnseenPeers}PostgreSQL is unreachable. You can't save, and recent changes
+            may be missing.
+          {:else if node.lost.length === 1}{health.cutOffFrom} is unreachable. Changes sync when it returns.
+          {:else}{health.cutOffFrom} are unreachable. Changes sync when they return.{/if}
         </p>
       {:else if behind.length}
         <p class="note warn lost">

@@ -1,6 +1,7 @@
 // Requests to the Admin API, which has the same address as the console.
 
 import { untrack } from "svelte";
+import type { Responses } from "./responses";
 
 /** The path of the console, with a slash at the end. */
 export const base = new URL(document.baseURI).pathname;
@@ -25,8 +26,7 @@ const [TICK, QUIET_TICKS, PATIENT_TICKS] = [450, 4, 5];
 const RELOAD_PAUSE = 10_000;
 /** How long figures may be mixed after nodes have responded in turn, in milliseconds. */
 const MIXED_FOR = 60_000;
-/** How a node says that its Admin API is closed, and what it responds to even then. */
-const OUTDATED = "the node may not have the current configuration: ";
+/** What a node responds to even if its Admin API is closed. */
 const ALWAYS_OPEN = /\/(session|api\/(status|status\/ready|cluster\/status))$/;
 /** The largest page of a list. */
 const PAGE_SIZE = 1_000;
@@ -35,6 +35,13 @@ const READING = ["/explain", "/plugins/dry-run", "/reachability", "/search"];
 
 /** An entity, with the fields of its schema. */
 export type Row = Record<string, any>;
+
+/** What GET returns for a path, if the Admin API describes it. */
+type ResponseOf<Path> = Path extends `${infer Bare}?${string}`
+  ? ResponseOf<Bare>
+  : Path extends keyof Responses
+    ? Responses[Path]
+    : Row;
 
 /** By action, endpoints such as `/routes`. A single `*` stands for all. */
 export type Endpoints = Record<string, string[]>;
@@ -199,9 +206,9 @@ async function exchange(
   }
   const isJson = hasJson(response.headers);
   let body: Row = isJson ? JSON.parse(text) : { text };
-  if (response.status === 503 && body.message?.startsWith(OUTDATED)) {
+  if (response.status === 503 && body.outdated) {
     connection.lostAt ||= Date.now();
-    connection.closedFor = body.message.slice(OUTDATED.length);
+    connection.closedFor = body.outdated;
   } else if (!ALWAYS_OPEN.test(url)) {
     [connection.lostAt, connection.closedFor, connection.respondedAt] = [0, "", Date.now()];
     if (response.status >= 500 && options.method === "GET") reloadLater();
@@ -271,13 +278,14 @@ export async function send(
   return answer;
 }
 
-export async function get(path: string): Promise<Row> {
-  return (await request("GET", path))[0];
+export async function get<Path extends string>(path: Path): Promise<ResponseOf<Path>> {
+  return (await request("GET", path))[0] as ResponseOf<Path>;
 }
 
 /** Like `get`, for what is asked regularly. */
-export async function poll(path: string): Promise<Row> {
-  return (await exchange(urlOf(path), { headers: sessionHeader() }, POLL_TIMEOUT))[0];
+export async function poll<Path extends string>(path: Path): Promise<ResponseOf<Path>> {
+  const [body] = await exchange(urlOf(path), { headers: sessionHeader() }, POLL_TIMEOUT);
+  return body as ResponseOf<Path>;
 }
 
 export async function post(path: string, body: unknown): Promise<Row> {

@@ -22,7 +22,7 @@ export interface Drawing {
   times: number[];
   /** Later ones are drawn on top. */
   lines: Line[];
-  unit: "/s" | "/min" | "ms";
+  unit: "/s" | "/min" | "ms" | "%";
   /** In pixels. */
   height: number;
   /** The number of intervals on the vertical axis. */

@@ -93,6 +93,11 @@ export function minuteOf(time: number | string): string {
   return minutes.format(new Date(seconds(time) * 1000));
 }
 
+/** When something began: `02:58` for a day, then a date. */
+export function moment(time: number): string {
+  return clock.coarse - time < DAY ? minuteOf(time) : date(time);
+}
+
 /** `Thu 24` */
 export function weekday(time: number): string {
   return weekdays.format(new Date(time * 1000));
@@ -121,9 +126,11 @@ export function elapsed(seconds: number): string {
 
 /** A share as a number in percent: `11.4`, `0.04` */
 export function percent(part: number, whole: number): string {
-  const value = whole ? (100 * part) / whole : 0;
+  const value = whole ? (part / whole) * 100 : 0;
   if (value > 0 && value < 0.005) return "<0.01";
-  return decimals[value < 1 ? 2 : 1].format(value);
+  // `format` rounds some halves differently than the messages of alerts do
+  const scale = value < 1 ? 100 : 10;
+  return decimals[2].format(Math.round(value * scale) / scale);
 }
 
 /** Requests per second. */

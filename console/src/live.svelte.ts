@@ -5,6 +5,7 @@ import { isFromGateway, type Row } from "./api.svelte";
 import { clock, gatewayTime, secondsSince, setClock } from "./clock.svelte";
 import { seconds } from "./format";
 import { kindOf, pageOf } from "./kinds";
+import type { Alert, AlertChange, AlertList, RequestCounts, UnusablePlugin } from "./responses";
 import { to, withQuery } from "./router.svelte";
 import { mayHavePeers, node } from "./state.svelte";
 
@@ -25,9 +26,9 @@ export interface Problem {
   /** In seconds since the Unix epoch, 0 if unknown. */
   since: number;
   /** The change that came just before. */
-  change: Row | null;
+  change: AlertChange | null;
   /** Those before it, newest first. */
-  otherChanges?: Row[];
+  otherChanges?: AlertChange[];
   /** Whether the user's role doesn't include the last change before it. */
   isChangeHidden?: boolean;
   /** Whether the entity no longer exists. */
@@ -38,6 +39,8 @@ export interface Problem {
   hasEnded?: boolean;
   /** Whether no request has finished lately, so that nobody knows whether it goes on. */
   isIdle?: boolean;
+  /** The route's requests since it began. */
+  counts?: RequestCounts;
 }
 
 class Health {
@@ -77,8 +80,8 @@ export function isCurrent(): boolean {
   return !connection.lostAt && isRecent;
 }
 
-async function loadAlerts(): Promise<Row> {
-  const alerts = await allowed(poll("/alerts"), {});
+async function loadAlerts(): Promise<Partial<AlertList>> {
+  const alerts = await allowed<Partial<AlertList>>(poll("/alerts"), {});
   if (alerts.now) setClock(seconds(alerts.now));
   return alerts;
 }
@@ -88,10 +91,10 @@ export async function loadHealth(): Promise<void> {
   const askedAt = gatewayTime();
   const [alerts, status, cluster] = await Promise.all([
     loadAlerts(),
-    allowed(poll("/status"), {}),
+    allowed(poll("/status"), null),
     isClustered ? ofAllRows(() => poll("/cluster/status"), {}) : ({} as Row),
   ]);
-  health.differsFromFile = !!status.differs_from_file;
+  health.differsFromFile = !!status?.differs_from_file;
   health.hasUnseenPeers = !isClustered && mayHavePeers();
   const nodes: Row[] = cluster.nodes ?? [];
   health.nodes = nodes.sort((a, b) => String(a.name ?? a.id).localeCompare(b.name ?? b.id));
@@ -100,14 +103,14 @@ export async function loadHealth(): Promise<void> {
   const missing: string[] = alerts.missing_nodes ?? [];
   health.late = missing.filter((name) => !node.lost.includes(name)).join(", ");
   for (const { id, name } of nodes) node.names[id] = name ?? id;
-  const lacksDatabase = health.hasUnseenPeers && status.database?.reachable === false;
+  const lacksDatabase = health.hasUnseenPeers && status?.database?.reachable === false;
   health.cutOffFrom = lacksDatabase ? "PostgreSQL" : node.lost.join(", ");
   // the alert for a lost node begins and ends later than the cluster knows it
-  const others = ((alerts.data ?? []) as Row[]).filter(({ rule, entity, extent }) => {
+  const others = (alerts.data ?? []).filter(({ rule, entity, extent }) => {
     const member = rule === "lag" && nodes.find(({ id }) => id === entity.id);
     return !member || (member.alive && extent?.reachable !== false);
   });
-  const plugins: Problem[] = (status.unusable_plugins ?? []).map(ofPlugin);
+  const plugins: Problem[] = (status?.unusable_plugins ?? []).map(ofPlugin);
   // alerts stay in the gateway's order, and other problems follow those that are failing now
   const found = others.map(ofAlert);
   found.splice(
@@ -125,7 +128,7 @@ export async function loadHealth(): Promise<void> {
   health.askedAt = askedAt;
 }
 
-function ofAlert(alert: Row): Problem {
+function ofAlert(alert: Alert): Problem {
   const { kind, id, name, address } = alert.entity;
   const isOfCluster = kind === "nodes" || alert.rule === "conflict";
   const page = isOfCluster ? undefined : kindOf(kind);
@@ -146,6 +149,7 @@ function ofAlert(alert: Row): Problem {
     isDeleted,
     successor: isDeleted ? alert.extent.route : null,
     hasEnded: alert.extent?.ongoing === false,
+    counts: alert.extent?.counts,
     isIdle: !!alert.extent?.idle,
     section,
     message: alert.message + (isUnconfirmed ? ", and may still be on unreachable nodes" : ""),
@@ -158,7 +162,7 @@ function ofAlert(alert: Row): Problem {
   };
 }
 
-function ofNode(member: Row, alerts: Row[]): Problem {
+function ofNode(member: Row, alerts: Alert[]): Problem {
   const name = member.name ?? member.id;
   // it follows a few seconds later, and says when the node last responded
   const alert = alerts.find(({ rule, entity }) => rule === "lag" && entity.id === member.id);
@@ -172,13 +176,13 @@ function ofNode(member: Row, alerts: Row[]): Problem {
     address: to("cluster"),
     section: "cluster",
     message: `${name} doesn't respond`,
-    detail: member.last_error ?? "",
+    detail: "Changes sync when it returns",
     since: alert ? seconds(alert.since) : 0,
     change: null,
   };
 }
 
-function ofPlugin(plugin: Row): Problem {
+function ofPlugin(plugin: UnusablePlugin): Problem {
   return {
     id: `plugin:${plugin.id}`,
     is: plugin.rejects_requests ? "bad" : "warn",
@@ -227,6 +231,12 @@ export function otherConsole(): { name: string; address: string } | undefined {
 export function isFailing({ rule, is }: Problem): boolean {
   if (rule === "rejections") return is === "bad";
   return ["failures", "unanswered", "lost_requests", "client_errors"].includes(rule);
+}
+
+/** The icon of a problem. One that has ended is no longer red. */
+export function statusOf({ is, hasEnded }: Problem) {
+  if (hasEnded) return { is: "off", label: "ended" } as const;
+  return { is, label: is === "bad" ? "failing" : "warning" };
 }
 
 /** The worst problem of an entity that hasn't ended. */

@@ -3,7 +3,7 @@
 import { gatewayTime } from "./clock.svelte";
 import { DEFAULT_RANGE, go, place, withQuery } from "./router.svelte";
 
-const WEEK = 604_800;
+export const WEEK = 604_800;
 
 /** Ranges that end now: their ID, which the Admin API understands as a time, their name, and their
  * length in seconds. */
@@ -44,4 +44,9 @@ export function showRange(from: number, until: number): void {
 /** `1 h`. Empty if the range doesn't end now. */
 export function rangeName(): string {
   return RANGES.find(([id]) => id === timeRange().id)?.[1] ?? "";
+}
+
+/** The time that figures cover: `Last 1 h` */
+export function rangeCaption(): string {
+  return rangeName() ? `Last ${rangeName()}` : "Selected time";
 }

@@ -1,9 +1,10 @@
 // Requests over time, and the changes that were made meanwhile.
 
-import { get, type Row } from "./api.svelte";
+import { allowed, get, type Row } from "./api.svelte";
 import { capitalized, rate, seconds } from "./format";
 import { author, loadGroups, summary } from "./parts/changes";
 import { timeRange, type TimeRange } from "./range";
+import type { RecentRequest, SeriesTotal } from "./responses";
 import { to } from "./router.svelte";
 
 export type Points = (number | null)[];
@@ -12,7 +13,7 @@ export type Points = (number | null)[];
 export interface Series {
   id: string;
   name: string | null;
-  total: Row;
+  total: SeriesTotal;
   points: Record<string, Points>;
 }
 
@@ -50,7 +51,11 @@ export async function loadTraffic(
   }
   const traffic = await loadSeries(of, [...query], range);
   for (const { total, points } of traffic.data) {
-    for (const [name, sign] of Object.entries({ failed: 1, client_errors: -1, canceled: -1 })) {
+    for (const [name, sign] of [
+      ["failed", 1],
+      ["client_errors", -1],
+      ["canceled", -1],
+    ] as const) {
       total[name] += sign * total.unanswered;
       points[name] &&= points[name].map(
         (count, at) => (count ?? 0) + sign * (points.unanswered?.[at] ?? 0),
@@ -72,11 +77,16 @@ export async function loadSeries(
     from: seconds(found.from),
     until: seconds(found.until),
     step: found.step,
-    data: found.data.map((series: Row) => ({ points: {}, ...series })),
+    data: found.data.map((series) => ({ points: {}, ...series })),
     missing: found.missing_nodes ?? [],
-    recordedSince: seconds(found.recorded_since),
-    completeSince: seconds(found.complete_since),
+    recordedSince: seconds(found.recorded_since ?? 0),
+    completeSince: seconds(found.complete_since ?? 0),
   };
+}
+
+/** The latest requests that match a query. Null if the user may not see them. */
+export async function loadRequests(query: string): Promise<RecentRequest[] | null> {
+  return (await allowed(get(`/requests?${query}`), null))?.data ?? null;
 }
 
 /** When each interval ends. */
@@ -124,7 +134,10 @@ export function average(traffic: Traffic, { total, points }: Series): number {
   return total.requests / Math.max(1, until - Math.max(from + first * step, recordedSince));
 }
 
-export function mostlyFails({ failed, requests }: Row): boolean {
+export function mostlyFails({
+  failed,
+  requests,
+}: Pick<SeriesTotal, "failed" | "requests">): boolean {
   return failed * 2 > requests;
 }
 

@@ -55,7 +55,7 @@ test("a problem's change is named with its references, and its group counts once
   await page.locator(".lanes .mark.cause span", { hasText: "cart" }).waitFor();
 
   await page.getByRole("link", { name: "Changes" }).first().click();
-  await page.getByRole("link", { name: /Before a current problem\s1$/ }).click();
+  await page.getByRole("link", { name: /Followed by an alert\s1$/ }).click();
   await settle(page);
   assert.equal(await page.locator(".master [data-row]").count(), 1);
   await close(page);

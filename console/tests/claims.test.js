@@ -173,6 +173,7 @@ test("a change that isn't in the node's history can't be reverted", async () => 
     }
   });
   await page.getByText("No longer in effect, nor in the history").waitFor();
+  await page.getByRole("button", { name: "1 other change" }).click();
   assert.equal(await page.locator(".first").getByRole("button", { name: "Revert" }).count(), 0);
 
   const info = await node.get("/");
@@ -217,16 +218,20 @@ test("a chart has the failures of an interval that has just begun", async () => 
       { id, rule: "failures", severity: "failing", entity, message: "", since: json.at },
     ];
   });
-  await page.route(`**/api/series?*id=${id}*`, (route) => {
-    const [from, until] = [20_000, -2_000].map((ago) => new Date(Date.now() - ago).toISOString());
-    const data = [{ id, total: {}, points: { failed: [0, 0, 50] } }];
+  await page.route("**/api/series?of=all*", (route) => {
+    const now = Date.now();
+    const [from, until] = [20_000, -2_000].map((ago) => new Date(now - ago).toISOString());
+    const data = [{ id, total: {}, points: { requests: [100, 100, 50], failed: [0, 0, 50] } }];
     const times = { from, until, recorded_since: from, complete_since: from };
     return route.fulfill({ json: { ...times, step: 10, data } });
   });
-  // the number next to the mark is that of the problems, not of all routes
-  await page.getByRole("link", { name: /routes 1 failing 1$/ }).waitFor();
+  // the number next to the mark is still that of all routes
+  const { total } = await node.get("/routes?total=only");
+  await page.getByRole("link", { name: new RegExp(`routes 1 failing ${total}$`) }).waitFor();
   await page.getByRole("link", { name: "Overview" }).click();
-  await page.getByLabel("Failed requests of sudden: 10.0/s now").waitFor();
+  await page.getByText("Last 12 s").waitFor();
+  const chart = page.getByRole("table", { name: "Failed: 33.3%" });
+  assert.equal(await chart.getByRole("cell").last().textContent(), "62.5%");
   await close(page);
 });
 

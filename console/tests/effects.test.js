@@ -503,6 +503,7 @@ test("with PostgreSQL, a new limit is shared, and what is per node says so", asy
   await page.getByText("health checks are only those of").waitFor();
   const limit = (await node.get("/plugins")).data.find(({ name }) => name === "rate-limiting");
   assert.equal(limit.config.policy, "cluster");
+  await page.getByRole("cell", { name: "10/min per consumer", exact: true }).waitFor();
 
   await node.send("PATCH", `/plugins/${limit.id}`, { config: { policy: "local" } });
   await page.goto(`${node.console}/plugins/${limit.id}`);
@@ -510,6 +511,7 @@ test("with PostgreSQL, a new limit is shared, and what is per node says so", asy
 
   await page.goto(`${node.console}/services`);
   await page.getByText("health checks are only those of").waitFor();
+  await page.getByText("10/min per consumer, per node").waitFor();
   assert.match(await downloaded(page, "Export CSV"), /Last used \(.+? only\)/);
   await page.goto(`${node.console}/services/pay`);
   await page.getByRole("button", { name: "Disable" }).click();
@@ -568,7 +570,10 @@ test("the overview marks reverts", async (t) => {
   const node = await gateway(t);
   await node.add(`/changes/${(await lastChange(node)).id}/revert`, {});
   const page = await open(browser, node, "/");
-  await page.locator("section", { hasText: "Recent changes" }).getByText("A revert").waitFor();
+  await page
+    .locator("section", { hasText: "Recent changes" })
+    .getByText("Revert", { exact: true })
+    .waitFor();
   await close(page);
 });
 

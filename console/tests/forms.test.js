@@ -440,7 +440,7 @@ test("a team sees what it may not set or read", async () => {
 
   await page.goto(`${node.console}/services`);
   await page.getByRole("link", { name: "own-route" }).waitFor();
-  await page.getByRole("link", { name: /^Disabled\s0/ }).waitFor();
+  await page.getByRole("link", { name: /^All\s\d/ }).waitFor();
   assert.equal(await page.getByRole("link", { name: "Public" }).count(), 0, "this is unknown");
   await page.getByRole("link", { name: "Changes" }).first().click();
   await page.getByText("Your role doesn't include the history").waitFor();

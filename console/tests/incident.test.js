@@ -97,7 +97,7 @@ test("on call: the overview names the change that broke one of 500 routes, and r
 
     const hasText = new RegExp(`${name}-api\\s+(is|was) returning 504`);
     const incident = page.locator(".alert.first", { hasText });
-    const cause = incident.getByText(`read_timeout 60,000 → ${TIMEOUT} ms`).first();
+    const cause = incident.getByText(`read_timeout 60 s → ${TIMEOUT} ms`).first();
     await cause.waitFor({ timeout: GOAL });
     assert.ok(Date.now() - traffic.failedAt < GOAL, "the cause is visible in time");
     await incident.getByText("No response within 100 ms (read_timeout)").waitFor();
@@ -153,9 +153,10 @@ test("a failure stays first after a revert, with the changes before that one", a
   await confirm.click();
   await incident.getByText(/^Reverted .* ago$/).waitFor();
   assert.deepEqual(await problems(page), []);
+  await incident.getByRole("button", { name: "other change" }).click();
   const creations = incident.getByRole("button", { name: /^Revert (Route|Service) .*created/ });
   assert.equal(await creations.count(), 0);
-  await incident.getByRole("button", { name: "Revert pay read_timeout 60,000 → 100 ms" }).click();
+  await incident.getByRole("button", { name: "Revert pay read_timeout 60 s → 100 ms" }).click();
   await confirm.click();
   await incident.getByText("Reverted", { exact: true }).waitFor();
   assert.equal((await node.get("/services/pay")).read_timeout, 60_000);
@@ -221,6 +222,7 @@ test("a node that can't store changes isn't called healthy", async (t) => {
 test("a killed node is named within 5 seconds, and nothing old is shown as current", async (t) => {
   const nodes = await Promise.all((await cluster(t, 3)).map((begin) => begin()));
   await Promise.all(nodes.map((node) => ready(node)));
+  await nodes[0].add("/routes", { paths: ["/"] });
   const page = await open(browser, nodes[0], "/");
   await shareConsolePort(page, nodes[1]);
   await page.reload();
@@ -279,6 +281,7 @@ test("a save names the node that hasn't confirmed it, before that is known to be
 test("a node that is back isn't called unreachable while its alert lasts", async (t) => {
   const node = await (await cluster(t, 1))[0]();
   await ready(node);
+  await node.add("/routes", { paths: ["/"] });
   const [{ id }] = (await node.get("/cluster/status")).nodes;
   const at = new Date().toISOString();
   const entity = { kind: "nodes", id };
@@ -294,7 +297,7 @@ test("a frozen node isn't called live after 5 seconds", async (t) => {
   const own = await start();
   t.after(() => own.stop());
   const page = await open(browser, own, "/");
-  await page.getByText("All healthy").waitFor();
+  await page.getByText("Welcome to Troop").waitFor();
   own.child.kill("SIGSTOP");
   await page.getByText("The gateway doesn't respond.").waitFor({ timeout: 5_000 });
   assert.equal(await page.getByText("Live").count(), 0);
@@ -316,6 +319,7 @@ test("nodes with the same name are told apart, and each has its address", async 
   for (const name of [own, other]) {
     await page.locator(".members tr", { hasText: name }).getByText("127.0.0.1:").waitFor();
   }
+  await nodes[0].add("/routes", { paths: ["/"] });
   nodes[1].kill();
   await page.getByRole("link", { name: "Overview" }).first().click();
   await page.getByText(`${other} doesn't respond`).first().waitFor();
@@ -324,8 +328,9 @@ test("nodes with the same name are told apart, and each has its address", async 
   for (const path of ["/consumers", "/consumers/anna"]) {
     await page.goto(nodes[0].console + path);
     await page.getByText("is missing here: requests").waitFor();
-    await page.getByText(`This node can't reach ${other}.`).waitFor();
   }
+  await page.goto(`${nodes[0].console}/changes`);
+  await page.getByText(`${other} is unreachable.`).waitFor();
   const entity = { kind: "routes", id: crypto.randomUUID(), name: "cart" };
   const alert = { id: "a", rule: "failures", severity: "failing", entity, since: new Date() };
   const data = [{ ...alert, message: "cart was failing", extent: { ongoing: false } }];
@@ -488,7 +493,7 @@ test("one node shows the load and the targets of another, and drains it", async 
     assert.deepEqual(await problems(page), []);
 
     await page.goto(`${nodes[0].console}/cluster`);
-    await page.getByText(/Median propagation time\s+· p99/).waitFor();
+    await page.getByText(/Propagation time\s+· p99/).waitFor();
     await page
       .locator(".matrix")
       .getByRole("row", { name: /gw-2 \d/ })
@@ -558,33 +563,54 @@ test("signing out ends a copy of the session on another node", async (t) => {
   await close(other);
 });
 
-test("the chart of an alert doesn't highlight the change of another alert", async (t) => {
-  const node = await start();
-  t.after(() => node.stop());
-  const { id } = await node.add("/routes", { name: "checkout", paths: ["/"] });
-  const [change] = (await node.get("/changes?size=1")).data;
-  const alert = (name, change) => ({
-    id: name,
-    rule: "failures",
-    severity: "failing",
-    entity: { kind: "routes", id, name },
-    message: `${name} is failing`,
-    since: change?.at ?? Date.now() / 1000,
-    change,
+test("one cause makes one alert, whose figure is that of all pages", async (t) => {
+  const [node, service] = [await start(), await slowService()];
+  t.after(() => {
+    node.stop();
+    service.close();
   });
-  const page = await open(browser, node, "/");
-  const data = [alert("search", null), alert("checkout", change)];
-  await page.route("**/api/alerts", (route) => route.fulfill({ json: { data } }));
-  await page.reload();
-  await page.getByRole("button", { name: "Details of checkout" }).click();
-  const [other, own] = await page.locator(".alert.first").all();
-  await own.locator(".mark.cause span").waitFor();
-  await other.locator(".mark").waitFor({ state: "attached" });
-  assert.equal(await other.locator(".mark.cause, .mark span").count(), 0);
+  const url = `http://127.0.0.1:${service.address().port}`;
+  await node.add("/services", { name: "pay", url, retries: 0 });
+  for (const name of ["charge", "refunds"]) {
+    await node.add("/services/pay/routes", { name, paths: [`/${name}`] });
+  }
+  await node.add("/plugins", {
+    name: "request-termination",
+    config: { status_code: 403, trigger: "deny" },
+  });
+  const traffic = load(node, ["/charge", "/charge/slow", "/charge?deny=1", "/refunds/slow"]);
+  t.after(traffic.stop);
+  await traffic.begun;
+  await node.send("PATCH", "/services/pay", { read_timeout: TIMEOUT });
+  let data = [];
+  for (const deadline = Date.now() + GOAL; data.length < 2; await pause(200)) {
+    assert.ok(Date.now() < deadline, "both routes have an alert");
+    data = (await node.get("/alerts")).data.filter(
+      ({ rule, change }) => rule === "failures" && change,
+    );
+  }
+  await traffic.stop();
+  const { id, message } = data.find(({ entity }) => entity.name === "charge");
+  const [figure] = message.match(/[\d.]+%/);
+
+  // the same alerts for all pages
+  const page = await withAlerts(browser, node, `/?alert=${id}`, (json) => (json.data = data));
+  await page.locator(".alert", { hasText: figure }).getByText("Also refunds").waitFor();
+  assert.equal(await page.locator(".alert").count(), 1);
+  for (const path of ["/", "/services", "/services/pay"]) {
+    await page.goto(node.console + path);
+    await page
+      .getByRole("row", { name: "charge" })
+      .getByRole("cell", { name: `${figure} since` })
+      .waitFor();
+  }
+  await page.goto(`${node.console}/routes/charge`);
+  const flow = page.locator("section", { hasText: /Request flow\s+Since/ });
+  await flow.getByText(`${figure} 504`).waitFor();
   await close(page);
 });
 
-test("a route that hangs has a chart, and one that has recovered isn't failing", async (t) => {
+test("a route that hangs is failing, and one that has recovered isn't", async (t) => {
   const node = await start();
   t.after(() => node.stop());
   const alert = async (name, rule, extent) => {
@@ -600,6 +626,8 @@ test("a route that hangs has a chart, and one that has recovered isn't failing",
   await page.route("**/api/alerts", (route) => route.fulfill({ json: { data } }));
   await page.reload();
   await page.getByText("1 route failing, 1 problem ended").waitFor();
-  await page.getByLabel(/^Unanswered requests of cart/).waitFor();
+  await page.locator(".alert.bad", { hasText: "cart" }).waitFor();
+  const recovered = page.locator(".alert:not(.bad)", { hasText: "search" });
+  await recovered.getByRole("img", { name: "ended" }).waitFor();
   await close(page);
 });

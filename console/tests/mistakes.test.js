@@ -432,8 +432,8 @@ test("a large change is summarised by kind, or by the entity of the page", async
   const page = await open(browser, node, "/changes");
   await page.getByRole("link", { name: "8 consumers, 1 route created" }).waitFor();
   for (const [path, text] of [
-    ["/routes/late", "Route late created; 8 more"],
-    ["/consumers/c7", "Consumer c7 created; 8 more"],
+    ["/routes/late", "Route late created; 8 other entities changed"],
+    ["/consumers/c7", "Consumer c7 created; 8 other entities changed"],
   ]) {
     await page.goto(node.console + path);
     await page.getByRole("link", { name: text }).waitFor();

@@ -453,7 +453,7 @@ test("an upstream shows the changes of its targets, also among others", async ()
   await history.first().waitFor();
   assert.deepEqual(await history.allInnerTexts(), [
     "Target 127.0.0.1:2 of upstream farm deleted",
-    "Target 127.0.0.1:2 of upstream farm created; 1 more",
+    "Target 127.0.0.1:2 of upstream farm created; 1 other entity changed",
     "Upstream farm created",
   ]);
   await close(page);

@@ -1,8 +1,9 @@
 // What people see first on a new gateway.
 
 import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
 import { after, before } from "node:test";
-import { close, launch, open, problems, start, test, upstream } from "./support.js";
+import { close, launch, open, problems, program, start, test, upstream } from "./support.js";
 
 let browser;
 let node;
@@ -47,5 +48,21 @@ test("the first screen leads to a protected MCP server, and then becomes the ove
 
   await page.goto(node.console);
   await page.locator(".lanes canvas").first().waitFor();
+  await close(page);
+});
+
+test("the command on the first screen imports a Kong file into this gateway", async (t) => {
+  const file = {
+    _format_version: "3.0",
+    services: [{ name: "shop", host: "shop.test", routes: [{ paths: ["/shop"] }] }],
+  };
+  const own = await start({}, { "kong.yml": JSON.stringify(file) });
+  t.after(() => own.stop());
+  const page = await open(browser, own, "/");
+  const command = await page.getByText("troop config db_import").innerText();
+  execSync(command.replace("troop", `'${program}'`), {
+    cwd: (await own.get("/")).configuration.prefix,
+  });
+  await page.getByRole("heading", { name: "All healthy" }).waitFor();
   await close(page);
 });

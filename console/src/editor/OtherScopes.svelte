@@ -1,5 +1,6 @@
 <script lang="ts">
   import { allowed, apiPath, get, type Row } from "../api.svelte";
+  import { summaryOf } from "../limits";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { scopeOf } from "../parts/scopes";
@@ -39,7 +40,7 @@
       {#each lines as { plugin, applies } (plugin.id)}
         <tr class={{ dim: !applies, m: plugin.id === id }}>
           <td><a href={to("plugins", plugin.id)}>{scopeOf(plugin, route)}</a></td>
-          <td class="flex">{plugin.summary}</td>
+          <td class="flex">{summaryOf(plugin)}</td>
           <td class="above-900">{applies || "Overridden"}</td>
         </tr>
       {/each}

@@ -39,7 +39,7 @@
     ["deck", "decK", (change) => change.tool === "deck", "&tool=deck"],
     [
       "problems",
-      "Before a current problem",
+      "Followed by an alert",
       (change) => !!problemAfter([change.id, change.group ?? change.id]),
     ],
     ["reverts", "Reverts", (change) => !!change.reverts],
@@ -350,7 +350,7 @@
                 {:else if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>
                 {:else if entry.isPartlyReverted}
                   <span class="chip" style:flex="none">Partly reverted</span>
-                {:else if entry.isRevert}<span class="chip" style:flex="none">A revert</span>
+                {:else if entry.isRevert}<span class="chip" style:flex="none">Revert</span>
                 {/if}
                 {#if entry.size > 1}
                   <span class="dim">

@@ -13,6 +13,7 @@
   import Status from "../parts/Status.svelte";
   import Top from "../parts/Top.svelte";
   import { timeRange } from "../range";
+  import type { NodeLoad, NodeStatus, PropagationTimes } from "../responses";
   import { needs, restriction } from "../roles";
   import { isDbless, keepFresh, node, say, sayError } from "../state.svelte";
   import { type Traffic, loadByNode, rateOfNode, periodOf } from "../traffic";
@@ -23,20 +24,20 @@
   /** How long another log level applies, in minutes. */
   const LOG_MINUTES = 10;
   const STORES: Record<string, string> = {
-    embedded: "A database on this node",
+    embedded: "Embedded database",
     postgres: "PostgreSQL",
-    off: "A file",
+    off: "Declarative file",
   };
   const isClustered = $derived(node.info?.configuration.cluster === true);
   let cluster = $state.raw<Row | null>(null);
-  let status = $state.raw<Row | null>(null);
+  let status = $state.raw<NodeStatus | null>(null);
   let readiness = $state("");
   let isReady = $state(false);
   let error = $state("");
 
   keepFresh(async () => {
     try {
-      status = await get("/status");
+      status = await get("/status?scale=0");
       if (isClustered) cluster = await get("/cluster/status");
       error = "";
     } catch (failure) {
@@ -69,23 +70,23 @@
   let logLevel = $state("");
   keepFresh(async () => {
     if (isClustered) return;
-    const found = await allowed(get("/debug/node/log-level"), { message: "" });
-    logLevel = found.message.replace("log level: ", "");
+    const found = await allowed(get("/debug/node/log-level?details=1"), null);
+    logLevel = found?.level ?? "";
   }, 30);
 
   let loads = $state.raw<Traffic | null>(null);
   keepFresh(async () => (loads = await loadByNode()), SECONDS);
 
   /** What the nodes say about themselves. Those that don't respond are missing. */
-  let reports: Row[] = $state.raw([]);
-  let propagation = $state.raw<Row | null>(null);
+  let reports: NodeLoad[] = $state.raw([]);
+  let propagation = $state.raw<PropagationTimes | null>(null);
   let missing: string[] = $state.raw([]);
   keepFresh(async () => {
     if (!isClustered) return;
-    const period = new URLSearchParams(periodOf(timeRange()));
-    const found: Row = await get(`/cluster/nodes?${period}`).catch(() => ({ data: [] }));
-    [reports, propagation] = [found.data.sort(byName), found.propagation];
-    missing = found.missing_nodes ?? [];
+    const period = new URLSearchParams(periodOf(timeRange())).toString();
+    const found = await get(`/cluster/nodes?${period}`).catch(() => null);
+    [reports, propagation] = [found?.data.sort(byName) ?? [], found?.propagation ?? null];
+    missing = found?.missing_nodes ?? [];
   }, SECONDS);
 
   function byName(a: Row, b: Row): number {
@@ -208,14 +209,13 @@
         <dd>{number(cluster.records)}</dd>
       </div>
       {#if propagation?.changes}
-        <div class="figure" title="Until a change is in effect on all nodes that respond">
+        <div
+          class="figure"
+          title="The median time until a change is in effect on all nodes that respond"
+        >
           <dt>
-            Median propagation time{propagation.late ? " of confirmed changes" : ""}
+            Propagation time
             {#if propagation.p99 !== null}· p99 {duration(propagation.p99)}{/if}
-            {#if propagation.late}
-              · {number(propagation.late)} of {count(propagation.changes, "change")} not confirmed in
-              time
-            {/if}
           </dt>
           <dd>{propagation.p50 === null ? "–" : number(propagation.p50)}<small>ms</small></dd>
         </div>
@@ -241,7 +241,7 @@
       </div>
       <div class="figure">
         <dt>Memory</dt>
-        <dd>{status.memory.workers_lua_vms[0].http_allocated_gc.replace(/\.\d+ MiB/, " MiB")}</dd>
+        <dd>{status.memory.workers_lua_vms[0].http_allocated_gc}</dd>
       </div>
     {/if}
   </dl>
@@ -277,11 +277,14 @@
               {#if report?.draining}<span class="chip warn wide">Draining</span>{/if}
             </span>
           </td>
-          <td class="flex above-900" title={each.last_error}>
+          <td class="flex above-900">
             <span class="dim">{each.address ?? ""}</span>
-            {#if each.last_error}<p class="bad small" style:white-space="normal">
+            {#if each.last_error && each.alive}<p class="bad small" style:white-space="normal">
                 {each.last_error}
-              </p>{/if}
+              </p>
+            {:else if each.last_error}<details class="small" style:white-space="normal">
+                <summary class="bad">Unreachable</summary>{each.last_error}
+              </details>{/if}
           </td>
           <td class="above-1320">{each.version ?? "–"}</td>
           <td class="above-1320"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>
@@ -341,7 +344,7 @@
   <section class="region">
     <div class="head">
       <h2>This node</h2>
-      {#if !isClustered && (isReady || /drain/i.test(readiness))}
+      {#if !isClustered && (isReady || status?.draining)}
         <button
           type="button"
           class="btn end"
@@ -364,7 +367,7 @@
         <dd><code>{node.info.configuration.proxy_listen.join(", ") || "off"}</code></dd>
         <dt>Admin API</dt>
         <dd><code>{node.info.configuration.admin_listen.join(", ") || "off"}</code></dd>
-        <dt>Configuration</dt>
+        <dt>Storage</dt>
         <dd>
           {STORES[node.info.configuration.troop_store] ?? node.info.configuration.troop_store}
         </dd>

@@ -406,7 +406,7 @@
 {/snippet}
 {#snippet rejected(row: Row)}
   {const total = $derived(loads.get(row.id)?.total)}
-  <span class={total?.rejected > total?.requests / 20 ? "warn m" : "dim"}>
+  <span class={total && total.rejected > total.requests / 20 ? "warn m" : "dim"}>
     {rejectedOf(row) ?? "–"}
   </span>
 {/snippet}

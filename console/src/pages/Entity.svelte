@@ -1,7 +1,7 @@
 <script lang="ts">
   import { apiPath, get, request, type ApiError, type Row } from "../api.svelte";
   import { confirmed } from "../confirm.svelte";
-  import { labelOf, targetHealth, timeOfDay } from "../format";
+  import { labelOf, targetHealth, moment } from "../format";
   import { formsOfPlugins, keyOf, kindOf, pageOf, SHARED } from "../kinds";
   import type { FormKind, Kind } from "../kinds";
   import { health, isFailing, problemOf } from "../live.svelte";
@@ -170,7 +170,7 @@
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
       {#if problem && isFailing(problem)}
         <a class="chip bad" href="{to()}?alert={encodeURIComponent(problem.id)}">
-          Failing since {timeOfDay(problem.since)}
+          Failing since {moment(problem.since)}
         </a>
       {/if}
       {#if row.details?.targets && row.details.available_targets < row.details.targets}

@@ -6,6 +6,7 @@
   import { pathHint } from "../hints";
   import { handedOver, isCurl, maybeSecret, plainQuery, shareable } from "../credentials";
   import { pageOf } from "../kinds";
+  import { limitsOf, summaryOf } from "../limits";
   import { problemOf } from "../live.svelte";
   import Diff from "../parts/Diff.svelte";
   import Failures from "../parts/Failures.svelte";
@@ -149,7 +150,8 @@
   }
 
   /** `Sets X-Shop, removes Cookie` */
-  function effect({ name, headers, summary }: Row): string {
+  function effect({ name, headers, ...plugin }: Row): string {
+    const summary = summaryOf(plugin);
     const changes = Object.entries<string[]>(headers ?? {}).filter(([, names]) => names.length);
     const text = changes.map(([verb, names]) => `${verb} ${names.join(", ")}`).join("; ");
     const isUnknown = found!.headers?.unknown.includes(name);
@@ -157,8 +159,8 @@
   }
 
   /** The path that keeps a route from matching because it only looks like a pattern. */
-  function literalPath({ matches, reason }: Row): string | undefined {
-    return reason.includes("different path") ? matches.split(/,? /).find(pathHint) : undefined;
+  function literalPath({ matches, mismatches }: Row): string | undefined {
+    return mismatches?.includes("path") ? matches.split(/,? /).find(pathHint) : undefined;
   }
 
   /** Whether the request has a port of this node's Admin API, which people mix up with the proxy's. */
@@ -431,7 +433,7 @@
             <dt>Retries</dt>
             <dd>{found.service.retries}</dd>
             <dt>Rate limit</dt>
-            <dd>{found.rate_limit ?? "None"}</dd>
+            <dd>{limitsOf(found) ?? "None"}</dd>
           </dl>
         </section>
       {/if}

@@ -36,7 +36,8 @@
   /** A gateway that has just lost its routes keeps its charts and its history. */
   const isNew = $derived.by(() => {
     const { requests = 0, client_errors = 0 } = traffic?.data[0]?.total ?? {};
-    const hasServed = requests > client_errors || health.problems.some(({ kind }) => kind === "routes");
+    const hasServed =
+      requests > client_errors || health.problems.some(({ kind }) => kind === "routes");
     return node.counts.routes === 0 && connection.includesAllRows && !hasServed;
   });
 
@@ -111,14 +112,14 @@
   <p class="region dim">Your role doesn't include all traffic. Each route has its own charts.</p>
 {/if}
 {#if !isNew}
-<div class={["rule fill", { "cols wide-left": connection.includesAllRows }]}>
-  <TopRoutes />
-  {#if connection.includesAllRows}
-    <div class="both">
-      <History size={6} />
-      <AccessSummary />
-    </div>
-  {/if}
-</div>
+  <div class={["rule fill", { "cols wide-left": connection.includesAllRows }]}>
+    <TopRoutes />
+    {#if connection.includesAllRows}
+      <div class="both">
+        <History size={6} />
+        <AccessSummary />
+      </div>
+    {/if}
+  </div>
 {/if}
 {#if health.nodes.length}<Nodes />{/if}

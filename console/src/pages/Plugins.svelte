@@ -1,6 +1,7 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
   import { kindOf, SCOPE } from "../kinds";
+  import { summaryOf } from "../limits";
   import Empty from "../parts/Empty.svelte";
   import Filter from "../parts/Filter.svelte";
   import List, { type Column } from "../parts/List.svelte";
@@ -88,7 +89,7 @@
     </a>{" "}
   {:else}<span class="dim">All routes</span>{/each}
 {/snippet}
-{#snippet settings(row: Row)}<span class="dim">{row.details?.summary}</span>{/snippet}
+{#snippet settings(row: Row)}<span class="dim">{summaryOf(row.details)}</span>{/snippet}
 {#snippet time(row: Row)}<span class="dim"><Time at={row.updated_at} /></span>{/snippet}
 {#snippet empty()}
   <h2>{none("No plugins in use yet", "plugins")}</h2>

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { apiPath, get, type Row } from "../api.svelte";
-  import { capitalized, dayOf, number, timeOfDay, utc } from "../format";
+  import { capitalized, dayOf, duration, timeOfDay, utc } from "../format";
   import { pageOf } from "../kinds";
   import { health } from "../live.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -87,7 +87,7 @@
                   <td class={["flex", { bad: attempt.error }]}>
                     {capitalized(attempt.error ?? String(attempt.status ?? ""))}
                   </td>
-                  <td class="num">{number(attempt.latency)} ms</td>
+                  <td class="num">{duration(attempt.latency)}</td>
                 </tr>
               {/each}
             </tbody>
@@ -117,7 +117,7 @@
         <dt>Node</dt>
         <dd>{request.node.name ?? request.node.id}</dd>
         <dt>Duration</dt>
-        <dd>{number(request.latency.total)} ms, {number(request.latency.gateway)} ms in Troop</dd>
+        <dd>{duration(request.latency.total)}, {duration(request.latency.gateway)} in Troop</dd>
         <dt>ID</dt>
         <dd><code class="dim">{request.id}</code></dd>
       </dl>

@@ -10,10 +10,10 @@
     capitalized,
     count,
     date,
+    duration,
     hoursAgo,
     labelOf,
     nameOf,
-    number,
     percent,
     rate,
     targetHealth,
@@ -21,10 +21,13 @@
     utcHour,
     minuteOf,
   } from "../format";
+  import { failedShare } from "../incidents";
   import { pageOf } from "../kinds";
+  import { limitsOf } from "../limits";
   import { health, problemOf } from "../live.svelte";
   import Bulk from "../parts/Bulk.svelte";
   import { downloadTable, exported, exportSelected, usageHeading } from "../parts/export";
+  import FailedCell from "../parts/FailedCell.svelte";
   import Filter from "../parts/Filter.svelte";
   import Gap from "../parts/Gap.svelte";
   import Icon from "../parts/Icon.svelte";
@@ -43,16 +46,17 @@
   import Top from "../parts/Top.svelte";
   import Waiting from "../parts/Waiting.svelte";
   import { RowWindow } from "../parts/window.svelte";
-  import { rangeName } from "../range";
+  import { rangeCaption, rangeName, WEEK } from "../range";
   import { needs, none } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
   import { otherConditions } from "../routes";
   import { matcher, searchedTexts } from "../search";
   import { selection, type Selected } from "../selection.svelte";
-  import { keepFresh, sayError } from "../state.svelte";
+  import { keepFresh, mayHavePeers, sayError } from "../state.svelte";
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
 
-  const WEEK = 7 * 86_400;
+  /** The characters that fit in a narrow Access column. */
+  const BRIEF_ACCESS = 8;
   const UNUSED_DAYS = 30;
   const VIEWS = $derived<[string, string, (route: Row) => boolean][]>([
     ["", "All", () => true],
@@ -73,7 +77,7 @@
   /** By which routes can be sorted, besides their names. */
   const FIGURES = new Map<string, (load: Series) => number>([
     ["requests", (load) => average(traffic!, load)],
-    ["failed", ({ total }) => total.failed / (total.requests || 1)],
+    ["failed", failedShare],
     ["p95", ({ total }) => total.p95 ?? -1],
   ]);
 
@@ -167,7 +171,9 @@
     if (!isUrl(q)) return;
     post("/explain", { url }).then(
       ({ route, other_routes: others }) => {
-        const ofOtherMethods = others.filter(({ reason }: Row) => reason === "different method");
+        const ofOtherMethods = others.filter(
+          ({ mismatches }: Row) => String(mismatches) === "method",
+        );
         if (url === q) matched = [route, ...ofOtherMethods].flatMap((each) => each?.id ?? []);
       },
       (failure) => {
@@ -220,6 +226,17 @@
   function isUnknown(view: string): boolean {
     return view === "idle" && !!traffic && !isWholeList(traffic);
   }
+  /** A view without any route has no tab. */
+  const offered = $derived(
+    views.filter(
+      ([name, , admits]) =>
+        !name ||
+        name === chosen[0] ||
+        isUnknown(name) ||
+        routes.some(admits) ||
+        (name === "disabled" && services.some(({ enabled }) => !enabled)),
+    ),
+  );
   const showsUse = $derived(["idle", "unused"].includes(chosen[0]));
   /** On laptops, paths need the room of one of these columns. */
   const [timeClass, latencyClass] = $derived(
@@ -228,7 +245,17 @@
       : ["above-1560", "above-1320"],
   );
 
-  const limitClass = $derived(routes.some((route) => route.details?.rate_limit) ? "limit" : "w2");
+  const limitClass = $derived(
+    routes.some((route) => route.details?.rate_limit)
+      ? mayHavePeers()
+        ? "limit per-node"
+        : "limit"
+      : "w2",
+  );
+  /** Then hosts and paths get the room. */
+  const isAccessBrief = $derived(
+    routes.every(({ details }) => !details || details.access.summary.length <= BRIEF_ACCESS),
+  );
   const isWhole = $derived(!q && !chosen[0]);
 
   /** Whether a service is shown even without routes. */
@@ -311,7 +338,7 @@
       route.hosts,
       route.expression ?? route.paths,
       route.details?.access.summary ?? (isDisabled(route) ? "disabled" : hidden),
-      route.details ? (route.details.rate_limit ?? "none") : hidden,
+      route.details ? (limitsOf(route.details) ?? "none") : hidden,
       route.details?.plugins ?? hidden,
       route.tags,
       route.updated_at && utc(route.updated_at),
@@ -355,7 +382,7 @@
 {:else}
   <Tabs
     label="Views"
-    tabs={views.map(([view, name, admits]) => ({
+    tabs={offered.map(([view, name, admits]) => ({
       name,
       href: withQuery({ view }),
       isCurrent: chosen[0] === view,
@@ -367,6 +394,7 @@
   <div class="bar">
     <Filter label="Search by name, host, path, tag{isLimited ? '' : ', plugin, or request URL'}" />
     <span class="grow"></span>
+    <span class="dim small wide">Traffic: {rangeCaption().toLowerCase()}</span>
     <span class="seg" role="group" aria-label="Order">
       <a href={withQuery({ flat: "" })} aria-current={!isFlat}>By service</a>
       <a href={withQuery({ flat: "1" })} aria-current={isFlat}>Flat</a>
@@ -401,9 +429,9 @@
     <thead>
       <tr>
         <PickAll total={listed().length} rows={listed} hidden={unlisted} />
-        <SortHeading title="Route" field="name" {sorted} class="w5" />
+        <SortHeading title="Route" field="name" {sorted} class="w5 route" />
         <th scope="col" class="above-900">Match</th>
-        <th scope="col" class="access">Access</th>
+        <th scope="col" class={["access", { brief: isAccessBrief }]}>Access</th>
         <th scope="col" class="{limitClass} above-900">Rate limit</th>
         <SortHeading
           title="Requests/s"
@@ -439,9 +467,9 @@
               {#if !details}<span class="dim">{unknown}</span>
               {:else}{capitalized(details.access.summary)}{/if}
             </td>
-            <td class={["above-900", { warn: isOpen }]} title={details?.rate_limit}>
+            <td class={["above-900", { warn: isOpen }]} title={limitsOf(details)}>
               {#if !details}<span class="dim">{unknown}</span>
-              {:else if details.rate_limit}{details.rate_limit}
+              {:else if details.rate_limit}{limitsOf(details)}
               {:else}<span class={{ dim: !isOpen }}>None</span>{/if}
             </td>
             <td class="num above-900">
@@ -457,11 +485,9 @@
                 </span>
               {:else}<span class="dim">–</span>{/if}
             </td>
-            <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>
-              {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
-            </td>
+            <FailedCell {load} />
             <td class="num {latencyClass}">
-              {load && load.total.p95 !== null ? `${number(load.total.p95)} ms` : "–"}
+              {load && load.total.p95 !== null ? duration(load.total.p95) : "–"}
             </td>
             <td class="dim {timeClass}">
               {#if showsUse}{hoursAgo(usage.last.get(route.id) ?? null)}

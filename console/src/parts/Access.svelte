@@ -2,6 +2,7 @@
   import { all, allowed, get, type Row } from "../api.svelte";
   import { capitalized, count, labelOf, nameOf, number } from "../format";
   import { pageOf } from "../kinds";
+  import { limitsOf } from "../limits";
   import { hides } from "../roles";
   import { keepFresh } from "../state.svelte";
   import Empty from "./Empty.svelte";
@@ -44,11 +45,11 @@
   });
 
   function exportCsv() {
-    const rows = routes.map(({ route, result, access, rate_limit: limit, assumption }) => [
+    const rows = routes.map(({ route, result, access, assumption, ...rest }) => [
       labelOf(route),
       RESULTS[result],
       access.summary,
-      limit,
+      limitsOf(rest),
       assumption,
     ]);
     const headings = ["Route", "Result", "Access", "Rate limit", "Assumption"];
@@ -93,7 +94,7 @@
               <td class="wrapped above-900">{capitalized(each.access.summary)}</td>
             {/if}
             <td class="wrapped above-900">
-              {each.result === "denied" ? "–" : (each.rate_limit ?? "None")}
+              {each.result === "denied" ? "–" : (limitsOf(each) ?? "None")}
             </td>
             <td class="wrapped" title={each.assumption}>
               {each.reason && !isNarrow ? capitalized(each.reason) : RESULTS[each.result]}

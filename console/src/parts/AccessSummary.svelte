@@ -1,13 +1,14 @@
 <script lang="ts">
   import { all, allowed, get, type Row } from "../api.svelte";
   import { count, EXPIRY_WARNING_DAYS } from "../format";
+  import type { AccessCounts } from "../responses";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { validityOf } from "../validity";
   import Empty from "./Empty.svelte";
 
   /** What people look at to find out who can call the services, and for how long. */
-  let access = $state.raw<Row | null>(null);
+  let access = $state.raw<AccessCounts | null>(null);
   let certificates: Row[] = $state.raw([]);
   let authorities: Row[] = $state.raw([]);
 

@@ -1,7 +1,11 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
+  import { all, allowed, get, type Row } from "../api.svelte";
   import type { Drawing, Line } from "../chart";
+  import { gatewayTime } from "../clock.svelte";
   import { number, rate } from "../format";
+  import { incidentOf } from "../incidents";
+  import { health } from "../live.svelte";
+  import { WEEK } from "../range";
   import { keepFresh } from "../state.svelte";
   import {
     average,
@@ -39,6 +43,35 @@
     else if (id) service = await allowed(get(`/services/${id}`), null);
   }, 15);
 
+  /** The routes whose incidents this page shows. */
+  let routes: string[] = $state.raw([]);
+  keepFresh(async () => {
+    if (scope === "route") routes = [row.id];
+    else if (scope === "service" && health.problemCount) {
+      routes = (await all(`/services/${row.id}/routes`)).map(({ id }) => id);
+    }
+  });
+  /** When the first of them began, or 0. */
+  const since = $derived(
+    routes.flatMap((id) => incidentOf(id)?.since ?? []).sort((a, b) => a - b)[0] ?? 0,
+  );
+  let ofIncident = $state.raw<Traffic | null>(null);
+  keepFresh(async () => {
+    if (!since) return (ofIncident = null);
+    const now = gatewayTime();
+    const range = { id: "", from: Math.max(since, now - WEEK), until: now + 1, isLive: false };
+    ofIncident = await loadTraffic(scope, { id: row.id, measure: MEASURE }, range);
+  }, 5);
+  const flow = $derived(
+    since && ofIncident?.data.length
+      ? {
+          traffic: ofIncident,
+          since,
+          counts: routes.length === 1 ? incidentOf(routes[0])?.counts : undefined,
+        }
+      : {},
+  );
+
   const points = $derived(traffic?.data[0]?.points ?? {});
   const total = $derived(traffic?.data[0]?.total);
   const times = $derived(traffic ? ends(traffic, points.requests?.length ?? 0) : []);
@@ -50,13 +83,13 @@
   /** From the bottom: failures, client errors, and successful requests. */
   const requests: Line[] = $derived.by(() => {
     if (!traffic) return [];
-    const [all, errors, failed] = ["requests", "client_errors", "failed"].map((name) =>
+    const [whole, errors, failed] = ["requests", "client_errors", "failed"].map((name) =>
       rates(traffic!, points[name]),
     );
     const both = sum(errors, failed);
-    const others = all.map((value, at) => (value === null ? null : value - (both[at] ?? 0)));
+    const others = whole.map((value, at) => (value === null ? null : value - (both[at] ?? 0)));
     return [
-      { label: "Successful", values: all, shown: others, color: "--c-2xx", fill: "--c-2xx" },
+      { label: "Successful", values: whole, shown: others, color: "--c-2xx", fill: "--c-2xx" },
       { label: "4xx", values: both, shown: errors, color: "--c-4xx", fill: "--c-4xx" },
       { label: "Failed", values: failed, color: "--c-5xx", fill: "--c-5xx" },
     ];
@@ -93,7 +126,14 @@
 {/snippet}
 
 {#if traffic && total && times.length}
-  {#if scope !== "consumer"}<Flow {scope} {row} {service} {traffic} />{/if}
+  {#if scope !== "consumer"}<Flow
+      {scope}
+      {row}
+      {service}
+      traffic={flow.traffic ?? traffic}
+      since={flow.since}
+      counts={flow.counts}
+    />{/if}
   <div class="cols rule">
     {@render panel(
       "Requests",

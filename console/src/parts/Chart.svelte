@@ -15,7 +15,7 @@
 
 <script lang="ts">
   import type { Chart, Drawing, Hover } from "../chart";
-  import { minuteOf, number } from "../format";
+  import { duration, minuteOf, number, percent } from "../format";
   import { showRange } from "../range";
 
   /** A chart over time. Choosing a part of it with the mouse sets the time range of all pages. */
@@ -42,8 +42,8 @@
 
   function text(value: number | null | undefined): string {
     if (value === null || value === undefined) return "–";
-    if (drawing.unit === "ms" && value >= 1000) return `${Math.round(value) / 1000} s`;
-    return `${number(value)}${drawing.unit === "ms" ? " ms" : drawing.unit}`;
+    if (drawing.unit === "ms") return duration(value);
+    return (drawing.unit === "%" ? percent(value, 100) : number(value)) + drawing.unit;
   }
 
   const every = $derived(Math.max(1, Math.ceil(drawing.times.length / ROWS)));

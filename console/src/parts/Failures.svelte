@@ -1,10 +1,11 @@
 <script lang="ts">
-  import { allowed, get, type Row } from "../api.svelte";
-  import { capitalized, number, timeOfDay, utc } from "../format";
+  import { capitalized, duration, timeOfDay, utc } from "../format";
   import { interleave } from "../interleave";
+  import type { RecentRequest } from "../responses";
   import { seesPart } from "../roles";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import { loadRequests } from "../traffic";
   import Empty from "./Empty.svelte";
 
   /** The latest errors of a route, service or consumer. Outcomes and reasons share the rows. */
@@ -12,16 +13,16 @@
   const SIZE = 10;
   /** How many requests of each outcome are searched for different reasons. */
   const SEARCHED = 100;
-  let requests: Row[] = $state.raw([]);
+  let requests: RecentRequest[] = $state.raw([]);
   let isHidden = $state(false);
 
   const loading = keepFresh(async () => {
-    const address = `/requests?${scope}=${id}&size=${SEARCHED}&outcome=`;
+    const query = `${scope}=${id}&size=${SEARCHED}&outcome=`;
     const pages = await Promise.all(
-      ["failed", "canceled", "rejected"].map((outcome) => allowed(get(address + outcome), null)),
+      ["failed", "canceled", "rejected"].map((outcome) => loadRequests(query + outcome)),
     );
     isHidden = !pages[0];
-    const found: Row[] = pages.flatMap((page) => page?.data ?? []);
+    const found = pages.flatMap((page) => page ?? []);
     // reasons contain durations and addresses
     const varied = interleave(found, (each) => `${each.status} ${each.reason?.replace(/\d/g, "")}`);
     requests = interleave(varied, (each) => each.outcome)
@@ -63,7 +64,7 @@
                 <code>{request.attempts.at(-1)?.target ?? "–"}</code>
               </td>
               <td class="above-900">{request.consumer?.name ?? "–"}</td>{/if}
-            <td class="num above-900">{number(request.latency.total)} ms</td>
+            <td class="num above-900">{duration(request.latency.total)}</td>
           </tr>
         {/each}
       </tbody>

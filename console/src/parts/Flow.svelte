@@ -2,6 +2,8 @@
   import { allowed, apiPath, get, type Row } from "../api.svelte";
   import {
     count,
+    duration,
+    moment,
     mostFrequent,
     number,
     percent,
@@ -10,10 +12,12 @@
     targetHealth,
     timeOfDay,
   } from "../format";
-  import { timeRange } from "../range";
+  import { summaryOf } from "../limits";
+  import { rangeCaption, timeRange } from "../range";
+  import type { RecentRequest, RequestCounts } from "../responses";
   import { to } from "../router.svelte";
   import { keepFresh, node } from "../state.svelte";
-  import { average, type Traffic } from "../traffic";
+  import { average, loadRequests, type Traffic } from "../traffic";
 
   /** The way of requests through the plugins to the upstream, to scale. Those that are rejected or
    * fail leave where that happens. */
@@ -23,8 +27,11 @@
     row: Row;
     service: Row | null;
     traffic: Traffic;
+    /** During an incident: when it began, and what its alert has counted. */
+    since?: number;
+    counts?: RequestCounts;
   }
-  let { scope, row, service, traffic }: Props = $props();
+  let { scope, row, service, traffic, since, counts }: Props = $props();
 
   interface Step {
     name: string;
@@ -46,7 +53,7 @@
   const COLUMN = 100;
 
   let plugins: Row[] = $state.raw([]);
-  let latest: Row[] = $state.raw([]);
+  let latest: RecentRequest[] = $state.raw([]);
   const sample = $derived(latest.filter(({ at }) => seconds(at) >= traffic.from));
   /** The ID of each plugin in the sample, by name. */
   const ids: Record<string, string | undefined> = $state({});
@@ -64,11 +71,11 @@
   keepFresh(async () => {
     // an offset is a time in milliseconds and an ID
     const offset = end ? `&offset=${end * 1000}.0` : "";
-    const address = `/requests?${scope}=${row.id}${offset}&size=1000&outcome=`;
+    const query = `${scope}=${row.id}${offset}&size=1000&outcome=`;
     const [rejected, failed] = await Promise.all(
-      ["rejected", "failed"].map((outcome) => allowed(get(address + outcome), { data: [] })),
+      ["rejected", "failed"].map((outcome) => loadRequests(query + outcome)),
     );
-    latest = [...rejected.data, ...failed.data];
+    latest = [...(rejected ?? []), ...(failed ?? [])];
     if (scope === "route") return;
     // requests only name their plugin, so it is looked up on the route of the latest one
     for (const [name, [{ route }]] of Map.groupBy(latest, ({ plugin }) => plugin)) {
@@ -88,7 +95,7 @@
     return `${milliseconds < 1 ? milliseconds.toFixed(2) : number(milliseconds)} ms`;
   }
 
-  const total = $derived(traffic.data[0]?.total);
+  const total = $derived({ ...traffic.data[0].total, ...counts });
 
   /** How many requests have failed or were rejected, and those whose reasons are known. */
   function ofOutcome(isFailure: boolean): { all: number; alike: Row[]; isEstimate: boolean } {
@@ -102,8 +109,8 @@
   function scaleOf(alike: Row[], isFailure: boolean): (requests: Row[]) => number {
     const stepOf = ({ at }: Row) => Math.floor((seconds(at) - traffic.from) / traffic.step);
     const steps = Map.groupBy(alike, stepOf);
-    const counts = traffic.data[0].points[isFailure ? "failed" : "rejected"];
-    const weight = (step: number) => Math.max(1, (counts?.[step] ?? 0) / steps.get(step)!.length);
+    const points = traffic.data[0].points[isFailure ? "failed" : "rejected"];
+    const weight = (step: number) => Math.max(1, (points?.[step] ?? 0) / steps.get(step)!.length);
     return (requests) => requests.reduce((sum, request) => sum + weight(stepOf(request)), 0);
   }
 
@@ -140,11 +147,11 @@
   const steps: Step[] = $derived.by(() => {
     const known: Step[] = plugins.map((plugin) => ({
       name: plugin.name,
-      text: plugin.latency === null ? (plugin.summary ?? "") : latency(plugin.latency),
+      text: plugin.latency === null ? summaryOf(plugin) : latency(plugin.latency),
       address: to("plugins", plugin.id),
       losses: lossesAt(plugin.name),
     }));
-    const others = new Set(sample.map((request) => request.plugin).filter(Boolean));
+    const others = new Set(sample.flatMap((request) => request.plugin ?? []));
     for (const name of others) {
       if (!known.some((step) => step.name === name)) {
         const address = ids[name] && to("plugins", ids[name]);
@@ -185,7 +192,7 @@
         : []),
       {
         name: "Responses",
-        text: total.p50 === null ? "" : `p50 ${number(total.p50)} ms`,
+        text: total.p50 === null ? "" : `p50 ${duration(total.p50)}`,
         losses: [
           { share: successful / total.requests, status: 0, reason: "successful", isFailure: false },
         ],
@@ -219,9 +226,10 @@
     <div class="head">
       <h2>Request flow</h2>
       <span class="dim small">
-        {count(total.requests, "request")}{scope === "route"
-          ? ""
-          : " · plugins appear if they reject requests"}
+        {since ? `Since ${moment(since)}` : rangeCaption()} · {count(
+          total.requests,
+          "request",
+        )}{scope === "route" ? "" : " · plugins appear if they reject requests"}
       </span>
     </div>
     <ol class="flow" style:--n={steps.length}>

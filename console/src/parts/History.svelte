@@ -52,7 +52,7 @@
         <span class="dim small"><Time at={change.at} /></span>
         <a class="cut" href={to("changes", id)} title={text}>
           {#if cause}<Status is="bad" label="followed by a problem" />{/if}
-          {#if change.reverts}<span class="chip">A revert</span>{/if}
+          {#if change.reverts}<span class="chip">Revert</span>{/if}
           {text}
         </a>
         <span class="dim small">{author(change)}</span>

@@ -1,55 +1,44 @@
 <script lang="ts">
-  import { allowed, connection, get, type ApiError, type Row } from "../api.svelte";
-  import type { Drawing } from "../chart";
-  import { capitalized, elapsed, labelOf, mostFrequent, seconds, timeOfDay, utc } from "../format";
-  import { clock, gatewayTime } from "../clock.svelte";
-  import { health, type Problem } from "../live.svelte";
+  import { connection, get, type ApiError, type Row } from "../api.svelte";
+  import {
+    capitalized,
+    count,
+    elapsed,
+    labelOf,
+    mostFrequent,
+    seconds,
+    timeOfDay,
+    utc,
+  } from "../format";
+  import { clock } from "../clock.svelte";
+  import { health, statusOf, type Problem } from "../live.svelte";
   import { needsAllRows } from "../roles";
   import { to } from "../router.svelte";
   import { schemaOf, type Field } from "../schema";
   import { keepFresh, mayHavePeers, node } from "../state.svelte";
-  import {
-    ends,
-    lastRevertOf,
-    latest,
-    loadSeries,
-    rates,
-    revertLabel,
-    revertOf,
-    split,
-    withCause,
-    type Mark,
-    measureName,
-  } from "../traffic";
+  import { lastRevertOf, loadRequests, revertLabel, revertOf, type Mark } from "../traffic";
   import { author, edits, summary } from "./changes";
-  import Chart from "./Chart.svelte";
   import Icon from "./Icon.svelte";
-  import Marks from "./Marks.svelte";
   import Revert from "./Revert.svelte";
   import Sentence from "./Sentence.svelte";
+  import Since from "./Since.svelte";
   import Status from "./Status.svelte";
 
-  /** A problem with its chart, and the change that came just before. */
-  let { problem, marks }: { problem: Problem; marks: Mark[] } = $props();
+  /** A problem in three lines: what is wrong, why, and the change that came just before. */
+  let { problem, alike, marks }: { problem: Problem; alike: Problem[]; marks: Mark[] } = $props();
 
-  /** How long before the problem the chart begins, in seconds. */
-  const LEAD = 600;
   const MAX_EDITS = 4;
-  const CHART_HEIGHT = 84;
-  /** After how many seconds without failures a revert seems to have helped. */
-  const QUIET = 5;
   /** How long a revert can take to be in effect on this node, in seconds. */
   const REVERT_TIME = 3;
-  /** For each rule, what its requests are called in `/series`, in `/requests` and in a sentence. */
-  const MEASURES: Record<string, { name: string; outcome?: string; done?: string }> = {
-    failures: { name: "failed", outcome: "failed", done: "failed" },
-    unanswered: { name: "unanswered", outcome: "canceled", done: "been canceled" },
-    rejections: { name: "rejected", outcome: "rejected", done: "been rejected" },
-    client_errors: { name: "client_errors" },
+  /** For each rule, what its requests are called in `/requests`. */
+  const OUTCOMES: Record<string, string> = {
+    failures: "failed",
+    unanswered: "canceled",
+    rejections: "rejected",
   };
 
   const change = $derived(problem.change);
-  const measure = $derived(problem.kind === "routes" ? MEASURES[problem.rule] : undefined);
+  const outcome = $derived(problem.kind === "routes" ? OUTCOMES[problem.rule] : undefined);
   const reverted = $derived(revertOf(marks, change));
   /** Alerts from before the revert took effect can't tell. */
   const isBack = $derived(
@@ -58,48 +47,20 @@
 
   /** Why most of the recent requests have failed, or were canceled or rejected. */
   let reason = $state("");
-  /** For how many seconds there has been no such request. */
-  let quiet = $state(0);
   keepFresh(async () => {
-    if (!measure?.outcome) return;
-    const address = `/requests?route=${problem.entity}&outcome=${measure.outcome}&size=20`;
-    const found = await allowed(get(address), { data: [] });
-    reason = mostFrequent(found.data, "reason")[0]?.reason ?? "";
-    const [last] = found.data;
-    quiet = last ? clock.now - seconds(last.at) - last.latency.total / 1000 : 0;
+    if (!outcome) return;
+    const found = await loadRequests(`route=${problem.entity}&outcome=${outcome}&size=20`);
+    reason = mostFrequent(found ?? [], "reason")[0]?.reason ?? "";
   }, 5);
 
   const earlier = $derived(change ? problem.since - seconds(change.at) : 0);
-  let drawing = $state.raw<Drawing | null>(null);
   /** The only entity that the change has edited. */
   let edited = $state.raw<{ row: Row; fields: Field[] } | null>(null);
   const values = $derived(edited ? edits(edited.fields, edited.row.before, edited.row.after) : []);
 
-  const charting = keepFresh(async () => {
-    const [wanted, { since, entity }] = [measure?.name, problem];
-    if (!wanted) return;
-    const range = { id: "", from: since - LEAD, until: gatewayTime() + 1, isLive: false };
-    const traffic = await loadSeries("route", { id: entity, measure: wanted }, range);
-    const points = rates(traffic, traffic.data[0]?.points[wanted]);
-    const times = ends(traffic, points.length);
-    const [before, after] = split(times, points, since);
-    const label = measureName(wanted);
-    drawing = {
-      times,
-      lines: [
-        { label, values: before, color: "--c-2xx-line", fill: "--c-2xx-soft" },
-        { label, values: after, color: "--c-5xx", fill: "--c-5xx-soft" },
-      ],
-      unit: "/s",
-      height: CHART_HEIGHT,
-      parts: 1,
-      hasTimes: true,
-    };
-  }, 5);
-
   /** The IDs of changes that only other nodes have, as after a lost conflict. */
   let elsewhere: string[] = $state.raw([]);
-  const isElsewhere = $derived(elsewhere.includes(change?.id));
+  const isElsewhere = $derived(!!change && elsewhere.includes(change.id));
   const linkTo = ({ id }: Row) => (elsewhere.includes(id) ? to("cluster") : to("changes", id));
   keepFresh(async () => {
     const missing: string[] = [];
@@ -132,23 +93,16 @@
     );
   });
 
-  const marked = $derived(withCause(marks, change));
-  const now = $derived(drawing ? latest(drawing.lines[1].values) : null);
-  const rateNow = $derived(typeof now === "number" ? `: ${now.toFixed(1)}/s now` : "");
+  const why = $derived([problem.detail, capitalized(reason)].filter(Boolean).join(" · "));
+  /** Reverting the creation of a route can't repair it. */
+  const others = $derived(problem.otherChanges?.filter((other) => !other.is_creation) ?? []);
+  let showsOthers = $state(false);
 </script>
 
 <div class={["alert first", !problem.hasEnded && problem.is]} data-row>
-  <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
-  <p><Sentence {problem} /></p>
-  <span class="since">
-    {#if problem.since}
-      <time title={utc(problem.since)}>
-        {problem.hasEnded ? "Began at" : "Since"}
-        {timeOfDay(problem.since)}
-      </time>
-      {#if !problem.hasEnded}· {elapsed(clock.now - problem.since)}{/if}
-    {/if}
-  </span>
+  <Status {...statusOf(problem)} />
+  <p><Sentence {problem} {alike} /></p>
+  <Since {problem} />
   <span class="row acts">
     {#if problem.kind === "routes" && !problem.isDeleted}
       <a class="btn" href="{to('explain')}?route={problem.entity}" {@attach needsAllRows}>
@@ -159,42 +113,35 @@
       <Revert id={change.id} group={change.group} part={change.entity} about={problem} />
     {/if}
   </span>
-  <div class="about">
-    <div class="stack">
-      {#if reason}<p class="m">{capitalized(reason)}</p>{/if}
-      {#if problem.detail}<p class="mid">{problem.detail}</p>{/if}
-      {#if node.lost.length && (problem.hasEnded || reverted)}
-        <p class="note warn">
-          This may go on at {node.lost.join(", ")}, which can't be reached{reverted
-            ? " and may not have the revert"
-            : ""}.
-        </p>
-      {/if}
-      {#if change}
-        <p>
-          {#if reverted}
-            <span class="chip ok">
-              {`${revertLabel(!!reverted.revertsOnly)} ${elapsed(clock.now - reverted.at)} ago`}
-            </span>
-          {:else if isBack}
-            <span class="chip edge {problem.is}">Back in effect after a revert</span>
-          {:else if isElsewhere}
-            <span class="chip">
-              {mayHavePeers()
-                ? "Made on another node, not in effect here"
-                : "No longer in effect, nor in the history"}
-            </span>
-          {:else}
-            <span class="chip edge {problem.is}">
-              Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
-            </span>
-            {#if change.in_effect === false}<span class="chip">Not in effect now</span>{/if}
-          {/if}
-          <a class="dim" href={linkTo(change)}>
-            {#if reverted}The change:{/if}
-            {author(change)} · <time title={utc(change.at)}>{timeOfDay(change.at)}</time>
-          </a>
-        </p>
+  <div class="about stack">
+    {#if why}<p class="mid">{why}</p>{/if}
+    {#if node.lost.length && (problem.hasEnded || reverted)}
+      <p class="note warn">
+        This may go on at {node.lost.join(", ")}, which can't be reached{reverted
+          ? " and may not have the revert"
+          : ""}.
+      </p>
+    {/if}
+    {#if change}
+      <div class="suspect">
+        {#if reverted}
+          <span class="chip ok">
+            {`${revertLabel(!!reverted.revertsOnly)} ${elapsed(clock.now - reverted.at)} ago`}
+          </span>
+        {:else if isBack}
+          <span class="chip edge {problem.is}">Back in effect after a revert</span>
+        {:else if isElsewhere}
+          <span class="chip">
+            {mayHavePeers()
+              ? "Made on another node, not in effect here"
+              : "No longer in effect, nor in the history"}
+          </span>
+        {:else}
+          <span class={["chip edge", !problem.hasEnded && problem.is]}>
+            Changed {earlier < 1 ? "just before" : `${elapsed(earlier)} earlier`}
+          </span>
+          {#if change.in_effect === false}<span class="chip">Not in effect now</span>{/if}
+        {/if}
         {#if values.length}
           <ul>
             {#each values.slice(0, MAX_EDITS) as { field, before, after } (field)}
@@ -208,31 +155,25 @@
             {/if}
           </ul>
         {:else}<p class="m">{summary(change)}</p>{/if}
-        {#if reverted}
-          <p class="dim">
-            {#if measure?.done && quiet >= QUIET}
-              No request has {measure.done} for
-              {elapsed(quiet)}. This goes away if it stays that way.
-            {:else}This goes away once requests have succeeded for a while.{/if}
-          </p>
-        {/if}
-      {:else if problem.isChangeHidden}
-        <p>A change came just before. Your role can't see it in the history, but an admin can.</p>
-      {/if}
-    </div>
-    {#if drawing}
-      <div class="marked" style:min-height="{CHART_HEIGHT}px">
-        <Chart label="{drawing.lines[0].label} requests of {problem.name}{rateNow}" {drawing} />
-        <Marks {...marked} from={drawing.times[0]} until={drawing.times.at(-1) ?? 0} />
+        <a class="dim" href={linkTo(change)}>
+          {author(change)} · <time title={utc(change.at)}>{timeOfDay(change.at)}</time>
+        </a>
+        {#if others.length}<button
+            type="button"
+            class="link"
+            aria-expanded={showsOthers}
+            onclick={() => (showsOthers = !showsOthers)}
+          >
+            {count(others.length, "other change")}
+          </button>{/if}
       </div>
-    {:else if measure && !charting.error}
-      <!-- keeps the buttons below from moving when the chart appears -->
-      <div class="marked" style:min-height="{CHART_HEIGHT}px"></div>
+    {:else if problem.isChangeHidden}
+      <p>A change came just before. Your role can't see it in the history, but an admin can.</p>
     {/if}
   </div>
-  {#if change && problem.otherChanges?.length}
+  {#if change && showsOthers}
     <div class="stack other-changes">
-      {#each problem.otherChanges as other (other.id)}
+      {#each others as other (other.id)}
         {const revert = $derived(revertOf(marks, other))}
         <div>
           <span class="dim">
@@ -243,7 +184,7 @@
           <a href={linkTo(other)}>{summary(other)}</a>
           {#if revert}<span class="chip ok">{revertLabel(!!revert.revertsOnly)}</span>
           {:else if elsewhere.includes(other.id)}<span class="chip">Not in effect here</span>
-          {:else if !other.is_creation}
+          {:else}
             <Revert
               id={other.id}
               group={other.group}

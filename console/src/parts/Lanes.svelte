@@ -1,8 +1,8 @@
 <script lang="ts">
   import type { Drawing, Line } from "../chart";
-  import { number, percent, rate } from "../format";
+  import { elapsed, number, percent, rate } from "../format";
   import { health } from "../live.svelte";
-  import { RANGES, timeRange } from "../range";
+  import { rangeCaption, rangeName, timeRange } from "../range";
   import { hasJustBegun, recordedTime, ends, latest, rates, split, withCause } from "../traffic";
   import type { Mark, Points, Traffic } from "../traffic";
   import Chart from "./Chart.svelte";
@@ -10,6 +10,8 @@
 
   /** Requests, failures, rejections and latency, each with a scale of its own. */
   let { traffic, marks }: { traffic: Traffic; marks: Mark[] } = $props();
+
+  type Counted = "requests" | "failed" | "rejected";
 
   interface Lane {
     value: string;
@@ -24,31 +26,43 @@
   const AXIS = 22;
 
   const range = $derived(timeRange());
-  const named = $derived(
-    range.isLive ? `in ${RANGES.find(([id]) => id === range.id)![1]}` : "in this time",
-  );
   const all = $derived(traffic.data[0] ?? { total: {}, points: {} });
   const requests = $derived(rates(traffic, all.points.requests));
-  const failed = $derived(rates(traffic, all.points.failed));
-  const rejected = $derived(rates(traffic, all.points.rejected));
+  const failed = $derived(percentages("failed"));
+  const rejected = $derived(percentages("rejected"));
   const times = $derived(ends(traffic, requests.length));
   /** While something is wrong, only the change of the first problem is named. */
   const marked = $derived(
     health.problems.length ? withCause(marks, health.problems[0].change) : { marks },
   );
 
-  /** The share of the requests: of a past time, or of the last intervals. */
-  function share(measure: string): string {
-    const first = hasJustBegun(traffic, requests) ? -2 : -1;
-    const count = (name: string): number =>
-      range.isLive
-        ? (all.points[name] ?? []).slice(first).reduce((sum: number, each) => sum + (each ?? 0), 0)
-        : all.total[name];
-    return percent(count(measure), count("requests"));
+  function percentages(measure: Counted): Points {
+    return rates(traffic, all.points[measure]).map(
+      (part, at) => part && (100 * part) / (requests[at] || 1),
+    );
   }
 
-  function latency(measure: string): string {
-    const value = range.isLive ? latest(all.points[measure] ?? []) : all.total[measure];
+  /** Live figures are those of the last intervals. */
+  const intervals = $derived(hasJustBegun(traffic, requests) ? 2 : 1);
+  const covered = $derived(
+    recordedTime(
+      range.isLive ? { ...traffic, from: times.at(-1 - intervals) ?? traffic.from } : traffic,
+    ),
+  );
+
+  function counted(measure: Counted): number {
+    if (!range.isLive) return all.total[measure] ?? 0;
+    return (all.points[measure] ?? [])
+      .slice(-intervals)
+      .reduce((sum: number, each) => sum + (each ?? 0), 0);
+  }
+
+  const share = (measure: Counted) => percent(counted(measure), counted("requests"));
+
+  function latency(measure: "p95" | "gateway_p95"): string {
+    const value = range.isLive
+      ? latest(all.points[measure]?.slice(-intervals) ?? [])
+      : all.total[measure];
     return value === null || value === undefined ? "–" : number(value);
   }
 
@@ -63,38 +77,38 @@
   const lanes: Lane[] = $derived.by(() => {
     const failing = health.problems.filter((problem) => problem.rule === "failures");
     const since = Math.min(...failing.map((problem) => problem.since));
+    const own = latency("gateway_p95");
     const [usual, unusual] = split(times, failed, since);
-    const perSecond = range.isLive ? latest(requests) : all.total.requests / recordedTime(traffic);
     return [
       {
-        value: rate(perSecond || 0),
+        value: rate(counted("requests") / covered),
         unit: "/s",
-        text: `Requests · ${number(all.total.requests ?? 0)} ${named}`,
+        text: `Requests · ${number(all.total.requests ?? 0)} in ${rangeName() || "all"}`,
         drawing: drawing([area("Requests", requests)], "/s"),
       },
       {
         value: share("failed"),
         unit: "%",
-        text: `Failed · ${percent(all.total.failed, all.total.requests)}% ${named}`,
-        isBad: failing.length > 0 && share("failed") !== "0",
+        text: "Failed",
+        isBad: failing.some(({ hasEnded }) => !hasEnded) && share("failed") !== "0",
         drawing: drawing(
           [
             area("Failed", usual),
             { label: "Failed", values: unusual, color: "--c-5xx", fill: "--c-5xx-soft" },
           ],
-          "/s",
+          "%",
         ),
       },
       {
         value: share("rejected"),
         unit: "%",
         text: "Rejected by Troop (4xx)",
-        drawing: drawing([area("Rejected", rejected)], "/s"),
+        drawing: drawing([area("Rejected", rejected)], "%"),
       },
       {
         value: latency("p95"),
         unit: "ms",
-        text: `p95 latency · ${latency("gateway_p95")} ms in Troop`,
+        text: own === "–" ? "p95 latency" : `p95 latency · ${own} ms in Troop`,
         drawing: drawing(
           [
             { label: "Services", values: all.points.p95 ?? [], color: "--c-p95" },
@@ -109,6 +123,7 @@
 </script>
 
 <div class="lanes">
+  <p class="covered dim small">{range.isLive ? `Last ${elapsed(covered)}` : rangeCaption()}</p>
   {#each lanes as { value, unit, text, isBad, drawing } (text.split(" ")[0])}
     <div class="lane">
       <p class="number">

@@ -3,6 +3,7 @@
   import { confirmed } from "../confirm.svelte";
   import { reachOf } from "../effects";
   import { kindOf, SCOPE } from "../kinds";
+  import { summaryOf } from "../limits";
   import { pending } from "../pending.svelte";
   import { needs, none, seesPart } from "../roles";
   import { to } from "../router.svelte";
@@ -61,7 +62,8 @@
     // on a public route, the same limit is shown as one per IP address
     const fallsBack =
       !plugin.consumer && !plugin.consumer_group && (limit_by ?? identifier) === "consumer";
-    const note = details?.summary && details.summary + (fallsBack ? ", or per ip without one" : "");
+    const note =
+      details?.summary && summaryOf(details) + (fallsBack ? " (per IP without a consumer)" : "");
     return { plugin: { ...plugin, problem: details?.problem }, note };
   }
 
@@ -86,11 +88,11 @@
     return [
       // a consumer's or group's plugin runs in the same position as the one that it replaces
       ...found.plugins.flatMap((plugin: Row, at: number) => [
-        ...(plugin.id ? [{ plugin, order: at + 1, note: plugin.summary }] : []),
+        ...(plugin.id ? [{ plugin, order: at + 1, note: summaryOf(plugin) }] : []),
         ...plugin.exceptions.map((other: Row) => ({
           plugin: other,
           order: at + 1,
-          note: `${plugin.id ? "Instead" : "Only"} for some consumers: ${other.summary}`,
+          note: `${plugin.id ? "Instead" : "Only"} for some consumers: ${summaryOf(other)}`,
         })),
       ]),
       ...running.flatMap((plugin) =>

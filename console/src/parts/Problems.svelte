@@ -1,12 +1,11 @@
 <script lang="ts">
-  import { elapsed, utc } from "../format";
-  import { clock } from "../clock.svelte";
-  import { health, isFailing, type Problem } from "../live.svelte";
+  import { health, isFailing, statusOf, type Problem } from "../live.svelte";
   import { place } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { revertLabel, revertOf, loadMarks, type Mark } from "../traffic";
   import Incident from "./Incident.svelte";
   import Sentence from "./Sentence.svelte";
+  import Since from "./Since.svelte";
   import Status from "./Status.svelte";
 
   // All that is wrong, the worst first and with its details.
@@ -39,34 +38,33 @@
   /** The problem that a link has led to comes first. */
   const linked = $derived(sorted.find(({ id }) => id === place.query.alert));
   const problems = $derived(linked ? [linked, ...sorted.filter((p) => p !== linked)] : sorted);
-  const shown = $derived(isWhole ? problems : problems.slice(0, MAX));
+  /** Routes that one change has broken in the same way are one alert. */
+  function causeOf({ id, kind, rule, is, hasEnded, change }: Problem): string {
+    return kind === "routes" && change
+      ? [change.id, change.entity?.id, rule, is, hasEnded].join()
+      : id;
+  }
+  const groups = $derived([...Map.groupBy(problems, causeOf).values()]);
+  const shown = $derived(isWhole ? groups : groups.slice(0, MAX));
   const first = $derived(
     linked || problems[0]?.change || problems[0]?.is === "bad" ? problems[0].id : "",
   );
 </script>
 
 <section aria-label="Problems" class="alerts">
-  {#each shown as problem (problem.id)}
+  {#each shown as [problem, ...alike] (problem.id)}
     {#if problem.id === first || opened.includes(problem.id)}
-      <Incident {problem} {marks} />
+      <Incident {problem} {alike} {marks} />
     {:else}
       <div class={["alert", !problem.hasEnded && problem.is]} data-row>
-        <Status is={problem.is} label={problem.is === "bad" ? "failing" : "warning"} />
+        <Status {...statusOf(problem)} />
         <p>
-          <Sentence {problem} />
+          <Sentence {problem} {alike} />
           {const revert = $derived(revertOf(marks, problem.change))}
           {#if revert}<span class="chip ok">{revertLabel(!!revert.revertsOnly)}</span>{/if}
           {#if problem.detail}<span class="dim aside">{problem.detail}</span>{/if}
         </p>
-        <span class="since">
-          {#if problem.since}
-            <time title={utc(problem.since)}>
-              {problem.hasEnded
-                ? `Began ${elapsed(clock.now - problem.since)} ago`
-                : `For ${elapsed(clock.now - problem.since)}`}
-            </time>
-          {/if}
-        </span>
+        <Since {problem} />
         <span class="acts">
           {#if problem.change || isFailing(problem)}
             <button type="button" class="btn" onclick={() => opened.push(problem.id)}>
@@ -81,10 +79,10 @@
       </div>
     {/if}
   {/each}
-  {#if problems.length > shown.length}
+  {#if groups.length > shown.length}
     <p class="alert">
       <button type="button" class="link" onclick={() => (isWhole = true)}>
-        Show {problems.length - shown.length} more
+        Show {groups.length - shown.length} more
       </button>
     </p>
   {/if}

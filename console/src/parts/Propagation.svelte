@@ -1,12 +1,12 @@
 <script lang="ts">
-  import type { Row } from "../api.svelte";
   import type { Drawing } from "../chart";
   import { count, duration, seconds } from "../format";
+  import type { PropagationTimes } from "../responses";
   import { ends } from "../traffic";
   import Chart from "./Chart.svelte";
 
   /** How long changes took to reach all nodes: the `propagation` of `GET /cluster/nodes`. */
-  let { propagation }: { propagation: Row } = $props();
+  let { propagation }: { propagation: PropagationTimes } = $props();
 
   const drawing: Drawing = $derived.by(() => {
     const { from, until, step, points } = propagation;
@@ -43,6 +43,9 @@
       label="Propagation of {count(propagation.changes, 'change')}: p99 {duration(propagation.p99)}"
       {drawing}
     />
+    {#if propagation.late}<p class="small dim">
+        Without {count(propagation.late, "change")} not confirmed in time
+      </p>{/if}
   {:else}
     <p class="dim blank">
       {propagation.late ? "No change was confirmed in time" : "No change was measured in this time"}

@@ -1,9 +1,9 @@
 <script lang="ts">
-  import type { Row } from "../api.svelte";
   import { number } from "../format";
+  import type { NodeLoad } from "../responses";
 
   /** The latency between the nodes of `GET /cluster/nodes`. */
-  let { nodes }: { nodes: Row[] } = $props();
+  let { nodes }: { nodes: NodeLoad[] } = $props();
 
   /** Up to this many milliseconds, differences don't matter. */
   const FAST = 5;

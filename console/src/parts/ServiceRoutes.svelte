@@ -1,14 +1,16 @@
 <script lang="ts">
   import { all, type Row } from "../api.svelte";
-  import { capitalized, labelOf, percent, rate } from "../format";
+  import { capitalized, labelOf, rate } from "../format";
   import { keyOf } from "../kinds";
-  import { problemOf } from "../live.svelte";
+  import { limitsOf } from "../limits";
+  import { rangeCaption } from "../range";
   import { needs, none } from "../roles";
   import { to } from "../router.svelte";
   import { otherConditions } from "../routes";
   import { keepFresh } from "../state.svelte";
   import { average, isCutOff, loadOverview, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
+  import FailedCell from "./FailedCell.svelte";
   import Icon from "./Icon.svelte";
   import RouteName from "./RouteName.svelte";
 
@@ -27,6 +29,7 @@
 <section class="region">
   <div class="head">
     <h2>Routes</h2>
+    {#if routes.length}<span class="dim small">{rangeCaption()}</span>{/if}
     <a
       class="btn end"
       href="{to('create', 'routes')}?services={encodeURIComponent(keyOf('services', service))}"
@@ -49,7 +52,6 @@
       </thead>
       <tbody>
         {#each routes as route (route.id)}
-          {const problem = $derived(problemOf(route.id))}
           {const load = $derived(traffic?.data.find((series) => series.id === route.id))}
           {const unknown = $derived("details" in route ? "–" : "Hidden")}
           <tr data-row>
@@ -64,14 +66,12 @@
               {route.details ? capitalized(route.details.access.summary) : unknown}
             </td>
             <td class="wrapped above-900">
-              {route.details ? (route.details.rate_limit ?? "None") : unknown}
+              {route.details ? (limitsOf(route.details) ?? "None") : unknown}
             </td>
             <td class="num above-1560">
               {load && traffic ? rate(average(traffic, load)) : "–"}
             </td>
-            <td class={["num", problem?.is === "bad" && load?.total.failed ? "bad b" : "dim"]}>
-              {load ? `${percent(load.total.failed, load.total.requests)}%` : "–"}
-            </td>
+            <FailedCell {load} />
           </tr>
         {/each}
       </tbody>

@@ -1,14 +1,14 @@
 <script lang="ts">
-  import type { Row } from "../api.svelte";
   import { count, number } from "../format";
+  import type { NodeLoad } from "../responses";
 
   /** What the nodes of `GET /cluster/nodes` say about rate limits with `policy = cluster`. */
-  let { nodes, missing }: { nodes: Row[]; missing: string[] } = $props();
+  let { nodes, missing }: { nodes: NodeLoad[]; missing: string[] } = $props();
 
   /** Nodes use the same counters, so these can't be added up. */
   const counters = $derived(Math.max(0, ...nodes.map((node) => node.shared_limits.counters)));
 
-  function sum(field: string): number {
+  function sum(field: keyof NodeLoad["shared_limits"]): number {
     return nodes.reduce((total, node) => total + node.shared_limits[field], 0);
   }
 </script>

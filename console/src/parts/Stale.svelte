@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { DAY, dayOf, elapsed, minuteOf } from "../format";
+  import { elapsed, moment } from "../format";
   import { clock } from "../clock.svelte";
   import { timeRange } from "../range";
   import type { Traffic } from "../traffic";
@@ -18,8 +18,8 @@
 {:else if traffic.completeSince > traffic.from}
   {const since = $derived(traffic.completeSince)}
   <p class="small dim">
-    Requests before {clock.coarse - since > DAY ? dayOf(since) : minuteOf(since)}
-    {since > traffic.recordedSince ? "may be missing, as a node" : "are unknown, as Troop"} started then
+    {#if since > traffic.recordedSince}Complete since {moment(since)}, when a node started
+    {:else}Counted since {moment(since)}{/if}
   </p>
 {/if}
 {#if age > MAX_AGE}<p class="small warn">These figures are {elapsed(age)} old</p>{/if}

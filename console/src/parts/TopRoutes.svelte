@@ -1,12 +1,15 @@
 <script lang="ts">
   import { get, type Row } from "../api.svelte";
-  import { labelOf, number, percent, rate } from "../format";
+  import { duration, labelOf, rate } from "../format";
+  import { failedShare } from "../incidents";
   import { pageOf } from "../kinds";
   import { problemOf, health } from "../live.svelte";
+  import { rangeCaption } from "../range";
   import { to } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
   import { average, loadTraffic, mostlyFails, rates, type Series, type Traffic } from "../traffic";
   import Empty from "./Empty.svelte";
+  import FailedCell from "./FailedCell.svelte";
   import Spark from "./Spark.svelte";
   import Status from "./Status.svelte";
 
@@ -20,10 +23,6 @@
   let routes: Series[] = $state.raw([]);
   let traffic = $state.raw<Traffic | null>(null);
   const details: Record<string, Row> = $state({});
-
-  function share({ total }: Series): number {
-    return total.failed && total.failed / total.requests;
-  }
 
   /** Such a route is only listed if there is room after other failing ones. */
   function isUncertain({ total }: Series): boolean {
@@ -44,9 +43,9 @@
     const options = { measure: "requests,failed", sort: "-failed", size: CANDIDATES };
     const found = await loadTraffic("route", options);
     const order = (a: Series, b: Series) =>
-      share(b) - share(a) || b.total.requests - a.total.requests;
+      failedShare(b) - failedShare(a) || b.total.requests - a.total.requests;
     traffic = found;
-    const rank = (route: Series) => (isUncertain(route) ? 1 : share(route) ? 0 : 2);
+    const rank = (route: Series) => (isUncertain(route) ? 1 : failedShare(route) ? 0 : 2);
     const ranked = found.data.sort((a, b) => rank(a) - rank(b) || order(a, b));
     routes = ranked.slice(0, SIZE).sort(order);
     for (const { id } of routes) {
@@ -63,6 +62,7 @@
   <section class="region">
     <div class="head">
       <h2>Highest failure rates</h2>
+      <span class="dim small">{rangeCaption()}</span>
       <a class="end link small" href={to("services")}>All routes</a>
     </div>
     <table class="inset">
@@ -95,9 +95,7 @@
               <code class="dim">{match(details[route.id] ?? {})}</code>
             </td>
             <td class="num">{rate(average(traffic!, route))}</td>
-            <td class={["num", isBad && route.total.failed ? "bad b" : "dim"]}>
-              {percent(route.total.failed, route.total.requests)}%
-            </td>
+            <FailedCell load={route} />
             <td class="above-1320">
               <Spark
                 values={rates(traffic!, route.points[isBad ? "failed" : "requests"])}
@@ -105,7 +103,7 @@
               />
             </td>
             <td class="num above-900">
-              {route.total.p95 === null ? "–" : `${number(route.total.p95)} ms`}
+              {route.total.p95 === null ? "–" : duration(route.total.p95)}
             </td>
           </tr>
         {/each}

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { quoted } from "../curl";
   import { needs } from "../roles";
   import { to } from "../router.svelte";
   import { isDbless, node, proxyUrl } from "../state.svelte";
@@ -10,7 +11,9 @@
     node.info?.configuration.proxy_listen.some((listener: string) => listener !== "off"),
   );
   const line = $derived(
-    isDbless() ? "declarative_config = kong.yml" : "troop config db_import kong.yml",
+    isDbless()
+      ? "declarative_config = kong.yml"
+      : `troop config db_import kong.yml -p ${quoted(node.info?.configuration.prefix)}`,
   );
 </script>
 
@@ -23,21 +26,29 @@
     <li>
       <h2>Put an API behind Troop</h2>
       <p class="mid">Enter its URL, and get a route, an API key and a request to try.</p>
-      <a class="btn solid" href={to("new")} {@attach needs("create", "services")}>Create a service</a>
+      <a class="btn solid" href={to("new")} {@attach needs("create", "services")}>
+        Create a service
+      </a>
     </li>
     <li>
       <h2>Protect an MCP server</h2>
       <p class="mid">
-        It is an HTTP service like any other. Enter its endpoint's URL, and clients call <code>/mcp</code> with a key.
+        It is an HTTP service like any other. Enter its endpoint's URL, and clients call <code>
+          /mcp
+        </code> with a key.
       </p>
-      <a class="btn" href="{to('new')}?for=mcp" {@attach needs("create", "services")}>Add an MCP server</a>
+      <a class="btn" href="{to('new')}?for=mcp" {@attach needs("create", "services")}>
+        Add an MCP server
+      </a>
     </li>
     <li>
       <h2>Bring a Kong file</h2>
       <p class="mid">
-        {isDbless() ? "Add this setting, and restart Troop." : "Run this where Troop runs."}
+        {isDbless()
+          ? "Add this setting, and restart Troop."
+          : "Run this on the gateway's machine, or in its container."}
       </p>
-      <p class="row"><code>{line}</code> <Copy label="Copy" text={() => line} /></p>
+      <p><code>{line}</code> <Copy label="Copy" text={() => line} /></p>
     </li>
   </ul>
 </section>

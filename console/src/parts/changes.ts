@@ -1,7 +1,7 @@
 // Loads changes, and describes them in a few words.
 
 import { get, ofAllRows, type Row } from "../api.svelte";
-import { count, grouped, nameOf, number } from "../format";
+import { count, nameOf, number } from "../format";
 import { noun } from "../kinds";
 import { nameOfChanged, withCertificates, withNames } from "../references";
 import { readable, type Field } from "../schema";
@@ -140,8 +140,8 @@ function byKind(counts: Count[]): string {
 }
 
 /**
- * `payments read_timeout 60,000 → 3,000 ms`, or `Service payments deleted; 3 more`. `isOwn` says that
- * the change was requested for an entity, with which the gateway's summary begins.
+ * `payments read_timeout 60 s → 3 s`, or `Service payments deleted`. `isOwn` says that the change
+ * was requested for an entity, with which the gateway's summary begins.
  */
 export function summary(change: Row, isOwn = false): string {
   const text = (!isOwn && !change.folded && ofMany(change)) || change.summary;
@@ -180,10 +180,7 @@ const MAX_LENGTH = 48;
 const LEAD = 15;
 
 function textOf(value: unknown, field?: Field): string {
-  if (field && typeof value === "number") {
-    // as in the gateway's summaries, which don't convert units
-    return field.unit === "ms" ? `${grouped(value)} ms` : readable(field, value);
-  }
+  if (field && typeof value === "number") return readable(field, value);
   if (value === null || value === undefined) return "none";
   return typeof value === "string" ? value : JSON.stringify(value);
 }
@@ -212,9 +209,7 @@ export function edits(fields: Field[], before: Row, after: Row, path = ""): Edit
     const known = fields.find((each) => each.name === name);
     const [from, to] = [old, now].map((value) => withNames(field, value));
     if (isRecord(from) && isRecord(to)) return edits(known?.fields ?? [], from, to, `${field}.`);
-    const hasOneUnit = known?.unit && typeof from === "number" && typeof to === "number";
-    const first = hasOneUnit ? grouped(from) : textOf(from, known);
-    const second = textOf(to, known);
+    const [first, second] = [from, to].map((value) => textOf(value, known));
     return [{ field, before: short(first, second), after: short(second, first) }];
   });
 }

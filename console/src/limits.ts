@@ -1,0 +1,22 @@
+// Rate limits in words. One that each node counts by itself says so, if there are other nodes.
+
+import { mayHavePeers } from "./state.svelte";
+
+interface Summarized {
+  summary?: string | null;
+  per_node?: boolean;
+}
+
+/** What a plugin does: `600/min per consumer, per node` */
+export function summaryOf(plugin?: Summarized | null): string {
+  const { summary, per_node } = plugin ?? {};
+  return summary && per_node && mayHavePeers() ? `${summary}, per node` : (summary ?? "");
+}
+
+/** The limits of a route. Null if it has none. */
+export function limitsOf(
+  route?: { rate_limits?: Summarized[]; rate_limit?: string } | null,
+): string | null {
+  // behind a load balancer, a node of an earlier version may respond
+  return route?.rate_limits?.map(summaryOf).join("; ") || (route?.rate_limit ?? null);
+}
