@@ -33,7 +33,7 @@
   }, 5);
   keepFresh(async () => (marks = await loadMarks()), 15);
 
-  /** A gateway that has just lost its routes keeps its charts and its history. */
+  /** A gateway that has just lost its routes keeps its charts. */
   const isNew = $derived.by(() => {
     const { requests = 0, client_errors = 0 } = traffic?.data[0]?.total ?? {};
     const hasServed =
@@ -111,7 +111,9 @@
 {:else if seesPart()}
   <p class="region dim">Your role doesn't include all traffic. Each route has its own charts.</p>
 {/if}
-{#if !isNew}
+{#if isNew}
+  <div class="fill"><History size={6} /></div>
+{:else}
   <div class={["rule fill", { "cols wide-left": connection.includesAllRows }]}>
     <TopRoutes />
     {#if connection.includesAllRows}

@@ -17,7 +17,7 @@
   );
 </script>
 
-<section class="welcome fill" aria-label="First steps">
+<section class="welcome" aria-label="First steps">
   <p class="mid">
     {#if hasProxy}The proxy listens at <code class="m">{proxyUrl()}</code> and has no routes yet.
     {:else}There are no routes yet, and this node's proxy is off.{/if}
