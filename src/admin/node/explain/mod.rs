@@ -22,6 +22,7 @@ use crate::admin::access::AdminUser;
 use crate::admin::context::AdminContext;
 use crate::admin::node::search::UNKNOWN_CREDENTIALS;
 use crate::admin::not_found;
+use crate::admin::rate_limits;
 use crate::admin::request::AdminRequest;
 use crate::admin::response::{AdminResponse, AdminResult};
 use crate::admin::table::{EndpointTable, handler};
@@ -320,6 +321,7 @@ fn add_access(
     let access = snapshot.access(entry, plugins);
     explanation["access"] = json!({"public": access.is_public, "summary": access.summary});
     explanation["rate_limit"] = plugins.rate_limit().into();
+    explanation["rate_limits"] = rate_limits::listed(plugins);
 }
 
 /// The response of the gateway itself, if the request reaches no plugin.
